@@ -176,3 +176,17 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the certificate --{{ $labels.flag }} of {{ $labels.instance }} expires within 14 days"
           action: Replace the file. The member reads it again by itself.
+      - alert: QuorateBackupOld
+        expr: time() - max by (job) (quorate_backup_timestamp_seconds and quorate_backup_enabled == 1) > 5 * 60
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: the last backup is older than 15 minutes"
+          action: Run `quoratectl backup status`, which prints the cause.
+      - alert: QuorateBackupFailing
+        expr: max by (job) (quorate_backup_failing) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the leader cannot upload the log or a full copy"
+          action: Run `quoratectl backup status`, which prints the cause.

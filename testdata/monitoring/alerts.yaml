@@ -30,6 +30,9 @@ tests:
       - {series: 'quorate_quarantined{job="quorate", instance="a"}', values: '1x300'}
       - {series: 'quorate_values_repaired_total{job="quorate", instance="a"}', values: '0x290 1x10'}
       - {series: 'quorate_states_rebuilt_total{job="quorate", instance="a"}', values: '0x300'}
+      - {series: 'quorate_backup_enabled{job="quorate", instance="a"}', values: '1x300'}
+      - {series: 'quorate_backup_failing{job="quorate", instance="a"}', values: '1x300'}
+      - {series: 'quorate_backup_timestamp_seconds{job="quorate", instance="a"}', values: '60x300'}
       - {series: 'quorate_certificate_expiry_timestamp_seconds{job="quorate", instance="a", flag="cert-file"}', values: '90000x300'}
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -53,6 +56,8 @@ tests:
           - {labels: '{alertname="QuorateMemberQuarantined"}', value: 1}
           - {labels: '{alertname="QuorateCorruptionRepaired"}', value: 1}
           - {labels: '{alertname="QuorateCertificateExpires"}', value: 1}
+          - {labels: '{alertname="QuorateBackupOld"}', value: 1}
+          - {labels: '{alertname="QuorateBackupFailing"}', value: 1}
 
   - name: a healthy cluster with one member down for maintenance raises no alert
     interval: 1m
@@ -73,6 +78,10 @@ tests:
       - {series: 'quorate_disk_short{job="quorate", instance="a"}', values: '0x60'}
       - {series: 'quorate_quarantined{job="quorate", instance="a"}', values: '0x60'}
       - {series: 'quorate_certificate_expiry_timestamp_seconds{job="quorate", instance="a", flag="cert-file"}', values: '90000000x60'}
+      - {series: 'quorate_backup_enabled{job="quorate", instance="a"}', values: '1x60'}
+      - {series: 'quorate_backup_timestamp_seconds{job="quorate", instance="a"}', values: '0+60x60'}
+      - {series: 'quorate_backup_enabled{job="quorate", instance="b"}', values: '1x60'}
+      - {series: 'quorate_backup_timestamp_seconds{job="quorate", instance="b"}', values: '0x60'}
     promql_expr_test:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 58m

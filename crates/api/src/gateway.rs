@@ -106,6 +106,7 @@ const ROUTES: &[(&str, &str, &str)] = &[
     ("/v3/inspect/writes", "Inspect", "Writes"),
     ("/v3/inspect/history", "Inspect", "History"),
     ("/v3/inspect/undo", "Inspect", "Undo"),
+    ("/v3/inspect/backups", "Inspect", "Backups"),
 ];
 /// Maximum length of a request's JSON, as a multiple of the maximum message size. Base64 alone adds a third.
 const JSON_FACTOR: usize = 4;

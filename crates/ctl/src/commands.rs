@@ -2,6 +2,7 @@
 
 mod alarm;
 mod auth;
+mod backup;
 mod check;
 mod clients;
 mod compaction;
@@ -122,6 +123,8 @@ pub(crate) enum Command {
     Defrag(defrag::Defrag),
     #[command(subcommand)]
     Snapshot(snapshot::Snapshot),
+    #[command(subcommand)]
+    Backup(backup::Backup),
     // The abbreviation is unique in etcdctl.
     #[command(alias = "ma")]
     MakeMirror(make_mirror::MakeMirror),
@@ -184,6 +187,7 @@ impl Command {
             Self::Alarm(alarm) => alarm.run(context).await,
             Self::Defrag(defrag) => defrag.run(context).await,
             Self::Snapshot(snapshot) => snapshot.run(context).await,
+            Self::Backup(backup) => backup.run(context).await,
             Self::MakeMirror(mirror) => mirror.run(context).await,
             Self::Downgrade(downgrade) => downgrade.run(context).await,
             Self::Doctor(doctor) => doctor.run(context).await,

@@ -7,12 +7,8 @@ mod keys;
 use std::fs::File;
 
 use bytes::Bytes;
-use quorate_log::{
-    CheckpointWriter, Config as JournalConfig, DirectoryId, Disk, Entry, EntryKind, HardState,
-    Journal,
-};
-use quorate_member::{Machine, Opened};
-use quorate_store::command::FORMAT;
+use quorate_log::{Config as JournalConfig, DirectoryId, Disk, Journal};
+use quorate_member::{Opened, begin_restored};
 use quorate_store::{
     AlarmBy, DirVersion, FileVersion, Head, Key, Loader, Member, Revision, dir_row, file_row,
 };
@@ -26,9 +22,6 @@ use super::v2_store::V2Contents;
 use keys::Keys;
 use quorate_member::DiskValues;
 
-/// Index and term of the first log entry. A new member never starts at this index, so a directory that has lost its
-/// checkpoint is not mistaken for an empty one.
-const FIRST_ENTRY: (u64, u64) = (1_000, 1);
 /// Versions of a key in one row of a checkpoint.
 const ROW_VERSIONS: usize = 256;
 
@@ -51,6 +44,37 @@ pub struct Options {
     pub bump_revision: u64,
     /// Mark all revisions as compacted.
     pub mark_compacted: bool,
+}
+
+impl Options {
+    /// Changes the head of a state, and adds notes for the operator.
+    ///
+    /// # Errors
+    /// [`ImportError::Revision`].
+    pub fn apply(self, head: &mut Head, notes: &mut Vec<String>) -> Result<(), ImportError> {
+        let bumped = head.revision.get().checked_add(self.bump_revision);
+        let bumped = bumped.filter(|revision| *revision < i64::MAX as u64);
+        let revision = bumped.ok_or(ImportError::Revision(self.bump_revision))?;
+        head.revision = Revision::new(revision);
+        if self.mark_compacted {
+            head.compacted = head.revision.to_wire();
+        }
+        if self.without_auth {
+            let auth = std::mem::take(&mut head.auth);
+            let (users, roles) = (auth.users().len(), auth.roles().len());
+            if auth.is_enabled() || users + roles > 0 {
+                let was = if auth.is_enabled() {
+                    "enabled"
+                } else {
+                    "disabled"
+                };
+                notes.push(format!(
+                    "left out {users} users and {roles} roles (--without-auth); authentication was {was}"
+                ));
+            }
+        }
+        Ok(())
+    }
 }
 
 /// What was imported.
@@ -92,8 +116,8 @@ pub fn import<D: Disk>(
             import.add_v2(v2, options)?;
         }
     }
-    import.apply(options)?;
-    import.write(directory)?;
+    options.apply(&mut import.head, &mut import.notes)?;
+    import.write()?;
     import.check(directory)?;
     Ok(import.summary())
 }
@@ -210,32 +234,6 @@ impl<'a, D: Disk> Import<'a, D> {
         Ok(())
     }
 
-    fn apply(&mut self, options: Options) -> Result<(), ImportError> {
-        let head = &mut self.head;
-        let bumped = head.revision.get().checked_add(options.bump_revision);
-        let bumped = bumped.filter(|revision| *revision < i64::MAX as u64);
-        let revision = bumped.ok_or(ImportError::Revision(options.bump_revision))?;
-        head.revision = Revision::new(revision);
-        if options.mark_compacted {
-            head.compacted = head.revision.to_wire();
-        }
-        if options.without_auth {
-            let auth = std::mem::take(&mut head.auth);
-            let (users, roles) = (auth.users().len(), auth.roles().len());
-            if auth.is_enabled() || users + roles > 0 {
-                let was = if auth.is_enabled() {
-                    "enabled"
-                } else {
-                    "disabled"
-                };
-                self.notes.push(format!(
-                    "left out {users} users and {roles} roles (--without-auth); authentication was {was}"
-                ));
-            }
-        }
-        Ok(())
-    }
-
     /// Passes the rows of a checkpoint to `out`.
     fn rows(
         &self,
@@ -263,26 +261,8 @@ impl<'a, D: Disk> Import<'a, D> {
     }
 
     /// Completes the journal and writes the checkpoint.
-    fn write(&mut self, directory: DirectoryId) -> Result<(), ImportError> {
-        let (index, term) = FIRST_ENTRY;
-        let entry = Entry {
-            index,
-            term,
-            kind: EntryKind::Normal,
-            data: Bytes::new(),
-        };
-        let hard = HardState {
-            term,
-            vote: 0,
-            commit: index,
-        };
-        let journal = &mut self.keys.journal;
-        journal.append(Some(hard), &[entry], index, &mut Vec::new())?;
-        journal.idle_mark()?;
-        let position = journal.position_for(index, 0);
-        let meta = Machine::meta(FORMAT, self.metadata.time());
-        let disk = self.disk.clone();
-        let mut writer = CheckpointWriter::begin(disk, directory, index, term, &position, &meta)?;
+    fn write(&mut self) -> Result<(), ImportError> {
+        let mut writer = begin_restored(&mut self.keys.journal, self.metadata.time())?;
         self.rows(&mut |row| Ok(writer.row(row)?))?;
         Ok(writer.finish()?)
     }

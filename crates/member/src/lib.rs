@@ -43,7 +43,7 @@ pub use engine::{Conditions, Done, Engine, Reclaimed, Sizes};
 pub use input::Input;
 pub use log_writer::{FileJob, LogRequest, LogWriter, Persist, Persisted, SegmentFiles};
 pub use machine::{Applied, LeaseEvent, Machine, Notice, Purged};
-pub use open::{OpenError, Opened, has_no_state, write_genesis};
+pub use open::{OpenError, Opened, begin_restored, has_no_state, write_genesis, write_rows};
 pub use progress::PeerProgress;
 pub use quarantine::{Quarantine, StateUse};
 pub use reclaim::{Reclaim, Wanted};

@@ -3,12 +3,16 @@
 //! First the newest checkpoint is loaded, then the journal after it is replayed, and entries known to be committed are
 //! applied. Later entries are applied once a leader has committed them.
 
+use bytes::Bytes;
 use quorate_log::{
     CheckpointHead, CheckpointReader, CheckpointWriter, Config, Corrupt, DirectoryId, Disk, Entry,
-    EntryAt, HardState, Identity, Journal, LogError, Position, Recovered, newest_checkpoint,
-    segment_name,
+    EntryAt, EntryKind, HardState, Identity, Journal, LogError, Position, Recovered,
+    newest_checkpoint, segment_name,
 };
-use quorate_store::{Body, Command, Loader, Member, ValueError, Values};
+use quorate_store::command::FORMAT;
+use quorate_store::{
+    Body, ClusterTime, Command, Cursor, Head, Loader, Member, Store, ValueError, Values,
+};
 
 use crate::Halt;
 use crate::boot::Boot;
@@ -102,15 +106,58 @@ pub fn write_genesis<D: Disk>(
         Position::after(index, hard),
         Machine::meta(machine.format(), machine.time()),
     );
-    let mut writer = CheckpointWriter::begin(disk, directory, index, term, &position, &meta)?;
+    let writer = CheckpointWriter::begin(disk, directory, index, term, &position, &meta)?;
+    let head = machine.store().begin_walk().head().clone();
+    write_rows(writer, &head, machine.store(), Cursor::of_versions(&head))
+}
+
+/// Completes a journal that has only the values of an imported or restored state, and begins its checkpoint. `time` is
+/// the state's cluster time.
+///
+/// # Errors
+/// Those of the disk.
+pub fn begin_restored<D: Disk>(
+    journal: &mut Journal<D>,
+    time: ClusterTime,
+) -> Result<CheckpointWriter<D>, LogError> {
+    // A new member never starts at this index, so a directory that has lost its checkpoint is not mistaken for an empty one.
+    let (index, term) = (1_000, 1);
+    let entry = Entry {
+        index,
+        term,
+        kind: EntryKind::Normal,
+        data: Bytes::new(),
+    };
+    let hard = HardState {
+        term,
+        vote: 0,
+        commit: index,
+    };
+    journal.append(Some(hard), &[entry], index, &mut Vec::new())?;
+    journal.idle_mark()?;
+    let (position, meta) = (journal.position_for(index, 0), Machine::meta(FORMAT, time));
+    let disk = journal.disk().clone();
+    CheckpointWriter::begin(disk, journal.directory(), index, term, &position, &meta)
+}
+
+/// Writes `head` and the `versions` of a store, and finishes the checkpoint.
+///
+/// # Errors
+/// Those of the disk.
+pub fn write_rows<D: Disk>(
+    mut writer: CheckpointWriter<D>,
+    head: &Head,
+    store: &Store,
+    mut versions: Cursor,
+) -> Result<(), LogError> {
     let mut written = Ok(());
-    let mut cursor = machine.store().begin_walk();
     let mut row = |row: &[u8]| {
         if written.is_ok() {
             written = writer.row(row);
         }
     };
-    while machine.store().walk(&mut cursor, usize::MAX, &mut row) {}
+    head.rows(&mut row);
+    while store.walk(&mut versions, 1_024, &mut row) {}
     written?;
     writer.finish()
 }

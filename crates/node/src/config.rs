@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use jsonwebtoken::Algorithm;
+use quorate_backup::Location;
 use quorate_member::AutoCompaction;
 use quorate_net::Url;
 
@@ -57,6 +58,19 @@ pub struct Config {
     pub trace_requests: bool,
     /// Interval of progress notifications for watchers that request them; at least 100 ms.
     pub watch_progress_interval: Duration,
+    /// Continuous backups; `None`: disabled.
+    pub backup: Option<BackupConfig>,
+}
+
+/// The settings of continuous backups.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct BackupConfig {
+    /// Where to write them.
+    pub location: Location,
+    /// Time between full copies; at least 1 s.
+    pub interval: Duration,
+    /// How far back a restore must be possible. `None`: nothing expires.
+    pub retention: Option<Duration>,
 }
 
 /// Authentication of users.

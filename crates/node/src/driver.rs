@@ -251,6 +251,9 @@ impl Driver {
             let began = Instant::now();
             let applied = machine.apply(batch, &shared.segments.reader());
             let took = began.elapsed();
+            if shared.config.backup.is_some() {
+                shared.backups.backlog().add(batch);
+            }
             // Publish before the lock is released.
             let publish = |applied: &Applied| shared.publish(machine.store(), applied, rights);
             (applied.inspect(publish), began, took)

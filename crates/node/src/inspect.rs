@@ -76,6 +76,7 @@ impl Node {
             heartbeat_interval_ms: ms(config.heartbeat_interval),
             election_timeout_ms: ms(config.election_timeout),
             longest_command: self.0.space.longest_entry as u64,
+            backup: self.backup_status(),
         }
     }
 

@@ -10,6 +10,7 @@
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
 pub mod auth;
+mod backup;
 pub mod config;
 pub mod data_dir;
 pub mod disk;
@@ -205,6 +206,7 @@ struct Shared {
     /// See [`Store::is_incomplete`].
     is_incomplete: AtomicBool,
     identities: Identities,
+    backups: backup::Backups,
     /// `None`: requests are not traced.
     tracer: Option<trace::Tracer>,
 }

@@ -24,6 +24,7 @@ use super::tasks::Tasks;
 use super::trace::Tracer;
 use super::{Inbox, Node, Shared, Unavailable};
 use crate::auth::{Identities, KeyError};
+use crate::backup::{Backlog, BackupThread, Backups};
 use crate::config::Config;
 use crate::data_dir::NotDataDir;
 use crate::disk::{
@@ -123,6 +124,7 @@ pub struct Running {
     pub node: Node,
     stop: oneshot::Sender<()>,
     driver: JoinHandle<()>,
+    backup: Option<BackupThread>,
     /// Held as long as the member runs.
     _lock: DirLock,
 }
@@ -154,10 +156,16 @@ impl Running {
         let directory = identity.directory;
         let (log_disk, log_times) = disk.timed();
         let (checkpoint_disk, checkpoint_times) = disk.timed();
+        let mut backlog = Backlog::default();
         let mut opened = {
+            let mut seen = |applied: &[_]| {
+                if config.backup.is_some() {
+                    backlog.add(applied);
+                }
+            };
             let reader = segments.reader();
             let (config, recent) = (config_of_journal, RECENT_BYTES);
-            Opened::read(log_disk, directory, config, recent, &reader, &mut |_| {})?
+            Opened::read(log_disk, directory, config, recent, &reader, &mut seen)?
         };
         for corrupt in &opened.rejected {
             tracing::warn!(%corrupt, "ignored corrupt data that this member can start without");
@@ -235,6 +243,7 @@ impl Running {
             space,
             (tls, others),
         );
+        *shared.backups.backlog() = backlog;
         let reports = shared.clone();
         let log = LogThread::start((queue, requests), journal, segments, room, move |done| {
             reports.inbox().arrived.persisted.push(done);
@@ -246,8 +255,10 @@ impl Running {
         // A single voter has elected itself already; its first effects are waiting.
         shared.wake.notify_one();
         let driver = tokio::spawn(driver.run(stopping));
+        let node = Node(shared);
         Ok(Self {
-            node: Node(shared),
+            backup: BackupThread::start(&node),
+            node,
             stop,
             driver,
             _lock: lock,
@@ -297,6 +308,7 @@ impl Running {
             is_learner: AtomicBool::new(false),
             is_incomplete: AtomicBool::new(is_incomplete),
             identities,
+            backups: Backups::default(),
             tracer: config.trace_requests.then(Tracer::new),
             config,
         })
@@ -366,6 +378,9 @@ impl Running {
         let _ = self.stop.send(());
         if let Err(error) = self.driver.await {
             tracing::error!(%error, "the driver task failed");
+        }
+        if let Some(backup) = self.backup {
+            backup.stop().await;
         }
         self.node.0.segments.disk().note_if_moved();
     }

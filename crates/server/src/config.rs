@@ -4,13 +4,14 @@
 //! A [`Config`] has been checked completely.
 //!
 //! Each flag is a row of a `table`. The command line, the variables and the file are first read as texts (`settings`),
-//! and `rules` converts the texts to a `Config`. `clap` is used only for `quorate util` and
-//! `quorate migrate`. It supports neither Go's syntax (`-name x`, `--debug` without a value) nor YAML, and the code to
+//! and `rules` converts the texts to a `Config`. `clap` is used only for commands such as
+//! `quorate util`. It supports neither Go's syntax (`-name x`, `--debug` without a value) nor YAML, and the code to
 //! translate them would be longer than the table.
 //!
 //! CONFIG-1: every setting has an effect, causes a warning, or is refused.
 //! CONFIG-2: with a config file, flags and variables are ignored with a warning.
 
+mod backup;
 mod cluster;
 mod flags;
 mod help;
@@ -37,6 +38,7 @@ use quorate_proto::duration::DurationError;
 use settings::Settings;
 use tracing::Level;
 
+pub use backup::RestoreBackup;
 pub use cluster::{
     ClusterState, InitialCluster, KeyRegistry, PeerUrls, parse_peer_urls, peer_urls_text,
 };
@@ -128,6 +130,8 @@ pub enum Invocation {
     Util(UtilCommand),
     /// Copy a running etcd.
     Migrate(Box<Migrate>),
+    /// Restore a continuous backup.
+    Restore(Box<RestoreBackup>),
     /// Run a cluster of three to try out.
     Demo,
 }
@@ -183,6 +187,10 @@ pub fn parse(
         Some("migrate") => {
             let migrate = parse_command::<Migrate>(args)?;
             return Ok(migrate.map_or_else(Invocation::Help, |m| Invocation::Migrate(Box::new(m))));
+        }
+        Some("restore") => {
+            let restore = parse_command::<RestoreBackup>(args)?;
+            return Ok(restore.map_or_else(Invocation::Help, |r| Invocation::Restore(Box::new(r))));
         }
         Some("demo") if args.len() == 1 => return Ok(Invocation::Demo),
         Some("demo") => return Err(UsageError::config("quorate demo has no arguments")),

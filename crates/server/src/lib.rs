@@ -7,6 +7,7 @@ pub mod config;
 pub mod logging;
 pub mod memory;
 pub mod migrate;
+pub mod restore;
 pub mod serve;
 pub mod systemd;
 mod traces;

@@ -8,7 +8,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
 use quorate::config::{self, Config, Invocation, LogOutput, version};
-use quorate::{logging, memory, migrate, serve, util};
+use quorate::{logging, memory, migrate, restore, serve, util};
 use quorate_net::Scheme;
 use quorate_net::limits;
 use tokio::signal::unix::{SignalKind, signal};
@@ -24,6 +24,7 @@ fn main() -> ExitCode {
         Ok(Invocation::Help(text)) => util::finish(util::print(text)),
         Ok(Invocation::Util(command)) => util::run(&command),
         Ok(Invocation::Migrate(command)) => util::finish(migrate::run(&command)),
+        Ok(Invocation::Restore(command)) => util::finish(restore::run(&command)),
         Ok(Invocation::Demo) => util::finish(demo()),
         Err(error) => {
             let _ = write!(io::stderr(), "{error}");

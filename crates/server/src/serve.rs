@@ -48,6 +48,9 @@ pub enum ServeError {
     /// Traces cannot be sent.
     #[error(transparent)]
     Traces(#[from] TracesError),
+    /// The settings of backups cannot be used.
+    #[error("cannot write backups: {0}")]
+    Backup(#[from] quorate_backup::BackupError),
     /// The cluster has removed the member.
     #[error("{0}")]
     Removed(String),
@@ -94,6 +97,9 @@ async fn serve(
     ready: Box<dyn FnOnce(&Node) + Send + '_>,
 ) -> Result<(), ServeError> {
     Tls::check(&config.tls)?;
+    if let Some(backup) = &config.member.backup {
+        backup.location.check()?;
+    }
     // Bind the ports first, so that a second server fails before it touches the data directory.
     let bind = |urls| Listener::bind(urls, config.socket_reuse_port);
     let clients = bind(&config.listen_client_urls)?;

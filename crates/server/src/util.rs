@@ -10,9 +10,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use quorate_etcd_files::bolt::Database;
-use quorate_etcd_files::{
-    self as etcd_files, DataDir, HashCheck, ImportError, Imported, Options, Target,
-};
+use quorate_etcd_files::{self as etcd_files, DataDir, HashCheck, ImportError, Imported, Target};
 use quorate_log::{Config as JournalConfig, Identity, LogError};
 
 use crate::bootstrap;
@@ -144,16 +142,11 @@ fn restore(
     etcd_dir: Option<DataDir>,
 ) -> Done {
     let config = command.config()?;
-    let options = Options {
-        without_auth: command.without_auth,
-        bump_revision: command.bump_revision,
-        mark_compacted: command.mark_compacted,
-    };
     let imported = data_dir::create(
         &config.member.data_dir,
         |path| -> Result<_, Box<dyn Error>> {
             let target = new_member(&config, path)?;
-            let imported = etcd_files::import(database, etcd_dir, target, options);
+            let imported = etcd_files::import(database, etcd_dir, target, command.options());
             imported.map_err(|error| explain(error, file, &config.member.data_dir).into())
         },
     )?;

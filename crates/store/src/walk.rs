@@ -197,6 +197,15 @@ fn walk_map<V: Versioned>(
 }
 
 impl Cursor {
+    /// A walk of all rows after those of `head`, whose revision may be any that is not compacted.
+    pub fn of_versions(head: &Head) -> Self {
+        Self {
+            head: Arc::new(head.clone()),
+            stage: Stage::ClockTimes(Revision::ZERO),
+            one_stage: false,
+        }
+    }
+
     /// A walk of only the wall-clock times up to this revision.
     pub fn of_clock_times(revision: Revision) -> Self {
         Self::of(revision, Stage::ClockTimes(Revision::ZERO))

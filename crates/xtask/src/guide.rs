@@ -4,6 +4,7 @@
 //! it is a single server.
 
 use std::fs;
+use std::time::Instant;
 
 use anyhow::{Context, Result};
 
@@ -12,8 +13,9 @@ use crate::systems::{self, Installation};
 use crate::workspace;
 
 /// The pages, and what happens before each without the user.
-const PAGES: [(&str, &str); 10] = [
+const PAGES: [(&str, &str); 11] = [
     ("migrate", ETCD),
+    ("continuous-backup", ""),
     ("cluster", ""),
     ("users", CLIENT_IS_NO_MEMBER),
     ("monitoring", ""),
@@ -60,7 +62,7 @@ pub(crate) fn run(installation: &Installation) -> Result<(usize, usize)> {
     for (page, before) in PAGES {
         let page = format!("docs/guide/{page}.md");
         let text = fs::read_to_string(workspace::root().join(&page)).context(page.clone())?;
-        let mut typist = Typist::new(&page);
+        let (mut typist, began) = (Typist::new(&page), Instant::now());
         let mut blocks = console_blocks(&page, &text)?;
         blocks.insert(0, before.to_owned());
         for (names, script) in blocks.iter().flat_map(|block| scripts(block)) {
@@ -73,6 +75,7 @@ pub(crate) fn run(installation: &Installation) -> Result<(usize, usize)> {
                 system.with_shell("/root", |shell| typist.run(&script, shell))?;
             }
         }
+        println!("{page} took {:.1?}", began.elapsed());
         commands += typist.commands;
         differences += typist.differences;
     }

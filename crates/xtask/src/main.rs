@@ -7,6 +7,7 @@
 
 mod applications;
 mod architecture;
+mod backup;
 mod bad_input;
 mod bench;
 mod book;

@@ -59,9 +59,7 @@ impl Member {
         members: &[(&str, Ports)],
         flags: &[&str],
     ) -> Result<Vec<Self>> {
-        let urls = members.iter();
-        let urls = urls.map(|(name, (_, peer))| format!("{name}={}", url(*peer)));
-        let cluster = Vec::from_iter(urls).join(",");
+        let cluster = initial_cluster(members);
         let started = members.iter().map(|(name, ports)| {
             Self::spawn_as(name, &cluster, server, &dir.join(name), *ports, flags)
         });
@@ -169,6 +167,10 @@ impl Member {
         Ok(kill_process(Pid::from_child(&self.child), signal)?)
     }
 
+    pub(crate) fn leads(&self) -> bool {
+        http::metric(self.client_port, "etcd_server_is_leader").is_ok_and(|leads| leads == 1.0)
+    }
+
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
@@ -218,6 +220,13 @@ pub(crate) fn tail(text: &str, count: usize) -> String {
 
 pub(crate) fn url(port: u16) -> String {
     format!("http://127.0.0.1:{port}")
+}
+
+/// The value of `--initial-cluster`.
+pub(crate) fn initial_cluster(members: &[(&str, Ports)]) -> String {
+    let urls = members.iter();
+    let urls = urls.map(|(name, (_, peer))| format!("{name}={}", url(*peer)));
+    Vec::from_iter(urls).join(",")
 }
 
 /// The flags for a server that listens on these URLs and advertises them.

@@ -8,7 +8,7 @@ use anyhow::Result;
 use crate::applications::{self, fleet, reboots};
 use crate::cluster::{self, Program};
 use crate::rust_checks::ServerArg;
-use crate::{bulk, damage, fuzz, history, sim};
+use crate::{backup, bulk, damage, fuzz, history, sim};
 
 /// Run long versions of the tests, until the first failure.
 #[derive(clap::Args)]
@@ -52,6 +52,8 @@ enum Part {
     Kill,
     /// Clusters under load and faults.
     Cluster,
+    /// A backup that is restored to 100 random revisions.
+    Backup,
     /// Machines that reboot under a lock, for five minutes.
     Reboots,
     /// Machines that share work, for five minutes.
@@ -88,6 +90,9 @@ impl Soak {
                 Program::Etcd => PathBuf::from("etcd"),
             };
             println!("{}", cluster::soak(self.peer, &server, self.minutes, seed)?);
+        }
+        if self.wants(Part::Backup) {
+            println!("{}", backup::run(&self.server.or_build()?, 100, seed)?);
         }
         let lasts = applications::SOAK;
         if self.wants(Part::Reboots) {

@@ -9,9 +9,9 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 
 use crate::tools::Skipped;
 use crate::{
-    applications, architecture, bad_input, book, bootstrap, clients, cluster, conformance, console,
-    damage, etcd_client, etcdctl, events, examples, full_disk, migrate, monitoring, packages,
-    python, rust_checks, sim, snapshot, tls,
+    applications, architecture, backup, bad_input, book, bootstrap, clients, cluster, conformance,
+    console, damage, etcd_client, etcdctl, events, examples, full_disk, migrate, monitoring,
+    packages, python, rust_checks, sim, snapshot, tls,
 };
 
 /// A part of `cargo xtask test`.
@@ -74,6 +74,8 @@ pub(crate) const SUITES: &[Suite] = &[
         "Snapshots are transferred between Quorate and etcd 3.4.23, in both directions."),
     suite("migrate", 120, migrate::suite,
         "A running etcd 3.4.23 is copied and followed while all processes are killed, until clients switch."),
+    suite("backup", 120, backup::suite,
+        "A cluster backs up to MinIO while both are killed, and is restored to random revisions and times."),
     suite("tls", 60, tls::suite, "curl, openssl and etcdctl over TLS, with certificates that change."),
     suite("monitoring", 60, monitoring::suite,
         "Prometheus evaluates the alert rules and the dashboard's queries on a cluster of three."),

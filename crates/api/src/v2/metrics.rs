@@ -44,6 +44,7 @@ fn render(node: &Node) -> String {
     requests(&mut out, node);
     range_times(&mut out, node.metrics());
     disk(&mut out, node);
+    backup(&mut out, node);
     store(&mut out, node);
     watches_and_leases(&mut out, node);
     limits(&mut out, node);
@@ -94,6 +95,23 @@ fn member(out: &mut Text, node: &Node) {
     let commit = GIT_SHA.unwrap_or("");
     let build = [("version", QUORATE_VERSION), ("commit", commit)];
     out.info("quorate_build_info", &build);
+}
+
+fn backup(out: &mut Text, node: &Node) {
+    let status = node.backup_status();
+    out.gauge("quorate_backup_enabled", u8::from(status.is_some()));
+    let status = status.unwrap_or_default();
+    out.gauge("quorate_backup_failing", u8::from(!status.error.is_empty()));
+    out.gauge("quorate_backup_revision", status.revision);
+    for (name, unix_ms) in [
+        ("quorate_backup_timestamp_seconds", status.complete_at),
+        (
+            "quorate_backup_full_copy_timestamp_seconds",
+            status.copied_at,
+        ),
+    ] {
+        out.gauge(name, unix_ms as f64 / 1_000.0);
+    }
 }
 
 /// A member without peers has only the first of these metrics.

@@ -4,6 +4,7 @@
 //! the user root, except for `Names`, `Usage`, `Writes` and `History`, which require read permission for their keys, and
 //! `Undo`, which requires write permission, too.
 
+mod backups;
 mod history;
 mod largest;
 mod members;
@@ -59,6 +60,7 @@ impl Api {
         }
         Ok(match method {
             "Members" => framed(&self.inspect_members().await),
+            "Backups" => framed(&self.backups(decode(message)?).await?),
             "Clients" => framed(&self.clients(&decode(message)?)),
             "Watches" => framed(&self.watches(&decode(message)?)),
             _ => framed(&self.close_client(&decode(message)?)?),

@@ -1,6 +1,6 @@
 //! Collects the state of all members; [`checks`] finds what is wrong.
 
-mod checks;
+pub(super) mod checks;
 
 use futures_util::future::join_all;
 use quorate_client::client::Client;
@@ -15,7 +15,7 @@ use crate::metrics::Metrics;
 use crate::print::{Format, Printer};
 use checks::{Cluster, Finding, Member, NEEDS_QUORATE};
 
-/// Check the cluster: members, disks, clocks, certificates, quota, alarms and configuration.
+/// Check the cluster: members, disks, clocks, certificates, quota, alarms, backups and configuration.
 ///
 /// Prints each problem and what to do about it. The exit code is 1 if there is any. Also checks clusters of etcd, with
 /// fewer checks.

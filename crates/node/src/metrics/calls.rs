@@ -37,7 +37,7 @@ pub(crate) const HEALTH: &str = "grpc.health.v1.Health";
 use Kind::{BidiStream, ServerStream, Unary};
 
 /// All methods of all services, the most frequent ones first.
-pub(super) const METHODS: [(&str, &str, Kind); 66] = [
+pub(super) const METHODS: [(&str, &str, Kind); 67] = [
     (KV, "Range", Unary),
     (KV, "Put", Unary),
     (KV, "DeleteRange", Unary),
@@ -99,6 +99,7 @@ pub(super) const METHODS: [(&str, &str, Kind); 66] = [
     (INSPECT, "Writes", Unary),
     (INSPECT, "History", Unary),
     (INSPECT, "Undo", Unary),
+    (INSPECT, "Backups", Unary),
     (MIRROR, "Status", Unary),
     (MIRROR, "Begin", Unary),
     (MIRROR, "Write", Unary),

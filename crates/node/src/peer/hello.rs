@@ -58,7 +58,8 @@ pub enum PeerRefusal {
         "cluster ID mismatch: this member belongs to cluster {ours:x}, the other one to \
          {theirs:x}. Their data was created with different settings: correct --initial-cluster, \
          --initial-cluster-token and the peer URLs, then delete the data directory of the \
-         member that had wrong ones, and start it again"
+         member that had wrong ones, and start it again. After `quorate restore`, repeat it \
+         with the same --at for all members"
     )]
     Cluster { ours: u64, theirs: u64 },
     #[error("this is member {ours:x}, not the expected one: check the peer URLs")]

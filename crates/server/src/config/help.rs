@@ -25,6 +25,9 @@ Usage:
   quorate migrate --from URLS
     Copy a running etcd into a new cluster, and follow it until clients switch.
 
+  quorate restore --from URL [--at TIME|REVISION]
+    Make a data directory from a continuous backup (--backup-to).
+
   quorate util verify DATA-DIR
     Check every record of a data directory.
 ";

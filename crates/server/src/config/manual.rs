@@ -4,6 +4,7 @@
 
 use clap::{Arg, ArgAction, Command, CommandFactory as _, ValueHint};
 
+use super::backup::RestoreBackup;
 use super::flags::{Flag, Kind};
 use super::migrate::Migrate;
 use super::table::GROUPS;
@@ -33,7 +34,7 @@ pub fn command_line() -> Command {
             .help(help)
     };
     Command::new("quorate")
-        .override_usage("quorate [--FLAG[=VALUE]]...\nquorate demo\nquorate migrate --from=<URLS>\nquorate util <COMMAND>")
+        .override_usage("quorate [--FLAG[=VALUE]]...\nquorate demo\nquorate migrate --from=<URLS>\nquorate restore --from=<URL>\nquorate util <COMMAND>")
         .disable_help_flag(true)
         .disable_version_flag(true)
         .version(QUORATE_VERSION)
@@ -46,6 +47,7 @@ pub fn command_line() -> Command {
             Command::new("demo").about("Run three members with sample data on this machine"),
         )
         .subcommand(Migrate::command().name("migrate"))
+        .subcommand(RestoreBackup::command().name("restore"))
         .subcommand(Util::command().name("util"))
 }
 

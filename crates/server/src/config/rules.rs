@@ -12,7 +12,7 @@ use super::settings::Settings;
 use super::syntax::{client_threads, log_level, tls_version, tokens};
 use super::{
     AllowList, AutoCompaction, ClusterState, Config, Console, InitialCluster, KeyRegistry,
-    LogFormat, LogOutput, Logins, PeerUrls, SettingError, Traces, invalid, security,
+    LogFormat, LogOutput, Logins, PeerUrls, SettingError, Traces, backup, invalid, security,
 };
 
 /// The longest election timeout, in milliseconds.
@@ -83,6 +83,7 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
         slow_apply: positive(settings, "warning-apply-duration")?,
         trace_requests: traces.is_some(),
         watch_progress_interval: progress_interval(settings)?,
+        backup: backup::read(settings)?,
     };
     let mut config = Config {
         member,

@@ -50,6 +50,16 @@ impl Settings {
         }
     }
 
+    /// Warns of each of `options` that is set, because it needs the flag `missing`.
+    pub(super) fn warn_without(&mut self, missing: &str, options: &[&str]) {
+        for name in options {
+            let flag = table::find(name).expect("a row of the table");
+            if self.is_set(name) && !flag.is_default(self.text(name)) {
+                self.warn_once(format!("--{name} does nothing without --{missing}"));
+            }
+        }
+    }
+
     pub(super) fn is_set(&self, name: &str) -> bool {
         self.values.contains_key(name)
     }

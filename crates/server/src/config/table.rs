@@ -87,7 +87,7 @@ const TLS_VERSION: Kind = Format(|text| tls_version(text).map(drop));
 
 /// The flags that have an effect, in the groups and the order of the help text.
 #[rustfmt::skip]
-pub(super) const GROUPS: [(&str, &[Flag]); 7] = [
+pub(super) const GROUPS: [(&str, &[Flag]); 8] = [
     ("Member", &[
         flag("name", Text, "default", "The name of this member."),
         flag("data-dir", File, "", "The data directory. Default: <name>.etcd in the current directory."),
@@ -164,6 +164,14 @@ pub(super) const GROUPS: [(&str, &[Flag]); 7] = [
         flag("auto-compaction-retention", Text, "",
             "History to keep: hours, a duration, or a number of revisions. 0 disables compaction. \
              Default: 1h, and always the last 1000 revisions."),
+    ]),
+    ("Backups", &[
+        flag("backup-to", Text, "",
+            "Back up continuously to a directory that all members share, or to s3://BUCKET/PATH, gs://BUCKET/PATH or \
+             az://CONTAINER/PATH. Credentials are read from the provider's variables, such as AWS_ACCESS_KEY_ID."),
+        flag("backup-key-file", File, "", "Encrypt backups with the secret in this file: at least 32 random bytes."),
+        flag("backup-interval", Duration, "6h", "Time between full copies. Writes are uploaded every second."),
+        flag("backup-retention", Duration, "168h", "How far back a restore must be possible. Older backups are deleted. 0: keep all."),
     ]),
     ("Client APIs", &[
         flag("enable-v2", Bool, "true", "Serve the v2 API."),

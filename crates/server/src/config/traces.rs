@@ -5,7 +5,7 @@
 use quorate_net::Url;
 
 use super::settings::Settings;
-use super::{SettingError, invalid, table};
+use super::{SettingError, invalid};
 
 const PER_MILLION: i64 = 1_000_000;
 /// The flags that only have an effect if traces are enabled.
@@ -33,14 +33,7 @@ impl Traces {
     /// Returns `None` if traces are disabled. Warns of options that are set nevertheless.
     pub(super) fn read(settings: &mut Settings) -> Result<Option<Self>, SettingError> {
         if !settings.get::<bool>("enable-distributed-tracing") {
-            for name in OPTIONS {
-                let flag = table::find(name).expect("a row of the table");
-                if !flag.is_default(settings.text(name)) {
-                    settings.warn_once(format!(
-                        "--{name} does nothing without --enable-distributed-tracing"
-                    ));
-                }
-            }
+            settings.warn_without("enable-distributed-tracing", &OPTIONS);
             return Ok(None);
         }
         let address = settings.text("distributed-tracing-address");

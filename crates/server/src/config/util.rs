@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
+use quorate_etcd_files::Options;
 
 use super::settings::Settings;
 use super::table::find;
@@ -176,7 +177,7 @@ pub struct Restore {
         hide_env_values = true
     )]
     pub name: String,
-    /// All members of the new cluster as NAME=PEER-URL. Make all their data directories from the same file.
+    /// All members of the new cluster as NAME=PEER-URL. Make all their data directories from the same source.
     #[arg(long, env = "ETCD_INITIAL_CLUSTER", hide_env_values = true)]
     pub initial_cluster: Option<String>,
     /// The --initial-cluster-token of the new cluster.
@@ -197,6 +198,15 @@ pub struct Restore {
 }
 
 impl Restore {
+    /// The changes to the restored state.
+    pub fn options(&self) -> Options {
+        Options {
+            without_auth: self.without_auth,
+            bump_revision: self.bump_revision,
+            mark_compacted: self.mark_compacted,
+        }
+    }
+
     /// The settings with which the new member starts.
     ///
     /// # Errors

@@ -8,6 +8,7 @@
 //! Missed targets are printed but are not failures: the exit code is 0 unless a server refused a request or lost data.
 
 mod against;
+mod backup;
 mod beside;
 mod busy;
 mod cases;
@@ -57,7 +58,10 @@ pub(crate) struct Bench {
     /// Compare with this earlier build instead, and print ratios.
     #[arg(long, value_name = "BINARY", conflicts_with = "save")]
     against: Option<PathBuf>,
-    /// Number of turns of each build with --against.
+    /// Measure the cost and the lag of backups, and a restore, instead.
+    #[arg(long, conflicts_with_all = ["save", "against", "only"])]
+    backup: bool,
+    /// Number of turns of each server with --against or --backup.
     #[arg(long, default_value_t = 20)]
     pairs: u32,
     /// Write the figures to docs/performance.md and .svg.
@@ -106,6 +110,10 @@ impl Bench {
             let mut command =
                 tools::cargo(&["run", "--quiet", "--release", "--package", "xtask", "--"]);
             tools::run(command.args(args))?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        if self.backup {
+            backup::measure(&self.server.or_build()?, self.pairs)?;
             return Ok(ExitCode::SUCCESS);
         }
         self.check_names()?;

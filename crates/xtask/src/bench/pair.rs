@@ -45,11 +45,10 @@ impl Side {
     pub(super) fn start(name: &'static str, program: &Path, members: usize) -> Result<Self> {
         let dir = workspace::empty_dir(&format!("bench/{name}-{members}"))?;
         let mut others = Member::start_cluster(program, &dir, &three()[..members], FLAGS)?;
-        let leads = |member: &Member| {
-            http::metric(member.client_port, "etcd_server_is_leader")
-                .is_ok_and(|leads| leads == 1.0)
-        };
-        let leader = others.iter().position(leads).context("nobody leads")?;
+        let leader = others
+            .iter()
+            .position(Member::leads)
+            .context("nobody leads")?;
         let member = others.remove(leader);
         Ok(Self {
             name,

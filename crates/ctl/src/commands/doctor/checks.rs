@@ -11,7 +11,7 @@ use crate::metrics::{Metrics, quantile};
 use crate::print::size;
 
 /// The checks that etcd does not report enough for.
-pub(super) const NEEDS_QUORATE: &[&str] = &[
+pub(crate) const NEEDS_QUORATE: &[&str] = &[
     "clocks",
     "certificates",
     "free disk space",
@@ -32,29 +32,29 @@ const MIN_FREE_QUOTA: f64 = 0.2;
 
 /// A problem.
 #[derive(Debug, Eq, PartialEq)]
-pub(super) struct Finding {
-    pub(super) check: &'static str,
-    pub(super) problem: String,
+pub(crate) struct Finding {
+    pub(crate) check: &'static str,
+    pub(crate) problem: String,
     /// What to do.
-    pub(super) action: String,
+    pub(crate) action: String,
 }
 
 /// What a cluster reports.
-pub(super) struct Cluster {
+pub(crate) struct Cluster {
     /// The endpoints that the user has named, with the ids of their clusters.
-    pub(super) endpoints: Vec<(String, u64)>,
-    pub(super) members: Vec<Member>,
+    pub(crate) endpoints: Vec<(String, u64)>,
+    pub(crate) members: Vec<Member>,
     /// Empty if the servers are etcd.
-    pub(super) inspected: MembersResponse,
-    pub(super) alarms: Result<Vec<AlarmMember>, Failure>,
-    pub(super) has_users: bool,
+    pub(crate) inspected: MembersResponse,
+    pub(crate) alarms: Result<Vec<AlarmMember>, Failure>,
+    pub(crate) has_users: bool,
 }
 
-pub(super) struct Member {
-    pub(super) member: quorate_proto::etcdserverpb::Member,
+pub(crate) struct Member {
+    pub(crate) member: quorate_proto::etcdserverpb::Member,
     /// Its status, or why it does not respond.
-    pub(super) status: Result<StatusResponse, String>,
-    pub(super) metrics: Metrics,
+    pub(crate) status: Result<StatusResponse, String>,
+    pub(crate) metrics: Metrics,
 }
 
 fn finding(check: &'static str, problem: String, action: impl Into<String>) -> Finding {
@@ -67,7 +67,7 @@ fn finding(check: &'static str, problem: String, action: impl Into<String>) -> F
 
 impl Member {
     /// Its name; before it has published one, its peer URL.
-    fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         match (&self.member.name[..], self.member.peer_ur_ls.first()) {
             ("", Some(url)) => format!("the member at {url}"),
             ("", None) => format!("{:x}", self.member.id),
@@ -78,7 +78,7 @@ impl Member {
 
 impl Cluster {
     /// Runs all checks.
-    pub(super) fn check(&self) -> Vec<Finding> {
+    pub(crate) fn check(&self) -> Vec<Finding> {
         let each = self.members.iter().flat_map(|member| {
             let (started, responds) = (self.never_started(member), does_not_respond(member));
             let checks = [started, responds, slow_disk(member), full_quota(member)];
@@ -242,6 +242,40 @@ impl Cluster {
         ];
         differences.into_iter().flatten().collect()
     }
+}
+
+/// Checks that the leader writes the backup, and that the next one would continue it.
+pub(crate) fn backups(cluster: &MembersResponse) -> Vec<Finding> {
+    let members = cluster.members.iter();
+    let statuses =
+        members.filter_map(|member| Some((member.name.clone(), member.status.as_ref()?)));
+    let statuses = BTreeMap::from_iter(statuses);
+    let failing = statuses.iter().filter_map(|(name, status)| {
+        let backup = status
+            .backup
+            .as_ref()
+            .filter(|backup| !backup.error.is_empty())?;
+        let problem = format!(
+            "{name} cannot write the backup to {}: {}",
+            backup.url, backup.error
+        );
+        Some(finding(
+            "backups",
+            problem,
+            "remove the cause; the backup then continues by itself",
+        ))
+    });
+    let different = difference(
+        "backups",
+        "--backup-to",
+        &statuses,
+        |status| match &status.backup {
+            Some(backup) if backup.is_encrypted => format!("{} with a key", backup.url),
+            Some(backup) => backup.url.clone(),
+            None => "not set".to_owned(),
+        },
+    );
+    failing.chain(different).collect()
 }
 
 fn difference<S>(

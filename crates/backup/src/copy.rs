@@ -1,0 +1,145 @@
+//! Writes and reads full copies. Their frames are those in which a member sends its state to another one.
+
+use bytes::Bytes;
+use quorate_log::{CopiedValue, EntryAt};
+use quorate_member::Machine;
+use quorate_member::transfer::Receiving;
+use quorate_store::codec::{DecodeError, Read, Write as _};
+
+use crate::{BackupError, FullCopy, OBJECT_BYTES, Point, Repository};
+
+/// Writes values somewhere, and returns their locations.
+type StoreValues<'a> = &'a mut dyn FnMut(&[CopiedValue]) -> Result<Vec<EntryAt>, BackupError>;
+
+/// A full copy that is being written. If it is dropped before [`Self::finish`], its objects are deleted.
+pub struct CopyUpload<'a> {
+    repository: &'a Repository,
+    copy: FullCopy,
+    digest: u64,
+    part: Vec<u8>,
+}
+
+impl<'a> CopyUpload<'a> {
+    /// Begins a copy of the state at `point`, whose store has this digest.
+    pub fn new(repository: &'a Repository, point: Point, digest: u64) -> Self {
+        let (parts, bytes) = (0, 0);
+        Self {
+            repository,
+            copy: FullCopy {
+                point,
+                parts,
+                bytes,
+            },
+            digest,
+            part: Vec::new(),
+        }
+    }
+
+    /// Adds the head, a frame or the end from [`quorate_member::transfer::Sending`].
+    ///
+    /// # Errors
+    /// [`BackupError::Store`].
+    pub fn add(&mut self, frame: &[u8]) -> Result<(), BackupError> {
+        if self.part.len() + frame.len() > OBJECT_BYTES {
+            self.flush()?;
+        }
+        self.part.bytes(frame);
+        Ok(())
+    }
+
+    /// Restores the copy from the repository as a trial, and then lists it (BACKUP-2). Calls `pause` after each frame.
+    ///
+    /// # Errors
+    /// [`BackupError::Store`], [`BackupError::Corrupt`].
+    pub fn finish(mut self, pause: &dyn Fn()) -> Result<FullCopy, BackupError> {
+        self.flush()?;
+        let copy = self.copy;
+        self.repository.try_copy(&copy, self.digest, pause)?;
+        // Keep the parts: even a put that fails may have taken effect.
+        self.copy.parts = 0;
+        let manifest = self.digest.to_le_bytes().to_vec();
+        self.repository.put(&copy.name(), manifest)?;
+        Ok(copy)
+    }
+
+    fn flush(&mut self) -> Result<(), BackupError> {
+        let part = std::mem::replace(&mut self.part, Vec::with_capacity(OBJECT_BYTES));
+        let name = self.copy.part_name(self.copy.parts);
+        self.copy.parts += 1;
+        self.copy.bytes += part.len() as u64;
+        self.repository.put(&name, part)
+    }
+}
+
+impl Drop for CopyUpload<'_> {
+    fn drop(&mut self) {
+        // If this fails, `Repository::expire` deletes them.
+        let _ = self.repository.delete(self.copy.part_names());
+    }
+}
+
+impl Repository {
+    /// The digest of the copied store.
+    pub(crate) fn digest_of(&self, copy: &FullCopy) -> Result<u64, BackupError> {
+        let digest = Read::new(self.get(&copy.name())?).u64();
+        digest.map_err(|why| BackupError::corrupt(&copy.name(), why))
+    }
+
+    /// As [`Self::load_copy`], but discards each value after checking it, so that it needs no disk space.
+    pub(crate) fn try_copy(
+        &self,
+        copy: &FullCopy,
+        digest: u64,
+        pause: &dyn Fn(),
+    ) -> Result<(), BackupError> {
+        let nowhere = EntryAt {
+            segment: 1,
+            offset: 0,
+        };
+        let mut discard = |values: &[CopiedValue]| {
+            pause();
+            Ok(vec![nowhere; values.len()])
+        };
+        self.load_copy(copy, digest, &mut discard).map(drop)
+    }
+
+    /// Rebuilds the copied state, and compares its digest.
+    pub(crate) fn load_copy(
+        &self,
+        copy: &FullCopy,
+        digest: u64,
+        store_values: StoreValues<'_>,
+    ) -> Result<Machine, BackupError> {
+        let name = copy.name();
+        let invalid = |why: DecodeError| BackupError::corrupt(&name, why);
+        let mut state: Option<Receiving> = None;
+        for part in self.get_all(copy.part_names()) {
+            let mut part = Read::new(part?);
+            while !part.is_empty() {
+                // Copied, because the state keeps some rows, and with them their buffer.
+                let frame = Bytes::copy_from_slice(&part.bytes().map_err(invalid)?);
+                let Some(state) = &mut state else {
+                    state = Some(Receiving::begin(frame).map_err(invalid)?);
+                    continue;
+                };
+                let places = store_values(&Receiving::values(&frame).map_err(invalid)?)?;
+                state.take(frame, &places).map_err(invalid)?;
+            }
+        }
+        let state = state.ok_or(DecodeError::Truncated).map_err(invalid)?;
+        let machine = state
+            .finish()
+            .map_err(|why| BackupError::corrupt(&name, why))?;
+        check_digest(&machine, digest, &name)?;
+        Ok(machine)
+    }
+}
+
+/// Compares a restored state with the digest that the cluster has recorded in the object `name`.
+pub(crate) fn check_digest(machine: &Machine, digest: u64, name: &str) -> Result<(), BackupError> {
+    if machine.store().digest() != digest {
+        let why = "the restored state differs from that of the cluster";
+        return Err(BackupError::corrupt(name, why));
+    }
+    Ok(())
+}

@@ -1,0 +1,87 @@
+//! The header, encryption and checksum that all objects have (BACKUP-1).
+
+use std::path::Path;
+
+use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
+use aws_lc_rs::hmac;
+use bytes::Bytes;
+
+use crate::BackupError;
+
+const MAGIC: &[u8] = b"QRTBACK\0";
+const FORMAT: u8 = 1;
+const HEADER_BYTES: usize = MAGIC.len() + 2;
+/// A key is not stretched like a password, so it must be long.
+const MIN_KEY_BYTES: usize = 32;
+
+/// Converts between the content of an object and its stored bytes. Encrypts if it has a key.
+#[derive(Default)]
+pub(crate) struct Envelope(Option<RandomizedNonceKey>);
+
+impl Envelope {
+    pub(crate) fn with_key_file(path: &Path) -> Result<Self, BackupError> {
+        let secret = std::fs::read(path).map_err(|error| BackupError::File(path.into(), error))?;
+        // An editor may add a newline to a key in text form.
+        let secret = str::from_utf8(&secret).map_or(&secret[..], |text| text.trim().as_bytes());
+        if secret.len() < MIN_KEY_BYTES {
+            return Err(BackupError::Key(
+                "the key file has fewer than 32 bytes: create one with `head -c 32 /dev/urandom | base64`",
+            ));
+        }
+        let key = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), MAGIC);
+        let key = RandomizedNonceKey::new(&AES_256_GCM, key.as_ref());
+        Ok(Self(Some(key.expect("SHA-256 has the length of the key"))))
+    }
+
+    /// Returns the stored bytes in pieces, so that the content is not copied.
+    pub(crate) fn seal(&self, name: &str, mut content: Vec<u8>) -> [Bytes; 3] {
+        let mut header = [MAGIC, &[FORMAT, u8::from(self.0.is_some())]].concat();
+        let mut trailer = Vec::new();
+        if let Some(key) = &self.0 {
+            let sealed = key.seal_in_place_separate_tag(Aad::from(name), &mut content);
+            let (nonce, tag) = sealed.expect("an object is shorter than GCM's limit");
+            header.extend_from_slice(nonce.as_ref());
+            trailer.extend_from_slice(tag.as_ref());
+        }
+        trailer.extend(checksum(&[name.as_bytes(), &header, &content, &trailer]));
+        [header, content, trailer].map(Bytes::from)
+    }
+
+    /// Returns the content of an object.
+    pub(crate) fn open(&self, name: &str, stored: &Bytes) -> Result<Bytes, BackupError> {
+        let checked = stored.split_last_chunk();
+        let checked = checked.filter(|(rest, sum)| checksum(&[name.as_bytes(), rest]) == **sum);
+        let parts = checked.and_then(|(rest, _)| rest.split_first_chunk::<HEADER_BYTES>());
+        let wrong = || BackupError::corrupt(name, "it is incomplete, or its checksum is wrong");
+        let (&[.., format, is_encrypted], body) = parts.ok_or_else(wrong)?;
+        if format != FORMAT {
+            return Err(BackupError::Newer(name.to_owned()));
+        }
+        let refusal = match (&self.0, is_encrypted != 0) {
+            (None, false) => return Ok(stored.slice_ref(body)),
+            (None, true) => "the backup is encrypted: set --backup-key-file",
+            (Some(_), false) => {
+                "the backup is not encrypted: omit --backup-key-file, or use an empty location"
+            }
+            (Some(key), true) => match decrypt(key, name, body) {
+                Some(content) => return Ok(content),
+                None => "the backup was encrypted with another key than that in --backup-key-file",
+            },
+        };
+        Err(BackupError::Key(refusal))
+    }
+}
+
+fn decrypt(key: &RandomizedNonceKey, name: &str, body: &[u8]) -> Option<Bytes> {
+    let (nonce, sealed) = body.split_first_chunk::<NONCE_LEN>()?;
+    let mut content = sealed.to_vec();
+    let opened = key.open_in_place(Nonce::from(nonce), Aad::from(name), &mut content);
+    let length = opened.ok()?.len();
+    Some(Bytes::from(content).slice(..length))
+}
+
+fn checksum(parts: &[&[u8]]) -> [u8; 4] {
+    let mut digest = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
+    parts.iter().for_each(|part| digest.update(part));
+    (digest.finalize() as u32).to_le_bytes()
+}

@@ -1,0 +1,240 @@
+//! Rebuilds the state of a past moment: loads the full copy before it, and replays the log up to it (BACKUP-3).
+//!
+//! If the log has a gap, the keys of that moment are taken from the history in the next full copy, unless it was compacted.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use quorate_log::{CopiedValue, Disk, EntryAt, Journal, LogError};
+use quorate_member::{Committed, DiskValues, Machine, Purged};
+use quorate_store::{Command, Head, LeaseTime, Revision, Store};
+
+use crate::copy::check_digest;
+use crate::{BackupError, Catalog, FullCopy, LogChunk, LogEntries, RecoveryTarget, Repository};
+
+/// TTL of a lease that is known only from the keys that were attached to it, in seconds.
+const UNKNOWN_TTL_S: i64 = 60;
+
+/// A restored state, whose long values are in the journal.
+#[derive(Debug)]
+pub struct Restored {
+    /// Has all versions up to the revision of `head`, and possibly later ones.
+    pub machine: Machine,
+    /// The restored revision, with leases and users.
+    pub head: Head,
+    /// Warnings for the operator.
+    pub notes: Vec<String>,
+}
+
+/// Restores a moment, and writes its values to `journal`. Tries other full copies if an object is corrupt.
+///
+/// # Errors
+/// The [`BackupError`] of the first attempt.
+pub fn restore<D: Disk>(
+    repository: &Repository,
+    catalog: &Catalog,
+    target: RecoveryTarget,
+    journal: &mut Journal<D>,
+) -> Result<Restored, BackupError> {
+    let is_before = |copy: &FullCopy| match target {
+        RecoveryTarget::Latest => true,
+        RecoveryTarget::Revision(revision) => copy.point.revision < revision,
+        RecoveryTarget::Time(time) => copy.point.time <= time,
+    };
+    let (before, after) = catalog
+        .copies
+        .split_at(catalog.copies.partition_point(is_before));
+    let mut recovery = Recovery {
+        repository,
+        catalog,
+        target,
+        journal,
+    };
+    let mut errors = Vec::new();
+    let mut loaded = before.iter().rev();
+    let loaded = loaded.find_map(|copy| match recovery.load(copy) {
+        Err(error @ BackupError::Corrupt(..)) => {
+            errors.push(error);
+            None
+        }
+        loaded => Some(loaded),
+    });
+    let mut restored = loaded.map(|machine| recovery.roll_forward(machine?));
+    let is_gap = |result: &mut Result<_, _>| {
+        matches!(
+            result,
+            Err(BackupError::Corrupt(..) | BackupError::NotCovered(_))
+        )
+    };
+    errors.extend(restored.take_if(is_gap).and_then(Result::err));
+    let restored = restored.or_else(|| after.first().map(|copy| recovery.roll_back(copy)));
+    match restored.unwrap_or(Err(BackupError::NoCopy)) {
+        Ok(mut restored) => {
+            errors.retain(|error| matches!(error, BackupError::Corrupt(..)));
+            let notes = errors
+                .iter()
+                .map(|error| format!("used another full copy, because {error}"));
+            restored.notes.extend(notes);
+            Ok(restored)
+        }
+        Err(last) => Err(errors.into_iter().next().unwrap_or(last)),
+    }
+}
+
+struct Recovery<'a, D> {
+    repository: &'a Repository,
+    catalog: &'a Catalog,
+    target: RecoveryTarget,
+    journal: &'a mut Journal<D>,
+}
+
+impl<D: Disk> Recovery<'_, D> {
+    fn load(&mut self, copy: &FullCopy) -> Result<Machine, BackupError> {
+        let (repository, digest) = (self.repository, self.repository.digest_of(copy)?);
+        repository.load_copy(copy, digest, &mut |values| Ok(self.append(values)?))
+    }
+
+    fn append(&mut self, values: &[CopiedValue]) -> Result<Vec<EntryAt>, LogError> {
+        let limit = self.journal.config().longest_entry() as u64;
+        let mut lengths = values
+            .iter()
+            .map(|value| (value.key.len() + value.data.len()) as u64);
+        if let Some(bytes) = lengths.find(|bytes| *bytes > limit) {
+            return Err(LogError::TooLarge { bytes, limit });
+        }
+        let mut places = Vec::with_capacity(values.len());
+        self.journal.append_copies(values, &mut places)?;
+        Ok(places)
+    }
+
+    /// Replays the log after an earlier state.
+    fn roll_forward(&mut self, mut machine: Machine) -> Result<Restored, BackupError> {
+        let chunks = self.catalog.log_after(machine.applied().0);
+        let contents = self.repository.get_all(chunks.iter().map(LogChunk::name));
+        for (chunk, content) in chunks.iter().zip(contents) {
+            let entries = LogEntries::decode(chunk, content?)?;
+            if let Some(revision) = self.replay(&mut machine, chunk, entries)? {
+                return Ok(Restored::at(machine, revision));
+            }
+            while machine.purge(100_000) == Purged::Part {}
+        }
+        let is_at_end = machine.applied().0 == self.catalog.last_index();
+        if !is_at_end || matches!(self.target, RecoveryTarget::Revision(_)) {
+            return Err(BackupError::NotCovered(self.target));
+        }
+        let revision = machine.store().revision();
+        let mut restored = Restored::at(machine, revision);
+        let end = self.catalog.periods().pop();
+        restored.notes.extend(end.map(|(_, end)| {
+            format!("the backup ends with {end}: later writes, if there were any, are missing")
+        }));
+        Ok(restored)
+    }
+
+    /// Applies the new entries of a chunk. Returns the revision of the target once it is reached.
+    fn replay(
+        &mut self,
+        machine: &mut Machine,
+        chunk: &LogChunk,
+        LogEntries { entries, digest }: LogEntries,
+    ) -> Result<Option<Revision>, BackupError> {
+        let (name, applied) = (chunk.name(), machine.applied().0);
+        let entries = self.store(chunk.first, entries)?;
+        let values = DiskValues(self.journal.disk().clone());
+        for entry in entries.into_iter().filter(|entry| entry.index > applied) {
+            // An empty entry has no command, and `apply` reports an invalid one.
+            if let Ok(command) = Command::decode(&entry.data) {
+                if matches!(self.target, RecoveryTarget::Time(time) if command.wall > time) {
+                    return Ok(Some(machine.store().revision()));
+                }
+                if command.time < machine.time() {
+                    return Err(BackupError::corrupt(&name, "its cluster time decreases"));
+                }
+            }
+            let applied = machine.apply(&[entry], &values);
+            applied.map_err(|why| BackupError::corrupt(&name, why))?;
+            if let RecoveryTarget::Revision(revision) = self.target
+                && revision <= machine.store().revision().get()
+            {
+                return self.find_in_history(machine.store()).map(Some);
+            }
+        }
+        digest.map_or(Ok(()), |digest| check_digest(machine, digest, &name))?;
+        Ok(None)
+    }
+
+    /// Writes commands to the journal, because the state will refer to the values in them.
+    fn store(
+        &mut self,
+        first: u64,
+        entries: Vec<(u64, Bytes)>,
+    ) -> Result<Vec<Committed>, LogError> {
+        let records = entries.iter().map(|(_, data)| CopiedValue {
+            key: Bytes::new(),
+            revision: 0,
+            data: data.clone(),
+        });
+        let places = self.append(&Vec::from_iter(records))?;
+        self.journal.sync()?;
+        let entries = (first..).zip(entries).zip(places);
+        let committed = |((index, (term, data)), place)| Committed {
+            index,
+            term,
+            data,
+            place,
+        };
+        Ok(entries.map(committed).collect())
+    }
+
+    /// Takes the keys from the history in a later copy.
+    fn roll_back(&mut self, copy: &FullCopy) -> Result<Restored, BackupError> {
+        let machine = self.load(copy)?;
+        let revision = self.find_in_history(machine.store())?;
+        let mut restored = Restored::at(machine, revision);
+        restored.notes.push(format!(
+            "the keys are from the history in the full copy of {}; users and leases are those of that copy",
+            copy.point
+        ));
+        Ok(restored)
+    }
+
+    /// The revision of the target in a store that has reached it.
+    fn find_in_history(&self, store: &Store) -> Result<Revision, BackupError> {
+        let revision = match self.target {
+            RecoveryTarget::Latest => Some(store.revision()),
+            RecoveryTarget::Revision(revision) => Some(Revision::new(revision)),
+            RecoveryTarget::Time(time) => {
+                let changes = store.changes(store.oldest());
+                let last = changes.take_while(|change| change.wall <= time).last();
+                // Imported changes have no time.
+                last.filter(|change| change.wall.0 > 0)
+                    .map(|change| change.revision)
+            }
+        };
+        let kept = store.oldest().max(Revision::FIRST)..=store.revision();
+        let revision = revision.filter(|revision| kept.contains(revision));
+        revision.ok_or(BackupError::NotCovered(self.target))
+    }
+}
+
+impl Restored {
+    fn at(machine: Machine, revision: Revision) -> Self {
+        let store = machine.store();
+        let mut head = store.begin_walk().head().clone();
+        head.revision = revision;
+        // If a lease has ended since that revision, its keys were deleted or moved to another one.
+        let changed = store.changes(revision.next());
+        let versions = changed.filter_map(|change| store.file_at(&change.key, revision));
+        let mut ended = BTreeSet::from_iter(versions.map(|version| version.expiry.lease()));
+        ended.retain(|id| *id != 0 && !store.leases().contains_key(id));
+        let (ttl_s, ends) = (UNKNOWN_TTL_S, None);
+        head.leases
+            .extend(ended.into_iter().map(|id| LeaseTime { id, ttl_s, ends }));
+        head.leases.sort_by_key(|lease| lease.id);
+        Self {
+            machine,
+            head,
+            notes: Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! The moment to restore, and how times are printed.
+
+use std::fmt;
+use std::time::{Duration, UNIX_EPOCH};
+
+use quorate_store::UnixMs;
+
+/// The moment to restore.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum RecoveryTarget {
+    /// The end of the backup.
+    Latest,
+    /// Directly after the write with this revision.
+    Revision(u64),
+    /// Before the first write that was requested after this time, by the clock of the member that received it.
+    Time(UnixMs),
+}
+
+impl fmt::Display for RecoveryTarget {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Latest => write!(out, "all writes up to the last one"),
+            Self::Revision(revision) => write!(out, "revision {revision}"),
+            Self::Time(time) => rfc3339(*time).fmt(out),
+        }
+    }
+}
+
+pub(crate) fn rfc3339(time: UnixMs) -> impl fmt::Display {
+    const END_OF_9999: u64 = 253_402_300_799_999;
+    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(time.0.min(END_OF_9999)))
+}

@@ -1,0 +1,58 @@
+//! Checks all objects of a repository, and restores its last moment as a trial.
+
+use quorate_log::{Disk, Journal};
+
+use crate::{BackupError, Catalog, LogChunk, RecoveryTarget, Repository, restore};
+
+/// The result of [`verify`].
+#[derive(Debug)]
+pub struct Verified {
+    /// The checked objects.
+    pub catalog: Catalog,
+    /// The revision of the trial restore; 0 if it has failed.
+    pub revision: u64,
+    /// Empty if everything is intact.
+    pub problems: Vec<String>,
+}
+
+/// Rebuilds the state of each full copy, checks each log chunk, and restores the last moment into `journal`.
+///
+/// # Errors
+/// [`BackupError::Store`], [`BackupError::Key`]. Corrupt objects are [`Verified::problems`].
+pub fn verify<D: Disk>(
+    repository: &Repository,
+    journal: &mut Journal<D>,
+) -> Result<Verified, BackupError> {
+    let catalog = repository.catalog()?;
+    let restored = restore(repository, &catalog, RecoveryTarget::Latest, journal);
+    let revision = restored.map(|restored| restored.head.revision.get());
+    let copies = catalog.copies.iter().map(|copy| {
+        let digest = repository.digest_of(copy);
+        let tried = digest.and_then(|digest| repository.try_copy(copy, digest, &|| {}));
+        (copy.point, tried.err())
+    });
+    let chunks = repository.get_all(catalog.log.iter().map(LogChunk::name));
+    let chunks = catalog.log.iter().zip(chunks);
+    let chunks = chunks.map(|(chunk, content)| (chunk.end, content.err()));
+    let mut errors = Vec::new();
+    for (point, error) in copies.chain(chunks) {
+        match error {
+            Some(error @ BackupError::Corrupt(..)) => errors.push((point, error)),
+            Some(error) => return Err(error),
+            None => {}
+        }
+    }
+    // Objects may have expired in the meantime.
+    let oldest = repository.copies()?.first().map(|copy| copy.point);
+    errors.retain(|(point, _)| oldest.is_none_or(|oldest| oldest.time <= point.time));
+    let mut problems = Vec::from_iter(errors.iter().map(|(_, error)| error.to_string()));
+    let revision = revision.unwrap_or_else(|error| {
+        problems.push(format!("the trial restore has failed: {error}"));
+        0
+    });
+    Ok(Verified {
+        catalog,
+        revision,
+        problems,
+    })
+}

@@ -1,0 +1,161 @@
+use std::time::{Duration, UNIX_EPOCH};
+
+use quorate_client::client::Client;
+use quorate_client::failure::Failure;
+use quorate_client::settings::Settings;
+use quorate_proto::etcdserverpb::StatusRequest;
+use quorate_proto::inspect::{BackupCopy, BackupsRequest, BackupsResponse, Member, MembersRequest};
+
+use super::Context;
+use super::doctor::checks;
+use crate::print::{Format, Text, columns, size};
+
+/// Listing and verifying a large backup take much longer than other requests.
+const TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Inspect the continuous backup of servers with --backup-to. To restore it, run `quorate restore`.
+#[derive(clap::Subcommand)]
+pub(crate) enum Backup {
+    /// Print how recent the backup is. The exit code is 1 if it is failing, or not complete yet.
+    Status,
+    /// Print the full copies, and the periods that can be restored.
+    List,
+    /// Check all objects, and restore the last revision as a trial. The member needs space for that in its $TMPDIR.
+    Verify,
+}
+
+impl Backup {
+    pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
+        let cluster = context.inspect(MembersRequest {}).await?;
+        let leader = cluster.members.iter().find(|member| member.is_leader);
+        let findings = checks::backups(&cluster).into_iter();
+        let mut problems = Vec::from_iter(
+            findings.map(|found| format!("{}\n    {}", found.problem, found.action)),
+        );
+        match self {
+            Self::Status => status(context, leader, &mut problems)?,
+            Self::List => return list(context, leader, false).await.map(drop),
+            Self::Verify => {
+                let response = list(context, leader, true).await?;
+                let backup = leader.and_then(|leader| leader.status.as_ref()?.backup.as_ref());
+                let (uploaded, revision) = (
+                    backup.map_or(0, |backup| backup.revision),
+                    response.restored_revision,
+                );
+                problems.extend(response.problems);
+                if (1..uploaded).contains(&revision) {
+                    problems.push(format!("the backup ends with revision {revision}, but the leader has uploaded {uploaded}"));
+                }
+                if problems.is_empty() && matches!(context.print.format, Format::Simple) {
+                    let text = "all objects are intact, and a trial restore has succeeded";
+                    context
+                        .print
+                        .line(format_args!("{text}: revision {revision}"))?;
+                }
+            }
+        }
+        problems
+            .is_empty()
+            .then_some(())
+            .ok_or_else(|| Failure::error(problems.join("\n")))
+    }
+}
+
+/// Prints the contents of the backup. Prefers the leader, which replaces a backup that it finds damaged.
+async fn list(
+    context: &Context,
+    leader: Option<&Member>,
+    verify: bool,
+) -> Result<BackupsResponse, Failure> {
+    let mut settings = context.client.settings.clone();
+    if let Some(leader) = leader {
+        let direct = Settings {
+            endpoints: leader.client_urls.clone(),
+            ..settings.clone()
+        };
+        // Its URLs may be unreachable from here, or lead to another server.
+        let header = async {
+            Client::new(direct.clone())
+                .ok()?
+                .read(StatusRequest {})
+                .await
+                .ok()?
+                .header
+        };
+        if header
+            .await
+            .is_some_and(|header| header.member_id == leader.id)
+        {
+            settings = direct;
+        }
+    }
+    let client = Client::new(Settings {
+        command_timeout: TIMEOUT,
+        ..settings
+    })?;
+    let response = client.request(BackupsRequest { verify }, false).await?;
+    context
+        .print
+        .response(&response, |out| show(&response, out))?;
+    Ok(response)
+}
+
+fn status(
+    context: &Context,
+    leader: Option<&Member>,
+    problems: &mut Vec<String>,
+) -> Result<(), Failure> {
+    let leader = leader.and_then(|leader| Some((&leader.name, leader.status.as_ref()?)));
+    let no_leader = || Failure::error("there is no leader, and only a leader writes backups");
+    let (name, status) = leader.ok_or_else(no_leader)?;
+    let Some(backup) = &status.backup else {
+        let why =
+            format!("the leader {name} writes no backups: start all members with --backup-to");
+        return Err(Failure::error(why));
+    };
+    if problems.is_empty() && backup.complete_at == 0 {
+        problems.push("the backup is not complete yet".to_owned());
+    }
+    context.print.response(backup, |out| {
+        let not = if backup.is_encrypted { "" } else { "not " };
+        out.line(format_args!(
+            "{name} writes to {}, {not}encrypted",
+            backup.url
+        ));
+        if backup.complete_at > 0 {
+            let age_s = status.clock.saturating_sub(backup.complete_at) / 1_000;
+            let (revision, copied_at) = (backup.revision, time(backup.copied_at));
+            out.line(format_args!(
+                "complete up to revision {revision}, {age_s} s ago"
+            ));
+            out.line(format_args!(
+                "last full copy: {copied_at}, verified by a trial restore"
+            ));
+        }
+    })
+}
+
+fn show(response: &BackupsResponse, out: &mut Text) {
+    out.line(columns(&response.copies, row).trim_end());
+    for period in &response.periods {
+        let (first, last) = (period.first_revision, period.last_revision);
+        let (from, to) = (time(period.first_at), time(period.last_at));
+        out.line(format_args!(
+            "restorable: revision {first} ({from}) to revision {last} ({to})"
+        ));
+    }
+}
+
+fn row(copy: &BackupCopy) -> Vec<(&'static str, String)> {
+    vec![
+        ("FULL COPY", time(copy.taken_at)),
+        ("REVISION", copy.revision.to_string()),
+        ("SIZE", size(copy.bytes)),
+        // BACKUP-2
+        ("TRIAL RESTORE", "passed when taken".to_owned()),
+    ]
+}
+
+fn time(unix_ms: u64) -> String {
+    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(unix_ms)).to_string()
+}

@@ -1,0 +1,226 @@
+//! Continuous backups: the leader uploads its applied entries every second, and a full copy at an interval.
+//!
+//! Uploads run on threads of their own. The driver only records where the applied entries are in the log ([`Backlog`]),
+//! so a slow or unreachable repository never delays a write. Followers record them too, so that a new leader can continue.
+//!
+//! Source: docs/decisions/014-backups.md.
+
+mod backlog;
+mod full;
+mod upload;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use quorate_backup::{BackupError, Location, Verified};
+use quorate_log::{Identity, Journal, LogError};
+use quorate_proto::inspect::BackupStatus;
+use quorate_store::{UnixMs, ValueError};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use crate::config::BackupConfig;
+use crate::disk::FsDisk;
+use crate::{Node, Unavailable, wall_clock};
+pub(crate) use backlog::Backlog;
+use full::Copier;
+use upload::Uploader;
+
+/// Pause between uploads of the log.
+const UPLOAD_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for the last upload when the member stops.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// An upload that takes longer is reported as a failure.
+const STALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// A lasting failure is logged at this interval.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The backup state of a member.
+#[derive(Default)]
+pub(crate) struct Backups {
+    backlog: Mutex<Backlog>,
+    progress: Mutex<Progress>,
+}
+
+#[derive(Default)]
+struct Progress {
+    status: BackupStatus,
+    /// When the upload in progress began.
+    busy_since: Option<Instant>,
+    /// Later writes may not be restorable from full copies up to this time.
+    damaged_at: UnixMs,
+}
+
+/// The thread that uploads the log.
+pub(crate) struct BackupThread {
+    stop: mpsc::Sender<()>,
+    ended: oneshot::Receiver<()>,
+}
+
+/// Why an upload has failed. It is retried.
+#[derive(Debug, thiserror::Error)]
+enum UploadError {
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+    #[error(transparent)]
+    Value(#[from] ValueError),
+    #[error(transparent)]
+    Unavailable(#[from] Unavailable),
+    #[error("backups have stopped until the next start: see the panic in the log")]
+    Panicked,
+    #[error("entries were removed from the log before they were uploaded")]
+    Behind,
+    #[error("this member is no longer the leader")]
+    NotLeader,
+}
+
+impl Backups {
+    pub(crate) fn backlog(&self) -> MutexGuard<'_, Backlog> {
+        self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Makes the leader take a new full copy.
+    fn note_damage(&self) {
+        self.progress().damaged_at = wall_clock();
+    }
+}
+
+impl BackupThread {
+    /// Returns `None` if backups are disabled.
+    pub(crate) fn start(node: &Node) -> Option<Self> {
+        let config = node.config().backup.clone()?;
+        let ((stop, stopping), (end, ended)) = (mpsc::channel(), oneshot::channel());
+        let (node, runtime) = (node.clone(), Handle::current());
+        std::thread::spawn(move || {
+            if catch_unwind(AssertUnwindSafe(|| {
+                run(&node, &config, &runtime, &stopping)
+            }))
+            .is_err()
+            {
+                report(&node, Some(&UploadError::Panicked), &mut None);
+            }
+            drop(end);
+        });
+        Some(Self { stop, ended })
+    }
+
+    /// Uploads the remaining entries.
+    pub(crate) async fn stop(self) {
+        drop(self.stop);
+        if tokio::time::timeout(STOP_TIMEOUT, self.ended)
+            .await
+            .is_err()
+        {
+            tracing::warn!("stopping before the last writes are backed up");
+        }
+    }
+}
+
+fn run(node: &Node, config: &BackupConfig, runtime: &Handle, stopping: &Receiver<()>) {
+    let mut copier = Copier::new(node, config, runtime);
+    let (mut uploader, mut logged) = (None, None::<Instant>);
+    let mut pause = node.config().heartbeat_interval;
+    while stopping.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+        if !node.writes_backups() {
+            upload_rest(uploader.take());
+            node.0.backups.progress().status.error.clear();
+            continue;
+        }
+        pause = UPLOAD_INTERVAL;
+        let resume = || Uploader::resume(node, &config.location, runtime);
+        node.0.backups.progress().busy_since = Some(Instant::now());
+        let uploaded = uploader
+            .take()
+            .map_or_else(resume, Ok)
+            .and_then(|mut uploader| {
+                if copier.collect() || uploader.next_check <= Instant::now() {
+                    uploader.check()?;
+                }
+                uploader.upload()?;
+                copier.maybe_start(uploader.copy());
+                Ok(uploader)
+            });
+        node.0.backups.progress().busy_since = None;
+        let error = uploaded.as_ref().err().or(copier.error());
+        report(node, error, &mut logged);
+        uploader = uploaded.ok();
+    }
+    upload_rest(uploader);
+}
+
+/// Uploads the last entries of a former leader, because the next one may stop before its first upload.
+fn upload_rest(uploader: Option<Uploader<'_>>) {
+    if let Some(Err(error)) = uploader.map(|mut uploader| uploader.upload()) {
+        tracing::warn!(%error, "could not back up the last writes");
+    }
+}
+
+/// `logged` is when the current failure was last logged.
+fn report(node: &Node, error: Option<&UploadError>, logged: &mut Option<Instant>) {
+    node.0.backups.progress().status.error = error.map(ToString::to_string).unwrap_or_default();
+    match error {
+        Some(error) if logged.is_none_or(|at| at.elapsed() > LOG_INTERVAL) => {
+            tracing::error!(%error, "cannot write the backup");
+            *logged = Some(Instant::now());
+        }
+        None if logged.take().is_some() => tracing::info!("backups have resumed"),
+        Some(_) | None => {}
+    }
+}
+
+impl Node {
+    /// The state of the backup when this member last wrote it; `None` if backups are disabled.
+    pub fn backup_status(&self) -> Option<BackupStatus> {
+        let location = &self.config().backup.as_ref()?.location;
+        let progress = self.0.backups.progress();
+        let mut status = BackupStatus {
+            url: location.url.clone(),
+            is_encrypted: location.key_file.is_some(),
+            ..progress.status.clone()
+        };
+        let busy = progress
+            .busy_since
+            .map_or(Duration::ZERO, |since| since.elapsed());
+        if status.error.is_empty() && busy > STALL_TIMEOUT {
+            status.error = format!("no upload has finished for {} s", busy.as_secs());
+        }
+        Some(status)
+    }
+
+    /// Verifies a backup, with a trial restore into a temporary directory. After a problem, a leader takes a full copy. Blocks.
+    ///
+    /// # Errors
+    /// As [`quorate_backup::verify`], and those of the directory.
+    pub fn verify_backup(&self, location: &Location) -> Result<Verified, BackupError> {
+        let directory = tempfile::tempdir();
+        let directory =
+            directory.map_err(|error| BackupError::File(std::env::temp_dir(), error))?;
+        let disk = FsDisk::open(directory.path()).map_err(LogError::from)?;
+        let config = quorate_log::Config::default();
+        let identity = Identity::create(&disk, config, crate::random(), 0, 0)?;
+        let (mut journal, _) = Journal::open(disk, identity.directory, config, None)?;
+        let verified = quorate_backup::verify(&location.open()?, &mut journal)?;
+        if !verified.problems.is_empty() {
+            self.0.backups.note_damage();
+        }
+        Ok(verified)
+    }
+
+    fn writes_backups(&self) -> bool {
+        let id = self.member_id();
+        let own = self
+            .machine()
+            .store()
+            .members()
+            .get(&id)
+            .map(|own| own.storage);
+        let is_published = own == Some(self.storage_id());
+        is_published && self.status().leader == Some(id) && self.admit().is_ok()
+    }
+}

@@ -1,0 +1,108 @@
+//! The settings of `--backup-to`, and the arguments of `quorate restore`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use chrono::DateTime;
+use clap::Parser;
+use quorate_backup::{Location, RecoveryTarget};
+use quorate_node::config::BackupConfig;
+use quorate_proto::duration;
+use quorate_store::UnixMs;
+
+use super::settings::Settings;
+use super::util::Restore;
+use super::{SettingError, invalid};
+
+/// Make a data directory from a continuous backup (--backup-to), at any of its revisions or times.
+///
+/// For a cluster, run this for each member, with the same --at and --initial-cluster. The new cluster needs an empty location
+/// for its own backups.
+#[derive(Clone, Debug, Eq, Parser, PartialEq)]
+#[command(
+    name = "quorate restore",
+    bin_name = "quorate restore",
+    disable_version_flag = true
+)]
+pub struct RestoreBackup {
+    /// The location of the backup, as given to --backup-to. Credentials are read from the same variables.
+    #[arg(long, value_name = "URL")]
+    from: String,
+    /// The key, if the backup is encrypted.
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "ETCD_BACKUP_KEY_FILE",
+        hide_env_values = true
+    )]
+    backup_key_file: Option<PathBuf>,
+    /// A revision, or a time such as 2026-12-24T18:30:00Z or 2026-12-24T19:30:00+01:00.
+    #[arg(long, value_name = "TIME|REVISION", default_value = "latest", value_parser = target)]
+    pub at: RecoveryTarget,
+    /// Only print the periods that can be restored.
+    #[arg(long, conflicts_with = "at")]
+    pub list: bool,
+    /// The new member.
+    #[command(flatten)]
+    pub member: Restore,
+}
+
+impl RestoreBackup {
+    /// The backup to read.
+    pub fn location(&self) -> Location {
+        Location {
+            url: self.from.clone(),
+            key_file: self.backup_key_file.clone(),
+        }
+    }
+}
+
+fn target(text: &str) -> Result<RecoveryTarget, &'static str> {
+    let time = DateTime::parse_from_rfc3339(text).ok();
+    let time = time.and_then(|time| u64::try_from(time.timestamp_millis()).ok());
+    match (text.parse::<i64>(), time) {
+        _ if text == "latest" => Ok(RecoveryTarget::Latest),
+        (Ok(revision @ 1..), _) => Ok(RecoveryTarget::Revision(revision.unsigned_abs())),
+        (_, Some(time)) => Ok(RecoveryTarget::Time(UnixMs(time))),
+        _ => Err("expected a revision from 1, or a time with a zone, such as 2026-12-24T18:30:00Z"),
+    }
+}
+
+/// Returns `None` if backups are disabled.
+pub(super) fn read(settings: &mut Settings) -> Result<Option<BackupConfig>, SettingError> {
+    let Some(url) = settings.optional("backup-to") else {
+        let options = ["backup-key-file", "backup-interval", "backup-retention"];
+        settings.warn_without("backup-to", &options);
+        return Ok(None);
+    };
+    let duration = |name| match u64::try_from(duration::parse_ns(settings.text(name))?) {
+        Ok(ns) => Ok(Duration::from_nanos(ns)),
+        Err(_) => invalid(format!("--{name} must not be negative")),
+    };
+    let (interval, retention) = (duration("backup-interval")?, duration("backup-retention")?);
+    if interval < Duration::from_secs(1) {
+        return invalid("--backup-interval must be at least 1s");
+    }
+    let key_file = settings.optional("backup-key-file");
+    Ok(Some(BackupConfig {
+        location: Location { url, key_file },
+        interval,
+        retention: (!retention.is_zero()).then_some(retention),
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_target_is_a_revision_or_a_time_with_a_zone() {
+        assert_eq!(target("7"), Ok(RecoveryTarget::Revision(7)));
+        for text in ["1970-01-01T00:00:01.5Z", "1970-01-01 01:00:01.500+01:00"] {
+            assert_eq!(target(text), Ok(RecoveryTarget::Time(UnixMs(1_500))));
+        }
+        for text in ["0", "-1", "2026-12-24T18:30:00", "1969-01-01T00:00:00Z", ""] {
+            assert!(target(text).is_err(), "{text}");
+        }
+    }
+}
