@@ -28,6 +28,7 @@ mod snapshot;
 mod top;
 mod txn;
 mod undo;
+mod upgrade;
 mod user;
 mod watch;
 mod words;
@@ -130,6 +131,8 @@ pub(crate) enum Command {
     MakeMirror(make_mirror::MakeMirror),
     #[command(subcommand, alias = "do")]
     Downgrade(downgrade::Downgrade),
+    #[command(subcommand)]
+    Upgrade(upgrade::Upgrade),
     Doctor(doctor::Doctor),
     Top(top::Top),
     Du(du::Du),
@@ -190,6 +193,7 @@ impl Command {
             Self::Backup(backup) => backup.run(context).await,
             Self::MakeMirror(mirror) => mirror.run(context).await,
             Self::Downgrade(downgrade) => downgrade.run(context).await,
+            Self::Upgrade(upgrade) => upgrade.run(context).await,
             Self::Doctor(doctor) => doctor.run(context).await,
             Self::Top(top) => top.run(context).await,
             Self::Du(du) => du.run(context).await,

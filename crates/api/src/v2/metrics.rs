@@ -66,6 +66,7 @@ fn member(out: &mut Text, node: &Node) {
     out.gauge("etcd_server_is_leader", u8::from(is_leader));
     out.gauge("etcd_server_is_learner", u8::from(node.has_no_vote()));
     out.gauge("quorate_raft_term", status.term);
+    out.gauge("quorate_data_format", node.machine().format());
     out.gauge("quorate_quarantined", u8::from(node.quarantine().is_some()));
     let is_receiving = u8::from(node.is_receiving());
     out.gauge("etcd_server_snapshot_apply_in_progress_total", is_receiving);

@@ -35,7 +35,7 @@ impl Doctor {
 }
 
 /// Also returns why the checks that need Quorate are not possible.
-async fn collect(client: &Client) -> Result<(Cluster, Option<String>), Failure> {
+pub(super) async fn collect(client: &Client) -> Result<(Cluster, Option<String>), Failure> {
     // Not linearizable, because there may be no leader.
     let known = members(client, true).await?.members;
     let members = join_all(known.into_iter().map(|member| ask(client, member))).await;

@@ -3,15 +3,17 @@
 //! Each restarted member leads for a while, so that each version replicates to the other.
 
 use std::path::Path;
-use std::time::Instant;
+use std::process::Command;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use fastrand::Rng;
 use quorate_model::check::Counts;
 
 use super::clients::Load;
 use super::members::Cluster;
 use super::round::{self, Busy};
+use crate::{member, released, rust_checks, tools};
 
 /// Number of state comparisons to wait for. Members compare their states about once per election timeout.
 const COMPARISONS: u32 = 3;
@@ -22,14 +24,17 @@ pub(super) async fn run(
     (old, new): (&Path, &Path),
     rng: &mut Rng,
 ) -> Result<Counts> {
+    let ctl = rust_checks::build_clients()?.join("quoratectl");
     let load = Load {
         calm: cluster.setup.election * COMPARISONS,
         ..Load::default()
     };
     let busy = Busy::start(&cluster, Instant::now(), load, rng).await?;
-    for server in [new, old] {
+    let versions = [env!("CARGO_PKG_VERSION"), &released::NEWEST[..7]];
+    for (server, version) in [new, old].into_iter().zip(versions) {
         server.clone_into(&mut cluster.setup.server);
         for member in 0..cluster.len() {
+            check(&ctl, &cluster, version, member)?;
             let what = format!("m{member} restarted as {}", server.display());
             let replaced = replace(&mut cluster, member, load).await;
             replaced.with_context(|| what.clone())?;
@@ -38,6 +43,30 @@ pub(super) async fn run(
     }
     let history = busy.finish(&cluster, rng).await?;
     round::judge(&history, &cluster)
+}
+
+/// Waits until `quoratectl upgrade check` allows the next restart. It must list all members except the `changed` ones.
+fn check(ctl: &Path, cluster: &Cluster, version: &str, changed: usize) -> Result<()> {
+    let mut command = Command::new(ctl);
+    command.args([
+        "--endpoints",
+        &member::url(cluster.endpoints[0].client_port),
+    ]);
+    command.args(["upgrade", "check", version]);
+    let mut text = String::new();
+    let allowed = tools::wait_for("successful check", Duration::from_secs(30), || {
+        let output = command.output()?;
+        text = String::from_utf8(output.stdout)?;
+        Ok(output.status.success().then_some(()))
+    });
+    print!("{text}");
+    allowed?;
+    let is_right = |member| text.contains(&format!("m{member}")) == (member >= changed);
+    ensure!(
+        (0..cluster.len()).all(is_right),
+        "the check lists other members"
+    );
+    Ok(())
 }
 
 async fn replace(cluster: &mut Cluster, member: usize, load: Load) -> Result<()> {

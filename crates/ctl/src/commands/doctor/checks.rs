@@ -25,6 +25,8 @@ const MAX_SYNC_S: f64 = 0.016;
 const MIN_SYNCS: f64 = 1_000.0;
 /// As in the server, which logs a warning.
 const MAX_CLOCK_MS: u64 = 1_000;
+/// A member that is further behind is catching up. Less is normal under load, since members are not asked at once.
+const MAX_ENTRIES_BEHIND: u64 = 10_000;
 const MIN_CERTIFICATE_DAYS: i64 = 30;
 const MIN_FREE_BYTES: u64 = 1 << 30;
 /// Part of the quota that should be free.
@@ -101,7 +103,34 @@ impl Cluster {
         ];
         let all = all.into_iter().flatten().chain(self.alarms());
         let all = all.chain(each).chain(inspected).chain(self.differences());
-        all.collect()
+        all.chain(backups(&self.inspected)).collect()
+    }
+
+    /// The problems with which the restart of a member could cause an outage.
+    pub(crate) fn check_before_restart(&self) -> Vec<Finding> {
+        let each = self.members.iter().flat_map(|member| {
+            [
+                self.never_started(member),
+                does_not_respond(member),
+                self.catching_up(member),
+            ]
+        });
+        let all = [self.different_clusters(), self.no_leader()]
+            .into_iter()
+            .chain(each);
+        all.flatten().chain(self.alarms()).collect()
+    }
+
+    fn catching_up(&self, member: &Member) -> Option<Finding> {
+        let statuses = self.members.iter().flat_map(|member| &member.status);
+        let committed = statuses.map(|status| status.raft_index).max()?;
+        let status = member.status.as_ref().ok()?;
+        let is_behind = committed.saturating_sub(status.raft_applied_index) > MAX_ENTRIES_BEHIND;
+        let is_quarantined = member.metrics.total("quorate_quarantined") == Some(1.0);
+        (is_behind || is_quarantined || status.leader == 0).then(|| {
+            let problem = format!("{} is catching up, or knows no leader", member.name());
+            finding("members", problem, "wait, or read its log")
+        })
     }
 
     fn name(&self, id: u64) -> String {

@@ -1,0 +1,240 @@
+//! Checks whether a cluster can change to another version, one member at a time, and back.
+//!
+//! Versions can be mixed freely, but each reads only data up to its own command format (docs/formats/command.md).
+
+use quorate_client::failure::Failure;
+use serde_json::json;
+
+use super::Context;
+use super::doctor::checks::{Cluster, Member};
+use crate::print::Format;
+
+/// A released version.
+#[derive(Clone, Copy)]
+pub(crate) struct Release {
+    version: &'static str,
+    /// The newest command format that it reads.
+    format: u32,
+    /// The features that need this format.
+    features: &'static str,
+}
+
+/// All releases, oldest first. The last one is this program's.
+const RELEASES: [Release; 2] = [
+    Release {
+        version: "714a65a",
+        format: 1,
+        features: "keys and members",
+    },
+    Release {
+        version: "0.1.0",
+        format: 3,
+        features: "users or `quorate migrate`",
+    },
+];
+
+/// Prepare a change of the servers' version.
+#[derive(clap::Subcommand)]
+pub(crate) enum Upgrade {
+    /// Check whether the members can change to a version one at a time, and back. Prints their order.
+    ///
+    /// The exit code is 1 if no member should be restarted now. Run it again after each member.
+    Check {
+        /// A newer or older version of Quorate, up to that of this program.
+        #[arg(default_value = env!("CARGO_PKG_VERSION"), value_parser = release)]
+        version: Release,
+    },
+}
+
+fn release(version: &str) -> Result<Release, String> {
+    let version = version.trim_start_matches('v');
+    let found = RELEASES
+        .into_iter()
+        .find(|release| release.version == version);
+    found.ok_or_else(|| {
+        let known = RELEASES.map(|release| release.version).join(", ");
+        format!("this program knows the versions {known}; for a later one, use its quoratectl")
+    })
+}
+
+impl Upgrade {
+    pub(super) async fn run(self, Context { client, print }: &Context) -> Result<(), Failure> {
+        let Self::Check { version: target } = self;
+        let (cluster, _) = super::doctor::collect(client).await?;
+        let obstacles = obstacles(&cluster, target);
+        let (order, notes) = (order(&cluster, target), notes(&cluster, target));
+        let version = target.version;
+        print.line(match print.format {
+            Format::Json => {
+                json!({"version": version, "obstacles": obstacles, "order": order, "notes": notes})
+                    .to_string()
+            }
+            Format::Simple if !obstacles.is_empty() => format!(
+                "do not change to {version} now:\n  {}",
+                obstacles.join("\n  ")
+            ),
+            Format::Simple if order.is_empty() => format!("all members run {version}"),
+            Format::Simple => format!(
+                "change to {version} in this order: {}\n  {}",
+                order.join(", "),
+                notes.join("\n  ")
+            ),
+            Format::Fields | Format::Table | Format::Protobuf => return Err(print.unsupported()),
+        })?;
+        obstacles.is_empty().then_some(()).ok_or(Failure::exit(1))
+    }
+}
+
+/// The release that a member runs; `None` for etcd and for later versions.
+fn running(member: &Member) -> Option<Release> {
+    let (version, _) = member
+        .metrics
+        .by("quorate_build_info", "version")
+        .pop_first()?;
+    // The first release has the version number of the second one, but not this metric.
+    let is_first = member.metrics.total("quorate_data_format").is_none();
+    is_first
+        .then_some(RELEASES[0])
+        .or_else(|| release(version).ok())
+}
+
+fn obstacles(cluster: &Cluster, target: Release) -> Vec<String> {
+    let findings = cluster.check_before_restart().into_iter();
+    let findings = findings.map(|found| format!("{}: {}", found.problem, found.action));
+    let responding = cluster
+        .members
+        .iter()
+        .filter(|member| member.status.is_ok());
+    let unfit = responding.filter_map(|member| {
+        let name = member.name();
+        let Some(running) = running(member) else {
+            return Some(format!(
+                "{name} runs an unknown version: use its quoratectl, or `quorate migrate` if it is an etcd"
+            ));
+        };
+        let format = member.metrics.total("quorate_data_format").map_or(running.format, |format| format as u32);
+        (format > target.format).then(|| format!(
+            "{} cannot read the data of {name}: the cluster was created by a later version, or has used its features",
+            target.version
+        ))
+    });
+    findings.chain(unfit).collect()
+}
+
+/// The members that do not run `target` yet. The leader comes last, so that it changes only once.
+fn order(cluster: &Cluster, target: Release) -> Vec<String> {
+    let mut members = Vec::from_iter(&cluster.members);
+    members
+        .retain(|member| running(member).is_none_or(|release| release.version != target.version));
+    let leads = |member: &Member| {
+        member
+            .status
+            .as_ref()
+            .is_ok_and(|status| status.leader == member.member.id)
+    };
+    members.sort_by_key(|member| (leads(member), member.name()));
+    members.into_iter().map(Member::name).collect()
+}
+
+fn notes(cluster: &Cluster, target: Release) -> Vec<String> {
+    let releases = cluster.members.iter().filter_map(running);
+    let oldest = releases
+        .map(|release| release.format)
+        .min()
+        .unwrap_or(target.format);
+    let newer = RELEASES
+        .iter()
+        .filter(|release| (oldest + 1..=target.format).contains(&release.format));
+    let back = match Vec::from_iter(newer.map(|release| release.features)).join(", ") {
+        features if features.is_empty() => "you can go back at any time".to_owned(),
+        features => format!(
+            "you can go back until all members are upgraded and the cluster uses {features}"
+        ),
+    };
+    let voters = cluster
+        .members
+        .iter()
+        .filter(|member| !member.member.is_learner);
+    let availability = match voters.count() {
+        ..3 => {
+            "the cluster is unavailable during each restart, because it has fewer than 3 voting members"
+        }
+        _ => "the cluster stays available",
+    };
+    vec![availability.to_owned(), back]
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::etcdserverpb::{self, StatusResponse};
+
+    use super::*;
+    use crate::metrics::Metrics;
+
+    const OLD: &str = "quorate_build_info{version=\"0.1.0\"} 1";
+
+    fn new(format: u32) -> String {
+        format!("{OLD}\nquorate_data_format {format}")
+    }
+
+    /// Members with these metrics, of which m1 leads.
+    fn cluster(metrics: &[&str]) -> Cluster {
+        let member = |(id, metrics): (u64, &&str)| Member {
+            member: etcdserverpb::Member {
+                id,
+                name: format!("m{id}"),
+                ..Default::default()
+            },
+            status: Ok(StatusResponse {
+                leader: 1,
+                ..Default::default()
+            }),
+            metrics: Metrics::parse(metrics),
+        };
+        Cluster {
+            endpoints: Vec::new(),
+            members: (1..).zip(metrics).map(member).collect(),
+            inspected: Default::default(),
+            alarms: Ok(Vec::new()),
+            has_users: false,
+        }
+    }
+
+    #[test]
+    fn this_version_is_the_last_release() {
+        let [.., last] = RELEASES;
+        assert_eq!(last.version, env!("CARGO_PKG_VERSION"));
+        let specified = format!("Format version {}.", last.format);
+        assert!(include_str!("../../../../docs/formats/command.md").contains(&specified));
+    }
+
+    #[test]
+    fn a_mixed_cluster_can_go_in_both_directions() {
+        let mixed = cluster(&[OLD, &new(1), OLD]);
+        assert!(
+            RELEASES
+                .iter()
+                .all(|target| obstacles(&mixed, *target).is_empty())
+        );
+        assert_eq!(order(&mixed, RELEASES[1]), ["m3", "m1"]);
+        assert_eq!(order(&mixed, RELEASES[0]), ["m2"]);
+        assert!(notes(&mixed, RELEASES[1])[1].contains("uses users"));
+        assert!(notes(&cluster(&[OLD]), RELEASES[1])[0].contains("unavailable"));
+    }
+
+    #[test]
+    fn newer_data_and_unhealthy_members_are_obstacles() {
+        let mut cluster = cluster(&[&new(2), "", OLD, OLD]);
+        cluster.members[2].status = Err("refused".to_owned());
+        cluster.members[0].status.as_mut().unwrap().raft_index = 1_000_000;
+        let found = obstacles(&cluster, RELEASES[0]).join("\n");
+        for text in [
+            "data of m1",
+            "m2 runs an unknown",
+            "m3 does not respond",
+            "m4 is catching up",
+        ] {
+            assert!(found.contains(text), "{found}");
+        }
+    }
+}
