@@ -18,6 +18,7 @@ mod clients;
 mod cluster;
 mod conformance;
 mod console;
+mod consumers;
 mod damage;
 mod dist;
 mod etcd_client;

@@ -7,6 +7,7 @@ use anyhow::Result;
 
 use crate::applications::{self, fleet, reboots};
 use crate::cluster::{self, Program};
+use crate::consumers::{self, Consumer};
 use crate::rust_checks::ServerArg;
 use crate::{backup, bulk, damage, fuzz, history, sim};
 
@@ -14,8 +15,16 @@ use crate::{backup, bulk, damage, fuzz, history, sim};
 #[derive(clap::Args)]
 pub(crate) struct Soak {
     /// Run only this part.
-    #[arg(long)]
+    part: Option<Part>,
+    /// The same as PART.
+    #[arg(long, conflicts_with = "part")]
     only: Option<Part>,
+    /// With `systems`: run only these, separated by commas.
+    #[arg(value_delimiter = ',')]
+    systems: Vec<Consumer>,
+    /// With `systems`: the etcd to compare with, up to 3.5. Default: Debian's.
+    #[arg(long)]
+    with: Option<PathBuf>,
     /// Seconds to fuzz each decoder; 0 to skip.
     #[arg(long, default_value_t = 60)]
     fuzz_seconds: u64,
@@ -58,6 +67,8 @@ enum Part {
     Reboots,
     /// Machines that share work, for five minutes.
     Fleet,
+    /// Kubernetes, Patroni and other systems, on Quorate and on etcd.
+    Systems,
     /// A server whose history grows by over a hundred thousand changes per second.
     History,
     /// A server with many gigabytes of values.
@@ -66,7 +77,7 @@ enum Part {
 
 impl Soak {
     fn wants(&self, part: Part) -> bool {
-        self.only.is_none_or(|only| only == part)
+        self.part.or(self.only).is_none_or(|only| only == part)
     }
 
     pub(crate) fn run(self) -> Result<ExitCode> {
@@ -100,6 +111,13 @@ impl Soak {
         }
         if self.wants(Part::Fleet) {
             println!("{}", fleet::run(&self.server.or_build()?, lasts, seed)?);
+        }
+        if self.wants(Part::Systems) {
+            consumers::soak(
+                &self.server.or_build()?,
+                self.with.as_deref(),
+                &self.systems,
+            )?;
         }
         if self.wants(Part::History) {
             println!("{}", history::check(&self.server.or_build()?)?);

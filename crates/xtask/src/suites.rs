@@ -10,8 +10,8 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use crate::tools::Skipped;
 use crate::{
     applications, architecture, backup, bad_input, book, bootstrap, clients, cluster, conformance,
-    console, damage, etcd_client, etcdctl, events, examples, full_disk, migrate, monitoring,
-    packages, python, rust_checks, sim, snapshot, tls,
+    console, consumers, damage, etcd_client, etcdctl, events, examples, full_disk, migrate,
+    monitoring, packages, python, rust_checks, sim, snapshot, tls,
 };
 
 /// A part of `cargo xtask test`.
@@ -77,6 +77,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("backup", 120, backup::suite,
         "A cluster backs up to MinIO while both are killed, and is restored to random revisions and times."),
     suite("tls", 60, tls::suite, "curl, openssl and etcdctl over TLS, with certificates that change."),
+    suite("kubernetes", 150, consumers::suite, "The API server of Kubernetes runs on three members, which are killed."),
     suite("monitoring", 60, monitoring::suite,
         "Prometheus evaluates the alert rules and the dashboard's queries on a cluster of three."),
     suite("book", 30, |_| book::suite(), "The documentation is built as a book, without broken links."),

@@ -1,0 +1,145 @@
+"""Other users of etcd. Each function starts one, and returns functions that write a number, read it, and restart the system."""
+
+import statistics
+import time
+
+import dns.message
+import dns.query
+import requests
+from tooz import coordination
+
+from harness import Database, Process, wait_for, write_json
+
+
+def check(program, start):
+    database = Database(program)
+    write, read, restart = start(database)
+    delays = []
+
+    def change(step):
+        """What was written before is still there, and new writes arrive."""
+        for number in range(len(delays)):
+            wait_for(f"item {number}", lambda: read(number) == str(number))
+        for number in range(len(delays), len(delays) + 5):
+            began = time.monotonic()
+            wait_for("write", lambda: write(number) or True)
+            wait_for(f"item {number}", lambda: read(number) == str(number))
+            delays.append(time.monotonic() - began)
+        print(" ", step)
+
+    change("start")
+    restart()
+    change("restart")
+    with database.without(database.leader()):
+        change("failover")
+    database.restart()
+    change("restart of the database")
+    return {"write and read: median, ms": 1000 * statistics.median(delays), **database.usage()}
+
+
+def http(method, url, **options):
+    response = requests.request(method, f"http://127.0.0.1:{url}", timeout=10, **options)
+    response.raise_for_status()
+    return response
+
+
+def coredns(database):
+    """Serves SRV records."""
+    with open("Corefile", "w") as file:
+        file.write(f"test:5353 {{\nbind 127.0.0.1\netcd {{\nendpoint {' '.join(database.urls)}\n}}\n}}\n")
+
+    def write(number):
+        database.etcdctl("put", f"/skydns/test/s{number}", f'{{"host": "127.0.0.1", "port": {1000 + number}}}')
+
+    def read(number):
+        response = dns.query.udp(dns.message.make_query(f"s{number}.test", "SRV"), "127.0.0.1", timeout=2, port=5353)
+        return str(response.answer[0][0].port - 1000)
+
+    return write, read, Process("coredns", "coredns").restart
+
+
+def traefik(database):
+    """Watches its routes. Each one adds its number to the responses."""
+    process = Process(
+        "traefik", "traefik", f"--providers.etcd.endpoints={','.join(database.hosts)}", "--providers.providersThrottleDuration=1ms",
+        "--entryPoints.web.address=127.0.0.1:8000", "--ping.manualRouting", "--global.checkNewVersion=false")
+
+    def write(number):
+        for key, value in [
+            (f"middlewares/m{number}/headers/customResponseHeaders/Number", str(number)),
+            (f"routers/r{number}/middlewares/0", f"m{number}"),
+            (f"routers/r{number}/service", "ping@internal"),
+            (f"routers/r{number}/rule", f"Path(`/{number}`)"),
+        ]:
+            database.etcdctl("put", f"traefik/http/{key}", value)
+
+    return write, lambda number: http("GET", f"8000/{number}").headers["Number"], process.restart
+
+
+def vault(database):
+    """Stores its secrets, and the lock of the active server."""
+    settings = write_json("vault.json", {
+        "storage": {"etcd": {"address": ",".join(database.urls), "etcd_api": "v3", "ha_enabled": "true"}},
+        "listener": {"tcp": {"address": "127.0.0.1:8200", "tls_disable": True}},
+        "api_addr": "http://127.0.0.1:8200", "disable_mlock": True, "disable_cache": True,
+    })
+    process = Process("vault", "vault", "server", f"-config={settings}")
+    secrets = wait_for("Vault", lambda: http("PUT", "8200/v1/sys/init", json={"secret_shares": 1, "secret_threshold": 1}).json())
+
+    def call(method, path, **body):
+        return http(method, f"8200/v1/{path}", json=body, headers={"X-Vault-Token": secrets["root_token"]})
+
+    def unseal():
+        wait_for("unsealed Vault", lambda: call("PUT", "sys/unseal", key=secrets["keys"][0]))
+
+    def restart():
+        process.restart()
+        unseal()
+
+    unseal()
+    wait_for("active Vault", lambda: call("POST", "sys/mounts/kv", type="kv"))
+    return (
+        lambda number: call("PUT", f"kv/{number}", number=str(number)),
+        lambda number: call("GET", f"kv/{number}").json()["data"]["number"],
+        restart,
+    )
+
+
+def seaweedfs(database):
+    """Stores the directories of its file server, and small files."""
+    with open("filer.toml", "w") as file:
+        file.write(f'[etcd]\nenabled = true\nservers = "{",".join(database.hosts)}"\n')
+    Process("master", "weed", "-logdir=.", "master", "-ip=127.0.0.1", "-mdir=.", "-peers=none")
+    filer = Process("filer", "weed", "-logdir=.", "filer", "-ip=127.0.0.1", "-master=127.0.0.1:9333", "-saveToFilerLimit=100")
+
+    def read(number):
+        listed = http("GET", "8888/files/", headers={"Accept": "application/json"}).json()["Entries"]
+        assert f"/files/{number}" in [entry["FullPath"] for entry in listed]
+        return http("GET", f"8888/files/{number}").text
+
+    def restart():
+        assert "/files" in database.etcdctl("get", "--prefix", "", "--keys-only"), "the filer uses another store"
+        filer.restart()
+
+    return lambda number: http("PUT", f"8888/files/{number}", data=str(number)), read, restart
+
+
+def tooz(database):
+    """OpenStack's coordination library: locks and groups. It takes one endpoint, so each client chooses a running member."""
+    clients = {}
+
+    def client(name):
+        host = next(host for host, member in zip(database.hosts, database.members) if member.runs())
+        if (name, host) not in clients:
+            new = coordination.get_coordinator(f"etcd3+http://{host}?api_version=v3&membership_timeout=600", name)
+            new.start()
+            clients[name, host] = new
+        return clients[name, host]
+
+    def write(number):
+        group = b"group-%d" % number
+        with client(b"a").get_lock(group):
+            assert not client(b"b").get_lock(group).acquire(blocking=False)
+            client(b"a").join_group_create(group, {"number": str(number)})
+
+    return write, lambda number: client(b"b").get_member_capabilities(b"group-%d" % number, b"a").get()["number"], clients.clear

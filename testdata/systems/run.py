@@ -1,0 +1,41 @@
+"""Runs a system on Quorate, and with the same assertions on etcd, and prints the figures of both.
+
+Usage, in an empty directory: run.py SYSTEM QUORATE [ETCD]
+"""
+
+import contextlib
+import os
+import sys
+
+import kubernetes
+import kubernetes_scale
+import others
+import postgres
+from harness import Process, run
+
+system, quorate, *etcd = sys.argv[1:]
+scenario = {
+    "kubernetes-short": kubernetes.short,
+    "kubernetes": kubernetes.whole,
+    "kubernetes-scale": kubernetes_scale.measure,
+    "kubernetes-migration": lambda _: kubernetes.migration(*etcd, quorate),
+    "patroni-v2": lambda program: postgres.check(program, "etcd"),
+    "patroni-v3": lambda program: postgres.check(program, "etcd3"),
+}.get(system) or (lambda program: others.check(program, getattr(others, system)))
+programs = [quorate] if system == "kubernetes-migration" else [quorate, *etcd]
+
+run(quorate, "util", "certificates", "pki", "server=127.0.0.1", "client")
+results = {}
+for name, program in zip(["Quorate", "etcd"], programs):
+    print(f"{system} on {name}")
+    os.mkdir(name)
+    with contextlib.chdir(name):
+        try:
+            results[name] = scenario(program)
+        finally:
+            while Process.started:
+                Process.started.pop().kill()
+
+print(f"{system:48}", *(f"{name:>10}" for name in results))
+for figure in results["Quorate"]:
+    print(f"  {figure:46}", *(f"{figures[figure]:10.2f}" for figures in results.values()))
