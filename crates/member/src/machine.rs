@@ -5,8 +5,8 @@ use quorate_log::{CopyLocation, EntryAt};
 use quorate_store::codec::{DecodeError, Read, Write};
 use quorate_store::command::{Body, FORMAT, RequestId};
 use quorate_store::{
-    ClusterTime, Command, Cursor, Loader, LogPosition, Member, Outcome, Revision, Store, ValueAt,
-    Values, mirror,
+    ClusterTime, Command, Cursor, LeaseTime, Loader, LogPosition, Member, Outcome, Revision, Store,
+    ValueAt, Values,
 };
 
 use crate::Halt;
@@ -210,7 +210,7 @@ impl Machine {
             self.format = self.format.max(entry.data[0]);
             let id = command.id;
             let mut lease_events = LeaseEvent::of(&command.body);
-            let ends_mirror = matches!(command.body, Body::Mirror(mirror::Change::End { .. }));
+            let was_mirror = self.store.mirror().is_some();
             notice.expired |= matches!(command.body, Body::Expire);
             let changes_members = matches!(command.body, Body::Member { .. });
             let place = LogPosition {
@@ -224,15 +224,13 @@ impl Machine {
                     index: entry.index,
                     why,
                 })?;
-            if ends_mirror {
-                let granted = self
-                    .store
-                    .running_leases()
-                    .map(|lease| LeaseEvent::Granted {
-                        id: lease.id,
-                        ttl_s: lease.ttl_s,
-                    });
-                lease_events.extend(granted);
+            // The time of leases does not run in a mirror.
+            if was_mirror != self.store.mirror().is_some() {
+                let leases = self.store.lease_times();
+                lease_events.extend(leases.map(|LeaseTime { id, ttl_s, .. }| match was_mirror {
+                    true => LeaseEvent::Granted { id, ttl_s },
+                    false => LeaseEvent::Ended { id },
+                }));
             }
             if outcome.result.is_ok() {
                 notice.leases.extend(lease_events);

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use quorate_log::EntryAt;
 use quorate_member::{Committed, LeaseEvent, Machine};
 use quorate_store::command::{Body, Draft, RequestId};
-use quorate_store::mirror::Change;
+use quorate_store::mirror::{Change, V2Tree};
 use quorate_store::{BytesError, ClusterTime, Revision, UnixMs, ValueAt, Values};
 
 /// The values of keys are not read here.
@@ -45,8 +45,14 @@ fn the_leases_of_a_mirror_start_when_it_ends() {
     assert_eq!(apply(&mut machine, Change::Leases(leases)), []);
     assert_eq!(machine.store().running_leases().count(), 0);
     let revision = Revision::FIRST;
-    let started = apply(&mut machine, Change::End { revision });
+    let v2 = V2Tree::default();
+    let end = Change::End { revision, v2 };
+    let started = apply(&mut machine, end.clone());
     let granted = [(7, 60), (8, 5)].map(|(id, ttl_s)| LeaseEvent::Granted { id, ttl_s });
     assert_eq!(started, granted);
     assert_eq!(machine.store().running_leases().count(), 2);
+    let stopped = [7, 8].map(|id| LeaseEvent::Ended { id });
+    assert_eq!(apply(&mut machine, Change::Freeze), stopped);
+    assert_eq!(apply(&mut machine, Change::Freeze), []);
+    assert_eq!(apply(&mut machine, end), granted);
 }

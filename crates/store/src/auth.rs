@@ -141,6 +141,16 @@ impl Auth {
         auth
     }
 
+    /// Takes the users and roles of another store, and ends all logins.
+    pub(crate) fn replace(&mut self, other: Self) {
+        *self = Self::imported(other.enabled, self.revision + 1, other.roles, other.users);
+    }
+
+    /// Whether there are no users and no roles.
+    pub fn is_empty(&self) -> bool {
+        self.users.is_empty() && self.roles.is_empty()
+    }
+
     /// Whether clients must authenticate.
     pub fn is_enabled(&self) -> bool {
         self.enabled
@@ -233,7 +243,7 @@ impl Auth {
         assert!(self.bytes >= row.len() as u64, "the row was counted");
         self.digest = self.digest.wrapping_sub(digest_of(row));
         self.bytes -= row.len() as u64;
-        let is_empty = self.users.is_empty() && self.roles.is_empty();
+        let is_empty = self.is_empty();
         assert_eq!(self.bytes == 0, is_empty, "bytes are those of all rows");
         assert!(self.digest == 0 || !is_empty, "the digest is of all rows");
     }

@@ -10,7 +10,7 @@
 
 use alloc::vec::Vec;
 
-pub use crate::command::mirror::{Batch, Change, Write};
+pub use crate::command::mirror::{Batch, Change, V2Node, V2Tree, Write};
 pub use crate::refusal::MirrorRefusal as Refusal;
 
 use crate::Revision;
@@ -26,6 +26,10 @@ pub struct Mirror {
     pub complete_at: Revision,
     /// The revision after which clients write; zero until then.
     pub ended_at: Revision,
+    /// It refuses writes again after its end, because clients are about to return to the source.
+    pub is_frozen: bool,
+    /// Its users and roles were copied from the source.
+    pub has_users: bool,
 }
 
 impl Mirror {
@@ -33,6 +37,8 @@ impl Mirror {
         out.u64(self.source);
         out.u64(self.complete_at.get());
         out.u64(self.ended_at.get());
+        out.bool(self.is_frozen);
+        out.bool(self.has_users);
     }
 
     pub(crate) fn decode(read: &mut Read) -> Result<Self, DecodeError> {
@@ -40,6 +46,8 @@ impl Mirror {
             source: read.u64()?,
             complete_at: decode_revision(read)?,
             ended_at: decode_revision(read)?,
+            is_frozen: read.bool()?,
+            has_users: read.bool()?,
         })
     }
 }

@@ -198,6 +198,9 @@ fn for_each_blob(body: &mut Body, act: &mut dyn FnMut(&mut Blob)) {
             | CompareAndSwap { write, .. } => act(&mut write.value),
             Delete { .. } | CompareAndDelete { .. } => {}
         },
+        Body::Mirror(mirror::Change::End { v2, .. }) => {
+            v2.nodes.iter_mut().for_each(|node| act(&mut node.value));
+        }
         Body::Mirror(mirror::Change::Write(batch)) => {
             batch
                 .writes
@@ -342,7 +345,7 @@ fn bodies() -> Vec<(&'static str, Body)> {
 
 /// Every command to a mirror.
 fn mirror_bodies() -> Vec<(&'static str, Body)> {
-    use mirror::{Batch, Change, Write};
+    use mirror::{Batch, Change, V2Node, V2Tree, Write};
     let revision = Revision::new(300);
     let write = Write {
         revision: Revision::new(299),
@@ -372,11 +375,23 @@ fn mirror_bodies() -> Vec<(&'static str, Body)> {
         leases: vec![(-7, 60)],
         writes: vec![write, deletion],
     };
+    let nodes = vec![V2Node {
+        path: tree::Path::parse(text("/a/b")).expect("a path"),
+        is_dir: false,
+        value: Blob::new(text("value")),
+        ttl_s: Some(60),
+    }];
+    let v2 = V2Tree { index: 400, nodes };
+    let user = quorate_store::auth::User::new(Some("hash".into()), ["r".into()]);
+    let auth =
+        quorate_store::Auth::imported(true, 0, [("r".into(), [].into())], [("al".into(), user)]);
     let changes = [
         ("begin a mirror", begin),
         ("write to a mirror", Change::Write(batch)),
         ("leases of a mirror", Change::Leases(vec![(7, 60), (-7, 5)])),
-        ("end a mirror", Change::End { revision }),
+        ("end a mirror", Change::End { revision, v2 }),
+        ("freeze a mirror", Change::Freeze),
+        ("users of a mirror", Change::Users(auth.into())),
     ];
     let changes = changes.into_iter();
     changes
@@ -391,7 +406,7 @@ fn a_mirror_has_its_row() {
     let rows = rows(&world.store, 1);
     let row: &[u8] = &[
         12, 0x2b, 0x5c, 0xa3, 0xe3, 0x18, 0x18, 0xf8, 0xcd, 0x2c, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0,
-        0, 0, 0, 0,
+        0, 0, 0, 0, 0, 0,
     ];
     assert_eq!(&rows[1][..], row);
     assert_eq!(load(&rows).expect("rows").mirror(), world.store.mirror());

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 use quorate_store::command::{Blob, Body, Limits, Range};
-use quorate_store::mirror::{Batch, Change, Write};
+use quorate_store::mirror::{Batch, Change, V2Tree, Write};
 use quorate_store::{FileVersion, Key, KeyRange, Revision, Store, file_versions};
 use support::generate::Generator;
 use support::{FakeLog, Rng, World, print, rows};
@@ -33,7 +33,8 @@ fn a_mirror_answers_like_its_source() {
             assert_eq!(old, new, "seed {seed}, round {round}");
         }
         let revision = source.store.revision();
-        mirror(&mut copy, Change::End { revision });
+        let v2 = V2Tree::default();
+        mirror(&mut copy, Change::End { revision, v2 });
         assert_eq!(copy.store.mirror(), None);
     }
     assert!(gaps > 30, "only {gaps} gaps were closed");

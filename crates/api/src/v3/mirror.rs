@@ -1,13 +1,16 @@
 //! The Mirror service, with which `quorate migrate` copies another cluster into this one.
 
 use bytes::Bytes;
+use quorate_proto::convert;
 use quorate_proto::mirrorpb::{
-    BeginRequest, EndRequest, Lease, SetLeasesRequest, StatusRequest, StatusResponse, Write,
-    WriteRequest,
+    BeginRequest, EndRequest, Lease, SetLeasesRequest, SetUsersRequest, StatusRequest,
+    StatusResponse, Write, WriteRequest,
 };
+use quorate_store::auth::User;
 use quorate_store::command::Blob;
-use quorate_store::mirror::{Batch, Change, Refusal, Write as KeyWrite};
-use quorate_store::{Body, Revision};
+use quorate_store::mirror::{Batch, Change, Refusal, V2Node, V2Tree, Write as KeyWrite};
+use quorate_store::tree::Path;
+use quorate_store::{Auth, Body, Revision};
 use tonic::Status;
 
 use super::unary::{decode, framed};
@@ -33,33 +36,41 @@ impl Api {
                 let SetLeasesRequest { leases } = decode(message)?;
                 Ok(Change::Leases(ids_and_ttls(&leases)))
             }
-            "End" => {
-                let EndRequest { revision } = decode(message)?;
-                self::revision(revision).map(|revision| Change::End { revision })
-            }
+            "End" => end(decode(message)?),
+            "Freeze" => Ok(Change::Freeze),
+            "SetUsers" => Ok(users(decode(message)?)),
             _ => {
-                let StatusRequest {} = decode(message)?;
+                let StatusRequest { with_leases } = decode(message)?;
                 self.linearize().await?;
-                return Ok(framed(&self.mirror_status()));
+                return Ok(framed(&self.mirror_status(with_leases)));
             }
         };
         let change = change.and_then(|change| change.check().map(|()| change));
         let change = change.map_err(|refusal| status::refused(refusal.into()))?;
         let requester = self.requester(caller).await?;
         self.propose(&requester, 0, Body::Mirror(change)).await?;
-        Ok(framed(&self.mirror_status()))
+        Ok(framed(&self.mirror_status(false)))
     }
 
-    fn mirror_status(&self) -> StatusResponse {
+    fn mirror_status(&self, with_leases: bool) -> StatusResponse {
         let header = self.header(Revision::ZERO);
         let machine = self.node.machine();
         let mirror = machine.store().last_mirror();
+        let leases = machine.store().lease_times().take_while(|_| with_leases);
         StatusResponse {
             header: Some(encode::at(header, machine.store().revision())),
             is_mirror: machine.store().mirror().is_some(),
             source: mirror.map_or(0, |mirror| mirror.source),
             complete_at: mirror.map_or(0, |mirror| mirror.complete_at.to_wire()),
             ended_at: mirror.map_or(0, |mirror| mirror.ended_at.to_wire()),
+            is_frozen: mirror.is_some_and(|mirror| mirror.is_frozen),
+            has_users: mirror.is_some_and(|mirror| mirror.has_users),
+            has_v2_nodes: machine.store().has_v2_nodes(),
+            compacted: machine.store().compacted(),
+            leases: Vec::from_iter(leases.map(|lease| Lease {
+                id: lease.id,
+                ttl: lease.ttl_s,
+            })),
         }
     }
 
@@ -77,6 +88,35 @@ fn begin(request: &BeginRequest) -> Result<Change, Refusal> {
         source: request.source,
         complete_at: revision(request.complete_at)?,
     })
+}
+
+fn end(request: EndRequest) -> Result<Change, Refusal> {
+    let nodes = request.v2_nodes.into_iter().map(|node| {
+        Ok(V2Node {
+            path: Path::parse(node.path).map_err(|_| Refusal::Invalid("path"))?,
+            is_dir: node.is_dir,
+            value: Blob::new(node.value),
+            ttl_s: Some(node.ttl).filter(|ttl_s| *ttl_s > 0),
+        })
+    });
+    let v2 = V2Tree {
+        index: request.v2_index,
+        nodes: nodes.collect::<Result<_, _>>()?,
+    };
+    let revision = revision(request.revision)?;
+    Ok(Change::End { revision, v2 })
+}
+
+fn users(request: SetUsersRequest) -> Change {
+    let roles = request.roles.into_iter().map(|role| {
+        let permissions = role.permissions.into_iter().filter_map(convert::access);
+        (role.name, permissions.collect())
+    });
+    let users = request.users.into_iter().map(|user| {
+        let password = (!user.no_password).then_some(user.password);
+        (user.name, User::new(password, user.roles))
+    });
+    Change::Users(Auth::imported(request.is_enabled, 0, roles, users).into())
 }
 
 fn write(request: WriteRequest) -> Result<Change, Refusal> {

@@ -107,7 +107,13 @@ pub(super) fn unauthenticated(why: IdentifyError) -> Status {
 fn mirror(refusal: &mirror::Refusal) -> Status {
     use mirror::Refusal as R;
     let code = match refusal {
-        R::ReadOnly | R::NotEmpty(_) | R::OtherSource(_) | R::NotMirror => Code::FailedPrecondition,
+        R::ReadOnly
+        | R::NotEmpty(_)
+        | R::OtherSource(_)
+        | R::NotMirror
+        | R::OwnUsers
+        | R::V2Conflict(_)
+        | R::HasV2Nodes => Code::FailedPrecondition,
         R::OtherRevision(_) | R::Incomplete(_) | R::LeaseMissing(_) => Code::Aborted,
         R::Invalid(_) => Code::InvalidArgument,
     };

@@ -37,7 +37,7 @@ pub(crate) const HEALTH: &str = "grpc.health.v1.Health";
 use Kind::{BidiStream, ServerStream, Unary};
 
 /// All methods of all services, the most frequent ones first.
-pub(super) const METHODS: [(&str, &str, Kind); 67] = [
+pub(super) const METHODS: [(&str, &str, Kind); 69] = [
     (KV, "Range", Unary),
     (KV, "Put", Unary),
     (KV, "DeleteRange", Unary),
@@ -105,6 +105,8 @@ pub(super) const METHODS: [(&str, &str, Kind); 67] = [
     (MIRROR, "Write", Unary),
     (MIRROR, "SetLeases", Unary),
     (MIRROR, "End", Unary),
+    (MIRROR, "Freeze", Unary),
+    (MIRROR, "SetUsers", Unary),
 ];
 
 /// The number of gRPC's status codes.

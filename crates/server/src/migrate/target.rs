@@ -42,7 +42,7 @@ impl Target {
     }
 
     pub(super) async fn status(&self) -> Result<StatusResponse, Stop> {
-        self.send(StatusRequest {}, true).await
+        self.send(StatusRequest::default(), true).await
     }
 
     pub(super) async fn begin(&self, source: u64, complete_at: i64) -> Result<(), Stop> {
@@ -79,7 +79,15 @@ impl Target {
     /// Lets clients write.
     pub(super) async fn end(&self) -> Result<(), Stop> {
         let revision = self.revision();
-        self.send(EndRequest { revision }, false).await.map(drop)
+        self.send(
+            EndRequest {
+                revision,
+                ..EndRequest::default()
+            },
+            false,
+        )
+        .await
+        .map(drop)
     }
 
     /// The names of all keys.

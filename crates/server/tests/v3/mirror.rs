@@ -51,7 +51,10 @@ fn a_mirror_refuses_reads_until_it_is_complete_and_writes_until_it_ends() {
         assert_eq!(again.code(), Code::Aborted);
 
         mirror
-            .end(EndRequest { revision: 9 })
+            .end(EndRequest {
+                revision: 9,
+                ..EndRequest::default()
+            })
             .await
             .expect("the latest revision");
         put(&channel).await.expect("an ordinary cluster");

@@ -1,13 +1,14 @@
 //! Applies the writes of another cluster to its mirror.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::mirror::{Batch, Change, Mirror, Refusal, Write};
+use crate::mirror::{Batch, Change, Mirror, Refusal, V2Tree, Write};
 use crate::store::WriteBatch;
 use crate::{
-    Action, Expiry, FileVersion, Key, KeyKind, LeaseTime, LogPosition, Revision, Store, UnixMs,
-    V2Event,
+    Action, Auth, Expiry, FileVersion, Key, KeyKind, LeaseTime, LogPosition, Revision, Store,
+    UnixMs, V2Event, tree,
 };
 
 impl Store {
@@ -24,7 +25,9 @@ impl Store {
             } => self.begin_mirror(source, complete_at),
             Change::Write(batch) => self.repeat(batch, first),
             Change::Leases(leases) => self.repeat_leases(leases),
-            Change::End { revision } => self.end_mirror(revision),
+            Change::End { revision, v2 } => self.end_mirror(revision, v2, first),
+            Change::Freeze => self.freeze(),
+            Change::Users(auth) => self.repeat_users(*auth),
         }
     }
 
@@ -42,18 +45,60 @@ impl Store {
             source,
             complete_at,
             ended_at: Revision::ZERO,
+            is_frozen: false,
+            has_users: self.mirror().is_some_and(|before| before.has_users),
         });
         Ok(())
     }
 
-    fn end_mirror(&mut self, revision: Revision) -> Result<(), Refusal> {
+    fn end_mirror(
+        &mut self,
+        revision: Revision,
+        v2: V2Tree,
+        first: &WriteBatch,
+    ) -> Result<(), Refusal> {
         let mirror = self.current_mirror()?;
         self.check_latest(revision)?;
         if self.is_incomplete() {
             return Err(Refusal::Incomplete(mirror.complete_at));
         }
-        let ended_at = revision;
-        self.mirror = Some(Mirror { ended_at, ..mirror });
+        tree::import(self, v2, first)
+            .map_err(|path| Refusal::V2Conflict(String::from_utf8_lossy(path.as_bytes()).into()))?;
+        // Each lease starts again with its full TTL.
+        for id in Vec::from_iter(self.leases.keys().copied()) {
+            self.set_lease_end(id, None);
+        }
+        let ended_at = match mirror.is_frozen {
+            true => mirror.ended_at,
+            false => revision,
+        };
+        self.mirror = Some(Mirror {
+            ended_at,
+            is_frozen: false,
+            ..mirror
+        });
+        Ok(())
+    }
+
+    fn freeze(&mut self) -> Result<(), Refusal> {
+        if self.has_v2_nodes() {
+            return Err(Refusal::HasV2Nodes);
+        }
+        let mirror = self.mirror.as_mut().ok_or(Refusal::NotMirror)?;
+        mirror.is_frozen = mirror.ended_at > Revision::ZERO;
+        Ok(())
+    }
+
+    fn repeat_users(&mut self, auth: Auth) -> Result<(), Refusal> {
+        let mirror = self.current_mirror()?;
+        if !mirror.has_users && !self.auth.is_empty() {
+            return Err(Refusal::OwnUsers);
+        }
+        self.auth.replace(auth);
+        self.mirror = Some(Mirror {
+            has_users: true,
+            ..mirror
+        });
         Ok(())
     }
 

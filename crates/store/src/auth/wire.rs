@@ -260,6 +260,25 @@ impl Auth {
         }
     }
 
+    /// Encodes all rows for a command.
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        let mut rows = Vec::new();
+        self.rows(&mut |row| rows.push(row.to_vec()));
+        out.count(rows.len());
+        out.extend(rows.concat());
+    }
+
+    pub(crate) fn decode(read: &mut Read) -> Result<Self, DecodeError> {
+        let mut auth = Self::default();
+        for _ in 0..read.count()? {
+            match read.u8()? {
+                kind @ (AUTH | ROLE | USER) => auth.take_row(kind, read)?,
+                _ => return Err(DecodeError::Bad("row")),
+            }
+        }
+        Ok(auth)
+    }
+
     pub(super) fn head_row(&self) -> Vec<u8> {
         let mut row = Vec::from([AUTH]);
         row.bool(self.enabled);

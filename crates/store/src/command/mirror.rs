@@ -2,12 +2,15 @@
 
 mod wire;
 
-use alloc::collections::BTreeSet;
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::Blob;
 use crate::Revision;
+use crate::auth::Auth;
+use crate::path::{self, Path};
 use crate::quota::{LEASE_BYTES, VERSION_BYTES};
 use crate::refusal::MirrorRefusal as Refusal;
 
@@ -32,7 +35,36 @@ pub enum Change {
     End {
         /// The revision at which both clusters were compared.
         revision: Revision,
+        /// Written first. The source counts them apart from its revisions, so they cannot be written earlier.
+        v2: V2Tree,
     },
+    /// Refuses writes of clients again after the end. Then `Begin` completes their return to the source, or `End`
+    /// cancels it.
+    Freeze,
+    /// Replaces all users and roles by those of the source, and ends all logins.
+    Users(Box<Auth>),
+}
+
+/// The v2 store of the source.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct V2Tree {
+    /// Its last index. The nodes get higher ones, so that the names of in-order keys keep increasing.
+    pub index: u64,
+    /// Each is written at its own revision, in this order.
+    pub nodes: Vec<V2Node>,
+}
+
+/// A key or directory of v2.
+#[derive(Clone, Debug, PartialEq)]
+pub struct V2Node {
+    /// Not the root.
+    pub path: Path,
+    /// Whether it is a directory.
+    pub is_dir: bool,
+    /// Ignored for a directory.
+    pub value: Blob,
+    /// Remaining time to live in seconds; `None` for no limit.
+    pub ttl_s: Option<u64>,
 }
 
 /// Successive revisions of the source.
@@ -78,7 +110,8 @@ impl Change {
         match self {
             Self::Write(batch) => batch.check(),
             Self::Leases(leases) => check_leases(leases),
-            Self::Begin { .. } | Self::End { .. } => Ok(()),
+            Self::End { revision, v2 } => v2.check(*revision),
+            Self::Begin { .. } | Self::Freeze | Self::Users(_) => Ok(()),
         }
     }
 
@@ -119,6 +152,24 @@ impl Batch {
             return Err(Refusal::Invalid("revision"));
         }
         Ok(())
+    }
+}
+
+impl V2Tree {
+    fn check(&self, after: Revision) -> Result<(), Refusal> {
+        let nodes = self.nodes.iter();
+        let is_dir = BTreeMap::from_iter(nodes.map(|node| (node.path.as_bytes(), node.is_dir)));
+        let is_valid = |path: &&[u8]| {
+            !path.is_empty()
+                && !path::ancestors(path).any(|above| is_dir.get(above) == Some(&false))
+        };
+        if is_dir.len() < self.nodes.len() || !is_dir.keys().all(is_valid) {
+            return Err(Refusal::Invalid("path"));
+        }
+        match self.index.max(after.get()) < i64::MAX as u64 - self.nodes.len() as u64 {
+            true => Ok(()),
+            false => Err(Refusal::Invalid("revision")),
+        }
     }
 }
 

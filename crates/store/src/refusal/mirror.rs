@@ -1,5 +1,7 @@
 //! Why a mirror refuses a command.
 
+use alloc::string::String;
+
 use crate::Revision;
 
 /// Why a mirror refuses a command, or a cluster cannot become one.
@@ -29,6 +31,17 @@ pub enum MirrorRefusal {
     /// A write needs a lease that does not exist.
     #[error("lease {0:x} is missing")]
     LeaseMissing(i64),
+    /// Copying users would replace those that an operator has added.
+    #[error(
+        "the new cluster has users or roles of its own: delete them, or keep them with --without-auth"
+    )]
+    OwnUsers,
+    /// A v2 node would replace or delete a v3 key.
+    #[error("{0:?} of the v2 API conflicts with a v3 key: rename one, or use --without-v2")]
+    V2Conflict(String),
+    /// Clients cannot return to the source.
+    #[error("the new cluster has directories or TTLs of the v2 API, which cannot be copied back")]
+    HasV2Nodes,
     /// The source cannot have sent this.
     #[error("invalid {0}")]
     Invalid(&'static str),

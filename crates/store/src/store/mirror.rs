@@ -1,5 +1,7 @@
 //! What a mirror refuses.
 
+use core::ops::Bound;
+
 use super::Store;
 use crate::command::Body;
 use crate::mirror::{Mirror, Refusal};
@@ -9,7 +11,7 @@ impl Store {
     /// The state as a mirror, if the store is one.
     pub fn mirror(&self) -> Option<&Mirror> {
         let mirror = self.mirror.as_ref();
-        mirror.filter(|mirror| mirror.ended_at == Revision::ZERO)
+        mirror.filter(|mirror| mirror.ended_at == Revision::ZERO || mirror.is_frozen)
     }
 
     /// The same, also if the store no longer is one.
@@ -21,6 +23,12 @@ impl Store {
     pub fn is_incomplete(&self) -> bool {
         self.mirror()
             .is_some_and(|mirror| self.revision < mirror.complete_at)
+    }
+
+    /// Whether a directory or a TTL of v2 exists, which etcd's v3 API cannot write.
+    pub fn has_v2_nodes(&self) -> bool {
+        let mut dirs = self.dirs.range((Bound::Unbounded, Bound::Unbounded));
+        !self.deadlines.is_empty() || dirs.any(|(_, chain)| chain.live().is_some())
     }
 
     /// Refuses a command that would make a mirror differ from its source.

@@ -7,6 +7,7 @@
 use alloc::vec::Vec;
 use core::fmt::Write as _;
 
+use crate::command::mirror::{V2Node, V2Tree};
 use crate::path;
 use crate::store::{NewFile, WriteBatch};
 use crate::{
@@ -92,6 +93,35 @@ pub(crate) fn expire(store: &mut Store, batch: &mut WriteBatch) {
         store.finish(batch);
         *batch = store.begin(wall, time, place);
     }
+}
+
+/// Adds the nodes of another store, each at its own revision. `first` has the times and the position of the command.
+///
+/// # Errors
+/// The path of a node that would replace a key, or delete keys when it expires. Nothing is written then.
+pub(crate) fn import(store: &mut Store, v2: V2Tree, first: &WriteBatch) -> Result<(), Path> {
+    let view = View::new(store, store.revision);
+    let conflicts = |node: &&V2Node| match view.find(&node.path) {
+        Err(Refusal::NotFound(_)) => false,
+        Ok(FileOrDir::Dir(_)) => !node.is_dir || node.ttl_s.is_some(),
+        Ok(FileOrDir::File(_)) | Err(_) => true,
+    };
+    if let Some(node) = v2.nodes.iter().find(conflicts) {
+        return Err(node.path.clone());
+    }
+    store.revision = store.revision.max(Revision::new(v2.index));
+    for node in v2.nodes {
+        let batch = &mut store.begin(first.wall, first.time, first.place);
+        let write = Write {
+            value: node.value,
+            ttl_s: node.ttl_s,
+            refresh: false,
+        };
+        let v2_event = V2Event::shown(Action::Set);
+        Tree { store, batch }.make(&node.path, node.is_dir, &write, v2_event, None);
+        store.finish(batch);
+    }
+    Ok(())
 }
 
 /// A store during one write.

@@ -5,13 +5,18 @@
 //! mirror write AFTER REVISION [compacted=N] [leases=ID:TTL,ID:TTL]    followed by indented lines:
 //!   REVISION.SUB KEY [VALUE] [created=N] [version=N] [lease=N]         version 0 deletes
 //! mirror leases [ID:TTL,ID:TTL]
-//! mirror end REVISION
+//! mirror end REVISION [index=N]                                       followed by indented lines:
+//!   PATH [VALUE] [ttl=N]                                               a directory has no value
+//! mirror freeze
+//! mirror users NAME
 //! mirrored
 //! ```
 
-use quorate_store::Revision;
+use quorate_store::auth::User;
 use quorate_store::command::Blob;
-use quorate_store::mirror::{Batch, Change, Write};
+use quorate_store::mirror::{Batch, Change, V2Node, V2Tree, Write};
+use quorate_store::tree::Path;
+use quorate_store::{Auth, Revision};
 
 use crate::parse::{Read, Words, number, wrong};
 
@@ -35,7 +40,16 @@ pub(crate) fn change(words: &mut Words<'_>, lines: &mut &[&str]) -> Read<Change>
         "leases" => Change::Leases(leases(words.next().unwrap_or_default())?),
         "end" => Change::End {
             revision: revision(words.next()?)?,
+            v2: V2Tree {
+                index: words.numbered("index")? as u64,
+                nodes: nodes(lines)?,
+            },
         },
+        "freeze" => Change::Freeze,
+        "users" => {
+            let users = [(words.next()?.to_owned(), User::default())];
+            Change::Users(Auth::imported(false, 0, [], users).into())
+        }
         other => return wrong(format!("what is {other:?}?")),
     })
 }
@@ -63,6 +77,27 @@ fn writes(lines: &mut &[&str]) -> Read<Vec<Write>> {
         words.finish()?;
     }
     Ok(writes)
+}
+
+fn nodes(lines: &mut &[&str]) -> Read<Vec<V2Node>> {
+    let mut nodes = Vec::new();
+    while let Some((line, rest)) = lines.split_first()
+        && line.starts_with(' ')
+    {
+        *lines = rest;
+        let mut words = Words::of(line);
+        let ttl_s = Some(words.numbered("ttl")? as u64).filter(|ttl_s| *ttl_s > 0);
+        let path = Path::parse(words.bytes()?).expect("a path");
+        let value = Blob::new(words.bytes().unwrap_or_default());
+        let is_dir = value.bytes.is_empty();
+        nodes.push(V2Node {
+            path,
+            is_dir,
+            value,
+            ttl_s,
+        });
+    }
+    Ok(nodes)
 }
 
 fn revision(word: &str) -> Read<Revision> {

@@ -2,15 +2,19 @@
 
 use alloc::vec::Vec;
 
-use super::{Batch, Change, Write as KeyWrite};
+use super::{Batch, Change, V2Node, V2Tree, Write as KeyWrite};
 use crate::Revision;
+use crate::auth::Auth;
 use crate::codec::{DecodeError, Read, Write};
 use crate::command::Blob;
+use crate::path::Path;
 
 const BEGIN: u8 = 1;
 const WRITE: u8 = 2;
 const LEASES: u8 = 3;
 const END: u8 = 4;
+const FREEZE: u8 = 5;
+const USERS: u8 = 6;
 
 impl Change {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
@@ -31,9 +35,15 @@ impl Change {
                 out.u8(LEASES);
                 encode_leases(leases, out);
             }
-            Self::End { revision } => {
+            Self::End { revision, v2 } => {
                 out.u8(END);
                 out.u64(revision.get());
+                v2.encode(out);
+            }
+            Self::Freeze => out.u8(FREEZE),
+            Self::Users(auth) => {
+                out.u8(USERS);
+                auth.encode(out);
             }
         }
     }
@@ -48,7 +58,10 @@ impl Change {
             LEASES => Self::Leases(decode_leases(read)?),
             END => Self::End {
                 revision: decode_revision(read)?,
+                v2: V2Tree::decode(read)?,
             },
+            FREEZE => Self::Freeze,
+            USERS => Self::Users(Auth::decode(read)?.into()),
             _ => return Err(DecodeError::Bad("change of a mirror")),
         })
     }
@@ -93,6 +106,33 @@ impl Batch {
             compacted,
             leases,
         })
+    }
+}
+
+impl V2Tree {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.u64(self.index);
+        out.count(self.nodes.len());
+        for node in &self.nodes {
+            out.bytes(node.path.as_bytes());
+            out.bool(node.is_dir);
+            out.optional(node.ttl_s);
+            node.value.encode(out);
+        }
+    }
+
+    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
+        let index = read.u64()?;
+        let nodes = (0..read.count()?).map(|_| {
+            Ok(V2Node {
+                path: Path::parse(read.bytes()?).map_err(|_| DecodeError::Bad("path"))?,
+                is_dir: read.bool()?,
+                ttl_s: read.optional()?,
+                value: Blob::decode(read)?,
+            })
+        });
+        let nodes = nodes.collect::<Result<_, DecodeError>>()?;
+        Ok(Self { index, nodes })
     }
 }
 
