@@ -64,7 +64,7 @@ pub(super) async fn synchronize(
     is_last: bool,
 ) -> Result<(), Stop> {
     let compacted = source.compacted(latest).await?;
-    if compacted > target.compacted.replace(compacted) {
+    if compacted > target.compacted.replace(compacted) || is_last {
         target.write(source, Vec::new(), target.revision()).await?;
     }
     target.set_leases(source.leases(is_last).await?).await
@@ -87,7 +87,10 @@ fn take_ready(
                 _ => Stop::CopyAgain,
             });
         }
-        for kv in response.events.into_iter().filter_map(|event| event.kv) {
+        // etcd 3.3 ignores the id of a watch, which therefore resumes at its first revision.
+        let copied = last.0;
+        let kvs = response.events.into_iter().filter_map(|event| event.kv);
+        for kv in kvs.filter(|kv| kv.mod_revision > copied) {
             last = match kv.mod_revision - last.0 {
                 0 => (last.0, last.1 + 1),
                 1 => (kv.mod_revision, 0),
