@@ -3,6 +3,7 @@
 use std::fs::File;
 
 use quorate_proto::mvccpb::KeyValue;
+use quorate_store::Auth;
 
 use super::bolt::Database;
 use super::database::{Metadata, Row};
@@ -42,9 +43,9 @@ impl<'a> History<'a> {
         self.metadata.quorate.is_some()
     }
 
-    /// The number of users.
-    pub fn users(&self) -> usize {
-        self.metadata.auth.users().len()
+    /// The users and roles.
+    pub fn auth(&self) -> &Auth {
+        &self.metadata.auth
     }
 
     /// Passes all versions that the snapshot has kept to `out`, in the order in which they were written. Returns the latest

@@ -8,8 +8,8 @@ use quorate_client::settings::Settings;
 
 /// Copy a running etcd into a new cluster, and keep the copy up to date until clients switch.
 ///
-/// Start a new, empty cluster of Quorate first. The copy has all revisions, versions and leases of etcd (tested with 3.4), and the
-/// history that is not compacted. Users, roles and v2 keys are not copied.
+/// Start a new, empty cluster of Quorate first. The copy has all revisions, versions and leases of etcd, the history that is not
+/// compacted, and its users, roles and passwords. Members and alarms are not copied.
 ///
 /// Until the end, write only to etcd: the new cluster refuses writes, and also reads until the copy is complete. Stop this command
 /// at any time, and repeat it to continue. It needs space for a snapshot of etcd in $TMPDIR.
@@ -31,6 +31,29 @@ pub struct Migrate {
     /// Otherwise, this command runs until you stop it. Afterwards, change the URLs of the clients.
     #[arg(long)]
     pub cut_over: bool,
+    /// After the cut-over, repeat the writes of the new cluster in etcd, so that clients can return.
+    ///
+    /// Keep --from and --to as they were. Start this only when no client uses etcd any more, because etcd accepts writes
+    /// meanwhile. With --cut-over: make the new cluster refuse writes, compare both clusters, and let clients return to etcd.
+    #[arg(long)]
+    pub back: bool,
+    /// Do not copy users and roles.
+    #[arg(long)]
+    pub without_auth: bool,
+    /// Copy the keys, directories and TTLs of the v2 API at the cut-over. Stop the clients that write them first.
+    #[arg(long, conflicts_with_all = ["without_v2", "back"])]
+    pub with_v2: bool,
+    /// Also copy these hidden v2 paths, separated by commas. etcd does not list names that begin with `_`.
+    #[arg(
+        long,
+        value_name = "PATHS",
+        value_delimiter = ',',
+        requires = "with_v2"
+    )]
+    pub v2_hidden: Vec<String>,
+    /// Do not copy the keys of the v2 API.
+    #[arg(long)]
+    pub without_v2: bool,
     /// A user of etcd with the role root, as NAME:PASSWORD.
     #[arg(long, value_name = "USER")]
     from_user: Option<String>,
@@ -43,7 +66,7 @@ pub struct Migrate {
     /// The key of --from-cert.
     #[arg(long, value_name = "FILE", requires = "from_cert")]
     from_key: Option<PathBuf>,
-    /// Like --from-user, for the new cluster.
+    /// Like --from-user, for the new cluster. By default the same, because users are copied.
     #[arg(long, value_name = "USER")]
     to_user: Option<String>,
     /// Like --from-cacert, for the new cluster.
@@ -67,7 +90,8 @@ impl Migrate {
     /// How to connect to the new cluster.
     pub fn target(&self) -> Settings {
         let files = [&self.to_cacert, &self.to_cert, &self.to_key];
-        settings(&self.to, self.to_user.as_ref(), files)
+        let copied = self.from_user.as_ref().filter(|_| !self.without_auth);
+        settings(&self.to, self.to_user.as_ref().or(copied), files)
     }
 }
 

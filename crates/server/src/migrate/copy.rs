@@ -18,7 +18,8 @@ use tokio::task::spawn_blocking;
 use super::progress::Progress;
 use super::source::Source;
 use super::target::Target;
-use super::{BATCH_BYTES, Stop, write_bytes};
+use super::{BATCH_BYTES, Stop, users, write_bytes};
+use crate::config::Migrate;
 use crate::util::note;
 
 /// Copies what is missing up to a snapshot that is taken now. `latest` is of a read before.
@@ -26,12 +27,21 @@ pub(super) async fn run(
     source: &Source,
     target: &Target,
     latest: &ResponseHeader,
+    command: &Migrate,
 ) -> Result<(), Stop> {
     target.begin(latest.cluster_id, latest.revision).await?;
     note("reading a snapshot of etcd");
     let database = source.snapshot().await?;
-    let damaged = |error: ImportError| Stop::Fail(format!("the snapshot of etcd: {error}"));
-    let compacted = check(&database).map_err(damaged)??;
+    let history = History::new(&database)?;
+    if history.is_from_quorate() {
+        let why = "--from is a cluster of Quorate, not of etcd: add members to it instead";
+        return Err(Stop::Fail(why.to_owned()));
+    }
+    // Before the keys, so that they are never readable without a login.
+    if !command.without_auth {
+        users::copy(history.auth(), target).await?;
+    }
+    let compacted = history.compacted();
     target.compacted.set(compacted);
     let after = target.revision();
     let names = match after < compacted && after > 1 {
@@ -45,25 +55,8 @@ pub(super) async fn run(
         target.write(source, writes, revision).await?;
         progress.show(revision, latest.revision.max(revision));
     }
-    let read = reading.await.expect("reading a snapshot does not panic");
-    read.map_err(damaged)?;
+    reading.await.expect("reading a snapshot does not panic")?;
     target.set_leases(source.leases(false).await?).await
-}
-
-/// Returns the revision of the last compaction, and says what is not copied.
-fn check(database: &Database<File>) -> Result<Result<i64, Stop>, ImportError> {
-    let history = History::new(database)?;
-    if history.is_from_quorate() {
-        let why = "--from is a cluster of Quorate, not of etcd: add members to it instead";
-        return Ok(Err(Stop::Fail(why.to_owned())));
-    }
-    if history.users() > 0 {
-        note(format_args!(
-            "{} users of etcd and their roles are not copied: add them to the new cluster",
-            history.users()
-        ));
-    }
-    Ok(Ok(history.compacted()))
 }
 
 /// Whole revisions.

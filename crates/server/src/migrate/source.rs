@@ -14,6 +14,7 @@ use quorate_etcd_files::{HashCheck, open_file};
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{
     LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest, ResponseHeader, SnapshotRequest,
+    StatusRequest,
 };
 use quorate_proto::mirrorpb::Lease;
 
@@ -25,7 +26,7 @@ const EXPIRED_TTL_S: i64 = 5;
 const MISSING_TTL_S: i64 = 9_000_000_000;
 /// Concurrent requests for TTLs.
 const AT_ONCE: usize = 64;
-const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
+pub(super) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
 /// The running etcd.
 pub(super) struct Source {
@@ -42,6 +43,20 @@ impl Source {
             client,
             oldest: Cell::new(1),
             ttls: RefCell::default(),
+        }
+    }
+
+    /// Refuses versions without HashKV and without a list of leases.
+    pub(super) async fn check_version(&self) -> Result<(), Stop> {
+        let version = self.client.request(StatusRequest {}, true).await?.version;
+        match ["3.0.", "3.1.", "3.2."]
+            .iter()
+            .any(|old| version.starts_with(old))
+        {
+            true => Err(Stop::Fail(format!(
+                "etcd {version} cannot be compared with its copy: upgrade it to 3.3, or stop it and use `quorate util import`"
+            ))),
+            false => Ok(()),
         }
     }
 

@@ -76,18 +76,12 @@ impl Target {
         self.send(SetLeasesRequest { leases }, true).await.map(drop)
     }
 
-    /// Lets clients write.
-    pub(super) async fn end(&self) -> Result<(), Stop> {
+    /// Adds the v2 nodes of the request, and lets clients write.
+    pub(super) async fn end(&self, v2: EndRequest) -> Result<(), Stop> {
         let revision = self.revision();
-        self.send(
-            EndRequest {
-                revision,
-                ..EndRequest::default()
-            },
-            false,
-        )
-        .await
-        .map(drop)
+        self.send(EndRequest { revision, ..v2 }, false)
+            .await
+            .map(drop)
     }
 
     /// The names of all keys.
@@ -109,7 +103,7 @@ impl Target {
         }
     }
 
-    async fn send<R: Unary<Response = StatusResponse>>(
+    pub(super) async fn send<R: Unary<Response = StatusResponse>>(
         &self,
         request: R,
         is_repeatable: bool,

@@ -1,0 +1,55 @@
+//! Makes etcd refuse all v3 writes, also the expiry of leases, with the alarm CORRUPT.
+
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
+
+use super::Stop;
+use super::source::Source;
+use crate::util::note;
+
+/// The member id of our alarm. No member has it, so an alarm about real corruption is never cleared.
+const OWNER: u64 = u64::from_be_bytes(*b"\0quorate");
+
+pub(super) async fn raise(source: &Source) -> Result<(), Stop> {
+    send(source, AlarmAction::Activate, AlarmType::Corrupt)
+        .await
+        .map(drop)
+}
+
+pub(super) async fn clear(source: &Source) -> Result<(), Stop> {
+    send(source, AlarmAction::Deactivate, AlarmType::Corrupt)
+        .await
+        .map(drop)
+}
+
+pub(super) async fn is_raised(source: &Source) -> Result<bool, Stop> {
+    let alarms = send(source, AlarmAction::Get, AlarmType::None).await?;
+    Ok(alarms.iter().any(|alarm| alarm.member_id == OWNER))
+}
+
+/// Refuses an etcd that has found corruption, and reports its other alarms.
+pub(super) async fn check_others(source: &Source) -> Result<(), Stop> {
+    let alarms = send(source, AlarmAction::Get, AlarmType::None).await?;
+    for alarm in alarms.iter().filter(|alarm| alarm.member_id != OWNER) {
+        let (member, name) = (alarm.member_id, alarm.alarm().as_str_name());
+        let text = format!("member {member:x} of etcd has the alarm {name}");
+        if alarm.alarm() == AlarmType::Corrupt {
+            return Err(Stop::Fail(format!("{text}: repair etcd first")));
+        }
+        note(format_args!("{text}, which is not copied"));
+    }
+    Ok(())
+}
+
+async fn send(
+    source: &Source,
+    action: AlarmAction,
+    alarm: AlarmType,
+) -> Result<Vec<AlarmMember>, Stop> {
+    let request = AlarmRequest {
+        action: action.into(),
+        member_id: OWNER,
+        alarm: alarm.into(),
+    };
+    Ok(source.client.request(request, true).await?.alarms)
+}

@@ -1,0 +1,193 @@
+//! Repeats each revision of the new cluster as one transaction of etcd, which then has the same revision.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_client::client::{Client, RequestError};
+use quorate_client::watcher::Watcher;
+use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use quorate_proto::etcdserverpb::request_op::Request as Op;
+use quorate_proto::etcdserverpb::{
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    WatchCreateRequest,
+};
+use quorate_proto::mirrorpb::Lease;
+use quorate_proto::mvccpb::KeyValue;
+use tokio::time::timeout;
+
+use super::super::Stop;
+use super::super::progress::Progress;
+use super::super::source::Source;
+use super::super::target::Target;
+use super::leases;
+
+/// Operations in one transaction. By default, etcd allows 128 for the sum of all levels of nested ones.
+const MAX_OPS: usize = 32;
+/// The TTL of a lease that has already ended in the new cluster, in seconds. It is revoked after its keys are deleted.
+const ENDED_TTL_S: i64 = 3_600;
+/// Time without events after which the watch is asked for its progress.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Repeats all revisions after `done`, up to that of the target's last status.
+pub(super) async fn run(
+    source: &Source,
+    target: &Target,
+    mut done: i64,
+    progress: &mut Progress,
+) -> Result<(), Stop> {
+    let end = target.revision();
+    let mut watcher = Watcher::new(&target.client);
+    let all = Bytes::from_static(b"\0");
+    watcher.add(WatchCreateRequest {
+        key: all.clone(),
+        range_end: all,
+        start_revision: done + 1,
+        ..WatchCreateRequest::default()
+    });
+    while done < end {
+        let Ok(response) = timeout(IDLE_TIMEOUT, watcher.next()).await else {
+            watcher.request_progress();
+            continue;
+        };
+        let response = response.map_err(|failure| Stop::Retry(failure.text))?;
+        if response.canceled {
+            return Err(Stop::Retry("the new cluster ended the watch".to_owned()));
+        }
+        let kvs = Vec::from_iter(response.events.into_iter().filter_map(|event| event.kv));
+        if kvs.is_empty() && response.header.unwrap_or_default().revision > done {
+            return Err(not_repeatable(done + 1));
+        }
+        for writes in kvs.chunk_by(|one, next| one.mod_revision == next.mod_revision) {
+            if done == end || writes[0].mod_revision <= done {
+                continue;
+            }
+            done += 1;
+            repeat(&source.client, writes, done).await?;
+            progress.show(done, end);
+        }
+    }
+    progress.show(done, end);
+    Ok(())
+}
+
+pub(super) fn own_write(revision: i64) -> String {
+    format!(
+        "etcd has a write of its own at or before revision {revision}: a client still uses it, or a lease has expired"
+    )
+}
+
+fn not_repeatable(revision: i64) -> Stop {
+    Stop::Fail(format!(
+        "cannot repeat revision {revision}: it was written with the v2 API, or etcd has writes of its own"
+    ))
+}
+
+async fn repeat(etcd: &Client, writes: &[KeyValue], revision: i64) -> Result<(), Stop> {
+    if writes[0].mod_revision != revision {
+        return Err(not_repeatable(revision));
+    }
+    let ops = match deleted_range(etcd, writes).await? {
+        Some(range) => vec![range],
+        None => writes.iter().map(operation).collect(),
+    };
+    let request = TxnRequest {
+        compare: conditions(&writes[0]),
+        ..transaction(ops)
+    };
+    let response = match etcd.request(request.clone(), false).await {
+        Err(RequestError::Status(status)) if status.message() == leases::NOT_FOUND => {
+            let ids = writes.iter().map(|kv| kv.lease).filter(|id| *id != 0);
+            for id in BTreeSet::from_iter(ids) {
+                let ttl = ENDED_TTL_S;
+                leases::grant(etcd, Lease { id, ttl }).await?;
+            }
+            etcd.request(request, false).await?
+        }
+        response => response?,
+    };
+    let reached = response.header.unwrap_or_default().revision;
+    match response.succeeded {
+        true if reached == revision => Ok(()),
+        true => Err(Stop::Fail(own_write(reached))),
+        false if reached < revision => Err(not_repeatable(revision)),
+        // Probably by an earlier attempt. The next one compares the checksums.
+        false => Err(Stop::Retry(format!("etcd already has revision {revision}"))),
+    }
+}
+
+/// Conditions that hold before a write but not after it, so that a request that was sent twice takes one revision.
+fn conditions(kv: &KeyValue) -> Vec<Compare> {
+    let compare = |target: CompareTarget, result: CompareResult, operand| Compare {
+        key: kv.key.clone(),
+        target: target.into(),
+        result: result.into(),
+        target_union: Some(operand),
+        ..Compare::default()
+    };
+    let (result, version) = match kv.version {
+        0 => (CompareResult::Greater, 0),
+        version => (CompareResult::Equal, version - 1),
+    };
+    let revision = TargetUnion::ModRevision(kv.mod_revision);
+    vec![
+        compare(
+            CompareTarget::Version,
+            result,
+            TargetUnion::Version(version),
+        ),
+        compare(CompareTarget::Mod, CompareResult::Less, revision),
+    ]
+}
+
+fn operation(kv: &KeyValue) -> Op {
+    let KeyValue {
+        key, value, lease, ..
+    } = kv.clone();
+    match kv.version {
+        0 => Op::RequestDeleteRange(DeleteRangeRequest {
+            key,
+            ..DeleteRangeRequest::default()
+        }),
+        _ => Op::RequestPut(PutRequest {
+            key,
+            value,
+            lease,
+            ..PutRequest::default()
+        }),
+    }
+}
+
+/// Nests operations as deeply as their number requires.
+fn transaction(ops: Vec<Op>) -> TxnRequest {
+    if ops.len() > MAX_OPS {
+        let nested = ops.chunks(MAX_OPS).map(|ops| transaction(ops.to_vec()));
+        return transaction(nested.map(Op::RequestTxn).collect());
+    }
+    let ops = ops.into_iter().map(|op| RequestOp { request: Some(op) });
+    TxnRequest {
+        success: ops.collect(),
+        ..TxnRequest::default()
+    }
+}
+
+/// One operation for many deletions that cover a whole range: their names may not fit a request.
+async fn deleted_range(etcd: &Client, writes: &[KeyValue]) -> Result<Option<Op>, Stop> {
+    let are_deletions = writes.iter().all(|kv| kv.version == 0);
+    if writes.len() <= MAX_OPS || !are_deletions || !writes.is_sorted_by_key(|kv| &kv.key) {
+        return Ok(None);
+    }
+    let range = DeleteRangeRequest {
+        key: writes[0].key.clone(),
+        range_end: [&writes[writes.len() - 1].key[..], b"\0"].concat().into(),
+        prev_kv: false,
+    };
+    let request = RangeRequest {
+        key: range.key.clone(),
+        range_end: range.range_end.clone(),
+        count_only: true,
+        ..RangeRequest::default()
+    };
+    let count = etcd.request(request, true).await?.count;
+    Ok((usize::try_from(count) == Ok(writes.len())).then_some(Op::RequestDeleteRange(range)))
+}

@@ -1,0 +1,50 @@
+//! Copies users, roles and the hashes of passwords. etcd's API returns the hashes only in a snapshot.
+
+use quorate_etcd_files::History;
+use quorate_proto::convert;
+use quorate_proto::etcdserverpb::{AuthRoleListRequest, AuthUserListRequest};
+use quorate_proto::mirrorpb::{Role, SetUsersRequest, User};
+use quorate_store::Auth;
+
+use super::Stop;
+use super::source::Source;
+use super::target::Target;
+use crate::util::note;
+
+/// Copies the current users, because a watch does not report their changes.
+pub(super) async fn copy_again(source: &Source, target: &Target) -> Result<(), Stop> {
+    let users = source.client.request(AuthUserListRequest {}, true).await?;
+    let roles = source.client.request(AuthRoleListRequest {}, true).await?;
+    if users.users.is_empty() && roles.roles.is_empty() {
+        return copy(&Auth::default(), target).await;
+    }
+    note("reading a snapshot of etcd for its users");
+    copy(History::new(&source.snapshot().await?)?.auth(), target).await
+}
+
+pub(super) async fn copy(auth: &Auth, target: &Target) -> Result<(), Stop> {
+    if auth.is_empty() && !target.status().await?.has_users {
+        return Ok(());
+    }
+    let users = auth.users().iter().map(|(name, user)| User {
+        name: name.clone(),
+        password: user.password.clone().unwrap_or_default(),
+        no_password: user.password.is_none(),
+        roles: user.roles.iter().cloned().collect(),
+    });
+    let roles = auth.roles().iter().map(|(name, role)| Role {
+        name: name.clone(),
+        permissions: role.iter().map(convert::permission).collect(),
+    });
+    let request = SetUsersRequest {
+        is_enabled: auth.is_enabled(),
+        users: users.collect(),
+        roles: roles.collect(),
+    };
+    let (users, roles) = (request.users.len(), request.roles.len());
+    target.send(request, true).await?;
+    // The next connection logs in.
+    target.client.disconnect();
+    note(format_args!("copied {users} users and {roles} roles"));
+    Ok(())
+}
