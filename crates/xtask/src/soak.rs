@@ -9,7 +9,7 @@ use crate::applications::{self, fleet, reboots};
 use crate::cluster::{self, Program};
 use crate::consumers::{self, Consumer};
 use crate::rust_checks::ServerArg;
-use crate::{backup, bulk, damage, fuzz, history, sim};
+use crate::{backup, bulk, damage, fuzz, history, migrate, sim};
 
 /// Run long versions of the tests, until the first failure.
 #[derive(clap::Args)]
@@ -43,6 +43,9 @@ pub(crate) struct Soak {
     /// Gigabytes of values to write to one member; 0 to skip. Needs twice as much disk space.
     #[arg(long, default_value_t = 20)]
     gigabytes: u64,
+    /// Number of migrations from etcd and back.
+    #[arg(long, default_value_t = 100)]
+    migrations: u64,
     /// Seed of the load, the times of the kills, and the simulation; random by default.
     #[arg(long)]
     seed: Option<u64>,
@@ -73,6 +76,8 @@ enum Part {
     History,
     /// A server with many gigabytes of values.
     Bulk,
+    /// Clusters that are migrated from etcd and back, under load and kills.
+    Migrate,
 }
 
 impl Soak {
@@ -124,6 +129,12 @@ impl Soak {
         }
         if self.wants(Part::Bulk) && self.gigabytes > 0 {
             println!("{}", bulk::check(&self.server.or_build()?, self.gigabytes)?);
+        }
+        if self.wants(Part::Migrate) {
+            println!(
+                "{}",
+                migrate::soak(&self.server.or_build()?, self.migrations, seed)?
+            );
         }
         Ok(ExitCode::SUCCESS)
     }

@@ -73,7 +73,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("snapshot", 60, snapshot::suite,
         "Snapshots are transferred between Quorate and etcd 3.4.23, in both directions."),
     suite("migrate", 120, migrate::suite,
-        "A running etcd 3.4.23 is copied and followed while all processes are killed, until clients switch."),
+        "A running etcd 3.4.23 is migrated to Quorate and back while processes are killed."),
     suite("backup", 120, backup::suite,
         "A cluster backs up to MinIO while both are killed, and is restored to random revisions and times."),
     suite("tls", 60, tls::suite, "curl, openssl and etcdctl over TLS, with certificates that change."),

@@ -45,6 +45,16 @@ impl State {
         self.at.keys().copied().collect()
     }
 
+    /// Adds a lease with the keys that name it at the latest revision.
+    pub(crate) fn add_lease(&mut self, id: i64, ttl: i64) {
+        let keys = self.at[&self.revision()]
+            .1
+            .iter()
+            .filter(|kv| kv.lease == id);
+        self.leases
+            .insert(id, (ttl, keys.map(|kv| kv.key.clone()).collect()));
+    }
+
     pub(crate) fn compare(&self, found: &Self) -> Result<()> {
         let (is, was) = (found.compacted, self.compacted);
         ensure!(is == was, "compacted at {is}, not {was}");
@@ -102,11 +112,7 @@ impl Client {
     }
 
     /// A put, delete or txn.
-    pub(crate) async fn write_one(
-        &mut self,
-        chance: &mut fastrand::Rng,
-        lease: i64,
-    ) -> Result<(), Status> {
+    async fn write_one(&mut self, chance: &mut fastrand::Rng, lease: i64) -> Result<(), Status> {
         match chance.u32(..10) {
             0 => self.kv.delete_range(delete(chance)).await.map(drop),
             1 => self.kv.txn(txn(chance, lease)).await.map(drop),
@@ -118,24 +124,6 @@ impl Client {
     pub(crate) async fn grant(&mut self, ttl: i64) -> Result<i64, Status> {
         let request = LeaseGrantRequest { id: 0, ttl };
         Ok(self.lease.lease_grant(request).await?.into_inner().id)
-    }
-
-    /// Discards all revisions but the last `kept`. Fails if there are not as many.
-    pub(crate) async fn compact(&mut self, kept: i64) -> Result<()> {
-        let revision = self.revision().await? - kept;
-        self.kv.compact(grpc::compaction(revision)).await?;
-        Ok(())
-    }
-
-    pub(crate) async fn compacted(&mut self) -> Result<i64> {
-        let request = HashKvRequest { revision: 0 };
-        let hash = self.maintenance.hash_kv(request).await?.into_inner();
-        Ok(hash.compact_revision)
-    }
-
-    pub(crate) async fn lease_count(&mut self) -> Result<usize> {
-        let leases = self.lease.lease_leases(LeaseLeasesRequest {}).await?;
-        Ok(leases.into_inner().leases.len())
     }
 
     /// Writes and compacts until the task is aborted.
@@ -173,7 +161,8 @@ impl Client {
         self.look_at((0..=REVISIONS).map(at).collect()).await
     }
 
-    pub(crate) async fn look_at(&mut self, revisions: Vec<i64>) -> Result<State> {
+    /// The state without leases.
+    pub(crate) async fn keys_and_hashes(&mut self, revisions: Vec<i64>) -> Result<State> {
         let mut state = State::default();
         for revision in revisions {
             let request = HashKvRequest { revision };
@@ -184,6 +173,11 @@ impl Client {
         }
         let last = self.revision().await?;
         ensure!(state.revision() == last, "{last} is the latest revision");
+        Ok(state)
+    }
+
+    pub(crate) async fn look_at(&mut self, revisions: Vec<i64>) -> Result<State> {
+        let mut state = self.keys_and_hashes(revisions).await?;
         let leases = self.lease.lease_leases(LeaseLeasesRequest {}).await?;
         for lease in leases.into_inner().leases {
             let request = LeaseTimeToLiveRequest {

@@ -1,0 +1,215 @@
+//! Migrations between single members, without faults: users, v2 keys, large revisions, and what `--back` refuses.
+
+use std::path::Path;
+use std::process::Command;
+use std::slice::from_ref;
+
+use anyhow::{Result, ensure};
+use quorate_proto::etcdserverpb::PutRequest;
+use quorate_proto::etcdserverpb::request_op::Request as Op;
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::{ETCD, FAST_ELECTIONS, LIMIT, QUORATE, command};
+use crate::member::{self, Member};
+use crate::snapshot::client::Client;
+use crate::tools::{Process, wait_for};
+use crate::{grpc, http, workspace};
+
+pub(super) fn run(etcd: &Path, server: &Path) -> Result<()> {
+    for case in [users, v2_keys, large_revisions, interrupted, diverged] {
+        let dir = workspace::empty_dir("migrate-cases")?;
+        let flags = [FAST_ELECTIONS[0], FAST_ELECTIONS[1], "--bcrypt-cost=4"];
+        let start = |program, name| Member::start(program, &dir.join(name), &flags);
+        let members = [start(etcd, "etcd")?, start(server, "quorate")?];
+        case(&Pair { server, members })?;
+    }
+    Ok(())
+}
+
+struct Pair<'a> {
+    server: &'a Path,
+    members: [Member; 2],
+}
+
+impl Pair<'_> {
+    fn command(&self, flags: &str) -> Command {
+        let flags = Vec::from_iter(flags.split_whitespace());
+        command(self.server, self.members.each_ref().map(from_ref), &flags)
+    }
+
+    fn migrate(&self, flags: &str, wanted: Result<&str, &str>) -> Result<()> {
+        expect(&mut self.command(flags), wanted)
+    }
+
+    fn etcdctl(&self, cluster: usize, words: &str, wanted: Result<&str, &str>) -> Result<()> {
+        let url = member::url(self.members[cluster].client_port);
+        let mut command = Command::new("etcdctl");
+        command.args([
+            "--dial-timeout=30s",
+            "--command-timeout=30s",
+            "--endpoints",
+            &url,
+        ]);
+        expect(
+            command.env("ETCDCTL_API", "3").args(words.split(' ')),
+            wanted,
+        )
+    }
+
+    fn await_output(&self, cluster: usize, words: &str, wanted: &str) -> Result<()> {
+        wait_for(wanted, LIMIT, || {
+            Ok(self.etcdctl(cluster, words, Ok(wanted)).ok())
+        })
+    }
+}
+
+/// The command must succeed or fail, and print the text.
+fn expect(command: &mut Command, wanted: Result<&str, &str>) -> Result<()> {
+    let output = command.output()?;
+    let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+    let (Ok(part) | Err(part)) = wanted;
+    let is_right = output.status.success() == wanted.is_ok() && text.contains(part);
+    ensure!(
+        is_right,
+        "{command:?}: wanted {wanted:?}, found {}: {text}",
+        output.status
+    );
+    Ok(())
+}
+
+fn users(pair: &Pair<'_>) -> Result<()> {
+    for words in [
+        "put /a/1 secret",
+        "user add root:r",
+        "user add al:old",
+        "role add reader",
+        "role grant-permission --prefix reader read /a/",
+        "user grant-role al reader",
+        "auth enable",
+    ] {
+        pair.etcdctl(ETCD, words, Ok(""))?;
+    }
+    let following = Process(pair.command("--from-user=root:r").spawn()?);
+    pair.await_output(QUORATE, "--user=al:old get /a/1", "secret")?;
+    pair.etcdctl(QUORATE, "get /a/1", Err("user name is empty"))?;
+    drop(following);
+    pair.etcdctl(ETCD, "--user=root:r user add bo:new", Ok(""))?;
+    pair.etcdctl(ETCD, "--user=root:r user grant-role bo reader", Ok(""))?;
+    pair.etcdctl(ETCD, "--user=root:r user delete al", Ok(""))?;
+    pair.migrate("--from-user=root:r --cut-over", Ok("Switch now"))?;
+    pair.etcdctl(
+        QUORATE,
+        "--user=al:old get /a/1",
+        Err("authentication failed"),
+    )?;
+    pair.etcdctl(QUORATE, "--user=bo:new get /a/1", Ok("secret"))?;
+    pair.etcdctl(
+        QUORATE,
+        "--user=bo:new put /a/1 x",
+        Err("permission denied"),
+    )?;
+    pair.etcdctl(QUORATE, "--user=root:r put /a/1 later", Ok(""))?;
+    pair.migrate("--from-user=root:r --back --cut-over", Ok("Switch now"))?;
+    pair.etcdctl(ETCD, "--user=bo:new get /a/1", Ok("later"))
+}
+
+fn v2_keys(pair: &Pair<'_>) -> Result<()> {
+    let [old, new] = pair.members.each_ref().map(|member| member.client_port);
+    let nodes = [
+        ("/v2/keys/d/key", "value=one", r#""value":"one""#),
+        ("/v2/keys/timed", "value=two&ttl=4900", r#""ttl":4"#),
+        (
+            "/v2/keys/empty",
+            "dir=true&ttl=4900",
+            r#""dir":true,"expiration""#,
+        ),
+        ("/v2/keys/_hidden/key", "value=three", r#""value":"three""#),
+    ];
+    for (path, form, _) in nodes {
+        http::form(old, "PUT", path, form)?;
+    }
+    pair.etcdctl(ETCD, "put /timed v3", Ok(""))?;
+    pair.migrate("--cut-over", Err("needs --with-v2 or --without-v2"))?;
+    pair.migrate("--cut-over --with-v2", Err("conflicts with a v3 key"))?;
+    pair.etcdctl(ETCD, "del /timed", Ok("1"))?;
+    pair.migrate(
+        "--cut-over --with-v2 --v2-hidden=/_hidden",
+        Ok("copied 6 keys"),
+    )?;
+    for (path, _, wanted) in nodes {
+        let found = http::get(new, path)?;
+        ensure!(found.body.contains(wanted), "{path}: {}", found.body);
+        ensure!(
+            found.index > http::get(old, path)?.index,
+            "the index went back"
+        );
+    }
+    pair.migrate("--back", Err("directories or TTLs"))
+}
+
+/// A copy of several batches, and revisions with more writes than etcd allows in a transaction. Then a second migration.
+fn large_revisions(pair: &Pair<'_>) -> Result<()> {
+    let [old, new] = pair.members.each_ref().map(|member| member.client_port);
+    let runtime = grpc::runtime()?;
+    runtime.block_on(async { Client::new(old)?.write(1, 800).await })?;
+    pair.migrate("--cut-over", Ok("Switch now"))?;
+    let lease = runtime.block_on(async {
+        let lease = Client::new(new)?.grant(5_000).await?;
+        for group in 0..24 {
+            let puts = (0..100).map(|number| PutRequest {
+                lease: lease * (number % 2),
+                ..grpc::put(format!("many/{group}/{number}"), "")
+            });
+            grpc::kv(new)?
+                .txn(grpc::txn(puts.map(Op::RequestPut)))
+                .await?;
+        }
+        anyhow::Ok(lease)
+    })?;
+    pair.etcdctl(QUORATE, &format!("lease revoke {lease:x}"), Ok("revoked"))?;
+    pair.etcdctl(QUORATE, "del --prefix many/", Ok("1200"))?;
+    pair.migrate("--back --cut-over", Ok("Switch now"))?;
+    pair.etcdctl(ETCD, "put a again", Ok(""))?;
+    pair.migrate("--cut-over", Ok("Switch now"))?;
+    runtime.block_on(async {
+        let wanted = Client::new(old)?.look().await?;
+        wanted.compare(&Client::new(new)?.look_at(wanted.revisions()).await?)
+    })
+}
+
+fn interrupted(pair: &Pair<'_>) -> Result<()> {
+    pair.migrate("--back", Err("was not migrated"))?;
+    pair.migrate("--cut-over", Ok("Switch now"))?;
+    let mut back = Process(pair.command("--back").spawn()?);
+    pair.etcdctl(QUORATE, "put a first", Ok(""))?;
+    pair.await_output(ETCD, "get a", "first")?;
+    kill_process(Pid::from_child(&back.0), Signal::TERM)?;
+    ensure!(back.0.wait()?.success(), "--back failed");
+    pair.etcdctl(ETCD, "put a stray", Err("corrupt cluster"))?;
+    http::form(
+        pair.members[QUORATE].client_port,
+        "PUT",
+        "/v2/keys/d",
+        "dir=true",
+    )?;
+    http::form(
+        pair.members[QUORATE].client_port,
+        "DELETE",
+        "/v2/keys/d?dir=true",
+        "",
+    )?;
+    pair.migrate("--back", Err("cannot repeat revision 3"))?;
+    pair.etcdctl(QUORATE, "compact 4", Ok(""))?;
+    pair.migrate("--back", Err("has compacted its history"))
+}
+
+fn diverged(pair: &Pair<'_>) -> Result<()> {
+    pair.migrate("--cut-over", Ok("Switch now"))?;
+    pair.etcdctl(ETCD, "alarm disarm", Ok("CORRUPT"))?;
+    pair.etcdctl(ETCD, "put a stray", Ok(""))?;
+    pair.migrate("--back", Err("a write of its own"))?;
+    pair.etcdctl(QUORATE, "put a 1", Ok(""))?;
+    pair.migrate("--back --cut-over", Err("the clusters differ"))?;
+    pair.etcdctl(QUORATE, "put a 2", Ok(""))?;
+    pair.etcdctl(ETCD, "put a 2", Err("corrupt cluster"))
+}
