@@ -1,6 +1,6 @@
 //! Reads and checks a database of etcd. Its bytes are untrusted.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 
 use bytes::Bytes;
@@ -28,7 +28,7 @@ pub(crate) struct Metadata {
     pub(crate) applied: u64,
     /// The size of the cluster.
     pub(crate) members: usize,
-    v2_rows: HashMap<(u64, u32), V2Row>,
+    v2_rows: BTreeMap<(u64, u32), V2Row>,
 }
 
 /// A version of a key with its value.
@@ -128,7 +128,8 @@ impl Metadata {
             }
             last = (revision, sub);
             let sub = u32::try_from(sub).map_err(|_| wrong("too many changes"))?;
-            let kv = KeyValue::decode(item.value).map_err(|error| wrong(&error.to_string()))?;
+            let kv =
+                KeyValue::decode(item.shared_value()).map_err(|error| wrong(&error.to_string()))?;
             // An item without a key only raises the revision, as `etcdutl --bump-revision` does.
             if !kv.key.is_empty() {
                 let row = self.row((revision, sub), is_tombstone, kv);

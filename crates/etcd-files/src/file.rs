@@ -66,26 +66,11 @@ pub enum FileError {
 /// # Errors
 /// [`FileError`].
 pub fn open(path: &Path, check: HashCheck) -> Result<Database<File>, FileError> {
-    let file = File::open(path).map_err(|error| FileError::Io {
-        path: path.to_owned(),
-        error,
-    });
-    open_file(file?, path, check)
-}
-
-/// Reads a snapshot from an open file. `path` is only for errors.
-///
-/// # Errors
-/// [`FileError`].
-pub fn open_file(
-    mut file: File,
-    path: &Path,
-    check: HashCheck,
-) -> Result<Database<File>, FileError> {
     let io = |error| FileError::Io {
         path: path.to_owned(),
         error,
     };
+    let mut file = File::open(path).map_err(io)?;
     let bytes = file.metadata().map_err(io)?.len();
     match (check, is_hashed(bytes)) {
         (HashCheck::Required, false) => return Err(FileError::NoHash(path.to_owned())),
@@ -105,6 +90,39 @@ pub fn open_file(
         path: path.to_owned(),
         error,
     })
+}
+
+/// A snapshot that is being received. Its SHA-256 is computed meanwhile.
+pub struct Download {
+    file: File,
+    hash: Sha256,
+    /// The last bytes, which may be the hash.
+    end: Vec<u8>,
+}
+
+impl Download {
+    /// Receives into an empty file.
+    pub fn new(file: File) -> Self {
+        let (hash, end) = Default::default();
+        Self { file, hash, end }
+    }
+
+    /// Appends the next bytes.
+    ///
+    /// # Errors
+    /// Those of the system.
+    pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.end.extend_from_slice(bytes);
+        let content = self.end.len().saturating_sub(HASH_BYTES as usize);
+        self.hash.update(&self.end[..content]);
+        self.end.drain(..content);
+        self.file.write_all(bytes)
+    }
+
+    /// Returns the file; `None` if it is incomplete or corrupt.
+    pub fn finish(self) -> Option<File> {
+        (self.hash.finalize()[..] == self.end).then_some(self.file)
+    }
 }
 
 /// Whether a file has a SHA-256: a snapshot has one, the database of a member has not.
@@ -181,5 +199,29 @@ impl Write for HashingFile {
 
     fn flush(&mut self) -> io::Result<()> {
         self.file.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_download_is_complete_only_with_its_whole_hash() {
+        let snapshot = [&[7; 100][..], &Sha256::digest([7; 100])].concat();
+        for (piece, length) in [
+            (1, 132),
+            (50, 132),
+            (132, 132),
+            (50, 131),
+            (50, 100),
+            (1, 0),
+        ] {
+            let mut download = Download::new(tempfile::tempfile().expect("a file"));
+            for bytes in snapshot[..length].chunks(piece) {
+                download.append(bytes).expect("free space");
+            }
+            assert_eq!(download.finish().is_some(), length == snapshot.len());
+        }
     }
 }

@@ -33,7 +33,7 @@ pub use data_dir::{DataDir, DataDirError};
 pub use database::fuzz;
 pub use error::ImportError;
 pub use export::{ExportError, Exported, export};
-pub use file::{FileError, HashCheck, has_hash, open, open_file};
+pub use file::{Download, FileError, HashCheck, has_hash, open};
 pub use history::{History, KeyVersion};
 pub use import::{Imported, Options, Target, import};
 pub use source::{SnapshotHeader, Source};

@@ -4,6 +4,8 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
+use bytes::Bytes;
+
 use super::page::{
     BRANCH, BUCKET_BYTES, ELEMENT_BYTES, HEADER_BYTES, Header, IS_BUCKET, LEAF, META, META_BYTES,
     Meta, u32_at, u64_at,
@@ -109,7 +111,14 @@ pub struct Item<'a> {
     pub value: &'a [u8],
     /// Whether it is a bucket.
     pub is_bucket: bool,
-    page: u64,
+    page: &'a Page,
+}
+
+impl Item<'_> {
+    /// The value, without a copy. It keeps its whole page in memory.
+    pub fn shared_value(&self) -> Bytes {
+        self.page.bytes.slice_ref(self.value)
+    }
 }
 
 impl<S: ReadAt> Database<S> {
@@ -161,7 +170,7 @@ impl<S: ReadAt> Database<S> {
     /// # Errors
     /// [`ReadError::Page`] if the value is not a bucket.
     pub fn bucket_of(&self, item: &Item<'_>) -> Result<Bucket, ReadError> {
-        let page = item.page;
+        let page = item.page.id;
         let corrupt = |what| ReadError::Page { page, what };
         let root = u64_at(item.value, 0).filter(|_| item.is_bucket);
         match (root, item.value.get(BUCKET_BYTES..)) {
@@ -193,9 +202,9 @@ impl<S: ReadAt> Database<S> {
         if id < 2 || id >= self.meta.pages {
             return Err(corrupt("its number is beyond the last page"));
         }
-        let mut header = [0; HEADER_BYTES];
-        self.source.read_exact_at(&mut header, id * page_bytes)?;
-        let header = Header::decode(&header).ok_or(corrupt("it has no header"))?;
+        let mut bytes = vec![0; page_bytes as usize];
+        self.source.read_exact_at(&mut bytes, id * page_bytes)?;
+        let header = Header::decode(&bytes).ok_or(corrupt("it has no header"))?;
         if header.id != id {
             return Err(corrupt("it has the number of another page"));
         }
@@ -209,8 +218,9 @@ impl<S: ReadAt> Database<S> {
             return Err(corrupt("it is too long"));
         }
         // BOLT-1.
-        let mut bytes = vec![0; (pages * page_bytes) as usize];
-        self.source.read_exact_at(&mut bytes, id * page_bytes)?;
+        bytes.resize((pages * page_bytes) as usize, 0);
+        let overflow = &mut bytes[page_bytes as usize..];
+        self.source.read_exact_at(overflow, (id + 1) * page_bytes)?;
         Page::new(id, bytes, None)
     }
 }
@@ -277,7 +287,7 @@ impl<S: ReadAt> Items<'_, S> {
 struct Page {
     id: u64,
     flags: u16,
-    bytes: Vec<u8>,
+    bytes: Bytes,
     count: usize,
     /// The next element.
     next: usize,
@@ -297,7 +307,7 @@ impl Page {
         Ok(Self {
             id,
             flags: header.flags,
-            bytes,
+            bytes: bytes.into(),
             count,
             next: 0,
         })
@@ -327,7 +337,7 @@ impl Page {
                 key,
                 value: rest.get(..value_bytes as usize)?,
                 is_bucket: flags & IS_BUCKET != 0,
-                page: self.id,
+                page: self,
             })
         };
         found().ok_or_else(|| self.misplaced_element())

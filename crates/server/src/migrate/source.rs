@@ -3,14 +3,12 @@
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::Write as _;
-use std::path::Path;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use quorate_client::client::{Client, RequestError};
 use quorate_etcd_files::bolt::Database;
-use quorate_etcd_files::{HashCheck, open_file};
+use quorate_etcd_files::{Download, ImportError};
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{
     LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest, ResponseHeader, SnapshotRequest,
@@ -97,7 +95,7 @@ impl Source {
     pub(super) async fn snapshot(&self) -> Result<Database<File>, Stop> {
         let directory = std::env::temp_dir();
         let failed = |error| Stop::Fail(format!("{}: {error}", directory.display()));
-        let mut file = tempfile::tempfile_in(&directory).map_err(failed)?;
+        let mut download = Download::new(tempfile::tempfile_in(&directory).map_err(failed)?);
         let rpc = async |connection| {
             let client = MaintenanceClient::new(connection);
             let mut client = client.max_decoding_message_size(usize::MAX);
@@ -105,11 +103,11 @@ impl Source {
         };
         let mut responses = self.client.call(rpc, true).await?;
         while let Some(response) = responses.message().await.map_err(RequestError::Status)? {
-            file.write_all(&response.blob).map_err(failed)?;
+            download.append(&response.blob).map_err(failed)?;
         }
-        // An interrupted download has a wrong checksum.
-        let database = open_file(file, Path::new("the snapshot"), HashCheck::Required);
-        database.map_err(|error| Stop::Retry(error.to_string()))
+        let incomplete = || Stop::Retry("the snapshot of etcd has a wrong checksum".to_owned());
+        let file = download.finish().ok_or_else(incomplete)?;
+        Ok(Database::open(file).map_err(ImportError::from)?)
     }
 
     /// All leases. `is_last`: reads all TTLs again, because a client may have granted an id again with another one.
