@@ -61,6 +61,8 @@ pub struct Api {
     recent_events: Arc<watch::EventCache>,
     /// Permits for concurrent snapshots.
     snapshots: Arc<Semaphore>,
+    /// The last revision of the batch that the Mirror service proposed last.
+    mirror_proposed: tokio::sync::watch::Sender<Revision>,
 }
 
 impl Api {

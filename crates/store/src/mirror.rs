@@ -1,7 +1,7 @@
 //! A mirror: a cluster that repeats the writes of another one, its source, until clients move to it.
 //!
 //! `quorate migrate` reads the source and proposes its writes. First come all versions that the source has kept, then its
-//! new ones, both in the order of revisions. Meanwhile all other writes are refused, and leases do not expire.
+//! new ones, both in the order of revisions. Meanwhile all other writes are refused, and neither leases nor v2 nodes expire.
 //!
 //! MIRROR-1: a mirror's versions have the revisions, versions and leases of the source, in the same order.
 //! MIRROR-2: a batch of writes is applied only directly after the revision for which it was made, so never twice.
@@ -10,7 +10,7 @@
 
 use alloc::vec::Vec;
 
-pub use crate::command::mirror::{Batch, Change, V2Node, V2Tree, Write};
+pub use crate::command::mirror::{Batch, Change, V2Batch, V2Node, V2Tree, V2Write, Write};
 pub use crate::refusal::MirrorRefusal as Refusal;
 
 use crate::Revision;
@@ -30,6 +30,8 @@ pub struct Mirror {
     pub is_frozen: bool,
     /// Its users and roles were copied from the source.
     pub has_users: bool,
+    /// Its revisions are the indexes of the source's v2 store.
+    pub is_v2: bool,
 }
 
 impl Mirror {
@@ -38,16 +40,22 @@ impl Mirror {
         out.u64(self.complete_at.get());
         out.u64(self.ended_at.get());
         out.bool(self.is_frozen);
-        out.bool(self.has_users);
+        out.u8(u8::from(self.has_users) | u8::from(self.is_v2) << 1);
     }
 
     pub(crate) fn decode(read: &mut Read) -> Result<Self, DecodeError> {
+        let (source, complete_at, ended_at) =
+            (read.u64()?, decode_revision(read)?, decode_revision(read)?);
+        let (is_frozen, flags @ 0..4) = (read.bool()?, read.u8()?) else {
+            return Err(DecodeError::Bad("mirror"));
+        };
         Ok(Self {
-            source: read.u64()?,
-            complete_at: decode_revision(read)?,
-            ended_at: decode_revision(read)?,
-            is_frozen: read.bool()?,
-            has_users: read.bool()?,
+            source,
+            complete_at,
+            ended_at,
+            is_frozen,
+            has_users: flags & 1 != 0,
+            is_v2: flags & 2 != 0,
         })
     }
 }

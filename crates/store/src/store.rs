@@ -283,9 +283,10 @@ impl Store {
         &self.leases
     }
 
-    /// The earliest v2 deadline.
+    /// The earliest v2 deadline. A mirror has none: its source reports what has expired.
     pub fn next_deadline(&self) -> Option<ClusterTime> {
-        self.deadlines.first().map(|(at, ..)| *at)
+        let first = self.deadlines.first().filter(|_| self.mirror().is_none());
+        first.map(|(at, ..)| *at)
     }
 
     /// Number of keys, including deleted ones still in history.

@@ -22,7 +22,7 @@ pub use crate::path::{
 };
 pub use crate::refusal::TreeRefusal as Refusal;
 pub use apply::Reply;
-pub(crate) use apply::{apply, expire, import};
+pub(crate) use apply::{apply, expire, import, repeat};
 pub use event::{Event, Node, Scan, Watch, events_at, removes_directory};
 pub use list::{Lister, Step, Walk};
 pub use view::{DirImage, FileOrDir, View};

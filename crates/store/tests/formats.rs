@@ -201,6 +201,10 @@ fn for_each_blob(body: &mut Body, act: &mut dyn FnMut(&mut Blob)) {
         Body::Mirror(mirror::Change::End { v2, .. }) => {
             v2.nodes.iter_mut().for_each(|node| act(&mut node.value));
         }
+        Body::Mirror(mirror::Change::WriteV2(batch)) => {
+            let writes = batch.writes.iter_mut();
+            writes.for_each(|write| act(&mut write.node.value));
+        }
         Body::Mirror(mirror::Change::Write(batch)) => {
             batch
                 .writes
@@ -345,7 +349,7 @@ fn bodies() -> Vec<(&'static str, Body)> {
 
 /// Every command to a mirror.
 fn mirror_bodies() -> Vec<(&'static str, Body)> {
-    use mirror::{Batch, Change, V2Node, V2Tree, Write};
+    use mirror::{Batch, Change, V2Batch, V2Node, V2Tree, V2Write, Write};
     let revision = Revision::new(300);
     let write = Write {
         revision: Revision::new(299),
@@ -381,6 +385,15 @@ fn mirror_bodies() -> Vec<(&'static str, Body)> {
         value: Blob::new(text("value")),
         ttl_s: Some(60),
     }];
+    let v2_batch = V2Batch {
+        after: Revision::new(2),
+        revision,
+        writes: vec![V2Write {
+            revision: Revision::new(299),
+            create: Revision::new(7),
+            node: nodes[0].clone(),
+        }],
+    };
     let v2 = V2Tree { index: 400, nodes };
     let user = quorate_store::auth::User::new(Some("hash".into()), ["r".into()]);
     let auth =
@@ -392,6 +405,7 @@ fn mirror_bodies() -> Vec<(&'static str, Body)> {
         ("end a mirror", Change::End { revision, v2 }),
         ("freeze a mirror", Change::Freeze),
         ("users of a mirror", Change::Users(auth.into())),
+        ("write v2 nodes to a mirror", Change::WriteV2(v2_batch)),
     ];
     let changes = changes.into_iter();
     changes

@@ -8,7 +8,8 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 use quorate_store::command::{Blob, Body, Limits, Range};
-use quorate_store::mirror::{Batch, Change, V2Tree, Write};
+use quorate_store::mirror::{Batch, Change, V2Batch, V2Node, V2Tree, V2Write, Write};
+use quorate_store::tree::{Path, View, ancestors};
 use quorate_store::{FileVersion, Key, KeyRange, Revision, Store, file_versions};
 use support::generate::Generator;
 use support::{FakeLog, Rng, World, print, rows};
@@ -38,6 +39,63 @@ fn a_mirror_answers_like_its_source() {
         assert_eq!(copy.store.mirror(), None);
     }
     assert!(gaps > 30, "only {gaps} gaps were closed");
+}
+
+/// Also batches that no etcd causes, such as a key below a key.
+#[test]
+fn every_valid_v2_batch_leaves_a_valid_tree() {
+    let mut applied = 0;
+    for seed in 0..SEEDS {
+        let (mut rng, mut copy) = (Rng(seed), World::default());
+        let (source, complete_at) = (7, Revision::FIRST);
+        mirror(
+            &mut copy,
+            Change::Begin {
+                source,
+                complete_at,
+            },
+        );
+        for _ in 0..4 * ROUNDS {
+            let change = Change::WriteV2(v2_batch(copy.store.revision(), &mut rng));
+            if change.check().is_err() {
+                continue;
+            }
+            mirror(&mut copy, change);
+            applied += 1;
+            copy.store.purge(rng.below(9) as usize);
+            assert_eq!(
+                copy.reloaded(3).digest(),
+                copy.store.digest(),
+                "seed {seed}"
+            );
+            // TREE-1
+            let view = View::new(&copy.store, copy.store.revision());
+            let entries = BTreeSet::from_iter(view.entries_below(b"").map(|(path, _)| &path[..]));
+            let mut above = entries.iter().flat_map(|path| ancestors(path));
+            assert!(above.all(|path| entries.contains(path)), "seed {seed}");
+        }
+    }
+    assert!(applied > 1_000, "only {applied} batches were valid");
+}
+
+fn v2_batch(after: Revision, rng: &mut Rng) -> V2Batch {
+    let paths = ["/a", "/a-", "/a/a", "/a/b", "/a/b/c", "/b", "/b/a"];
+    let mut writes = Vec::from_iter((0..rng.below(6)).map(|_| V2Write {
+        revision: Revision::new(after.get() + 1 + rng.below(3)),
+        create: Revision::new(rng.below(3)),
+        node: V2Node {
+            path: Path::parse(rng.pick(&paths).into()).expect("a path"),
+            is_dir: rng.one_in(2),
+            value: Blob::new("v".repeat(rng.below(40) as usize).into()),
+            ttl_s: rng.one_in(2).then_some(5),
+        },
+    }));
+    writes.sort_by_key(|write| (write.revision, write.node.path.clone()));
+    V2Batch {
+        after,
+        revision: Revision::new(after.get() + 3),
+        writes,
+    }
 }
 
 /// Applies a random v3 request.

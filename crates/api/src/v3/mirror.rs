@@ -1,16 +1,21 @@
 //! The Mirror service, with which `quorate migrate` copies another cluster into this one.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use quorate_proto::convert;
 use quorate_proto::mirrorpb::{
-    BeginRequest, EndRequest, Lease, SetLeasesRequest, SetUsersRequest, StatusRequest,
-    StatusResponse, Write, WriteRequest,
+    self, BeginRequest, EndRequest, Lease, SetLeasesRequest, SetUsersRequest, StatusRequest,
+    StatusResponse, Write, WriteRequest, WriteV2Request,
 };
 use quorate_store::auth::User;
 use quorate_store::command::Blob;
-use quorate_store::mirror::{Batch, Change, Refusal, V2Node, V2Tree, Write as KeyWrite};
+use quorate_store::mirror::{
+    Batch, Change, Refusal, V2Batch, V2Node, V2Tree, V2Write, Write as KeyWrite,
+};
 use quorate_store::tree::Path;
 use quorate_store::{Auth, Body, Revision};
+use tokio::time::timeout;
 use tonic::Status;
 
 use super::unary::{decode, framed};
@@ -19,6 +24,8 @@ use quorate_node::auth::Caller;
 
 /// Maximum size of a request, in bytes. It must contain all that one revision changes.
 pub(super) const REQUEST_BYTES: usize = 64 << 20;
+/// Time that a batch waits for the one before it.
+const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Api {
     /// Executes a call of the Mirror service.
@@ -32,6 +39,7 @@ impl Api {
         let change = match method {
             "Begin" => begin(&decode(message)?),
             "Write" => write(decode(message)?),
+            "WriteV2" => write_v2(decode(message)?),
             "SetLeases" => {
                 let SetLeasesRequest { leases } = decode(message)?;
                 Ok(Change::Leases(ids_and_ttls(&leases)))
@@ -48,8 +56,19 @@ impl Api {
         let change = change.and_then(|change| change.check().map(|()| change));
         let change = change.map_err(|refusal| status::refused(refusal.into()))?;
         let requester = self.requester(caller).await?;
+        if let Change::Write(batch) = &change {
+            self.await_turn(batch).await;
+        }
         self.propose(&requester, 0, Body::Mirror(change)).await?;
         Ok(framed(&self.mirror_status(false)))
+    }
+
+    /// Several batches may be in flight, and arrive in any order. The store refuses one that still comes too early.
+    async fn await_turn(&self, batch: &Batch) {
+        let mut proposed = self.mirror_proposed.subscribe();
+        let is_next = |last: &Revision| *last == batch.after || self.revision() >= batch.after;
+        let _ = timeout(ORDER_TIMEOUT, proposed.wait_for(is_next)).await;
+        self.mirror_proposed.send_replace(batch.revision);
     }
 
     fn mirror_status(&self, with_leases: bool) -> StatusResponse {
@@ -65,6 +84,7 @@ impl Api {
             ended_at: mirror.map_or(0, |mirror| mirror.ended_at.to_wire()),
             is_frozen: mirror.is_some_and(|mirror| mirror.is_frozen),
             has_users: mirror.is_some_and(|mirror| mirror.has_users),
+            is_v2: mirror.is_some_and(|mirror| mirror.is_v2),
             has_v2_nodes: machine.store().has_v2_nodes(),
             compacted: machine.store().compacted(),
             leases: Vec::from_iter(leases.map(|lease| Lease {
@@ -91,20 +111,37 @@ fn begin(request: &BeginRequest) -> Result<Change, Refusal> {
 }
 
 fn end(request: EndRequest) -> Result<Change, Refusal> {
-    let nodes = request.v2_nodes.into_iter().map(|node| {
-        Ok(V2Node {
-            path: Path::parse(node.path).map_err(|_| Refusal::Invalid("path"))?,
-            is_dir: node.is_dir,
-            value: Blob::new(node.value),
-            ttl_s: Some(node.ttl).filter(|ttl_s| *ttl_s > 0),
-        })
-    });
+    let nodes = request.v2_nodes.into_iter().map(v2_node);
     let v2 = V2Tree {
         index: request.v2_index,
         nodes: nodes.collect::<Result<_, _>>()?,
     };
     let revision = revision(request.revision)?;
     Ok(Change::End { revision, v2 })
+}
+
+fn write_v2(request: WriteV2Request) -> Result<Change, Refusal> {
+    let writes = request.writes.into_iter().map(|write| {
+        Ok(V2Write {
+            revision: revision(write.revision)?,
+            create: Revision::from_wire(write.create_revision).unwrap_or(Revision::ZERO),
+            node: v2_node(write.node.unwrap_or_default())?,
+        })
+    });
+    Ok(Change::WriteV2(V2Batch {
+        after: revision(request.after)?,
+        revision: revision(request.revision)?,
+        writes: writes.collect::<Result<_, _>>()?,
+    }))
+}
+
+fn v2_node(node: mirrorpb::V2Node) -> Result<V2Node, Refusal> {
+    Ok(V2Node {
+        path: Path::parse(node.path).map_err(|_| Refusal::Invalid("path"))?,
+        is_dir: node.is_dir,
+        value: Blob::new(node.value),
+        ttl_s: Some(node.ttl).filter(|ttl_s| *ttl_s > 0),
+    })
 }
 
 fn users(request: SetUsersRequest) -> Change {

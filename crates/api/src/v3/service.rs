@@ -43,6 +43,7 @@ impl Api {
             whole: kv::Bounds::DEFAULT,
             recent_events: Arc::default(),
             snapshots: Arc::new(Semaphore::new(snapshot::MAX_SNAPSHOTS)),
+            mirror_proposed: Default::default(),
         }
     }
 

@@ -37,7 +37,7 @@ pub(crate) const HEALTH: &str = "grpc.health.v1.Health";
 use Kind::{BidiStream, ServerStream, Unary};
 
 /// All methods of all services, the most frequent ones first.
-pub(super) const METHODS: [(&str, &str, Kind); 69] = [
+pub(super) const METHODS: [(&str, &str, Kind); 70] = [
     (KV, "Range", Unary),
     (KV, "Put", Unary),
     (KV, "DeleteRange", Unary),
@@ -103,6 +103,7 @@ pub(super) const METHODS: [(&str, &str, Kind); 69] = [
     (MIRROR, "Status", Unary),
     (MIRROR, "Begin", Unary),
     (MIRROR, "Write", Unary),
+    (MIRROR, "WriteV2", Unary),
     (MIRROR, "SetLeases", Unary),
     (MIRROR, "End", Unary),
     (MIRROR, "Freeze", Unary),

@@ -66,6 +66,28 @@ fn a_mirror_refuses_reads_until_it_is_complete_and_writes_until_it_ends() {
     });
 }
 
+#[test]
+fn a_batch_waits_for_the_one_before_it() {
+    block_on(async {
+        let member = Member::start().await;
+        let mut first = MirrorClient::new(member.channel().await);
+        let mut second = first.clone();
+        let begin = BeginRequest {
+            source: 1,
+            complete_at: 9,
+        };
+        first.begin(begin).await.expect("an empty cluster");
+        let (later, earlier) = tokio::join!(second.write(writes(8, 9)), async {
+            // Its round trip lets the other request arrive.
+            first.begin(begin).await?;
+            first.write(writes(1, 8)).await
+        });
+        earlier.expect("the first batch");
+        later.expect("the second batch");
+        member.stop().await;
+    });
+}
+
 /// A change of `a` at `revision`.
 fn writes(after: i64, revision: i64) -> WriteRequest {
     let kv = KeyValue {

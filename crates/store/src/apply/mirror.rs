@@ -4,7 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::mirror::{Batch, Change, Mirror, Refusal, V2Tree, Write};
+use crate::mirror::{Batch, Change, Mirror, Refusal, V2Batch, V2Tree, Write};
 use crate::store::WriteBatch;
 use crate::{
     Action, Auth, Expiry, FileVersion, Key, KeyKind, LeaseTime, LogPosition, Revision, Store,
@@ -24,6 +24,7 @@ impl Store {
                 complete_at,
             } => self.begin_mirror(source, complete_at),
             Change::Write(batch) => self.repeat(batch, first),
+            Change::WriteV2(batch) => self.repeat_v2(batch, first),
             Change::Leases(leases) => self.repeat_leases(leases),
             Change::End { revision, v2 } => self.end_mirror(revision, v2, first),
             Change::Freeze => self.freeze(),
@@ -47,6 +48,7 @@ impl Store {
             ended_at: Revision::ZERO,
             is_frozen: false,
             has_users: self.mirror().is_some_and(|before| before.has_users),
+            is_v2: self.mirror().is_some_and(|before| before.is_v2),
         });
         Ok(())
     }
@@ -141,9 +143,26 @@ impl Store {
         Ok(())
     }
 
+    fn repeat_v2(&mut self, batch: V2Batch, first: &WriteBatch) -> Result<(), Refusal> {
+        let mirror = self.current_mirror()?;
+        // MIRROR-2
+        self.check_latest(batch.after)?;
+        self.mirror = Some(Mirror {
+            is_v2: true,
+            ..mirror
+        });
+        tree::repeat(self, &batch.writes, first);
+        self.revision = batch.revision;
+        self.compacted = batch.revision.to_wire();
+        Ok(())
+    }
+
     fn repeat_write(&mut self, write: Write, wall: UnixMs, place: LogPosition) {
         let mut batch = WriteBatch::of(write.revision, write.sub, wall, place);
-        let found = self.files.get_key_value(&write.key[..]);
+        // Only an update or a deletion can share the name with a live key.
+        let found = (write.version != 1)
+            .then(|| self.files.get_key_value(&write.key[..]))
+            .flatten();
         let key: Key = found.map_or_else(|| Key::from(&write.key[..]), |(key, _)| key.clone());
         let is_deletion = write.version == 0;
         let action = match write.version {

@@ -43,6 +43,30 @@ pub enum Change {
     Freeze,
     /// Replaces all users and roles by those of the source, and ends all logins.
     Users(Box<Auth>),
+    /// Repeats changes of a source that has only v2 nodes, at its indexes.
+    WriteV2(V2Batch),
+}
+
+/// The difference between two states of the source's v2 store. The events in between are unknown, so they count as compacted.
+#[derive(Clone, Debug, PartialEq)]
+pub struct V2Batch {
+    /// The latest revision before the batch.
+    pub after: Revision,
+    /// The latest revision after it. Not lower than that of the last write.
+    pub revision: Revision,
+    /// In the order of revision and path.
+    pub writes: Vec<V2Write>,
+}
+
+/// A new version of a v2 node.
+#[derive(Clone, Debug, PartialEq)]
+pub struct V2Write {
+    /// The revision that wrote it: the `modifiedIndex` of a key.
+    pub revision: Revision,
+    /// Its `createdIndex`. Zero deletes the node and all below it.
+    pub create: Revision,
+    /// The path and the content.
+    pub node: V2Node,
 }
 
 /// The v2 store of the source.
@@ -109,6 +133,7 @@ impl Change {
     pub fn check(&self) -> Result<(), Refusal> {
         match self {
             Self::Write(batch) => batch.check(),
+            Self::WriteV2(batch) => batch.check(),
             Self::Leases(leases) => check_leases(leases),
             Self::End { revision, v2 } => v2.check(*revision),
             Self::Begin { .. } | Self::Freeze | Self::Users(_) => Ok(()),
@@ -117,14 +142,30 @@ impl Change {
 
     /// Maximum bytes that it adds; `None` if the quota never refuses it.
     pub(crate) fn growth_bytes(&self) -> Option<u64> {
-        let Self::Write(batch) = self else {
-            return None;
-        };
-        let writes = batch.writes.iter();
-        let bytes = writes
-            .map(|write| VERSION_BYTES + (write.key.len() + write.value.bytes.len()) as u64)
-            .sum::<u64>();
-        Some(bytes + LEASE_BYTES * batch.leases.len() as u64)
+        let bytes =
+            |key: &[u8], value: &Blob| VERSION_BYTES + (key.len() + value.bytes.len()) as u64;
+        match self {
+            Self::Write(batch) => {
+                let writes = batch
+                    .writes
+                    .iter()
+                    .map(|write| bytes(&write.key, &write.value));
+                Some(writes.sum::<u64>() + LEASE_BYTES * batch.leases.len() as u64)
+            }
+            Self::WriteV2(batch) => {
+                let nodes = batch.writes.iter().map(|write| &write.node);
+                Some(
+                    nodes
+                        .map(|node| bytes(node.path.as_bytes(), &node.value))
+                        .sum(),
+                )
+            }
+            Self::Begin { .. }
+            | Self::Leases(_)
+            | Self::End { .. }
+            | Self::Freeze
+            | Self::Users(_) => None,
+        }
     }
 }
 
@@ -132,24 +173,58 @@ impl Batch {
     fn check(&self) -> Result<(), Refusal> {
         check_leases(&self.leases)?;
         let mut last = (self.after, u32::MAX);
-        let mut keys = BTreeSet::new();
         for write in &self.writes {
             let at = (write.revision, write.sub);
             if at <= last {
                 return Err(Refusal::Invalid("order of writes"));
             }
-            if write.revision != last.0 {
-                keys.clear();
-            }
-            if !keys.insert(&write.key) {
-                return Err(Refusal::Invalid("key that is written twice at a revision"));
-            }
             last = at;
             write.check()?;
+        }
+        let revisions = self
+            .writes
+            .chunk_by(|one, next| one.revision == next.revision);
+        for writes in revisions.filter(|writes| writes.len() > 1) {
+            if BTreeSet::from_iter(writes.iter().map(|write| &write.key)).len() < writes.len() {
+                return Err(Refusal::Invalid("key that is written twice at a revision"));
+            }
         }
         let is_after = self.revision >= last.0 && self.revision.to_wire() < i64::MAX;
         if !is_after || self.compacted < -1 {
             return Err(Refusal::Invalid("revision"));
+        }
+        Ok(())
+    }
+}
+
+impl V2Batch {
+    fn check(&self) -> Result<(), Refusal> {
+        if self.after >= self.revision || self.revision.to_wire() == i64::MAX {
+            return Err(Refusal::Invalid("revision"));
+        }
+        let mut last = (self.after.next(), &[][..]);
+        // Keys and deleted nodes of the current revision.
+        let mut leaves = BTreeSet::new();
+        for V2Write {
+            revision,
+            create,
+            node,
+        } in &self.writes
+        {
+            let path = node.path.as_bytes();
+            if (*revision, path) <= last || *revision > self.revision || create > revision {
+                return Err(Refusal::Invalid("order of writes"));
+            }
+            if *revision != last.0 {
+                leaves.clear();
+            }
+            if path.is_empty() || path::ancestors(path).any(|above| leaves.contains(above)) {
+                return Err(Refusal::Invalid("path"));
+            }
+            if !node.is_dir || *create == Revision::ZERO {
+                leaves.insert(path);
+            }
+            last = (*revision, path);
         }
         Ok(())
     }

@@ -240,6 +240,7 @@ impl Body {
         match self {
             Self::LeaseEnds { leases } => 4 + 16 * leases.len(),
             Self::Put(put) => put.key.len() + put.value.bytes.len(),
+            Self::Mirror(change) => change.size_hint(),
             _ => 64,
         }
     }

@@ -41,12 +41,12 @@ impl Store {
             | Body::LeaseGrant { .. }
             | Body::LeaseRevoke { .. }
             | Body::LeaseRenew { .. }
+            | Body::Expire
             // Only changes by v2 have revisions.
             | Body::Auth(auth::Change::Tree(_))
             | Body::Tree(_) => true,
             Body::LeaseEnds { .. }
             | Body::Alarm { .. }
-            | Body::Expire
             | Body::Tick
             | Body::Member { .. }
             | Body::Auth(_)

@@ -7,7 +7,7 @@
 use alloc::vec::Vec;
 use core::fmt::Write as _;
 
-use crate::command::mirror::{V2Node, V2Tree};
+use crate::command::mirror::{V2Node, V2Tree, V2Write};
 use crate::path;
 use crate::store::{NewFile, WriteBatch};
 use crate::{
@@ -124,6 +124,18 @@ pub(crate) fn import(store: &mut Store, v2: V2Tree, first: &WriteBatch) -> Resul
     Ok(())
 }
 
+/// Writes nodes of another store at their revisions. `first` has the times and the position of the command.
+pub(crate) fn repeat(store: &mut Store, writes: &[V2Write], first: &WriteBatch) {
+    for writes in writes.chunk_by(|one, next| one.revision == next.revision) {
+        store.revision = writes[0].revision.previous();
+        let batch = &mut store.begin(first.wall, first.time, first.place);
+        for write in writes {
+            Tree { store, batch }.repeat(write);
+        }
+        store.finish(batch);
+    }
+}
+
 /// A store during one write.
 struct Tree<'a> {
     store: &'a mut Store,
@@ -206,7 +218,7 @@ impl Tree<'_> {
                     refresh: write.refresh,
                     ..V2Event::shown(Action::Update)
                 };
-                let deadline = self.deadline(write);
+                let deadline = self.deadline(write.ttl_s);
                 self.store
                     .put_dir(self.batch, &key, v2_event, (created, modified), deadline);
                 self.make_ancestors(&key);
@@ -276,6 +288,38 @@ impl Tree<'_> {
         Ok(())
     }
 
+    /// Replaces or deletes a node without conditions.
+    fn repeat(&mut self, V2Write { create, node, .. }: &V2Write) {
+        if *create == Revision::ZERO {
+            // A missing node is not an error.
+            let _ = self.delete(&node.path, true, true);
+            return;
+        }
+        let key = Key::from(node.path.as_bytes());
+        let (deadline, v2_event) = (self.deadline(node.ttl_s), V2Event::shown(Action::Set));
+        if node.is_dir {
+            if self.view().file(&key).is_some() {
+                self.store
+                    .delete_file(self.batch, &key, V2Event::covered(Action::Set));
+            }
+            self.store
+                .put_dir(self.batch, &key, v2_event, (*create, *create), deadline);
+        } else {
+            let version = FileVersion {
+                revision: self.batch.revision,
+                create: *create,
+                // v2 does not count the versions of a key.
+                count: 1 + u64::from(*create < self.batch.revision),
+                sub: self.store.record(self.batch, crate::KeyKind::File, &key),
+                v2_event,
+                value: self.batch.value(&node.value),
+                expiry: Expiry::from_deadline(deadline),
+            };
+            self.store.write_file(&key, version, |_, _| {});
+        }
+        self.make_ancestors(&key);
+    }
+
     /// Creates a node, or replaces an existing file.
     fn make(
         &mut self,
@@ -286,7 +330,7 @@ impl Tree<'_> {
         old: Option<&FileVersion>,
     ) {
         let key = Key::from(path.as_bytes());
-        let deadline = self.deadline(write);
+        let deadline = self.deadline(write.ttl_s);
         if dir {
             if old.is_some() {
                 self.store
@@ -313,7 +357,7 @@ impl Tree<'_> {
     fn rewrite(&mut self, key: &Key, old: &FileVersion, write: &Write, action: Action) {
         let new = NewFile {
             value: self.value(write, Some(old)),
-            expiry: Expiry::from_deadline(self.deadline(write)),
+            expiry: Expiry::from_deadline(self.deadline(write.ttl_s)),
             v2_event: V2Event {
                 refresh: write.refresh,
                 ..V2Event::shown(action)
@@ -400,8 +444,8 @@ impl Tree<'_> {
         }
     }
 
-    fn deadline(&self, write: &Write) -> Option<Deadline> {
-        let ttl_ms = write.ttl_s?.checked_mul(1000)?;
+    fn deadline(&self, ttl_s: Option<u64>) -> Option<Deadline> {
+        let ttl_ms = ttl_s?.checked_mul(1000)?;
         let shown = self.batch.wall.0.checked_add(ttl_ms)?;
         (shown <= LAST_MS).then(|| Deadline {
             at: ClusterTime(self.batch.time.0.saturating_add(ttl_ms)),

@@ -7,6 +7,8 @@
 //! mirror leases [ID:TTL,ID:TTL]
 //! mirror end REVISION [index=N]                                       followed by indented lines:
 //!   PATH [VALUE] [ttl=N]                                               a directory has no value
+//! mirror v2 AFTER REVISION                                            followed by indented lines:
+//!   REVISION PATH [VALUE] [ttl=N] [created=N]                          created=0 deletes
 //! mirror freeze
 //! mirror users NAME
 //! mirrored
@@ -14,7 +16,7 @@
 
 use quorate_store::auth::User;
 use quorate_store::command::Blob;
-use quorate_store::mirror::{Batch, Change, V2Node, V2Tree, Write};
+use quorate_store::mirror::{Batch, Change, V2Batch, V2Node, V2Tree, V2Write, Write};
 use quorate_store::tree::Path;
 use quorate_store::{Auth, Revision};
 
@@ -34,7 +36,7 @@ pub(crate) fn change(words: &mut Words<'_>, lines: &mut &[&str]) -> Read<Change>
                 revision: revision(words.next()?)?,
                 compacted,
                 leases,
-                writes: writes(lines)?,
+                writes: indented(lines, write)?,
             })
         }
         "leases" => Change::Leases(leases(words.next().unwrap_or_default())?),
@@ -42,9 +44,14 @@ pub(crate) fn change(words: &mut Words<'_>, lines: &mut &[&str]) -> Read<Change>
             revision: revision(words.next()?)?,
             v2: V2Tree {
                 index: words.numbered("index")? as u64,
-                nodes: nodes(lines)?,
+                nodes: indented(lines, node)?,
             },
         },
+        "v2" => Change::WriteV2(V2Batch {
+            after: revision(words.next()?)?,
+            revision: revision(words.next()?)?,
+            writes: indented(lines, v2_write)?,
+        }),
         "freeze" => Change::Freeze,
         "users" => {
             let users = [(words.next()?.to_owned(), User::default())];
@@ -54,50 +61,55 @@ pub(crate) fn change(words: &mut Words<'_>, lines: &mut &[&str]) -> Read<Change>
     })
 }
 
-fn writes(lines: &mut &[&str]) -> Read<Vec<Write>> {
-    let mut writes = Vec::new();
+/// Parses the indented lines at the beginning.
+fn indented<T>(lines: &mut &[&str], parse: fn(&mut Words<'_>) -> Read<T>) -> Read<Vec<T>> {
+    let mut parsed = Vec::new();
     while let Some((line, rest)) = lines.split_first()
         && line.starts_with(' ')
     {
         *lines = rest;
         let mut words = Words::of(line);
-        let Some((at, sub)) = words.next()?.split_once('.') else {
-            return wrong("a write begins with REVISION.SUB");
-        };
-        let at = revision(at)?;
-        writes.push(Write {
-            revision: at,
-            sub: number(sub)? as u32,
-            key: words.bytes()?,
-            value: Blob::new(words.bytes().unwrap_or_default()),
-            create: words.option("created").map_or(Ok(at), revision)?,
-            version: words.option("version").map_or(Ok(1), number)? as u64,
-            lease: words.numbered("lease")?,
-        });
+        parsed.push(parse(&mut words)?);
         words.finish()?;
     }
-    Ok(writes)
+    Ok(parsed)
 }
 
-fn nodes(lines: &mut &[&str]) -> Read<Vec<V2Node>> {
-    let mut nodes = Vec::new();
-    while let Some((line, rest)) = lines.split_first()
-        && line.starts_with(' ')
-    {
-        *lines = rest;
-        let mut words = Words::of(line);
-        let ttl_s = Some(words.numbered("ttl")? as u64).filter(|ttl_s| *ttl_s > 0);
-        let path = Path::parse(words.bytes()?).expect("a path");
-        let value = Blob::new(words.bytes().unwrap_or_default());
-        let is_dir = value.bytes.is_empty();
-        nodes.push(V2Node {
-            path,
-            is_dir,
-            value,
-            ttl_s,
-        });
-    }
-    Ok(nodes)
+fn write(words: &mut Words<'_>) -> Read<Write> {
+    let Some((at, sub)) = words.next()?.split_once('.') else {
+        return wrong("a write begins with REVISION.SUB");
+    };
+    let at = revision(at)?;
+    Ok(Write {
+        revision: at,
+        sub: number(sub)? as u32,
+        key: words.bytes()?,
+        value: Blob::new(words.bytes().unwrap_or_default()),
+        create: words.option("created").map_or(Ok(at), revision)?,
+        version: words.option("version").map_or(Ok(1), number)? as u64,
+        lease: words.numbered("lease")?,
+    })
+}
+
+fn v2_write(words: &mut Words<'_>) -> Read<V2Write> {
+    let at = revision(words.next()?)?;
+    Ok(V2Write {
+        revision: at,
+        create: words.option("created").map_or(Ok(at), revision)?,
+        node: node(words)?,
+    })
+}
+
+fn node(words: &mut Words<'_>) -> Read<V2Node> {
+    let ttl_s = Some(words.numbered("ttl")? as u64).filter(|ttl_s| *ttl_s > 0);
+    let path = Path::parse(words.bytes()?).expect("a path");
+    let value = Blob::new(words.bytes().unwrap_or_default());
+    Ok(V2Node {
+        path,
+        is_dir: value.bytes.is_empty(),
+        value,
+        ttl_s,
+    })
 }
 
 fn revision(word: &str) -> Read<Revision> {

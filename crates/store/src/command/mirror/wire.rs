@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::{Batch, Change, V2Node, V2Tree, Write as KeyWrite};
+use super::{Batch, Change, V2Batch, V2Node, V2Tree, V2Write, Write as KeyWrite};
 use crate::Revision;
 use crate::auth::Auth;
 use crate::codec::{DecodeError, Read, Write};
@@ -15,8 +15,23 @@ const LEASES: u8 = 3;
 const END: u8 = 4;
 const FREEZE: u8 = 5;
 const USERS: u8 = 6;
+const WRITE_V2: u8 = 7;
+
+/// More than a write usually takes besides its key and value, in bytes.
+const WRITE_BYTES: usize = 40;
 
 impl Change {
+    /// The approximate length of its encoding, in bytes.
+    pub(crate) fn size_hint(&self) -> usize {
+        let Self::Write(batch) = self else {
+            return 0;
+        };
+        let writes = batch.writes.iter();
+        writes
+            .map(|write| WRITE_BYTES + write.key.len() + write.value.bytes.len())
+            .sum()
+    }
+
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Begin {
@@ -45,6 +60,10 @@ impl Change {
                 out.u8(USERS);
                 auth.encode(out);
             }
+            Self::WriteV2(batch) => {
+                out.u8(WRITE_V2);
+                batch.encode(out);
+            }
         }
     }
 
@@ -62,6 +81,7 @@ impl Change {
             },
             FREEZE => Self::Freeze,
             USERS => Self::Users(Auth::decode(read)?.into()),
+            WRITE_V2 => Self::WriteV2(V2Batch::decode(read)?),
             _ => return Err(DecodeError::Bad("change of a mirror")),
         })
     }
@@ -109,30 +129,65 @@ impl Batch {
     }
 }
 
-impl V2Tree {
+impl V2Batch {
     fn encode(&self, out: &mut Vec<u8>) {
-        out.u64(self.index);
-        out.count(self.nodes.len());
-        for node in &self.nodes {
-            out.bytes(node.path.as_bytes());
-            out.bool(node.is_dir);
-            out.optional(node.ttl_s);
-            node.value.encode(out);
+        out.u64(self.after.get());
+        out.u64(self.revision.get());
+        out.count(self.writes.len());
+        for write in &self.writes {
+            out.varint(write.revision.get());
+            out.varint(write.create.get());
+            write.node.encode(out);
         }
     }
 
     fn decode(read: &mut Read) -> Result<Self, DecodeError> {
-        let index = read.u64()?;
-        let nodes = (0..read.count()?).map(|_| {
-            Ok(V2Node {
-                path: Path::parse(read.bytes()?).map_err(|_| DecodeError::Bad("path"))?,
-                is_dir: read.bool()?,
-                ttl_s: read.optional()?,
-                value: Blob::decode(read)?,
+        let (after, revision) = (decode_revision(read)?, decode_revision(read)?);
+        let writes = (0..read.count()?).map(|_| {
+            Ok(V2Write {
+                revision: of_number(read.varint()?)?,
+                create: of_number(read.varint()?)?,
+                node: V2Node::decode(read)?,
             })
         });
-        let nodes = nodes.collect::<Result<_, DecodeError>>()?;
+        Ok(Self {
+            writes: writes.collect::<Result<_, DecodeError>>()?,
+            after,
+            revision,
+        })
+    }
+}
+
+impl V2Tree {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.u64(self.index);
+        out.count(self.nodes.len());
+        self.nodes.iter().for_each(|node| node.encode(out));
+    }
+
+    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
+        let index = read.u64()?;
+        let nodes = (0..read.count()?).map(|_| V2Node::decode(read));
+        let nodes = nodes.collect::<Result<_, _>>()?;
         Ok(Self { index, nodes })
+    }
+}
+
+impl V2Node {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.bytes(self.path.as_bytes());
+        out.bool(self.is_dir);
+        out.optional(self.ttl_s);
+        self.value.encode(out);
+    }
+
+    fn decode(read: &mut Read) -> Result<Self, DecodeError> {
+        Ok(Self {
+            path: Path::parse(read.bytes()?).map_err(|_| DecodeError::Bad("path"))?,
+            is_dir: read.bool()?,
+            ttl_s: read.optional()?,
+            value: Blob::decode(read)?,
+        })
     }
 }
 
