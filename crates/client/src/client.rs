@@ -15,6 +15,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use http_body_util::BodyExt as _;
+use hyper::client::conn::http1;
+use hyper::header::HOST;
 use hyper_util::rt::TokioIo;
 use quorate_net::tls::{TlsError, client_config, dial};
 use quorate_net::{Url, UrlError};
@@ -23,7 +27,6 @@ use quorate_proto::etcdserverpb::AuthenticateRequest;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -306,29 +309,44 @@ impl Client {
         }
     }
 
-    /// Requests a path of the first endpoint with HTTP/1.0.
+    /// Returns the body at a path of the first endpoint.
     ///
     /// # Errors
     /// If the server does not respond.
     pub async fn get(&self, path: &str) -> Result<String, Failure> {
-        let endpoint = &self.settings.endpoints[0];
+        let request = hyper::Request::get(path).body(String::new());
+        let request = request.map_err(|error| Failure::error(format!("{path}: {error}")))?;
+        let response = self.http(&self.settings.endpoints[0], request).await?;
+        Ok(String::from_utf8_lossy(response.body()).into_owned())
+    }
+
+    /// Sends a request to an endpoint with HTTP/1.1, on a new connection. Its URI has only a path and a query.
+    ///
+    /// # Errors
+    /// If there is no complete response within the command timeout.
+    pub async fn http(
+        &self,
+        endpoint: &str,
+        mut request: hyper::Request<String>,
+    ) -> Result<hyper::Response<Bytes>, Failure> {
+        let what = format!("{} {} at {endpoint}", request.method(), request.uri());
         let response = async {
-            let url = parse(endpoint, self.tls_by_default).map_err(io::Error::other)?;
+            let url = parse(endpoint, self.tls_by_default)?;
             let tls = self.tls.clone().map(|mut config| {
                 Arc::make_mut(&mut config).alpn_protocols.clear();
                 config
             });
-            let mut stream = connect(&url, tls).await?;
-            let request = format!("GET {path} HTTP/1.0\r\nHost: {}\r\n\r\n", url.authority());
-            stream.write_all(request.as_bytes()).await?;
-            let mut response = String::new();
-            stream.read_to_string(&mut response).await?;
-            io::Result::Ok(response)
+            let stream = TokioIo::new(connect(&url, tls).await?);
+            let (mut sender, connection) = http1::handshake(stream).await?;
+            tokio::spawn(connection);
+            request.headers_mut().insert(HOST, url.authority().parse()?);
+            let (head, body) = sender.send_request(request).await?.into_parts();
+            let body = body.collect().await?.to_bytes();
+            Ok::<_, Box<dyn std::error::Error>>(hyper::Response::from_parts(head, body))
         };
         let response = timeout(self.settings.command_timeout, response).await;
-        let response = response.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        response
-            .map_err(|error| Failure::error(format!("cannot get {path} of {endpoint}: {error}")))
+        let response = response.unwrap_or_else(|_| Err("timed out".into()));
+        response.map_err(|error| Failure::error(format!("cannot {what}: {error}")))
     }
 
     /// Connects and waits for the server's first bytes: the kernel also accepts connections for a suspended process.

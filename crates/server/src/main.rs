@@ -23,7 +23,7 @@ fn main() -> ExitCode {
         Ok(Invocation::Version) => util::finish(util::print(version::text())),
         Ok(Invocation::Help(text)) => util::finish(util::print(text)),
         Ok(Invocation::Util(command)) => util::run(&command),
-        Ok(Invocation::Migrate(command)) => util::finish(migrate::run(&command)),
+        Ok(Invocation::Migrate(command)) => util::finish(migrate::run(&command, shutdown_signal())),
         Ok(Invocation::Restore(command)) => util::finish(restore::run(&command)),
         Ok(Invocation::Demo) => util::finish(demo()),
         Err(error) => {

@@ -25,6 +25,7 @@ use quorate_client::client::{Client, RequestError};
 use quorate_client::failure::Failure;
 use quorate_client::settings::Settings;
 use quorate_etcd_files::ImportError;
+use quorate_proto::mirrorpb::StatusResponse;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::mirror::Refusal;
 use tokio::time::sleep;
@@ -92,14 +93,29 @@ async fn retry<T>(step: impl AsyncFn() -> Result<T, Stop>) -> Result<T, String> 
     loop {
         match step().await {
             Ok(done) => return Ok(done),
-            Err(Stop::Retry(why)) => note(format_args!("{why}; retrying")),
+            Err(Stop::Retry(why)) => note(format_args!("{}; retrying", with_our_flags(&why))),
             Err(Stop::CopyAgain) => {
                 note("etcd has compacted changes that were not copied: copying again")
             }
-            Err(Stop::Fail(why)) => return Err(why),
+            Err(Stop::Fail(why)) => return Err(with_our_flags(&why)),
         }
         sleep(RETRY_PAUSE).await;
     }
+}
+
+/// Errors of the client library name the flags of `quoratectl`.
+fn with_our_flags(error: &str) -> String {
+    error
+        .replace("--endpoints", "its URL")
+        .replace("--cacert", "--from-cacert or --to-cacert")
+        .replace(
+            "--cert and --key",
+            "--from-cert and --from-key, or --to-cert and --to-key",
+        )
+        .replace(
+            "user name is empty",
+            "user name is empty: use --from-user or --to-user",
+        )
 }
 
 /// The approximate size of a write, in bytes.
@@ -107,33 +123,42 @@ fn write_bytes(kv: &KeyValue) -> usize {
     32 + kv.key.len() + kv.value.len()
 }
 
-/// Executes the command.
+/// Executes the command. `--back` stops when `shutdown` resolves.
 ///
 /// # Errors
 /// An error that does not pass by itself.
-pub fn run(command: &Migrate) -> Done {
+pub fn run(command: &Migrate, shutdown: impl Future<Output = ()>) -> Done {
     let runtime = quorate_client::runtime().map_err(|failure| failure.text)?;
-    runtime.block_on(migrate(command))
+    runtime.block_on(migrate(command, shutdown))
 }
 
-async fn migrate(command: &Migrate) -> Done {
+async fn migrate(command: &Migrate, shutdown: impl Future<Output = ()>) -> Done {
     let connect = async |settings: Settings| {
         let client = settings.resolve().await.and_then(Client::new);
         client.map_err(|failure| failure.text)
     };
-    let source = Source::new(connect(command.source()).await?);
+    let mut source = Source::new(connect(command.source()).await?);
     let target = Target::new(connect(command.target()).await?);
+    source.is_etcd_2 = retry(async || v2::is_etcd_2(&source, command).await).await?;
+    if command.abort {
+        retry(async || cut_over::abort(&source, command).await).await?;
+        return Ok(true);
+    }
+    if source.is_etcd_2 && !command.with_v2 {
+        return Err("etcd 2 has only v2 keys: use --with-v2. They cannot be copied back".into());
+    }
     if command.back {
-        back::run(&source, &target, command.cut_over).await?;
+        back::run(&source, &target, command, shutdown).await?;
         return Ok(true);
     }
-    if retry(async || v2::is_etcd_2(&source, command).await).await? {
-        retry(async || cut_over::from_etcd_2(&source, &target, command).await).await?;
-        return Ok(true);
+    if !source.is_etcd_2 {
+        retry(async || source.check_version().await).await?;
     }
-    retry(async || source.check_version().await).await?;
     let copy_again = Cell::new(false);
     let step = async || {
+        if v2::is_only_api(&source, command).await? {
+            return advance_v2(&source, &target, command).await;
+        }
         let result = advance(&source, &target, command, copy_again.get()).await;
         copy_again.set(matches!(result, Err(Stop::CopyAgain)));
         result
@@ -152,31 +177,18 @@ async fn advance(
     let status = target.status().await?;
     let latest = source.latest().await?;
     let compacted = source.compacted(latest.revision).await?;
-    if status.is_frozen {
-        let why = "the return to etcd was interrupted: repeat it with --back --cut-over";
-        return Err(Stop::Fail(why.to_owned()));
+    if status.is_mirror && status.is_v2 {
+        return Err(Stop::Fail(
+            "the new cluster has followed v2 keys at their indexes, so it cannot take the revisions of v3 keys: add --with-v2 if \
+             it is missing, or migrate to a new, empty cluster".to_owned(),
+        ));
     }
-    if status.is_mirror && target.revision() > latest.revision {
-        return Err(Stop::Fail(format!(
-            "etcd is at revision {}, but {} was copied from it before: it was restored from a backup, or is another cluster. \
-             Migrate it to a new, empty cluster",
-            latest.revision,
-            target.revision()
-        )));
+    if has_ended(&status, latest.cluster_id, latest.revision)? {
+        return cut_over::confirm(source, target, command, &status).await;
     }
-    if status.ended_at > 0 && status.source == latest.cluster_id {
-        return cut_over::report_end(status.ended_at);
-    }
-    if !status.is_mirror && target.revision() > 1 {
-        return Err(Stop::Fail(format!(
-            "the new cluster has data of its own, at revision {}: migrate to an empty cluster",
-            target.revision()
-        )));
-    }
-    alarm::check_others(source).await?;
-    v2::check(source, command).await?;
+    v2::check(source, target, command).await?;
+    check_alarms(source, command).await?;
     let is_complete = status.is_mirror
-        && status.source == latest.cluster_id
         && target.revision() >= status.complete_at
         // Old versions of etcd lose deletions at the compacted revision.
         && target.revision() >= compacted;
@@ -187,4 +199,66 @@ async fn advance(
         return cut_over::run(source, target, command).await;
     }
     follow::run(source, target, None).await
+}
+
+/// As [`advance`], for a source that has only v2 keys.
+async fn advance_v2(source: &Source, target: &Target, command: &Migrate) -> Result<(), Stop> {
+    let status = target.status().await?;
+    v2::check(source, target, command).await?;
+    let (cluster_id, index) = v2::latest(source).await?;
+    if has_ended(&status, cluster_id, index)? {
+        return cut_over::confirm(source, target, command, &status).await;
+    }
+    let (mut command, mut complete_at) = (command.clone(), index);
+    if target.revision() > 1 {
+        // Hidden keys that were copied must stay up to date, also if they are no longer named.
+        command.v2_hidden.extend(v2::hidden_copies(target).await?);
+        complete_at = target.revision();
+    }
+    let command = &command;
+    target.begin(cluster_id, complete_at).await?;
+    if !source.is_etcd_2 {
+        check_alarms(source, command).await?;
+        if !command.without_auth {
+            users::copy_again(source, target).await?;
+        }
+    }
+    v2::synchronize(source, target, command).await?;
+    match command.cut_over {
+        true => cut_over::run_v2(source, target, command).await,
+        false => v2::follow(source, target, command).await,
+    }
+}
+
+/// Refuses an etcd that has found corruption, and reports its other alarms.
+async fn check_alarms(source: &Source, command: &Migrate) -> Result<(), Stop> {
+    if !command.cut_over && alarm::is_raised(source).await? {
+        note(
+            "warning: etcd refuses writes, because a cut-over has begun: finish it with --cut-over, or undo it with --abort",
+        );
+    }
+    alarm::check_others(source, true).await
+}
+
+/// Whether the cut-over from this source is complete. Fails if the target cannot be or become its mirror.
+fn has_ended(status: &StatusResponse, cluster_id: u64, latest: i64) -> Result<bool, Stop> {
+    let copied = status.header.unwrap_or_default().revision;
+    Err(Stop::Fail(if status.is_frozen {
+        "the return to etcd was interrupted: repeat it with --back --cut-over".to_owned()
+    } else if status.is_mirror && status.source != cluster_id {
+        Refusal::OtherSource(status.source).to_string()
+    } else if status.is_mirror && copied > latest {
+        format!(
+            "etcd is at revision {latest}, but {copied} was copied from it before: it was restored from a backup, or is another \
+             cluster. Migrate it to a new, empty cluster"
+        )
+    } else if status.ended_at > 0 && status.source == cluster_id {
+        return Ok(true);
+    } else if !status.is_mirror && copied > 1 {
+        format!(
+            "the new cluster has data of its own, at revision {copied}: migrate to an empty cluster"
+        )
+    } else {
+        return Ok(false);
+    }))
 }

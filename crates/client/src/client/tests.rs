@@ -9,6 +9,7 @@ use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
 use quorate_proto::etcdserverpb::kv_server::{Kv, KvServer};
 use quorate_proto::etcdserverpb::*;
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
 use tonic::{Request, Response, Status, async_trait};
 

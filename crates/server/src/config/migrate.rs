@@ -37,10 +37,13 @@ pub struct Migrate {
     /// meanwhile. With --cut-over: make the new cluster refuse writes, compare both clusters, and let clients return to etcd.
     #[arg(long)]
     pub back: bool,
+    /// Let etcd accept writes again after --cut-over, also if that was interrupted. No client may have switched.
+    #[arg(long, conflicts_with_all = ["cut_over", "back"])]
+    pub abort: bool,
     /// Do not copy users and roles.
     #[arg(long)]
     pub without_auth: bool,
-    /// Copy the keys, directories and TTLs of the v2 API at the cut-over. Stop the clients that write them first.
+    /// Copy the keys, directories and TTLs of the v2 API: at the cut-over if etcd also has v3 keys, otherwise all the time.
     #[arg(long, conflicts_with_all = ["without_v2", "back"])]
     pub with_v2: bool,
     /// Also copy these hidden v2 paths, separated by commas. etcd does not list names that begin with `_`.

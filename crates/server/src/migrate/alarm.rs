@@ -27,13 +27,13 @@ pub(super) async fn is_raised(source: &Source) -> Result<bool, Stop> {
     Ok(alarms.iter().any(|alarm| alarm.member_id == OWNER))
 }
 
-/// Refuses an etcd that has found corruption, and reports its other alarms.
-pub(super) async fn check_others(source: &Source) -> Result<(), Stop> {
+/// Refuses an etcd that has alarms of its own. If it `is_only_read`, NOSPACE is only reported.
+pub(super) async fn check_others(source: &Source, is_only_read: bool) -> Result<(), Stop> {
     let alarms = send(source, AlarmAction::Get, AlarmType::None).await?;
     for alarm in alarms.iter().filter(|alarm| alarm.member_id != OWNER) {
         let (member, name) = (alarm.member_id, alarm.alarm().as_str_name());
         let text = format!("member {member:x} of etcd has the alarm {name}");
-        if alarm.alarm() == AlarmType::Corrupt {
+        if alarm.alarm() == AlarmType::Corrupt || !is_only_read {
             return Err(Stop::Fail(format!("{text}: repair etcd first")));
         }
         note(format_args!("{text}, which is not copied"));

@@ -11,13 +11,13 @@ use quorate_client::client::{Client, RequestError};
 use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_proto::mirrorpb::{EndRequest, FreezeRequest, StatusRequest, StatusResponse};
 use quorate_store::mirror::Refusal;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
 use super::progress::Progress;
 use super::source::{COMPACTED, Source};
 use super::target::Target;
-use super::{MAX_BEHIND, Stop, alarm, compare, report, retry};
+use super::{MAX_BEHIND, Stop, alarm, compare, report, retry, v2};
+use crate::config::Migrate;
 use crate::util::note;
 
 /// Pause after etcd has caught up.
@@ -25,14 +25,19 @@ const ROUND_PAUSE: Duration = Duration::from_millis(200);
 /// Time that a stop waits for the status of the new cluster, which may be down.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs until clients can return if `cut_over` is set, and otherwise until a signal.
-pub(super) async fn run(source: &Source, target: &Target, cut_over: bool) -> Result<(), String> {
+/// Runs until clients can return if it is a cut-over, and otherwise until `shutdown`.
+pub(super) async fn run(
+    source: &Source,
+    target: &Target,
+    command: &Migrate,
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), String> {
     let renewer = Client::new(source.client.settings.clone()).map_err(|failure| failure.text)?;
     let work = async {
         retry(async || check_pair(source, target).await).await?;
         let result = tokio::select! {
-            result = retry(async || advance(source, target, cut_over).await) => result,
-            Ok(()) = signalled(), if !cut_over => return stop(source, target).await,
+            result = retry(async || advance(source, target, command).await) => result,
+            () = shutdown, if !command.cut_over => return stop(source, target).await,
         };
         if let Err(why) = &result {
             note(why);
@@ -46,21 +51,20 @@ pub(super) async fn run(source: &Source, target: &Target, cut_over: bool) -> Res
     }
 }
 
-async fn signalled() -> std::io::Result<()> {
-    let mut terminate = signal(SignalKind::terminate())?;
-    tokio::select! {
-        _ = terminate.recv() => Ok(()),
-        interrupt = tokio::signal::ctrl_c() => interrupt,
-    }
-}
-
 /// Refuses clusters that have not been through a cut-over together.
 async fn check_pair(source: &Source, target: &Target) -> Result<(), Stop> {
     let status = target.status().await?;
-    let why = if status.source != source.latest().await?.cluster_id {
+    let latest = source.latest().await?;
+    alarm::check_others(source, false).await?;
+    let why = if status.source != latest.cluster_id {
         "--to was not migrated from --from: with --back, keep both as they were"
     } else if status.ended_at == 0 && alarm::is_raised(source).await? {
-        "the cut-over was interrupted: repeat it first, without --back"
+        "the cut-over was interrupted: repeat it first, without --back, or undo it with --abort"
+    } else if status.is_v2 {
+        "v2 keys cannot be copied back"
+    } else if status.ended_at == target.revision() && latest.revision > status.ended_at {
+        "etcd has a write of its own since the cut-over, and the new cluster has none. If clients still use etcd, migrate it to a \
+         new, empty cluster"
     } else {
         return Ok(());
     };
@@ -95,7 +99,8 @@ async fn cancel(source: &Source, target: &Target) -> Result<(), Stop> {
     Ok(())
 }
 
-async fn advance(source: &Source, target: &Target, cut_over: bool) -> Result<(), Stop> {
+async fn advance(source: &Source, target: &Target, command: &Migrate) -> Result<(), Stop> {
+    let cut_over = command.cut_over;
     let mut progress = Progress::new("copied back", source.latest().await?.revision);
     let mut is_compared = false;
     loop {
@@ -107,6 +112,9 @@ async fn advance(source: &Source, target: &Target, cut_over: bool) -> Result<(),
             .await?;
         let latest = target.revision();
         if status.ended_at == 0 {
+            if !command.without_v2 {
+                v2::read_only::end(source).await?;
+            }
             return report(
                 "Switch now: clients must use etcd. It accepts writes, and the new cluster refuses them",
             );
@@ -129,6 +137,7 @@ async fn advance(source: &Source, target: &Target, cut_over: bool) -> Result<(),
             is_compared = true;
         }
         if returns {
+            alarm::check_others(source, false).await?;
             // The replay may have granted leases that have ended.
             let old_leases = leases::list(&source.client).await?;
             leases::revoke_ended(&source.client, &old_leases, &status.leases).await?;

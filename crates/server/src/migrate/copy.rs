@@ -7,6 +7,7 @@ use std::collections::HashSet;
 use std::fs::File;
 
 use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
 use quorate_etcd_files::bolt::Database;
 use quorate_etcd_files::{History, ImportError, KeyVersion};
 use quorate_proto::etcdserverpb::ResponseHeader;
@@ -22,6 +23,9 @@ use super::{BATCH_BYTES, Stop, users, write_bytes};
 use crate::config::Migrate;
 use crate::util::note;
 
+/// Batches in flight: the target receives one while it syncs another.
+const IN_FLIGHT: usize = 3;
+
 /// Copies what is missing up to a snapshot that is taken now. `latest` is of a read before.
 pub(super) async fn run(
     source: &Source,
@@ -29,7 +33,6 @@ pub(super) async fn run(
     latest: &ResponseHeader,
     command: &Migrate,
 ) -> Result<(), Stop> {
-    target.begin(latest.cluster_id, latest.revision).await?;
     note("reading a snapshot of etcd");
     let database = source.snapshot().await?;
     let history = History::new(&database)?;
@@ -37,6 +40,7 @@ pub(super) async fn run(
         let why = "--from is a cluster of Quorate, not of etcd: add members to it instead";
         return Err(Stop::Fail(why.to_owned()));
     }
+    target.begin(latest.cluster_id, latest.revision).await?;
     // Before the keys, so that they are never readable without a login.
     if !command.without_auth {
         users::copy(history.auth(), target).await?;
@@ -51,9 +55,16 @@ pub(super) async fn run(
     let (batches, mut received) = mpsc::channel(2);
     let reading = spawn_blocking(move || read(&database, after, names, batches));
     let mut progress = Progress::new("copied", after);
-    while let Some(Batch { revision, writes }) = received.recv().await {
-        target.write(source, writes, revision).await?;
-        progress.show(revision, latest.revision.max(revision));
+    let mut sent = after;
+    let requests =
+        stream::poll_fn(|context| received.poll_recv(context)).map(|Batch { revision, writes }| {
+            let after = std::mem::replace(&mut sent, revision);
+            target.write_after(source, after, writes, revision)
+        });
+    let mut responses = requests.buffered(IN_FLIGHT);
+    while let Some(response) = responses.next().await {
+        response?;
+        progress.show(target.revision(), latest.revision.max(target.revision()));
     }
     reading.await.expect("reading a snapshot does not panic")?;
     target.set_leases(source.leases(false).await?).await

@@ -29,6 +29,8 @@ pub(super) const COMPACTED: &str = "etcdserver: mvcc: required revision has been
 /// The running etcd.
 pub(super) struct Source {
     pub(super) client: Client,
+    /// It has only the v2 API.
+    pub(super) is_etcd_2: bool,
     /// Revisions below this one are compacted.
     oldest: Cell<i64>,
     /// TTLs in seconds, by lease id; `None` if etcd did not have it.
@@ -39,6 +41,7 @@ impl Source {
     pub(super) fn new(client: Client) -> Self {
         Self {
             client,
+            is_etcd_2: false,
             oldest: Cell::new(1),
             ttls: RefCell::default(),
         }

@@ -42,7 +42,12 @@ impl Target {
     }
 
     pub(super) async fn status(&self) -> Result<StatusResponse, Stop> {
-        self.send(StatusRequest::default(), true).await
+        match self.send(StatusRequest::default(), true).await {
+            Err(Stop::Fail(why)) if why.contains("unknown service") => Err(Stop::Fail(
+                "--to is not a cluster of Quorate: --from names etcd, also with --back".to_owned(),
+            )),
+            status => status,
+        }
     }
 
     pub(super) async fn begin(&self, source: u64, complete_at: i64) -> Result<(), Stop> {
@@ -60,10 +65,22 @@ impl Target {
         writes: Vec<Write>,
         revision: i64,
     ) -> Result<(), Stop> {
+        self.write_after(source, self.revision(), writes, revision)
+            .await
+    }
+
+    /// The same, as soon as the requests in flight have brought the cluster to the revision `after`.
+    pub(super) async fn write_after(
+        &self,
+        source: &Source,
+        after: i64,
+        writes: Vec<Write>,
+        revision: i64,
+    ) -> Result<(), Stop> {
         let kvs = writes.iter().filter_map(|write| write.kv.as_ref());
         let leases: BTreeSet<i64> = kvs.map(|kv| kv.lease).filter(|id| *id != 0).collect();
         let request = WriteRequest {
-            after: self.revision(),
+            after,
             revision,
             compacted: self.compacted.get(),
             leases: source.leases_of_keys(Vec::from_iter(leases)).await?,

@@ -1,168 +1,243 @@
-//! Reads the v2 store of etcd over HTTP. It is separate from the v3 keys, has its own indexes, and is not in a snapshot.
+//! Copies the v2 store of etcd. It is separate from the v3 keys, has its own indexes, and is not in a snapshot.
+//!
+//! If etcd has no v3 keys, the target takes these indexes as its revisions, and follows. Otherwise the revisions belong to
+//! the v3 keys, and the v2 nodes get new ones at the cut-over.
 
-use std::collections::BTreeMap;
+mod http;
+pub(super) mod read_only;
+mod tree;
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use quorate_proto::mirrorpb::{EndRequest, V2Node};
-use serde_json::Value;
+use hyper::StatusCode;
+use quorate_proto::mirrorpb::{EndRequest, WriteV2Request};
+use tokio::time::sleep;
 
 use super::Stop;
+use super::progress::Progress;
 use super::source::Source;
 use super::target::Target;
 use crate::config::Migrate;
 use crate::util::note;
+use http::Api;
+use tree::{Tree, hidden_prefixes};
 
 const ROOT: &str = "/v2/keys/?quorum=true";
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/');
+/// Minimum pause between two listings.
+const LIST_PAUSE: Duration = Duration::from_millis(500);
+/// The pause is at least this many times as long as a listing took, because a listing delays the writes of etcd.
+const PAUSE_FACTOR: u32 = 4;
 
 pub(super) async fn is_etcd_2(source: &Source, command: &Migrate) -> Result<bool, Stop> {
-    if command.without_v2 {
-        return Ok(false);
-    }
-    let version = get(source, "/version").await?.json().unwrap_or_default();
+    let version = match Api::as_guest(&source.client).get("/version").await {
+        Err(_) if command.without_v2 => return Ok(false),
+        Err(Stop::Retry(why)) => {
+            return Err(Stop::Retry(format!(
+                "{why} (check the URL and the certificates; if etcd serves only gRPC, use --without-v2)"
+            )));
+        }
+        response => response?.json().unwrap_or_default(),
+    };
     let version = version["etcdserver"].as_str();
     Ok(version.is_some_and(|version| version.starts_with("2.")))
 }
 
-pub(super) async fn cluster_id(source: &Source) -> Result<u64, Stop> {
-    get(source, ROOT).await?.number("x-etcd-cluster-id", 16)
+/// Whether the v2 nodes are to be copied, and etcd has nothing else.
+pub(super) async fn is_only_api(source: &Source, command: &Migrate) -> Result<bool, Stop> {
+    if source.is_etcd_2 || !command.with_v2 {
+        return Ok(source.is_etcd_2);
+    }
+    Ok(source.latest().await?.revision == 1 && source.leases(false).await?.is_empty())
+}
+
+/// The hidden paths at or below which the target has keys.
+pub(super) async fn hidden_copies(target: &Target) -> Result<BTreeSet<String>, Stop> {
+    let names = target.names().await?;
+    let names = names.iter().filter_map(|name| str::from_utf8(name).ok());
+    Ok(names.flat_map(hidden_prefixes).map(str::to_owned).collect())
+}
+
+/// The id of the cluster, and its v2 index.
+pub(super) async fn latest(source: &Source) -> Result<(u64, i64), Stop> {
+    let root = Api::as_guest(&source.client).get(ROOT).await?;
+    let index = root.number("x-etcd-index", 10)?.cast_signed();
+    Ok((root.number("x-etcd-cluster-id", 16)?, index))
 }
 
 /// Refuses a cut-over that would leave v2 keys behind without the operator's consent, or copy them without their users.
-pub(super) async fn check(source: &Source, command: &Migrate) -> Result<(), Stop> {
+pub(super) async fn check(source: &Source, target: &Target, command: &Migrate) -> Result<(), Stop> {
     if command.without_v2 {
         return Ok(());
     }
-    let root = get(source, ROOT).await?;
-    if root.status == 404 && !command.with_v2 {
-        return Ok(());
-    }
-    let has_auth = get(source, "/v2/auth/enable").await?.json()?["enabled"] == true;
-    let problem = if has_auth {
+    let root = Api::as_guest(&source.client).get(ROOT).await?;
+    let problem = if root.status() == StatusCode::NOT_FOUND {
+        match command.with_v2 {
+            true => "etcd does not serve the v2 API: remove --with-v2",
+            false => return Ok(()),
+        }
+    } else if read_only::has_other_auth(source).await? {
         "etcd has authentication for v2, whose users cannot be copied: disable it, or use --without-v2 or `quorate util import`"
     } else if !command.with_v2 && root.json()?["node"]["nodes"].is_array() {
         "etcd has keys of the v2 API: --cut-over needs --with-v2 or --without-v2"
+    } else if command.with_v2
+        && api(target).get("/v2/machines").await?.status() == StatusCode::NOT_FOUND
+    {
+        "the new cluster does not serve the v2 API: start it without --enable-v2=false"
     } else {
+        if command.with_v2 && !command.without_auth && !source.client.settings.user.is_empty() {
+            note(
+                "warning: in the new cluster, v2 and v3 share their users, so v2 clients will need a login, too",
+            );
+        }
         note(
             "etcd does not list v2 keys whose names begin with `_`: they are copied only if --v2-hidden names them",
         );
         return Ok(());
     };
-    if command.cut_over {
+    if command.cut_over || command.with_v2 {
         return Err(Stop::Fail(problem.to_owned()));
     }
     note(problem);
     Ok(())
 }
 
-/// Ends the mirror with all listed nodes, and those at and below the `hidden` paths.
-pub(super) async fn copy_and_end(
+/// Repeats the changes of an etcd without v3 keys, until it has some.
+pub(super) async fn follow(
     source: &Source,
     target: &Target,
-    hidden: &[String],
+    command: &Migrate,
 ) -> Result<(), Stop> {
-    let last_index = async || get(source, ROOT).await?.number("x-etcd-index", 10);
-    let first = last_index().await?;
-    let mut nodes = BTreeMap::new();
-    for path in hidden.iter().map(String::as_str).chain(["/"]) {
-        let path = utf8_percent_encode(path.trim_start_matches('/'), ESCAPED);
-        let path = format!("/v2/keys/{path}?quorum=true&recursive=true");
-        collect(&get(source, &path).await?.json()?["node"], &mut nodes);
-    }
-    let count = nodes.len();
-    let request = EndRequest {
-        v2_index: last_index().await?,
-        v2_nodes: nodes.into_values().collect(),
-        ..EndRequest::default()
-    };
-    target.end(request).await?;
     note(format_args!(
-        "copied {count} keys and directories of the v2 API, as of index {first}"
+        "the copy is complete at index {}: following etcd. Use --cut-over to let clients switch",
+        target.revision()
     ));
-    if last_index().await.ok() != Some(first) {
-        note(
-            "warning: v2 keys of etcd may have been written or have expired since then; these changes are not copied",
-        );
+    let mut progress = Progress::new("following", target.revision());
+    while is_only_api(source, command).await? {
+        let (began, (_, index)) = (Instant::now(), latest(source).await?);
+        progress.show(target.revision(), index);
+        if index > target.revision() {
+            synchronize(source, target, command).await?;
+        }
+        sleep(LIST_PAUSE.max(PAUSE_FACTOR * began.elapsed())).await;
+    }
+    Err(Stop::Retry("etcd has v3 keys or leases now".to_owned()))
+}
+
+/// Copies the differences. Listings, unlike a watch, also show refreshed TTLs, and do not depend on etcd's 1,000 kept events.
+pub(super) async fn synchronize(
+    source: &Source,
+    target: &Target,
+    command: &Migrate,
+) -> Result<(), Stop> {
+    let after = target.revision();
+    let copy = match after {
+        // Reads are still refused.
+        1 => Tree::default(),
+        _ => Tree::read(api(target), true, &command.v2_hidden).await?,
+    };
+    let tree = read(source, command).await?;
+    if tree.index > after {
+        let request = WriteV2Request {
+            after,
+            revision: tree.index,
+            writes: tree.changes(&copy, after),
+        };
+        target.send(request, false).await?;
     }
     Ok(())
 }
 
-/// Adds a node and all below it, in the order of their creation.
-fn collect(node: &Value, nodes: &mut BTreeMap<(Option<u64>, Bytes), V2Node>) {
-    let text = |name: &str| Bytes::from(node[name].as_str().unwrap_or_default().to_owned());
-    let copy = V2Node {
-        path: text("key"),
-        is_dir: node["dir"] == true,
-        value: text("value"),
-        // A node that is due has no positive TTL.
-        ttl: node["ttl"]
-            .as_u64()
-            .unwrap_or(node["expiration"].is_string().into()),
+/// Ends the mirror if it has exactly the nodes of etcd, which has no v3 keys.
+pub(super) async fn compare_and_end(
+    source: &Source,
+    target: &Target,
+    command: &Migrate,
+) -> Result<(), Stop> {
+    let copy = Tree::read(api(target), true, &command.v2_hidden).await?;
+    let tree = read(source, command).await?;
+    if let Some(path) = tree
+        .first_missing(&copy)
+        .or_else(|| copy.first_extra(&tree))
+    {
+        return Err(Stop::Fail(differs(path)));
+    }
+    if !is_only_api(source, command).await? {
+        return Err(Stop::Fail("etcd has v3 keys or leases now".to_owned()));
+    }
+    target.end(EndRequest::default()).await?;
+    report_equal(&tree, command);
+    Ok(())
+}
+
+/// Ends the mirror of the v3 keys with all v2 nodes.
+pub(super) async fn copy_and_end(
+    source: &Source,
+    target: &Target,
+    command: &Migrate,
+) -> Result<(), Stop> {
+    let tree = read(source, command).await?;
+    if tree.len() == 0 {
+        // Skipped revisions would prevent `--back`.
+        return target.end(EndRequest::default()).await;
+    }
+    let request = EndRequest {
+        v2_index: latest(source).await?.1.cast_unsigned(),
+        v2_nodes: tree.into_nodes(),
+        ..EndRequest::default()
     };
-    if copy.path.len() > 1 {
-        nodes.insert((node["createdIndex"].as_u64(), copy.path.clone()), copy);
+    target.end(request).await
+}
+
+/// Checks that the target, which may also have v3 keys, has all v2 nodes of etcd.
+pub(super) async fn compare_ended(
+    source: &Source,
+    target: &Target,
+    command: &Migrate,
+) -> Result<(), Stop> {
+    let root = Tree::read(Api::as_guest(&source.client), false, &[]).await?;
+    let paths = Vec::from_iter(root.top_directories().chain(command.v2_hidden.clone()));
+    let copy = Tree::read(api(target), false, &paths).await?;
+    let tree = read(source, command).await?;
+    if let Some(path) = tree.first_missing(&copy) {
+        return Err(Stop::Fail(format!(
+            "{}. The new cluster already accepts writes: unless clients have switched, correct the key there, or migrate to an empty cluster",
+            differs(path)
+        )));
     }
-    for child in node["nodes"].as_array().into_iter().flatten() {
-        collect(child, nodes);
+    report_equal(&tree, command);
+    Ok(())
+}
+
+async fn read(source: &Source, command: &Migrate) -> Result<Tree, Stop> {
+    Tree::read(Api::as_guest(&source.client), true, &command.v2_hidden).await
+}
+
+fn api(target: &Target) -> Api<'_> {
+    let settings = &target.client.settings;
+    Api {
+        client: &target.client,
+        user: Some((&*settings.user, &*settings.password)).filter(|(name, _)| !name.is_empty()),
     }
 }
 
-struct HttpResponse {
-    path: String,
-    status: u16,
-    head: String,
-    body: String,
+fn differs(path: &Bytes) -> String {
+    let path = String::from_utf8_lossy(path);
+    format!(
+        "the clusters differ in the v2 key {path:?}: a client has written it since the cut-over began, or it was not named then"
+    )
 }
 
-impl HttpResponse {
-    fn json(&self) -> Result<Value, Stop> {
-        if self.status != 200 {
-            return Err(Stop::Fail(self.problem(self.body.trim())));
-        }
-        serde_json::from_str(&self.body).map_err(|error| match error.is_eof() {
-            true => Stop::Retry(self.problem("the response is incomplete")),
-            false => Stop::Fail(self.problem(&error.to_string())),
-        })
+fn report_equal(tree: &Tree, command: &Migrate) {
+    for path in command.v2_hidden.iter().filter(|path| !tree.contains(path)) {
+        note(format_args!(
+            "warning: etcd has no v2 key {path:?}, which --v2-hidden names"
+        ));
     }
-
-    fn number(&self, header: &str, radix: u32) -> Result<u64, Stop> {
-        let mut headers = self.head.lines().filter_map(|line| line.split_once(": "));
-        let found = headers.find(|(name, _)| name.eq_ignore_ascii_case(header));
-        let number = found.and_then(|(_, value)| u64::from_str_radix(value, radix).ok());
-        number.ok_or_else(|| Stop::Fail(self.problem(&format!("{header} is missing"))))
-    }
-
-    fn problem(&self, text: &str) -> String {
-        format!("cannot read {} of etcd's v2 API: {text}", self.path)
-    }
-}
-
-/// Asks the members in turn.
-async fn get(source: &Source, path: &str) -> Result<HttpResponse, Stop> {
-    let mut problem = String::new();
-    for endpoint in &source.client.settings.endpoints {
-        let text = match async { source.client.member(endpoint)?.get(path).await }.await {
-            Ok(text) => text,
-            Err(failure) => {
-                problem = failure.text;
-                continue;
-            }
-        };
-        let (head, body) = text.split_once("\r\n\r\n").unwrap_or_default();
-        if let Some(Ok(status @ ..500)) = head.split(' ').nth(1).map(str::parse) {
-            let [path, head, body] = [path, head, body].map(str::to_owned);
-            return Ok(HttpResponse {
-                path,
-                status,
-                head,
-                body,
-            });
-        }
-        problem = format!(
-            "cannot get {path} of {endpoint} (if it serves only gRPC, use --without-v2) {}",
-            body.trim()
-        );
-    }
-    Err(Stop::Retry(problem))
+    note(format_args!(
+        "compared {} keys and directories of the v2 API, as of index {}",
+        tree.len(),
+        tree.index
+    ));
 }
