@@ -94,6 +94,8 @@ pub struct Engine {
     /// Batches that are not durable yet.
     persisting: u64,
     is_checkpointing: bool,
+    /// Another cluster is being copied into this one.
+    is_incomplete: bool,
     /// Number of checkpoints to take although they are not due.
     early: u32,
     is_reclaiming: bool,
@@ -130,6 +132,7 @@ impl Engine {
             schedule,
             persisting: 0,
             is_checkpointing: false,
+            is_incomplete: false,
             early: 0,
             is_reclaiming: false,
             unreadable: BTreeSet::new(),
@@ -214,6 +217,7 @@ impl Engine {
             Input::Applied(notice) => {
                 self.applied = notice.index;
                 self.changes += notice.changes;
+                self.is_incomplete = notice.is_incomplete;
                 if notice.compacted > self.compacted {
                     self.compacted = notice.compacted;
                     self.is_purged = false;
@@ -326,7 +330,12 @@ impl Engine {
     }
 
     fn maybe_checkpoint(&mut self, has_ticked: bool, out: &mut Vec<Effect>) {
-        let is_wanted = self.schedule.is_due() || self.early > 0;
+        // Checkpoints would slow down the copy, and no client waits for a restart yet.
+        let is_due = match self.is_incomplete {
+            true => self.schedule.is_overdue(),
+            false => self.schedule.is_due(),
+        };
+        let is_wanted = is_due || self.early > 0;
         let is_useful = match self.replica.quarantine() {
             None => true,
             // ENGINE-3.

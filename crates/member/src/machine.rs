@@ -76,6 +76,8 @@ pub struct Notice {
     pub changes: usize,
     /// The oldest revision that is not compacted.
     pub compacted: Revision,
+    /// The store is a mirror that still lacks keys.
+    pub is_incomplete: bool,
 }
 
 /// A change of a lease.
@@ -246,6 +248,7 @@ impl Machine {
         notice.next_deadline = self.store.next_deadline();
         notice.changes = self.store.history_len() - history_before;
         notice.compacted = self.store.oldest();
+        notice.is_incomplete = self.store.is_incomplete();
         Ok(Applied {
             outcomes,
             changes_from,
