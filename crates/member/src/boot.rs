@@ -21,6 +21,8 @@ pub struct Settings {
     pub tick_ms: u64,
     /// Applied entries to keep in memory if there are other members, in bytes.
     pub recent_bytes: usize,
+    /// Log before its checkpoint that a starting member reads again, to send it to other members, in bytes.
+    pub replay_bytes: u64,
     /// Seed for random election timeouts.
     pub seed: u64,
     /// The clocks at start.

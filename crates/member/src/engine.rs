@@ -358,7 +358,7 @@ impl Engine {
         self.early = self.early.saturating_sub(1);
         self.is_checkpointing = true;
         let recent_bytes = match self.replica.members().len() > 1 && !self.is_short {
-            true => self.settings.recent_bytes as u64,
+            true => self.settings.replay_bytes,
             false => 0,
         };
         out.push(Effect::Start(Task::Checkpoint { recent_bytes }));

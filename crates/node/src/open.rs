@@ -36,8 +36,10 @@ pub(crate) use member_dir::common_command_bytes;
 pub use member_dir::{MemberDir, Plan};
 use quorate_net::tls::Tls;
 
-/// Applied entries kept in memory for members that lag slightly, also after a restart; in bytes.
-const RECENT_BYTES: usize = 16 << 20;
+/// Applied entries kept in memory for members that lag slightly, in bytes. Older ones are read from the log.
+const RECENT_BYTES: usize = 1 << 20;
+/// Applied entries that a member can still send after a restart, in bytes.
+const REPLAY_BYTES: u64 = 16 << 20;
 /// Maximum number of changes purged per turn; more if the turn itself made many.
 const PURGE_CHANGES: usize = 500;
 
@@ -396,6 +398,7 @@ fn settings(config: &Config, identity: &Identity) -> Settings {
         election_ticks: usize::try_from(ticks).unwrap_or(usize::MAX).max(2),
         tick_ms: tick as u64,
         recent_bytes: RECENT_BYTES,
+        replay_bytes: REPLAY_BYTES,
         seed: u64::from_le_bytes(random()),
         now: quorate_member::Now::default(),
         early_election: config.initial_election_tick_advance,

@@ -22,6 +22,7 @@ pub(crate) fn replica(voters: u64) -> Replica {
         election_ticks: 10,
         tick_ms: 100,
         recent_bytes: 0,
+        replay_bytes: 0,
         seed: 1,
         now: Now::default(),
         early_election: false,

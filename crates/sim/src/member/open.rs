@@ -121,6 +121,7 @@ impl SimMember {
             election_ticks: ELECTION_TICKS,
             tick_ms: TICK_MS,
             recent_bytes: plan.recent_bytes,
+            replay_bytes: plan.recent_bytes as u64,
             seed: plan.seed,
             now,
             early_election: false,
