@@ -39,6 +39,7 @@ fn demo() -> util::Done {
 
 fn serve(config: Config, warnings: &[String]) -> ExitCode {
     demo::end_with_parent();
+    memory::delay_huge_pages();
     if let Err(error) = logging::init(&config) {
         return util::finish(Err(error.into()));
     }
