@@ -364,9 +364,17 @@ impl Core {
         let newest = stamps
             .filter_map(|entry| Command::stamp_of(&entry.data))
             .next();
+        let only_commits = kind == MessageType::MsgAppend
+            && message.entries.is_empty()
+            && message.commit > self.committed();
+        let (commit, queued) = (message.commit, self.node.raft.msgs.len());
         match self.node.step(message) {
             Ok(()) | Err(raft::Error::StepPeerNotFound) => {}
             Err(error) => return Err(refused(error)),
+        }
+        // The response would only wake the leader. If it needs one, it asks again with the same commit index.
+        if only_commits && self.committed() == commit {
+            self.node.raft.msgs.truncate(queued);
         }
         self.note_role();
         Ok(newest)

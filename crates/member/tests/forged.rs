@@ -3,8 +3,9 @@
 mod common;
 
 use bytes::Bytes;
+use quorate_log::EntryAt;
 use quorate_member::transfer::Receiving;
-use quorate_member::{Effect, Input, Monotonic, Now, Replica};
+use quorate_member::{Effect, Input, Monotonic, Now, Persist, Persisted, Replica};
 use quorate_store::codec::Write as _;
 use quorate_store::command::{Body, Draft, RequestId};
 use quorate_store::{ClusterTime, UnixMs};
@@ -163,6 +164,44 @@ fn an_unknown_leader_does_not_move_the_time_by_which_leases_end() {
     stepped.expect("nobody stops a member by a message");
     assert_eq!(replica.status().leader, Some(UNKNOWN));
     assert_eq!(replica.time(Now::default()), ClusterTime::default());
+}
+
+#[test]
+fn an_append_that_only_commits_is_answered_only_if_it_is_repeated() {
+    let mut replica = common::replica(3);
+    let mut step = |input| {
+        let mut effects = Vec::new();
+        replica
+            .step(Now::default(), input, &mut effects)
+            .expect("valid input");
+        effects
+    };
+    let (from, frame) = (2, append(2, (1, 1), &command(5)));
+    for effect in step(Input::Peer { from, frame }) {
+        if let Effect::Persist(Persist { ready, .. }) = effect {
+            let at = vec![(2, EntryAt::default())];
+            step(Input::Persisted(Persisted { ready, at }));
+        }
+    }
+    let commit = Message {
+        kind: APPEND,
+        time: 0,
+        term: 2,
+        after: (2, 2),
+        commit: 2,
+        entry: None,
+    };
+    let responses = [(); 2].map(|()| {
+        let effects = step(Input::Peer {
+            from,
+            frame: commit.encode(),
+        });
+        effects
+            .iter()
+            .filter(|effect| matches!(effect, Effect::Send { .. }))
+            .count()
+    });
+    assert_eq!(responses, [0, 1]);
 }
 
 // TRANSFER-1.
