@@ -24,7 +24,9 @@ const CRC_AT: usize = 60;
 const SUFFIX: &str = ".segment";
 /// A new segment is written and synced in pieces of this length, so that the journal's own syncs do not wait
 /// until 64 MiB are flushed.
-const PIECE: usize = 1 << 20;
+const PIECE: u32 = 1 << 20;
+/// Zeros per write. Linux may cache each write as one large page (a folio), and then walks all its blocks for every append.
+const ZEROS: u32 = 32 << 10;
 
 /// Space reserved in every segment for the batch that seals it, in bytes.
 pub(crate) fn seal_bytes() -> u32 {
@@ -76,13 +78,13 @@ pub(crate) fn fill_segment<D: Disk>(
         longest_batch(segment_bytes) > 0,
         "a segment has space for a batch"
     );
-    let mut zeros = vec![0; PIECE.min(segment_bytes as usize)];
+    let mut zeros = vec![0; ZEROS.min(segment_bytes) as usize];
     let mut offset = 0;
     while offset < segment_bytes && !has(Bug::AcceptsOldBatches) {
         let count = zeros.len().min((segment_bytes - offset) as usize);
         disk.write_at(name, u64::from(offset), &zeros[..count])?;
         offset += u32::try_from(count).expect("no longer than the segment");
-        if count == PIECE {
+        if offset.is_multiple_of(PIECE) {
             disk.sync(name)?;
         }
     }
