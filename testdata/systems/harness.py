@@ -115,7 +115,7 @@ class Database:
         self.probes = [f"http://127.0.0.1:{port + 2}" for port in ports]
         self.client_flags = flags(cacert=CA, cert=CLIENT_CERT, key=CLIENT_KEY) if tls else []
         peers = {f"member-{port}": f"http://127.0.0.1:{port + 1}" for port in ports}
-        common = flags(initial_cluster=",".join(map("=".join, peers.items())), enable_v2="true")
+        common = flags(initial_cluster=",".join(map("=".join, peers.items())))
         if tls:
             common += flags(cert_file=SERVER_CERT, key_file=SERVER_KEY, trusted_ca_file=CA, client_cert_auth="true")
         self.members = [

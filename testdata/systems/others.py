@@ -1,11 +1,14 @@
 """Other users of etcd. Each function starts one, and returns functions that write a number, read it, and restart the system."""
 
+import os
 import statistics
 import time
+import xmlrpc.client
 
 import dns.message
 import dns.query
 import requests
+import yaml
 from tooz import coordination
 
 from harness import Database, Process, wait_for, write_json
@@ -143,3 +146,35 @@ def tooz(database):
             client(b"a").join_group_create(group, {"number": str(number)})
 
     return write, lambda number: client(b"b").get_member_capabilities(b"group-%d" % number, b"a").get()["number"], clients.clear
+
+
+def milvus(database):
+    """A vector database. Stores its schemas, its timestamps, and the sessions through which its components find each other."""
+    process = Process(
+        "milvus", "milvus-server", "--data=milvus", "--extra-config=etcd.use.embed=false",
+        f"--extra-config=etcd.endpoints={','.join(database.hosts)}")
+
+    def call(path, number, **body):
+        # After a restart, it takes the next port while the old one is in TIME_WAIT.
+        with open("milvus/configs/milvus.yaml") as file:
+            port = yaml.load(file, yaml.CSafeLoader)["proxy"]["port"]
+        response = http("POST", f"{port}/v1/vector/{path}", json={"collectionName": f"c{number}", **body}).json()
+        assert response["code"] == 200, response
+        return response["data"]
+
+    def write(number):
+        call("collections/create", number, dimension=2)
+        call("insert", number, data=[{"vector": [0, 1], "text": "far"}, {"vector": [1, 0], "text": str(number)}])
+
+    def restart():
+        assert "/root-coord/" in database.etcdctl("get", "--prefix", "", "--keys-only"), "Milvus uses its embedded etcd"
+        process.restart()
+
+    return write, lambda number: call("search", number, vector=[1, 0], limit=1, outputFields=["text"])[0]["text"], restart
+
+
+def apscheduler(database):
+    """A scheduler. Stores its jobs, and the time of their next run."""
+    process = Process("apscheduler", "python3", f"{os.path.dirname(__file__)}/apscheduler/server.py", ",".join(database.hosts))
+    server = xmlrpc.client.ServerProxy("http://127.0.0.1:8000")
+    return server.add, server.run, process.restart

@@ -24,6 +24,8 @@ scenario = {
 }.get(system) or (lambda program: others.check(program, getattr(others, system)))
 programs = [quorate] if system == "kubernetes-migration" else [quorate, *etcd]
 
+# etcd 3.6 refuses the flag, but ignores the variable.
+os.environ["ETCD_ENABLE_V2"] = "true"
 run(quorate, "util", "certificates", "pki", "server=127.0.0.1", "client")
 results = {}
 for name, program in zip(["Quorate", "etcd"], programs):

@@ -23,29 +23,33 @@ pub(crate) enum Consumer {
     Vault,
     Seaweedfs,
     Tooz,
+    Milvus,
+    Apscheduler,
 }
 
 pub(crate) fn suite(server: &Path) -> Result<String> {
-    Consumer::KubernetesShort.run(&[server])?;
+    Consumer::KubernetesShort.run(&[server.to_owned()], None)?;
     Ok("all built-in kinds; nothing is lost when members are killed".to_owned())
 }
 
-/// Runs these systems, or all, on Quorate and on an etcd with the v2 API, by default Debian's.
-pub(crate) fn soak(server: &Path, etcd: Option<&Path>, only: &[Consumer]) -> Result<()> {
-    let etcd = match etcd {
-        Some(path) => std::path::absolute(path)?,
-        None => tools::ensure_debian("etcd", "etcd-server")?,
-    };
+/// Runs these systems, or all, on Quorate and on etcd. `kubernetes` is a directory with its programs.
+pub(crate) fn soak(
+    servers: &[PathBuf],
+    only: &[Consumer],
+    kubernetes: Option<&Path>,
+) -> Result<()> {
     let chosen = if only.is_empty() {
         Consumer::value_variants()
     } else {
         only
     };
-    chosen.iter().try_for_each(|one| one.run(&[server, &etcd]))
+    chosen
+        .iter()
+        .try_for_each(|one| one.run(servers, kubernetes))
 }
 
 impl Consumer {
-    fn run(self, servers: &[&Path]) -> Result<()> {
+    fn run(self, servers: &[PathBuf], kubernetes: Option<&Path>) -> Result<()> {
         let value = self.to_possible_value();
         let name = value
             .as_ref()
@@ -54,7 +58,7 @@ impl Consumer {
         let python = tools::venv_of("systems", &scripts)?;
         tools::ensure_etcdctl()?;
         let path = std::env::join_paths(
-            self.install()?
+            self.install(kubernetes)?
                 .into_iter()
                 .chain([python.with_file_name("")]),
         )?;
@@ -71,18 +75,19 @@ impl Consumer {
         Ok(std::fs::remove_dir_all(dir)?)
     }
 
-    /// Returns the directory of the programs that are not Python packages.
-    fn install(self) -> Result<Option<PathBuf>> {
+    /// Returns the directory of the programs that are not in the scripts' own virtual environment.
+    fn install(self, kubernetes: Option<&Path>) -> Result<Option<PathBuf>> {
         let directory = match self {
             Self::KubernetesShort
             | Self::Kubernetes
             | Self::KubernetesScale
             | Self::KubernetesMigration => {
                 tools::ensure_debian("openssl", "openssl")?;
-                tools::ensure_conda(
-                    "kubernetes",
-                    &["kubernetes-server=1.34.3", "kubernetes-client=1.34.3"],
-                )?
+                let packages = ["kubernetes-server=1.34.3", "kubernetes-client=1.34.3"];
+                match kubernetes {
+                    Some(directory) => std::path::absolute(directory)?,
+                    None => tools::ensure_conda("kubernetes", &packages)?,
+                }
             }
             Self::PatroniV2 | Self::PatroniV3 => {
                 tools::ensure_debian("strace", "strace")?;
@@ -94,7 +99,15 @@ impl Consumer {
             Self::Vault => tools::ensure_conda("vault", &["vault=2.0.1"])?,
             Self::Seaweedfs => tools::ensure_conda("seaweedfs", &["seaweedfs=4.18"])?,
             Self::Tooz => return Ok(None),
+            Self::Milvus => own_venv("milvus")?,
+            Self::Apscheduler => own_venv("apscheduler")?,
         };
         Ok(Some(directory))
     }
+}
+
+/// Installs Python packages that are too large for the short suite, and returns the directory of their programs.
+fn own_venv(name: &str) -> Result<PathBuf> {
+    let dir = workspace::root().join("testdata/systems").join(name);
+    Ok(tools::venv_of(name, &dir)?.with_file_name(""))
 }

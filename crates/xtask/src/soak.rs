@@ -9,22 +9,22 @@ use crate::applications::{self, fleet, reboots};
 use crate::cluster::{self, Program};
 use crate::consumers::{self, Consumer};
 use crate::rust_checks::ServerArg;
-use crate::{backup, bulk, damage, fuzz, history, migrate, sim};
+use crate::{backup, bulk, damage, fuzz, history, migrate, sim, tools};
 
 /// Run long versions of the tests, until the first failure.
 #[derive(clap::Args)]
 pub(crate) struct Soak {
     /// Run only this part.
     part: Option<Part>,
-    /// The same as PART.
-    #[arg(long, conflicts_with = "part")]
-    only: Option<Part>,
     /// With `systems`: run only these, separated by commas.
     #[arg(value_delimiter = ',')]
     systems: Vec<Consumer>,
-    /// With `systems`: the etcd to compare with, up to 3.5. Default: Debian's.
+    /// With `systems` and `migrate`: the etcd to use. Default: Debian's.
     #[arg(long)]
     with: Option<PathBuf>,
+    /// With `systems`: a directory with kube-apiserver, kube-controller-manager and kubectl. Default: those of conda-forge.
+    #[arg(long, value_name = "DIR")]
+    kubernetes: Option<PathBuf>,
     /// Seconds to fuzz each decoder; 0 to skip.
     #[arg(long, default_value_t = 60)]
     fuzz_seconds: u64,
@@ -82,7 +82,14 @@ enum Part {
 
 impl Soak {
     fn wants(&self, part: Part) -> bool {
-        self.part.or(self.only).is_none_or(|only| only == part)
+        self.part.is_none_or(|only| only == part)
+    }
+
+    fn etcd(&self) -> Result<PathBuf> {
+        match &self.with {
+            Some(path) => Ok(std::path::absolute(path)?),
+            None => tools::ensure_debian("etcd", "etcd-server"),
+        }
     }
 
     pub(crate) fn run(self) -> Result<ExitCode> {
@@ -118,11 +125,8 @@ impl Soak {
             println!("{}", fleet::run(&self.server.or_build()?, lasts, seed)?);
         }
         if self.wants(Part::Systems) {
-            consumers::soak(
-                &self.server.or_build()?,
-                self.with.as_deref(),
-                &self.systems,
-            )?;
+            let servers = [self.server.or_build()?, self.etcd()?];
+            consumers::soak(&servers, &self.systems, self.kubernetes.as_deref())?;
         }
         if self.wants(Part::History) {
             println!("{}", history::check(&self.server.or_build()?)?);
