@@ -79,7 +79,9 @@ impl Member {
         let mut command = Command::new(server);
         command
             .args(["--name", name, "--initial-cluster", cluster])
-            .args(["--enable-v2", "--logger=zap", "--log-outputs=stderr"])
+            // etcd 3.6 refuses the flag, but ignores the variable.
+            .env("ETCD_ENABLE_V2", "true")
+            .args(["--logger=zap", "--log-outputs=stderr"])
             .arg("--data-dir")
             .arg(data_dir(dir))
             .args(addresses(&url(ports.0), &url(ports.1)))

@@ -2,10 +2,11 @@
 //! the migration itself are killed.
 //!
 //! After each cut-over, both clusters must have the same keys, history, leases and HashKV. A client that has watched through
-//! both changes must have received every event once. The tests use the `etcd` in `PATH`.
+//! both changes must have received every event once.
 
 mod cases;
 mod clients;
+mod v2;
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -31,29 +32,35 @@ const FAST_ELECTIONS: [&str; 2] = ["--heartbeat-interval=30", "--election-timeou
 
 pub(crate) fn suite(server: &Path) -> Result<String> {
     let etcd = tools::ensure_debian("etcd", "etcd-server")?;
-    tools::ensure_etcdctl()?;
+    let seed = fastrand::u64(..);
     std::thread::scope(|scope| {
         let cases = scope.spawn(|| cases::run(&etcd, server));
-        let events = Run::start(&etcd, server, fastrand::u64(..))?.round_trip(true, false)?;
+        let events = Run::start(&etcd, server, seed)?.round_trip(true, false)?;
+        let writes = v2::run(Run::start(&etcd, server, seed)?)?;
         cases.join().expect("the cases do not panic")?;
         Ok(format!(
-            "{events} events watched through both changes; users, v2 keys and refusals"
+            "{events} events watched through both changes; {writes} v2 writes followed; users and refusals"
         ))
     })
 }
 
-pub(crate) fn soak(server: &Path, runs: u64, seed: u64) -> Result<String> {
-    let etcd = tools::ensure_debian("etcd", "etcd-server")?;
-    let mut events = 0;
+/// Every fifth run also migrates v2 keys, if this etcd has them.
+pub(crate) fn soak(server: &Path, etcd: &Path, runs: u64, seed: u64) -> Result<String> {
+    cases::run(etcd, server)?;
+    let (mut events, mut writes) = (0, 0);
     for seed in (0..runs).map(|run| seed.wrapping_add(run)) {
-        events += Run::start(&etcd, server, seed)?.round_trip(seed % 3 == 0, seed % 10 == 0)?;
+        events += Run::start(etcd, server, seed)?.round_trip(seed % 3 == 0, seed % 10 == 0)?;
+        if seed % 5 == 0 {
+            writes += v2::run(Run::start(etcd, server, seed)?)?;
+        }
     }
     Ok(format!(
-        "{runs} migrations to Quorate and back, {events} events watched"
+        "{runs} migrations to Quorate and back, {events} events watched; {writes} v2 writes followed"
     ))
 }
 
-fn command(server: &Path, [from, to]: [&[Member]; 2], flags: &[&str]) -> Command {
+/// `quorate migrate` from one cluster to the other.
+pub(crate) fn command(server: &Path, [from, to]: [&[Member]; 2], flags: &[&str]) -> Command {
     let urls = |members| Vec::from_iter(ports(members).into_iter().map(member::url)).join(",");
     let mut command = Command::new(server);
     command.args(["migrate", "--from", &urls(from), "--to", &urls(to)]);
@@ -90,7 +97,7 @@ impl<'a> Run<'a> {
         let (old, new) = (old?, new?);
         Ok(Self {
             server,
-            clients: Clients::start(&runtime, ports(&old), seed),
+            clients: Clients::new(ports(&old)),
             clusters: [old, new],
             runtime,
             chance: fastrand::Rng::with_seed(seed),
@@ -100,6 +107,7 @@ impl<'a> Run<'a> {
     /// `has_gap`: etcd compacts revisions that are not copied yet. `has_short_lease`: a lease expires after the first cut-over,
     /// which depends on timing. Returns the number of events.
     fn round_trip(mut self, has_gap: bool, has_short_lease: bool) -> Result<usize> {
+        self.clients.start(&self.runtime, self.chance.u64(..));
         self.clients.await_progress()?;
         self.follow(&[], ETCD, QUORATE)?;
         self.refuses_writes(QUORATE, "read-only")?;

@@ -137,7 +137,12 @@ impl Soak {
         if self.wants(Part::Migrate) {
             println!(
                 "{}",
-                migrate::soak(&self.server.or_build()?, self.migrations, seed)?
+                migrate::soak(
+                    &self.server.or_build()?,
+                    &self.etcd()?,
+                    self.migrations,
+                    seed
+                )?
             );
         }
         Ok(ExitCode::SUCCESS)

@@ -1,22 +1,36 @@
-//! Migrations between single members, without faults: users, v2 keys, large revisions, and what `--back` refuses.
+//! Migrations between single members, without faults: users, leases, v2 keys, large revisions, and what `--back` refuses.
 
 use std::path::Path;
 use std::process::Command;
 use std::slice::from_ref;
 
 use anyhow::{Result, ensure};
-use quorate_proto::etcdserverpb::PutRequest;
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
+use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{ETCD, FAST_ELECTIONS, LIMIT, QUORATE, command};
 use crate::member::{self, Member};
 use crate::snapshot::client::Client;
-use crate::tools::{Process, wait_for};
+use crate::tools::{self, Process, wait_for};
 use crate::{grpc, http, workspace};
 
 pub(super) fn run(etcd: &Path, server: &Path) -> Result<()> {
-    for case in [users, v2_keys, large_revisions, interrupted, diverged] {
+    tools::ensure_etcdctl()?;
+    for case in [
+        users,
+        expiring_lease,
+        v2_and_v3_keys,
+        only_v2_keys,
+        hidden_v2_keys,
+        v3_keys_after_v2_keys,
+        postponed,
+        large_revisions,
+        interrupted,
+        diverged,
+    ] {
         let dir = workspace::empty_dir("migrate-cases")?;
         let flags = [FAST_ELECTIONS[0], FAST_ELECTIONS[1], "--bcrypt-cost=4"];
         let start = |program, name| Member::start(program, &dir.join(name), &flags);
@@ -41,7 +55,7 @@ impl Pair<'_> {
         expect(&mut self.command(flags), wanted)
     }
 
-    fn etcdctl(&self, cluster: usize, words: &str, wanted: Result<&str, &str>) -> Result<()> {
+    fn etcdctl_command(&self, cluster: usize, words: &str) -> Command {
         let url = member::url(self.members[cluster].client_port);
         let mut command = Command::new("etcdctl");
         command.args([
@@ -50,10 +64,12 @@ impl Pair<'_> {
             "--endpoints",
             &url,
         ]);
-        expect(
-            command.env("ETCDCTL_API", "3").args(words.split(' ')),
-            wanted,
-        )
+        command.env("ETCDCTL_API", "3").args(words.split(' '));
+        command
+    }
+
+    fn etcdctl(&self, cluster: usize, words: &str, wanted: Result<&str, &str>) -> Result<()> {
+        expect(&mut self.etcdctl_command(cluster, words), wanted)
     }
 
     fn await_output(&self, cluster: usize, words: &str, wanted: &str) -> Result<()> {
@@ -113,8 +129,140 @@ fn users(pair: &Pair<'_>) -> Result<()> {
     pair.etcdctl(ETCD, "--user=bo:new get /a/1", Ok("later"))
 }
 
-fn v2_keys(pair: &Pair<'_>) -> Result<()> {
+/// Only etcd ends a lease: the copy keeps its key for as long as it is renewed there.
+fn expiring_lease(pair: &Pair<'_>) -> Result<()> {
+    let (runtime, old) = (grpc::runtime()?, pair.members[ETCD].client_port);
+    let _following = Process(pair.command("").spawn()?);
+    pair.etcdctl(ETCD, "put ready yes", Ok(""))?;
+    pair.await_output(QUORATE, "get ready", "yes")?;
+    let grant = |ttl| runtime.block_on(async { anyhow::Ok(Client::new(old)?.grant(ttl).await?) });
+    let renewed = grant(5)?;
+    let mut keep_alive = pair.etcdctl_command(ETCD, &format!("lease keep-alive {renewed:x}"));
+    let keep_alive = Process(keep_alive.spawn()?);
+    pair.etcdctl(ETCD, &format!("put --lease={renewed:x} /renewed 1"), Ok(""))?;
+    pair.etcdctl(
+        ETCD,
+        &format!("put --lease={:x} /expires 2", grant(6)?),
+        Ok(""),
+    )?;
+    pair.await_output(QUORATE, "get --write-out=json ready", r#""revision":5"#)?;
+    pair.etcdctl(
+        QUORATE,
+        "get --prefix / --write-out=fields",
+        Ok("\"Count\" : 1"),
+    )?;
+    pair.etcdctl(QUORATE, "get /renewed", Ok("1"))?;
+    drop(keep_alive);
+    pair.await_output(
+        QUORATE,
+        "get --prefix / --write-out=fields",
+        "\"Count\" : 0",
+    )
+}
+
+/// A key expires in etcd while it is followed. etcd has a v2 user, so its writes cannot be stopped.
+fn only_v2_keys(pair: &Pair<'_>) -> Result<()> {
     let [old, new] = pair.members.each_ref().map(|member| member.client_port);
+    if http::form(old, "PUT", "/v2/keys/kept", "value=1")?.status == 404 {
+        return pair.migrate("--with-v2", Err("does not serve the v2 API"));
+    }
+    let following = Process(pair.command("--with-v2").spawn()?);
+    let await_status = |path, status| {
+        wait_for(path, LIMIT, || {
+            Ok((http::get(new, path)?.status == status).then_some(()))
+        })
+    };
+    http::form(old, "PUT", "/v2/keys/timed", "value=2&ttl=5000")?;
+    await_status("/v2/keys/timed", 200)?;
+    http::form(old, "PUT", "/v2/keys/timed", "refresh=true&ttl=1")?;
+    await_status("/v2/keys/timed", 404)?;
+    drop(following);
+    http::form(
+        old,
+        "PUT",
+        "/v2/auth/users/al",
+        r#"{"user": "al", "password": "a"}"#,
+    )?;
+    pair.migrate("--with-v2 --cut-over", Ok("still accepts v2 writes"))?;
+    let [wanted, found] = [old, new].map(|port| http::read(port, "/v2/keys/kept"));
+    ensure!(wanted? == found?, "/kept differs");
+    Ok(())
+}
+
+/// A hidden directory is copied whole, and stays up to date although the cut-over does not name it.
+fn hidden_v2_keys(pair: &Pair<'_>) -> Result<()> {
+    let [old, new] = pair.members.each_ref().map(|member| member.client_port);
+    if http::form(old, "PUT", "/v2/keys/_h", "dir=true&ttl=5000")?.status == 404 {
+        return Ok(());
+    }
+    http::form(old, "PUT", "/v2/keys/_h/a", "value=old")?;
+    let following = Process(pair.command("--with-v2 --v2-hidden=/_h/a").spawn()?);
+    pair.await_output(QUORATE, "get /_h/a", "old")?;
+    drop(following);
+    http::form(old, "PUT", "/v2/keys/_h/a", "value=new")?;
+    http::form(old, "PUT", "/v2/keys/%FF", "value=1")?;
+    pair.migrate("--with-v2 --cut-over", Err("is not UTF-8"))?;
+    http::form(old, "DELETE", "/v2/keys/%FF", "")?;
+    pair.migrate("--with-v2 --cut-over", Ok("Switch now"))?;
+    let found = http::read(new, "/v2/keys/_h")?;
+    ensure!(
+        found.contains("new") && found.contains("expiration"),
+        "{found}"
+    );
+    pair.migrate("--back", Err("cannot be copied back"))?;
+    pair.migrate("--abort", Ok("accepts writes again"))?;
+    let written = http::form(old, "PUT", "/v2/keys/b", "value=1")?;
+    ensure!(written.status == 201, "{written:?}");
+    pair.migrate("--with-v2 --cut-over", Err("has accepted writes again"))
+}
+
+fn v3_keys_after_v2_keys(pair: &Pair<'_>) -> Result<()> {
+    if http::form(
+        pair.members[ETCD].client_port,
+        "PUT",
+        "/v2/keys/a",
+        "value=old",
+    )?
+    .status
+        == 404
+    {
+        return Ok(());
+    }
+    let following = Process(pair.command("--with-v2").spawn()?);
+    pair.await_output(QUORATE, "get /a", "old")?;
+    drop(following);
+    (0..6).try_for_each(|_| pair.etcdctl(ETCD, "put b 1", Ok("")))?;
+    pair.migrate("--with-v2 --cut-over", Err("cannot take the revisions"))?;
+    pair.etcdctl(ETCD, "put b 2", Ok(""))
+}
+
+/// Clients stay with etcd after the cut-over.
+fn postponed(pair: &Pair<'_>) -> Result<()> {
+    pair.migrate("--cut-over", Ok("Switch now"))?;
+    pair.migrate("--cut-over", Ok("Switch now"))?;
+    pair.migrate("", Ok("nothing to follow"))?;
+    pair.migrate("--abort", Ok("accepts writes again"))?;
+    pair.etcdctl(ETCD, "put a 1", Ok(""))?;
+    pair.migrate("--cut-over", Err("has accepted writes again"))?;
+    pair.migrate("--back", Err("a write of its own"))?;
+    pair.etcdctl(ETCD, "put a 2", Ok(""))?;
+    let alarm = AlarmRequest {
+        action: AlarmAction::Activate.into(),
+        member_id: 5,
+        alarm: AlarmType::Nospace.into(),
+    };
+    grpc::runtime()?.block_on(async {
+        let channel = grpc::channel(pair.members[ETCD].client_port)?;
+        anyhow::Ok(MaintenanceClient::new(channel).alarm(alarm).await?)
+    })?;
+    pair.migrate("--back --cut-over", Err("has the alarm NOSPACE"))
+}
+
+fn v2_and_v3_keys(pair: &Pair<'_>) -> Result<()> {
+    let [old, new] = pair.members.each_ref().map(|member| member.client_port);
+    if http::get(old, "/v2/keys")?.status == 404 {
+        return Ok(());
+    }
     let nodes = [
         ("/v2/keys/d/key", "value=one", r#""value":"one""#),
         ("/v2/keys/timed", "value=two&ttl=4900", r#""ttl":4"#),
@@ -132,10 +280,16 @@ fn v2_keys(pair: &Pair<'_>) -> Result<()> {
     pair.migrate("--cut-over", Err("needs --with-v2 or --without-v2"))?;
     pair.migrate("--cut-over --with-v2", Err("conflicts with a v3 key"))?;
     pair.etcdctl(ETCD, "del /timed", Ok("1"))?;
+    let write = || anyhow::Ok(http::form(old, "PUT", "/v2/keys/d/key", "value=one")?.status);
+    ensure!(
+        write()? == 200,
+        "etcd refuses v2 writes after a failed cut-over"
+    );
     pair.migrate(
         "--cut-over --with-v2 --v2-hidden=/_hidden",
-        Ok("copied 6 keys"),
+        Ok("compared 6 keys"),
     )?;
+    ensure!(write()? == 401, "etcd accepts v2 writes after the cut-over");
     for (path, _, wanted) in nodes {
         let found = http::get(new, path)?;
         ensure!(found.body.contains(wanted), "{path}: {}", found.body);
@@ -144,6 +298,11 @@ fn v2_keys(pair: &Pair<'_>) -> Result<()> {
             "the index went back"
         );
     }
+    http::form(new, "PUT", "/v2/keys/d/key", "value=other")?;
+    pair.migrate(
+        "--cut-over --with-v2",
+        Err("differ in the v2 key \"/d/key\""),
+    )?;
     pair.migrate("--back", Err("directories or TTLs"))
 }
 

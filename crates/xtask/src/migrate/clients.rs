@@ -42,13 +42,16 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    /// Starts both at an empty cluster. They end with the runtime.
-    pub(super) fn start(runtime: &Runtime, ports: Vec<u16>, seed: u64) -> Self {
-        let clients = Self {
+    pub(super) fn new(ports: Vec<u16>) -> Self {
+        Self {
             ports: watch::Sender::new(ports),
             record: Arc::default(),
-        };
-        let (writer, watcher) = (clients.clone(), clients.clone());
+        }
+    }
+
+    /// Starts both at an empty cluster. They end with the runtime.
+    pub(super) fn start(&self, runtime: &Runtime, seed: u64) {
+        let (writer, watcher) = (self.clone(), self.clone());
         // Both fail whenever a member is killed.
         runtime.spawn(async move {
             let mut chance = fastrand::Rng::with_seed(seed);
@@ -66,7 +69,6 @@ impl Clients {
                 }
             }
         });
-        clients
     }
 
     /// Moves both to another cluster, and waits until they use it.
