@@ -23,6 +23,8 @@ use tonic::{Status, Streaming};
 
 /// Timeout of [`call`].
 const LIMIT: Duration = Duration::from_secs(30);
+/// Large enough that flow control does not slow down a long response.
+const WINDOW_BYTES: u32 = 16 << 20;
 
 pub(crate) fn runtime() -> Result<Runtime> {
     Ok(Builder::new_multi_thread()
@@ -110,7 +112,11 @@ pub(crate) fn compaction(revision: i64) -> CompactionRequest {
 /// Opens an HTTP/2 connection.
 pub(crate) async fn connect(port: u16) -> Result<SendRequest<Bytes>> {
     let stream = TcpStream::connect(("127.0.0.1", port)).await?;
-    let (sender, connection) = h2::client::handshake(stream).await?;
+    let mut builder = h2::client::Builder::new();
+    builder
+        .initial_window_size(WINDOW_BYTES)
+        .initial_connection_window_size(WINDOW_BYTES);
+    let (sender, connection) = builder.handshake(stream).await?;
     tokio::spawn(connection);
     Ok(sender.ready().await?)
 }

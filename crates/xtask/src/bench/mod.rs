@@ -14,6 +14,7 @@ mod busy;
 mod cases;
 mod fill;
 mod logins;
+mod migrate;
 mod pair;
 mod plot;
 mod report;
@@ -61,6 +62,9 @@ pub(crate) struct Bench {
     /// Measure the cost and the lag of backups, and a restore, instead.
     #[arg(long, conflicts_with_all = ["save", "against", "only"])]
     backup: bool,
+    /// Measure a migration of a million keys from etcd instead.
+    #[arg(long, conflicts_with_all = ["save", "against", "only", "backup"])]
+    migrate: bool,
     /// Number of turns of each server with --against or --backup.
     #[arg(long, default_value_t = 20)]
     pairs: u32,
@@ -114,6 +118,11 @@ impl Bench {
         }
         if self.backup {
             backup::measure(&self.server.or_build()?, self.pairs)?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        if self.migrate {
+            let [(_, etcd), (_, server)] = self.programs()?;
+            migrate::measure(&server, &etcd)?;
             return Ok(ExitCode::SUCCESS);
         }
         self.check_names()?;
