@@ -5,15 +5,16 @@
 
 use std::collections::HashSet;
 use std::fs::File;
+use std::pin::pin;
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use quorate_etcd_files::bolt::Database;
 use quorate_etcd_files::{History, ImportError, KeyVersion};
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::mirrorpb::Write;
 use quorate_proto::mvccpb::KeyValue;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::spawn_blocking;
 
 use super::progress::Progress;
@@ -23,8 +24,8 @@ use super::{BATCH_BYTES, Stop, users, write_bytes};
 use crate::config::Migrate;
 use crate::util::note;
 
-/// Batches in flight: the target receives one while it syncs another.
-const IN_FLIGHT: usize = 3;
+/// Size of the batches in flight, in bytes: the target receives some while it syncs others. A member of seven queues 9 MiB.
+const IN_FLIGHT_BYTES: u32 = 8 << 20;
 
 /// Copies what is missing up to a snapshot that is taken now. `latest` is of a read before.
 pub(super) async fn run(
@@ -52,26 +53,42 @@ pub(super) async fn run(
         true => target.names().await?,
         false => Vec::new(),
     };
-    let (batches, mut received) = mpsc::channel(2);
+    let (batches, received) = mpsc::channel(2);
     let reading = spawn_blocking(move || read(&database, after, names, batches));
-    let mut progress = Progress::new("copied", after);
-    let mut sent = after;
-    let requests =
-        stream::poll_fn(|context| received.poll_recv(context)).map(|Batch { revision, writes }| {
-            let after = std::mem::replace(&mut sent, revision);
-            target.write_after(source, after, writes, revision)
-        });
-    let mut responses = requests.buffered(IN_FLIGHT);
-    while let Some(response) = responses.next().await {
-        response?;
-        progress.show(target.revision(), latest.revision.max(target.revision()));
-    }
+    write(source, target, received, latest.revision).await?;
     reading.await.expect("reading a snapshot does not panic")?;
     target.set_leases(source.leases(false).await?).await
 }
 
+/// Sends the batches, several at a time.
+async fn write(
+    source: &Source,
+    target: &Target,
+    mut batches: mpsc::Receiver<Batch>,
+    latest: i64,
+) -> Result<(), Stop> {
+    let (mut sent, window) = (target.revision(), Semaphore::new(IN_FLIGHT_BYTES as usize));
+    let mut progress = Progress::new("copied", sent);
+    let admitted = stream::poll_fn(|context| batches.poll_recv(context)).then(async |batch| {
+        let bytes = batch.bytes.min(IN_FLIGHT_BYTES as usize) as u32;
+        (batch, window.acquire_many(bytes).await)
+    });
+    let requests = admitted.map(|(batch, permit)| {
+        let after = std::mem::replace(&mut sent, batch.revision);
+        let response = target.write_after(source, after, batch.writes, batch.revision);
+        response.inspect(|_| drop(permit))
+    });
+    let mut responses = pin!(requests.buffered(usize::MAX));
+    while let Some(response) = responses.next().await {
+        response?;
+        progress.show(target.revision(), latest.max(target.revision()));
+    }
+    Ok(())
+}
+
 /// Whole revisions.
 struct Batch {
+    bytes: usize,
     /// The last one.
     revision: i64,
     writes: Vec<Write>,
@@ -156,8 +173,12 @@ impl BatchWriter {
 
     fn send(&mut self, revision: i64) {
         let writes = std::mem::take(&mut self.writes);
-        self.bytes = 0;
+        let bytes = std::mem::take(&mut self.bytes);
         // The receiver stops after a failure.
-        let _ = self.batches.blocking_send(Batch { revision, writes });
+        let _ = self.batches.blocking_send(Batch {
+            bytes,
+            revision,
+            writes,
+        });
     }
 }
