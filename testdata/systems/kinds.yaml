@@ -41,9 +41,15 @@ PriorityLevelConfiguration: {spec: {type: Limited, limited: {limitResponse: {typ
 ResourceSlice: {spec: {driver: example.com, allNodes: true, pool: {name: a, resourceSliceCount: 1}}}
 ValidatingAdmissionPolicy:
   spec:
-    matchConstraints: {resourceRules: [{apiGroups: [a], apiVersions: [v1], operations: [CREATE], resources: [a]}]}
+    matchConstraints: &constraints {resourceRules: [{apiGroups: [a], apiVersions: [v1], operations: [CREATE], resources: [a]}]}
     validations: [{expression: "true"}]
 ValidatingAdmissionPolicyBinding: {spec: {policyName: none, validationActions: [Audit]}}
+MutatingAdmissionPolicy:
+  spec:
+    matchConstraints: *constraints
+    mutations: [{patchType: JSONPatch, jsonPatch: {expression: '[JSONPatch{op: "remove", path: "/a"}]'}}]
+    reinvocationPolicy: Never
+MutatingAdmissionPolicyBinding: {spec: {policyName: none}}
 APIService:
   metadata: {name: v1.other.example.com}
   spec: {group: other.example.com, version: v1, groupPriorityMinimum: 1, versionPriority: 1}

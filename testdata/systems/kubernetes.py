@@ -100,7 +100,8 @@ def every_kind(api):
             kind, scope = resource["kind"], "/namespaces/kinds" if resource["namespaced"] else ""
             life_cycle(api, f"{root}{scope}/{resource['name']}", {"apiVersion": group, "kind": kind, **KINDS.get(kind, {})})
             tested.add(kind)
-    assert tested > KINDS.keys()
+    # Kubernetes 1.34 does not serve these by default.
+    assert tested > KINDS.keys() - {"MutatingAdmissionPolicy", "MutatingAdmissionPolicyBinding"}
     print(f"    {len(tested)} kinds")
 
 
