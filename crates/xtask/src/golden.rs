@@ -36,8 +36,9 @@ lines() {
         [ "$(wc -l <"$1")" -ge "$2" ] && break
         sleep 0.1
     done
-    kill "$(cat "$1.pid")" 2>/dev/null
+    # Before the kill, after which a command may report that its input has ended.
     cat "$1"
+    kill "$(cat "$1.pid")" 2>/dev/null || true
 }
 "#;
 
