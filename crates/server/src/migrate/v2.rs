@@ -190,7 +190,7 @@ pub(super) async fn copy_and_end(
     target.end(request).await
 }
 
-/// Checks that the target, which may also have v3 keys, has all v2 nodes of etcd.
+/// Checks that the target has all v2 nodes of etcd, and no others unless it was given v3 keys.
 pub(super) async fn compare_ended(
     source: &Source,
     target: &Target,
@@ -200,7 +200,9 @@ pub(super) async fn compare_ended(
     let paths = Vec::from_iter(root.top_directories().chain(command.v2_hidden.clone()));
     let copy = Tree::read(api(target), false, &paths).await?;
     let tree = read(source, command).await?;
-    if let Some(path) = tree.first_missing(&copy) {
+    let is_v2 = target.status().await?.is_v2;
+    let extra = copy.first_extra(&tree).filter(|_| is_v2);
+    if let Some(path) = tree.first_missing(&copy).or(extra) {
         return Err(Stop::Fail(format!(
             "{}. The new cluster already accepts writes: unless clients have switched, correct the key there, or migrate to an empty cluster",
             differs(path)

@@ -186,7 +186,9 @@ fn only_v2_keys(pair: &Pair<'_>) -> Result<()> {
     pair.migrate("--with-v2 --cut-over", Ok("still accepts v2 writes"))?;
     let [wanted, found] = [old, new].map(|port| http::read(port, "/v2/keys/kept"));
     ensure!(wanted? == found?, "/kept differs");
-    Ok(())
+    pair.migrate("--with-v2 --cut-over", Ok("Switch now"))?;
+    http::form(old, "DELETE", "/v2/keys/kept", "")?;
+    pair.migrate("--with-v2 --cut-over", Err("the v2 key \"/kept\""))
 }
 
 /// A hidden directory is copied whole, and stays up to date although the cut-over does not name it.
