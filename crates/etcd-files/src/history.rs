@@ -38,11 +38,6 @@ impl<'a> History<'a> {
         self.metadata.compacted
     }
 
-    /// Whether Quorate wrote the snapshot.
-    pub fn is_from_quorate(&self) -> bool {
-        self.metadata.quorate.is_some()
-    }
-
     /// The users and roles.
     pub fn auth(&self) -> &Auth {
         &self.metadata.auth

@@ -34,14 +34,11 @@ pub(super) async fn run(
     latest: &ResponseHeader,
     command: &Migrate,
 ) -> Result<(), Stop> {
+    // First, so that the target refuses writes and stale reads during the download.
+    target.begin(latest.cluster_id, latest.revision).await?;
     note("reading a snapshot of etcd");
     let database = source.snapshot().await?;
     let history = History::new(&database)?;
-    if history.is_from_quorate() {
-        let why = "--from is a cluster of Quorate, not of etcd: add members to it instead";
-        return Err(Stop::Fail(why.to_owned()));
-    }
-    target.begin(latest.cluster_id, latest.revision).await?;
     // Before the keys, so that they are never readable without a login.
     if !command.without_auth {
         users::copy(history.auth(), target).await?;

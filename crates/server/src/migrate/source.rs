@@ -14,7 +14,7 @@ use quorate_proto::etcdserverpb::{
     LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest, ResponseHeader, SnapshotRequest,
     StatusRequest,
 };
-use quorate_proto::mirrorpb::Lease;
+use quorate_proto::mirrorpb::{self, Lease};
 
 use super::Stop;
 
@@ -47,8 +47,17 @@ impl Source {
         }
     }
 
-    /// Refuses versions without HashKV and without a list of leases.
+    /// Refuses Quorate, and versions of etcd without HashKV and without a list of leases.
     pub(super) async fn check_version(&self) -> Result<(), Stop> {
+        let only_in_quorate = mirrorpb::StatusRequest::default();
+        match self.client.request(only_in_quorate, true).await {
+            Ok(_) => {
+                let why = "--from is a cluster of Quorate, not of etcd: add members to it instead";
+                return Err(Stop::Fail(why.to_owned()));
+            }
+            Err(error) if error.is_temporary() => return Err(error.into()),
+            Err(_) => {}
+        }
         let version = self.client.request(StatusRequest {}, true).await?.version;
         match ["3.0.", "3.1.", "3.2."]
             .iter()

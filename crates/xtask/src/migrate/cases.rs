@@ -26,6 +26,8 @@ pub(super) fn run(etcd: &Path, server: &Path) -> Result<()> {
         only_v2_keys,
         hidden_v2_keys,
         v3_keys_after_v2_keys,
+        wrong_source,
+        failed_download,
         postponed,
         large_revisions,
         interrupted,
@@ -236,6 +238,21 @@ fn v3_keys_after_v2_keys(pair: &Pair<'_>) -> Result<()> {
     (0..6).try_for_each(|_| pair.etcdctl(ETCD, "put b 1", Ok("")))?;
     pair.migrate("--with-v2 --cut-over", Err("cannot take the revisions"))?;
     pair.etcdctl(ETCD, "put b 2", Ok(""))
+}
+
+fn wrong_source(pair: &Pair<'_>) -> Result<()> {
+    let quorate = from_ref(&pair.members[QUORATE]);
+    let mut migrate = command(pair.server, [quorate, quorate], &[]);
+    expect(&mut migrate, Err("--from is a cluster of Quorate"))?;
+    pair.etcdctl(QUORATE, "put a 1", Ok(""))
+}
+
+/// The new cluster refuses clients before the snapshot has arrived, which here cannot be stored.
+fn failed_download(pair: &Pair<'_>) -> Result<()> {
+    pair.etcdctl(ETCD, "put a 1", Ok(""))?;
+    expect(pair.command("").env("TMPDIR", "/missing"), Err("/missing"))?;
+    pair.etcdctl(QUORATE, "get a", Err("is being copied"))?;
+    pair.migrate("--cut-over", Ok("Switch now"))
 }
 
 /// Clients stay with etcd after the cut-over.
