@@ -1,0 +1,204 @@
+//! Processes the library's Readys: what must be written, sent and applied, and in which order (RAFT-1 to RAFT-3).
+
+use quorate_log::EntryAt;
+use quorate_planted::{Bug, has};
+use raft::eraftpb::{Entry, EntryType, Message, MessageType};
+
+use super::{Core, codec, from_raft};
+use crate::effect::Committed;
+use crate::frame::HEAD;
+use crate::log_writer::Persist;
+
+/// What must be done for one Ready of the library.
+#[derive(Debug)]
+pub(crate) struct ReadyOutput {
+    /// To be written to the log; `None` if nothing new must be durable.
+    pub(crate) persist: Option<Persist>,
+    pub(crate) committed: Vec<Committed>,
+    /// (context, index) of confirmed read rounds.
+    pub(crate) reads: Vec<(u64, u64)>,
+    /// Messages to send now.
+    pub(crate) out: Vec<Outgoing>,
+}
+
+/// A message to another member.
+#[derive(Debug)]
+pub(crate) enum Outgoing {
+    /// An encoded Raft message, after [`HEAD`] bytes reserved for the frame's header.
+    Frame(u64, Vec<u8>),
+    /// The member is too far behind for log entries: send it the state.
+    State(u64),
+}
+
+/// A Ready that is being written.
+pub(super) struct Outstanding {
+    ready: u64,
+    /// It contains a new term or vote.
+    changes_term_or_vote: bool,
+    /// Messages to send once it is durable.
+    out: Vec<Outgoing>,
+}
+
+impl Core {
+    /// Notes that a Ready and all before it are durable. Returns the messages to send now.
+    pub(crate) fn persisted(&mut self, ready: u64, at: &[(u64, EntryAt)]) -> Vec<Outgoing> {
+        let done = self.outstanding.pop_front().expect("the disk was asked");
+        assert_eq!(done.ready, ready, "RAFT-1: the disk answers in order");
+        for (index, place) in at {
+            self.node.mut_store().placed(*index, *place);
+        }
+        // RAFT-1.
+        let durable = if self.outstanding.is_empty() {
+            self.last_ready
+        } else {
+            ready
+        };
+        self.node.on_persist_ready(durable);
+        self.note_role();
+        done.out
+    }
+
+    /// Takes the next Ready from the library, if there is one.
+    pub(crate) fn ready(&mut self) -> Option<ReadyOutput> {
+        if !self.node.has_ready() {
+            return None;
+        }
+        let mut ready = self.node.ready();
+        self.last_ready = ready.number();
+        let at_once = ready.take_messages();
+        let in_order = ready.take_persisted_messages();
+        let entries = ready.take_entries();
+        let hard = ready.hs().cloned();
+        let must_sync = ready.must_sync();
+        let read_states = ready.take_read_states();
+        let reads = read_states.iter().filter_map(|state| {
+            let context = state.request_ctx[..].try_into().ok()?;
+            Some((u64::from_le_bytes(context), state.index))
+        });
+        let reads = reads.collect();
+        let committed = ready.take_committed_entries();
+        let number = ready.number();
+        self.store_entries(&entries);
+        self.node.advance_append_async(ready);
+        // Written even if it has not changed: after corruption in the middle of the log, only the end shows
+        // term and vote.
+        let has_hard = hard.is_some() || !self.is_alone();
+        let persist = must_sync.then(|| Persist {
+            ready: number,
+            hard: has_hard.then(|| self.hard()),
+            entries: entries.into_iter().map(from_raft).collect(),
+            commit: self.committed(),
+        });
+        let promised = hard.map_or(self.promised, |hard| (hard.term, hard.vote));
+        let changes_term_or_vote = promised != self.promised;
+        self.promised = promised;
+        assert!(
+            !changes_term_or_vote || must_sync,
+            "RAFT-3: a new term or vote is synced"
+        );
+        if must_sync {
+            let out = Vec::new();
+            self.outstanding.push_back(Outstanding {
+                ready: number,
+                changes_term_or_vote,
+                out,
+            });
+        } else if self.outstanding.is_empty() {
+            // RAFT-1: nothing is being written, and the library keeps a record of each Ready until this call.
+            self.node.on_persist_ready(number);
+        }
+        let committed = committed
+            .into_iter()
+            .map(|entry| self.commit(entry))
+            .collect();
+        Some(ReadyOutput {
+            persist,
+            committed,
+            reads,
+            out: self.release(at_once, in_order),
+        })
+    }
+
+    /// Makes new entries readable through [`RaftStorage`].
+    fn store_entries(&mut self, entries: &[Entry]) {
+        let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
+            return;
+        };
+        assert!(
+            !self.installing,
+            "ENGINE-1: entry {} does not follow the received state",
+            first.index
+        );
+        assert!(
+            first.index > self.node.raft.raft_log.applied,
+            "an applied entry is never replaced"
+        );
+        assert!(
+            last.term <= self.term(),
+            "an entry is of this term or an earlier one"
+        );
+        for entry in entries {
+            self.node.mut_store().append(entry.clone(), None);
+        }
+        assert!(
+            self.node.store().last() == last.index,
+            "RAFT-2: the last entry is readable"
+        );
+    }
+
+    /// RAFT-3: returns the messages to send now. The others wait for the disk.
+    fn release(&mut self, at_once: Vec<Message>, in_order: Vec<Message>) -> Vec<Outgoing> {
+        let mut is_term_durable = !self
+            .outstanding
+            .iter()
+            .any(|waiting| waiting.changes_term_or_vote);
+        is_term_durable |= has(Bug::LeadsBeforeSync);
+        let mut out = Vec::new();
+        let messages = at_once
+            .into_iter()
+            .map(|message| (message, true))
+            .chain(in_order.into_iter().map(|message| (message, false)));
+        for (message, leaves_at_once) in messages {
+            let kind = message.get_msg_type();
+            let leaves_at_once =
+                is_term_durable && (leaves_at_once || kind == MessageType::MsgHeartbeatResponse);
+            let leaves_at_once = leaves_at_once || has(Bug::SendsBeforeSync);
+            let to = message.to;
+            let outgoing = if kind == MessageType::MsgSnapshot {
+                let index = message.get_snapshot().get_metadata().index;
+                self.node.mut_store().pin(to, index);
+                Outgoing::State(to)
+            } else {
+                match codec::encode(&message, HEAD) {
+                    Some(frame) => Outgoing::Frame(to, frame),
+                    None => continue,
+                }
+            };
+            match self.outstanding.back_mut() {
+                Some(last) if !leaves_at_once => last.out.push(outgoing),
+                _ => {
+                    let acknowledges = kind == MessageType::MsgAppendResponse && !message.reject;
+                    assert!(
+                        !acknowledges || message.index <= self.node.raft.raft_log.persisted,
+                        "RAFT-3: entry {} is acknowledged before it is durable",
+                        message.index
+                    );
+                    out.push(outgoing);
+                }
+            }
+        }
+        out
+    }
+
+    fn commit(&self, entry: Entry) -> Committed {
+        let place = self.node.store().place(entry.index);
+        let place = place.expect("what is committed here is durable here");
+        assert_eq!(entry.get_entry_type(), EntryType::EntryNormal, "RAFT-4");
+        Committed {
+            index: entry.index,
+            term: entry.term,
+            data: entry.data,
+            place,
+        }
+    }
+}
