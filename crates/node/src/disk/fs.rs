@@ -14,7 +14,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use quorate_log::{Disk, DiskError, DiskErrorKind};
-use rustix::fs::{AtFlags, Dir, FallocateFlags, Mode, OFlags, openat, renameat, unlinkat};
+use rustix::fs::{
+    AtFlags, Dir, FallocateFlags, Mode, OFlags, StatxFlags, openat, renameat, statx, unlinkat,
+};
 use rustix::io::Errno;
 
 use super::WriteStats;
@@ -218,6 +220,12 @@ fn keep(files: &mut Vec<OpenFile>, open: OpenFile) {
     files.push(open);
 }
 
+/// Does not ask for the file's times. Since Linux 6.13, the next write would then update them, and the inode with them.
+fn is_deleted(file: &File) -> bool {
+    let found = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::NLINK);
+    found.is_ok_and(|found| found.stx_nlink == 0)
+}
+
 fn is_read_only(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -308,7 +316,7 @@ impl Disk for FsDisk {
         let start = Instant::now();
         let sync = || {
             let file = self.file(name, Use::Syncing)?;
-            if file.metadata()?.nlink() == 0 {
+            if is_deleted(&file) {
                 return Err(io::Error::other("the file was deleted"));
             }
             file.sync_data()
