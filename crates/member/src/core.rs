@@ -10,6 +10,7 @@
 //! RAFT-4: The library does not see configuration changes in entries: the leader proposes one at a time
 //!     (`replica::commands`), and the library is informed when it is applied.
 
+mod batching;
 mod codec;
 mod ready;
 
@@ -27,6 +28,7 @@ use raft::eraftpb::{
 use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
 use slog::{Discard, Logger, o};
 
+use self::batching::Batching;
 pub(crate) use self::ready::Outgoing;
 use self::ready::Outstanding;
 use crate::Halt;
@@ -62,6 +64,7 @@ pub(crate) struct Core {
     non_electable: bool,
     /// Elections that it has skipped since it last knew a leader.
     skipped_elections: u32,
+    pub(crate) batching: Batching,
 }
 
 impl Core {
@@ -102,6 +105,7 @@ impl Core {
             installing: false,
             non_electable: false,
             skipped_elections: 0,
+            batching: Batching::new(boot.settings.replication_delay_ms),
         };
         core.draw_election_timeout();
         Ok(core)

@@ -176,6 +176,11 @@ impl Replica {
         }
     }
 
+    /// When the owner must send [`Input::Flush`]; `None` if no append is delayed.
+    pub fn flush_due(&self) -> Option<Monotonic> {
+        self.core.batching.due()
+    }
+
     /// The cluster time as this member knows it.
     pub fn time(&self, now: Now) -> ClusterTime {
         self.clock.at(now.monotonic)
@@ -300,6 +305,7 @@ impl Replica {
         }
         match input {
             Input::Tick => self.tick(now, out)?,
+            Input::Flush => {}
             Input::Propose(drafts) => self.hold(drafts, out),
             Input::Read(id) => self.reads.own = Some(id),
             Input::Persisted(Persisted { ready, at }) => {
@@ -470,6 +476,9 @@ impl Replica {
             Frame::NotDone(..) => {}
             Frame::AskRead(round) if self.core.is_leader() => {
                 self.reads.foreign.push((from, round));
+                // The follower can sync these entries during the round.
+                let committed = self.core.committed();
+                self.core.batching.await_commit(from, committed);
             }
             Frame::ReadAt(number, index) => {
                 let asked = |round: &mut Round| round.number == number && round.leader == from;
@@ -514,6 +523,8 @@ impl Replica {
         loop {
             self.start_round(out);
             let Some(ready) = self.core.ready() else {
+                let delayed = self.core.release_delayed(now.monotonic);
+                self.send(now, delayed, out);
                 let wanted = std::iter::from_fn(|| self.core.wanted());
                 out.extend(wanted.map(|(first, places)| Effect::Fetch { first, places }));
                 return Ok(());

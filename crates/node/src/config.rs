@@ -38,6 +38,8 @@ pub struct Config {
     pub heartbeat_interval: Duration,
     /// Time without a leader before an election: 5 heartbeats to 50 s.
     pub election_timeout: Duration,
+    /// How long a leader may delay entries for followers that no request waits for: zero to one heartbeat interval.
+    pub replication_delay: Duration,
     /// Size of the data above which writes are refused; `None` for no quota.
     pub quota_bytes: Option<u64>,
     /// Memory for older versions of keys, in bytes.

@@ -7,6 +7,7 @@ mod links;
 
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -16,6 +17,7 @@ use quorate_member::{
 };
 use quorate_store::{Body, Reply, auth};
 use tokio::sync::oneshot;
+use tokio::time::sleep;
 
 use super::peer::{self, Installed, PeerInput};
 use super::reads::Reads;
@@ -66,12 +68,24 @@ impl Driver {
         self.link();
         let mut tick = tokio::time::interval(shared.config.heartbeat_interval);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let (mut flush, mut awaits_flush) = (pin!(sleep(Duration::ZERO)), false);
         loop {
+            // Not moved when its append is sent early: setting a timer costs more than a needless turn.
+            if !awaits_flush && let Some(due) = shared.engine().replica().flush_due() {
+                let due = shared.started + Duration::from_millis(due.0);
+                flush.as_mut().reset(due.into());
+                awaits_flush = true;
+            }
             let ticked = tokio::select! {
                 biased;
                 _ = &mut stop => break,
                 // Before other work, so that a busy member still ticks.
                 _ = tick.tick() => true,
+                () = &mut flush, if awaits_flush => {
+                    awaits_flush = false;
+                    shared.inbox().arrived.peers.push(PeerInput::Step(Input::Flush));
+                    false
+                }
                 () = shared.wake.notified() => false,
             };
             let turned = catch_unwind(AssertUnwindSafe(|| self.turn(ticked)));

@@ -17,6 +17,8 @@ pub struct Plan {
     pub checkpoint_growth: u64,
     /// Maximum size of the applied entries kept in memory for other members, in bytes.
     pub recent_bytes: usize,
+    /// How long a leader may delay appends, in milliseconds. It sends them with its first step after that.
+    pub replication_delay_ms: u64,
     /// Keys per chunk of a checkpoint.
     pub chunk_keys: usize,
     /// Changes purged per turn after a compaction.
@@ -39,6 +41,7 @@ impl Plan {
             segment_bytes,
             checkpoint_growth: *rng.pick(&[1 << 10, 2 << 10, 8 << 10, 32 << 10]),
             recent_bytes: [16 << 20, 0, 2 << 10, 32 << 10][(seed % 4) as usize],
+            replication_delay_ms: [0, 0, 10][(seed % 3) as usize],
             chunk_keys: 1 + rng.below(12) as usize,
             purge_chunk: 1 + rng.below(8) as usize,
             longest_value: u64::from(segment_bytes) / *rng.pick(&[5, 5, 8, 40]),

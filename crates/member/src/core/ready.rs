@@ -2,9 +2,11 @@
 
 use quorate_log::EntryAt;
 use quorate_planted::{Bug, has};
+use raft::ProgressState;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
 use super::{Core, codec, from_raft};
+use crate::clocks::Monotonic;
 use crate::effect::Committed;
 use crate::frame::HEAD;
 use crate::log_writer::Persist;
@@ -119,6 +121,14 @@ impl Core {
         })
     }
 
+    /// Returns the delayed appends that must be sent now.
+    pub(crate) fn release_delayed(&mut self, now: Monotonic) -> Vec<Outgoing> {
+        let appends = self.batching.release(now, self.is_leader());
+        let frame =
+            |append: &Message| Some(Outgoing::Frame(append.to, codec::encode(append, HEAD)?));
+        appends.iter().filter_map(frame).collect()
+    }
+
     /// Makes new entries readable through [`RaftStorage`].
     fn store_entries(&mut self, entries: &[Entry]) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
@@ -147,12 +157,17 @@ impl Core {
     }
 
     /// RAFT-3: returns the messages to send now. The others wait for the disk.
-    fn release(&mut self, at_once: Vec<Message>, in_order: Vec<Message>) -> Vec<Outgoing> {
+    fn release(&mut self, mut at_once: Vec<Message>, in_order: Vec<Message>) -> Vec<Outgoing> {
         let mut is_term_durable = !self
             .outstanding
             .iter()
             .any(|waiting| waiting.changes_term_or_vote);
         is_term_durable |= has(Bug::LeadsBeforeSync);
+        if is_term_durable && self.batching.is_enabled() {
+            let progress = |member| self.node.raft.prs().get(member).map(|it| it.state);
+            let is_up_to_date = |member| progress(member) == Some(ProgressState::Replicate);
+            at_once = self.batching.filter(at_once, is_up_to_date);
+        }
         let mut out = Vec::new();
         let messages = at_once
             .into_iter()

@@ -1,5 +1,7 @@
 //! How a command gets from a client into the leader's log, and how its failure is reported.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use quorate_planted::{Bug, has};
 use quorate_store::command::{Draft, RequestId};
@@ -11,6 +13,7 @@ use crate::clocks::Now;
 use crate::conf::ClusterView;
 use crate::core::Dropped;
 use crate::frame::Frame;
+use crate::progress::quorum;
 
 /// Maximum bytes proposed at once; less than half of what may be uncommitted.
 const BATCH_BYTES: usize = 16 << 20;
@@ -128,8 +131,13 @@ impl Replica {
         let mut last_own = 0;
         let mut foreign = 0;
         let mut leases = Vec::new();
+        // The last index of each member's commands.
+        let mut origins = BTreeMap::new();
         for (index, draft) in (self.core.last_index() + 1..).zip(&batch) {
             leases.extend(draft.lease().map(|id| (id, index)));
+            if self.core.batching.is_enabled() {
+                origins.insert(draft.id().member, index);
+            }
             if self.is_own(draft) {
                 last_own = draft.id().counter.max(last_own);
             } else {
@@ -156,12 +164,33 @@ impl Replica {
                 self.leases.note_in_flight(id, index);
             }
         }
+        for (origin, index) in origins {
+            self.choose_quorum(origin, index);
+        }
         // CONSENSUS-2.
         assert!(time >= self.last_stamp, "CONSENSUS-2");
         self.last_stamp = time;
         self.foreign_bytes = self.foreign_bytes.saturating_sub(foreign);
         self.note_sent(last_own);
         Ok(true)
+    }
+
+    /// Chooses the followers that receive the entry at `index` without delay: `origin`, whose client waits for it anyway, and
+    /// for the rest of a quorum those that have acknowledged most.
+    fn choose_quorum(&mut self, origin: u64, index: u64) {
+        let mut voters = self.core.progress();
+        voters.retain(|peer| self.voters().any(|id| id == peer.member));
+        voters.sort_by_key(|peer| {
+            let is_up = !self.down.contains(&peer.member);
+            (peer.member == origin, is_up, peer.matched, peer.member)
+        });
+        let others = quorum(self.voters().count()) - 1;
+        for peer in voters.iter().rev().take(others) {
+            self.core.batching.need(peer.member, index);
+        }
+        if origin != self.member {
+            self.core.batching.await_commit(origin, index);
+        }
     }
 
     fn is_own(&self, draft: &Draft) -> bool {

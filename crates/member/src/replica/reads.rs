@@ -112,6 +112,7 @@ impl Replica {
         };
         self.reads.confirm(round.own, index);
         for (member, number) in round.foreign {
+            self.core.batching.await_commit(member, index);
             let frame = Frame::ReadAt(number, index).encode();
             out.push(Effect::Send { member, frame });
         }

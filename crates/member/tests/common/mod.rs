@@ -21,6 +21,7 @@ pub(crate) fn replica(voters: u64) -> Replica {
         strict_reconfig: true,
         election_ticks: 10,
         tick_ms: 100,
+        replication_delay_ms: 10,
         recent_bytes: 0,
         replay_bytes: 0,
         seed: 1,

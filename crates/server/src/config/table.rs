@@ -104,6 +104,9 @@ pub(super) const GROUPS: [(&str, &[Flag]); 8] = [
         flag("heartbeat-interval", Uint, "100", "Time between heartbeats, in milliseconds."),
         flag("election-timeout", Uint, "1000",
             "Time without a leader before an election, in milliseconds: at least 5 heartbeats, at most 50000."),
+        flag("replication-delay", Uint, "0",
+            "Time for which a leader collects writes for followers that the quorum does not need, in milliseconds: at most one \
+             heartbeat. Saves CPU time and syncs, but delays watches and serializable reads on these followers."),
         flag("initial-election-tick-advance", Bool, "true",
             "Start the first election soon after the start, instead of after a full election timeout."),
     ]),

@@ -139,11 +139,13 @@ impl Cluster {
         let election = self.setup.election.as_millis();
         let runs = self.endpoints[member].run.load(Ordering::SeqCst) as usize;
         let client_threads = CLIENT_THREADS[(member + runs) % CLIENT_THREADS.len()];
+        let delay_ms = [0, election / 20][(member + runs) % 2];
         let mut command = Command::new("env");
         command
             .arg(format!("LD_PRELOAD={}", self.stalls.display()))
             .arg(format!("STALL_FILE={}", self.stall_file(member).display()))
-            // A variable, which older versions and etcd ignore.
+            // Variables, which older versions and etcd ignore.
+            .arg(format!("ETCD_REPLICATION_DELAY={delay_ms}"))
             .arg(format!("ETCD_CLIENT_THREADS={client_threads}"))
             .args(place.before)
             .arg(&self.setup.server)

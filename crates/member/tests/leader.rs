@@ -1,0 +1,202 @@
+//! When a member may lead, to which members it may transfer leadership when it stops, and which appends it delays.
+
+mod common;
+
+use bytes::Bytes;
+use quorate_log::EntryAt;
+use quorate_member::{Effect, Input, Monotonic, Now, Persisted, Replica};
+use quorate_store::Requester;
+use quorate_store::codec::{Read, Write as _};
+use quorate_store::command::{Body, Draft, RequestId};
+
+const APPEND: u8 = 1;
+const APPEND_ANSWER: u8 = 2;
+const VOTE_ANSWER: u8 = 6;
+const PRE_VOTE_ANSWER: u8 = 8;
+
+/// Performs an input, and the writes to disk that it causes. Returns the appends that are sent.
+fn step(replica: &mut Replica, now: Now, input: Input) -> Vec<String> {
+    let (mut inputs, mut appends) = (vec![input], Vec::new());
+    while let Some(input) = inputs.pop() {
+        let mut effects = Vec::new();
+        replica.step(now, input, &mut effects).expect("no halt");
+        for effect in effects {
+            if let Effect::Send { member, frame } = effect {
+                appends.extend(describe_append(member, frame));
+            } else if let Effect::Persist(persist) = effect {
+                let at = persist
+                    .entries
+                    .iter()
+                    .map(|entry| (entry.index, EntryAt::default()));
+                let persisted = Persisted {
+                    ready: persist.ready,
+                    at: at.collect(),
+                };
+                inputs.insert(0, Input::Persisted(persisted));
+            }
+        }
+    }
+    appends
+}
+
+fn describe_append(to: u64, frame: Bytes) -> Option<String> {
+    if (frame[0], frame[9]) != (1, APPEND) {
+        return None;
+    }
+    let mut read = Read::new(frame.slice(10..));
+    let [_, _, index, commit, _] = [(); 5].map(|()| read.varint().expect("an append"));
+    let _rejection_and_context = (read.bool(), read.varint(), read.bytes());
+    let count = read.varint().expect("an append");
+    let entries = Vec::from_iter(index + 1..=index + count);
+    Some(format!("to {to}: {entries:?}, commit {commit}"))
+}
+
+/// An answer of a member in term 2: a vote, or that its log reaches `index`.
+fn answer(from: u64, kind: u8, index: u64) -> Input {
+    let mut frame = Vec::new();
+    frame.u8(1);
+    frame.u64(0);
+    frame.u8(kind);
+    for number in [2, 0, index, 0, 0] {
+        frame.varint(number);
+    }
+    frame.bool(false);
+    frame.varint(0);
+    frame.bytes(b"");
+    frame.varint(0);
+    let frame = frame.into();
+    Input::Peer { from, frame }
+}
+
+/// Member 1 after its election timeout, and the time.
+fn campaigning(voters: u64) -> (Replica, Now) {
+    let mut replica = common::replica(voters);
+    let mut now = Now::default();
+    for _ in 0..30 {
+        now.monotonic = Monotonic(now.monotonic.0 + 100);
+        step(&mut replica, now, Input::Tick);
+    }
+    (replica, now)
+}
+
+// ENGINE-1.
+#[test]
+fn a_candidate_that_installs_a_state_does_not_lead() {
+    let (mut replica, now) = campaigning(4);
+    for from in [2, 3] {
+        step(&mut replica, now, answer(from, PRE_VOTE_ANSWER, 0));
+    }
+    step(&mut replica, now, Input::Installing(true));
+    for from in [2, 3] {
+        step(&mut replica, now, answer(from, VOTE_ANSWER, 0));
+    }
+    let last = replica.last_index();
+    assert_eq!((replica.status().leader, last), (None, 1));
+}
+
+#[test]
+fn a_member_whose_connection_is_closed_does_not_take_over() {
+    let (mut replica, now) = campaigning(4);
+    for kind in [PRE_VOTE_ANSWER, VOTE_ANSWER] {
+        for from in [2, 3] {
+            step(&mut replica, now, answer(from, kind, 0));
+        }
+    }
+    assert_eq!(replica.status().leader, Some(1));
+    step(&mut replica, now, answer(2, APPEND_ANSWER, 1));
+    step(&mut replica, now, answer(3, APPEND_ANSWER, 2));
+    // Member 4 has not been heard from.
+    assert_eq!(replica.successors(now), [3, 2]);
+    step(&mut replica, now, Input::Unreachable { member: 3 });
+    assert_eq!(replica.successors(now), [2]);
+}
+
+/// A leader that has committed its first entry, 2, and told all followers. They delay appends by 10 ms.
+fn leading(voters: u64) -> (Replica, Now) {
+    let (mut replica, now) = campaigning(voters);
+    for (kind, index) in [(PRE_VOTE_ANSWER, 0), (VOTE_ANSWER, 0), (APPEND_ANSWER, 2)] {
+        for from in 2..=voters {
+            step(&mut replica, now, answer(from, kind, index));
+        }
+    }
+    let now = after(now, 10);
+    step(&mut replica, now, Input::Flush);
+    (replica, now)
+}
+
+fn after(now: Now, ms: u64) -> Now {
+    let monotonic = Monotonic(now.monotonic.0 + ms);
+    Now { monotonic, ..now }
+}
+
+/// A write of a client of `member`.
+fn write(member: u64) -> Input {
+    let id = RequestId {
+        member,
+        incarnation: 1,
+        counter: 1,
+    };
+    let draft = Draft::requested_by(&Requester::Member, id, Now::default().wall, &Body::Tick);
+    if member == 1 {
+        return Input::Propose(vec![draft]);
+    }
+    let (from, mut frame) = (member, vec![2]);
+    frame.u64(2);
+    frame.u32(1);
+    frame.bytes(&draft.into_bytes());
+    let frame = frame.into();
+    Input::Peer { from, frame }
+}
+
+const NOTHING: [&str; 0] = [];
+
+// BATCHING-1.
+#[test]
+fn a_follower_outside_the_quorum_gets_one_append_after_the_delay() {
+    let (mut replica, now) = leading(3);
+    let mut at = |ms, input| step(&mut replica, after(now, ms), input);
+    assert_eq!(at(0, write(1)), ["to 3: [3], commit 2"]);
+    assert_eq!(at(1, answer(3, APPEND_ANSWER, 3)), NOTHING);
+    assert_eq!(at(2, write(1)), ["to 3: [4], commit 3"]);
+    assert_eq!(at(9, Input::Flush), NOTHING);
+    assert_eq!(at(10, Input::Flush), ["to 2: [3, 4], commit 3"]);
+    // Member 3 is slow, so the quorum changes.
+    at(11, answer(2, APPEND_ANSWER, 4));
+    assert_eq!(at(12, write(1)), ["to 2: [5], commit 4"]);
+    assert_eq!(replica.flush_due(), Some(after(now, 21).monotonic));
+}
+
+// BATCHING-2.
+#[test]
+fn a_follower_gets_the_writes_of_its_clients_and_their_commit_at_once() {
+    let (mut replica, now) = leading(3);
+    let mut at_once = |input| step(&mut replica, now, input);
+    assert_eq!(at_once(write(2)), ["to 2: [3], commit 2"]);
+    assert_eq!(at_once(write(3)), ["to 3: [3, 4], commit 2"]);
+    assert_eq!(
+        at_once(answer(3, APPEND_ANSWER, 4)),
+        ["to 2: [], commit 3", "to 3: [], commit 4"]
+    );
+    assert_eq!(at_once(write(2)), ["to 2: [4, 5], commit 4"]);
+}
+
+#[test]
+fn a_linearizable_read_ends_the_delay() {
+    let (mut replica, now) = leading(3);
+    step(&mut replica, now, write(3));
+    step(&mut replica, now, answer(3, APPEND_ANSWER, 3));
+    let mut frame = vec![4];
+    frame.u64(1);
+    let (from, frame) = (2, frame.into());
+    let sent = step(&mut replica, now, Input::Peer { from, frame });
+    assert_eq!(sent, ["to 2: [3], commit 3"]);
+}
+
+#[test]
+fn the_quorum_has_no_member_without_a_connection() {
+    let (mut replica, now) = leading(5);
+    step(&mut replica, now, Input::Unreachable { member: 5 });
+    let mut sent = step(&mut replica, now, write(2));
+    sent.retain(|append| !append.starts_with("to 5"));
+    assert_eq!(sent, ["to 2: [3], commit 2", "to 4: [3], commit 2"]);
+}
