@@ -28,14 +28,20 @@ const NOT_FOR_LEARNER: &str = "etcdserver: rpc not supported for learner";
 pub(crate) struct Cluster {
     pub(crate) peers: Vec<ListenUrl>,
     pub(crate) members: Vec<Member>,
+    pub(crate) replication_delay: Duration,
 }
 
 impl Cluster {
     pub(crate) async fn start(count: usize) -> Self {
+        Self::with_delay(count, Duration::ZERO).await
+    }
+
+    async fn with_delay(count: usize, replication_delay: Duration) -> Self {
         let peers: Vec<_> = (0..count).map(|_| listen(free_port())).collect();
         let mut cluster = Self {
             peers,
             members: Vec::new(),
+            replication_delay,
         };
         let members = (0..count).map(|at| cluster.start_member(at, ClusterState::New));
         cluster.members = join_all(members).await;
@@ -54,6 +60,7 @@ impl Cluster {
             config.initial_cluster_state = state;
             config.member.heartbeat_interval = Duration::from_millis(50);
             config.member.election_timeout = Duration::from_millis(500);
+            config.member.replication_delay = self.replication_delay;
         })
         .await
     }
@@ -454,5 +461,49 @@ fn without_a_quorum_streams_end_and_requests_are_told_why_in_time() {
             "a watch that needs no leader goes on"
         );
         last.stop().await;
+    });
+}
+
+/// The revision with which a member answers a progress request.
+async fn progress(member: &Member) -> i64 {
+    let requests = [
+        RequestUnion::CreateRequest(WatchCreateRequest::default()),
+        RequestUnion::ProgressRequest(Default::default()),
+    ];
+    let requests = requests.map(|request| WatchRequest {
+        request_union: Some(request),
+    });
+    let mut client = WatchClient::new(member.channel().await);
+    let responses = client.watch(tokio_stream::iter(requests)).await;
+    let mut responses = responses.expect("a stream").into_inner().skip(1);
+    let progress = responses.next().await.expect("an answer");
+    progress
+        .expect("progress")
+        .header
+        .expect("a header")
+        .revision
+}
+
+#[test]
+fn a_follower_catches_up_before_it_answers_a_progress_request() {
+    block_on(async {
+        let cluster = Cluster::with_delay(3, Duration::from_millis(50)).await;
+        let (leader, follower) = cluster.leader_and_follower().await;
+        let mut kv = KvClient::new(cluster.members[leader].channel().await);
+        let mut current = 0;
+        for _ in 0..20 {
+            let put = PutRequest {
+                key: "k".into(),
+                ..PutRequest::default()
+            };
+            let header = kv.put(put).await.expect("a put").into_inner().header;
+            let written = header.expect("a header").revision;
+            current += usize::from(progress(&cluster.members[follower]).await == written);
+        }
+        // Not all, because a slow member answers without waiting.
+        assert!(current > 5, "{current} of 20 answers were up to date");
+        for member in cluster.members {
+            member.stop().await;
+        }
     });
 }

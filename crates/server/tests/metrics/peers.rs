@@ -40,6 +40,7 @@ async fn start_first() -> (Cluster, Member) {
     let cluster = Cluster {
         peers: vec![listen(free_port()), listen(free_port())],
         members: Vec::new(),
+        replication_delay: Default::default(),
     };
     let first = cluster.start_member(0, ClusterState::New).await;
     (cluster, first)

@@ -149,6 +149,34 @@ fn a_client_that_asks_and_does_not_read_is_not_listened_to() {
     });
 }
 
+#[test]
+fn a_progress_request_is_answered_after_the_history() {
+    block_on(async {
+        let member = Member::start().await;
+        for number in 0..2_500 {
+            put(&member, &format!("k/{number}")).await;
+        }
+        let request = WatchCreateRequest {
+            start_revision: 1,
+            ..creation()
+        };
+        let (requests, mut responses) = watch(&member, request, LONG).await;
+        let request_union = Some(RequestUnion::ProgressRequest(Default::default()));
+        let sent = requests.send(WatchRequest { request_union }).await;
+        sent.expect("room for a request");
+        let mut events = 0;
+        let progress = loop {
+            match next(&mut responses).await {
+                response if response.watch_id == -1 => break response,
+                response => events += response.events.len(),
+            }
+        };
+        let revision = progress.header.expect("a header").revision;
+        assert_eq!((events, revision), (2_500, 2_501));
+        member.stop().await;
+    });
+}
+
 /// Requests of a client that does not wait for responses.
 const MANY: usize = 100_000;
 

@@ -31,7 +31,7 @@ use quorate_proto::etcdserverpb::{
     watch_request::RequestUnion,
 };
 use quorate_store::{KeyRange, Requester, Revision, Values};
-use tokio::time::{Instant, Interval, MissedTickBehavior};
+use tokio::time::{Instant, Interval, MissedTickBehavior, timeout};
 use tonic::Status;
 
 use super::output::{Address, Outgoing, response};
@@ -49,6 +49,8 @@ const NO_WATCHER: i64 = -1;
 const ROUNDS: usize = 64;
 /// Changes examined before the task yields.
 const MAX_CHANGES: usize = 4_096;
+/// Longest wait for the leader before a progress request is answered with the revision of this member.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Resolves to the error that ends a stream.
 pub(super) type Over = Pin<Box<dyn Future<Output = Status> + Send>>;
@@ -78,6 +80,10 @@ pub(in crate::v3) struct WatchStream {
     /// Where to continue the search for a free watch id.
     next_id: i64,
     ticker: Option<Pin<Box<Interval>>>,
+    /// Unanswered progress requests.
+    progress_requests: usize,
+    /// Resolves when this member has the writes that were committed before the first of them.
+    catching_up: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     /// Pending reads of values that are not in memory.
     waits: Waits,
     /// Watchers from here on have not been processed for the last tick.
@@ -113,6 +119,8 @@ impl WatchStream {
             out: Outgoing::default(),
             next_id: 0,
             ticker: None,
+            progress_requests: 0,
+            catching_up: None,
             waits: Waits::default(),
             ticked: None,
             end: None,
@@ -138,7 +146,8 @@ impl WatchStream {
             self.poll_ticker(context);
             let asked = self.poll_request(context)?;
             let waits = self.deliver(context, &mut budget)?;
-            if !asked && (waits || self.behind.is_empty()) && self.ticked.is_none() {
+            let answered = self.answer_progress(context);
+            if !asked && !answered && (waits || self.behind.is_empty()) && self.ticked.is_none() {
                 return Ok(false);
             }
         }
@@ -161,7 +170,7 @@ impl WatchStream {
                 match request.request_union {
                     Some(RequestUnion::CreateRequest(request)) => self.create(request),
                     Some(RequestUnion::CancelRequest(request)) => self.cancel(&request),
-                    Some(RequestUnion::ProgressRequest(_)) => self.progress(context),
+                    Some(RequestUnion::ProgressRequest(_)) => self.request_progress(),
                     None => {}
                 }
                 Ok(true)
@@ -266,19 +275,35 @@ impl WatchStream {
         true
     }
 
-    /// Answers a progress request if all watchers have caught up; otherwise ignores it.
-    fn progress(&mut self, context: &Context<'_>) {
+    /// Kubernetes reads the revision from one member, and then requests progress until another one reports it, every 100 ms.
+    /// So the first answer should not be stale.
+    fn request_progress(&mut self) {
+        self.progress_requests += 1;
+        let node = self.api.node.clone();
+        self.catching_up.get_or_insert_with(|| {
+            Box::pin(async move { drop(timeout(CATCH_UP_TIMEOUT, node.read_index()).await) })
+        });
+    }
+
+    /// Answers a progress request once all watchers have caught up, or ignores it if there are none, or one starts in the future.
+    /// Returns whether it did either.
+    fn answer_progress(&mut self, context: &mut Context<'_>) -> bool {
+        self.catching_up
+            .take_if(|future| future.as_mut().poll(context).is_ready());
+        if self.progress_requests == 0 || self.catching_up.is_some() {
+            return false;
+        }
         let present = self.present(context);
-        let synced = self.behind.is_empty()
-            && !self.watchers.is_empty()
-            && self
-                .watchers
-                .values()
-                .all(|watcher| watcher.start <= present);
-        if synced {
+        if !self.behind.is_empty() {
+            return false;
+        }
+        self.progress_requests -= 1;
+        let mut watchers = self.watchers.values();
+        if !self.watchers.is_empty() && watchers.all(|watcher| watcher.start <= present) {
             let header = self.api.header(present);
             self.out.add(&response(header, NO_WATCHER));
         }
+        true
     }
 
     /// Sends progress responses to watchers that asked for them and had no events, one chunk at a time.
