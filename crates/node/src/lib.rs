@@ -49,6 +49,7 @@ use quorate_log::{DirectoryId, LogError};
 use quorate_member::{Done, Input, Machine, Monotonic, NotDone, Now, Persisted, Status};
 use quorate_store::command::{Body, Draft, RequestId};
 use quorate_store::{ClusterTime, Outcome, Requester, StorageId, UnixMs};
+use tokio::runtime::Handle;
 use tokio::sync::watch::Sender;
 use tokio::sync::{Notify, oneshot};
 
@@ -227,15 +228,6 @@ struct Arrived {
 impl Arrived {
     fn has_requests(&self) -> bool {
         !self.drafts.is_empty() || !self.reads.is_empty()
-    }
-}
-
-/// Wakes the driver when this is dropped.
-struct WakeDriver<'a>(&'a Notify);
-
-impl Drop for WakeDriver<'_> {
-    fn drop(&mut self) {
-        self.0.notify_one();
     }
 }
 
@@ -420,7 +412,9 @@ impl Node {
             inbox.arrived.drafts.push(draft);
             (answer, is_first)
         };
-        self.0.request_turn(is_first).await;
+        if is_first {
+            self.0.request_turn();
+        }
         let began = || deadline - self.0.request_timeout();
         match answer.await.unwrap_or(Err(TIMED_OUT)) {
             Ok((outcome, times)) => {
@@ -464,7 +458,9 @@ impl Node {
             is_first
         };
         let began = self.tracer().map(|tracer| (tracer, Instant::now()));
-        self.0.request_turn(is_first).await;
+        if is_first {
+            self.0.request_turn();
+        }
         // If there is no leader, the driver drops the read at its deadline.
         let confirmed = confirmed.await;
         if let Some((tracer, began)) = began {
@@ -582,13 +578,17 @@ impl Shared {
 
     /// Wakes the driver for the first request of its next turn. If that runs on another thread, the other tasks of this
     /// thread run first: their requests join the turn, so a wake-up serves many.
-    async fn request_turn(&self, is_first: bool) {
-        if is_first {
-            let _wake = WakeDriver(&self.wake);
-            if std::thread::current().id() != self.driver_thread {
-                tokio::task::yield_now().await;
-            }
-        }
+    fn request_turn(self: &Arc<Self>) {
+        let is_elsewhere = std::thread::current().id() != self.driver_thread;
+        let Some(runtime) = is_elsewhere.then(Handle::try_current).and_then(Result::ok) else {
+            return self.wake.notify_one();
+        };
+        // Not in the request's future: that is not polled while its client does not read.
+        let shared = self.clone();
+        runtime.spawn(async move {
+            tokio::task::yield_now().await;
+            shared.wake.notify_one();
+        });
     }
 
     fn deadline(&self) -> Instant {

@@ -1,10 +1,13 @@
 //! Watch streams without a socket: the server only creates a response when the test reads it, so the test controls the
 //! client's pace.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use quorate::config::Config;
 use quorate_api::v3;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
@@ -13,7 +16,8 @@ use quorate_proto::etcdserverpb::{
     CompactionRequest, LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, WatchCreateRequest,
     WatchRequest, WatchResponse, watch_request::RequestUnion,
 };
-use tokio::sync::mpsc;
+use quorate_store::{Body, Requester};
+use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
@@ -173,6 +177,26 @@ fn a_progress_request_is_answered_after_the_history() {
         };
         let revision = progress.header.expect("a header").revision;
         assert_eq!((events, revision), (2_500, 2_501));
+        member.stop().await;
+    });
+}
+
+/// A request is not polled while its client does not read. Later ones rely on it to wake the member.
+#[test]
+fn a_request_that_is_not_polled_again_delays_no_other() {
+    block_on(async {
+        let no_ticks = |config: &mut Config| config.member.heartbeat_interval = 100 * LONG;
+        let member = Member::start_with(no_ticks).await;
+        let (node, (polled, is_polled)) = (member.node.clone(), oneshot::channel());
+        let stalled = async move {
+            let mut write = pin!(node.propose(&Requester::Member, Body::Tick));
+            assert!(write.as_mut().now_or_never().is_none());
+            polled.send(()).expect("the test waits");
+            node.closed().await;
+        };
+        std::thread::spawn(|| block_on(stalled));
+        is_polled.await.expect("no panic");
+        put(&member, "k").await;
         member.stop().await;
     });
 }
