@@ -279,6 +279,8 @@ impl Core {
 
     /// Transfers leadership to `to`, if it is a voter.
     pub(crate) fn transfer(&mut self, to: u64) {
+        // Writes wait until it has all entries.
+        self.batching.end_delays();
         self.node.transfer_leader(to);
         self.note_role();
     }
@@ -418,6 +420,8 @@ impl Core {
 
     /// Reports that a member is unreachable.
     pub(crate) fn unreachable(&mut self, member: u64) {
+        // A quorum may have included it.
+        self.batching.end_delays();
         self.node.report_unreachable(member);
     }
 

@@ -200,3 +200,15 @@ fn the_quorum_has_no_member_without_a_connection() {
     sent.retain(|append| !append.starts_with("to 5"));
     assert_eq!(sent, ["to 2: [3], commit 2", "to 4: [3], commit 2"]);
 }
+
+#[test]
+fn a_lost_connection_and_a_leader_transfer_end_the_delay() {
+    for input in [
+        Input::Unreachable { member: 3 },
+        Input::Transfer { member: 2 },
+    ] {
+        let (mut replica, now) = leading(3);
+        step(&mut replica, now, write(1));
+        assert_eq!(step(&mut replica, now, input), ["to 2: [3], commit 2"]);
+    }
+}

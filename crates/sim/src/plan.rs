@@ -41,7 +41,7 @@ impl Plan {
             segment_bytes,
             checkpoint_growth: *rng.pick(&[1 << 10, 2 << 10, 8 << 10, 32 << 10]),
             recent_bytes: [16 << 20, 0, 2 << 10, 32 << 10][(seed % 4) as usize],
-            replication_delay_ms: [0, 0, 10][(seed % 3) as usize],
+            replication_delay_ms: [10, 0, 0][(seed % 3) as usize],
             chunk_keys: 1 + rng.below(12) as usize,
             purge_chunk: 1 + rng.below(8) as usize,
             longest_value: u64::from(segment_bytes) / *rng.pick(&[5, 5, 8, 40]),

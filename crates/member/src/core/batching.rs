@@ -74,6 +74,14 @@ impl Batching {
         followers.filter_map(|it| it.delayed.as_ref()?.due).min()
     }
 
+    /// Makes all delayed appends due.
+    pub(super) fn end_delays(&mut self) {
+        let followers = self.followers.values_mut();
+        for delayed in followers.filter_map(|it| it.delayed.as_mut()) {
+            delayed.due = Some(Monotonic(0));
+        }
+    }
+
     /// Keeps the appends for followers that are up to date. Returns the messages to send now.
     pub(super) fn filter(
         &mut self,

@@ -106,7 +106,7 @@ pub(super) const GROUPS: [(&str, &[Flag]); 8] = [
             "Time without a leader before an election, in milliseconds: at least 5 heartbeats, at most 50000."),
         flag("replication-delay", Uint, "0",
             "Time for which a leader collects writes for followers that the quorum does not need, in milliseconds: at most one \
-             heartbeat. Saves CPU time and syncs, but delays watches and serializable reads on these followers."),
+             heartbeat. Saves CPU time and syncs, but these followers show a write later in watches, serializable reads and member lists."),
         flag("initial-election-tick-advance", Bool, "true",
             "Start the first election soon after the start, instead of after a full election timeout."),
     ]),
