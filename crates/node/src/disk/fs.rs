@@ -221,9 +221,11 @@ fn keep(files: &mut Vec<OpenFile>, open: OpenFile) {
 }
 
 /// Does not ask for the file's times. Since Linux 6.13, the next write would then update them, and the inode with them.
-fn is_deleted(file: &File) -> bool {
-    let found = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::NLINK);
-    found.is_ok_and(|found| found.stx_nlink == 0)
+fn is_deleted(file: &File) -> io::Result<bool> {
+    match statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::NLINK) {
+        Err(Errno::NOSYS) => Ok(file.metadata()?.nlink() == 0),
+        found => Ok(found?.stx_nlink == 0),
+    }
 }
 
 fn is_read_only(error: &io::Error) -> bool {
@@ -316,7 +318,7 @@ impl Disk for FsDisk {
         let start = Instant::now();
         let sync = || {
             let file = self.file(name, Use::Syncing)?;
-            if is_deleted(&file) {
+            if is_deleted(&file)? {
                 return Err(io::Error::other("the file was deleted"));
             }
             file.sync_data()
