@@ -579,13 +579,12 @@ impl Shared {
     /// Wakes the driver for the first request of its next turn. If that runs on another thread, the other tasks of this
     /// thread run first: their requests join the turn, so a wake-up serves many.
     fn request_turn(self: &Arc<Self>) {
-        let is_elsewhere = std::thread::current().id() != self.driver_thread;
-        let Some(runtime) = is_elsewhere.then(Handle::try_current).and_then(Result::ok) else {
+        if std::thread::current().id() == self.driver_thread || Handle::try_current().is_err() {
             return self.wake.notify_one();
-        };
+        }
         // Not in the request's future: that is not polled while its client does not read.
         let shared = self.clone();
-        runtime.spawn(async move {
+        tokio::spawn(async move {
             tokio::task::yield_now().await;
             shared.wake.notify_one();
         });
