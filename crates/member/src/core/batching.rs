@@ -64,8 +64,10 @@ impl Batching {
 
     /// Notes that a client of `member` waits until it has applied the entry at `index`.
     pub(crate) fn await_commit(&mut self, member: u64, index: u64) {
-        let follower = self.followers.entry(member).or_default();
-        follower.awaited = follower.awaited.max(index);
+        if self.is_enabled() {
+            let follower = self.followers.entry(member).or_default();
+            follower.awaited = follower.awaited.max(index);
+        }
     }
 
     /// When the next append is due.
@@ -88,6 +90,9 @@ impl Batching {
         messages: Vec<Message>,
         is_up_to_date: impl Fn(u64) -> bool,
     ) -> Vec<Message> {
+        if !self.is_enabled() {
+            return messages;
+        }
         let mut out = Vec::new();
         for message in messages {
             let follower = self.followers.entry(message.to).or_default();

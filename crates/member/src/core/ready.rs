@@ -129,7 +129,7 @@ impl Core {
         appends.iter().filter_map(frame).collect()
     }
 
-    /// Makes new entries readable through [`RaftStorage`].
+    /// Makes new entries readable through [`crate::storage::RaftStorage`].
     fn store_entries(&mut self, entries: &[Entry]) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             return;
@@ -163,7 +163,7 @@ impl Core {
             .iter()
             .any(|waiting| waiting.changes_term_or_vote);
         is_term_durable |= has(Bug::LeadsBeforeSync);
-        if is_term_durable && self.batching.is_enabled() {
+        if is_term_durable {
             let progress = |member| self.node.raft.prs().get(member).map(|it| it.state);
             let is_up_to_date = |member| progress(member) == Some(ProgressState::Replicate);
             at_once = self.batching.filter(at_once, is_up_to_date);
