@@ -196,7 +196,8 @@ fn a_request_that_is_not_polled_again_delays_no_other() {
         };
         std::thread::spawn(|| block_on(stalled));
         is_polled.await.expect("no panic");
-        put(&member, "k").await;
+        let written = tokio::time::timeout(LONG, put(&member, "k")).await;
+        written.expect("the member was woken");
         member.stop().await;
     });
 }
