@@ -6,6 +6,8 @@ use std::sync::{Mutex, MutexGuard};
 
 use quorate_member::Engine;
 
+use crate::lock_order::{Lock, Ordered};
+
 pub(crate) struct SharedEngine {
     engine: Mutex<Engine>,
     term: AtomicU64,
@@ -33,11 +35,9 @@ impl SharedEngine {
     }
 
     pub(crate) fn lock(&self) -> EngineGuard<'_> {
+        let lock = || self.engine.lock();
         EngineGuard {
-            engine: self
-                .engine
-                .lock()
-                .expect("a panic in the engine ends the member"),
+            engine: Lock::Engine.take(|| lock().expect("a panic in the engine ends the member")),
             shared: self,
         }
     }
@@ -45,7 +45,7 @@ impl SharedEngine {
 
 /// Publishes the engine's state before it releases the lock.
 pub(crate) struct EngineGuard<'a> {
-    engine: MutexGuard<'a, Engine>,
+    engine: Ordered<MutexGuard<'a, Engine>>,
     shared: &'a SharedEngine,
 }
 

@@ -20,6 +20,7 @@ mod hold;
 mod ids;
 mod inspect;
 mod leader;
+mod lock_order;
 mod login;
 mod members;
 pub mod metrics;
@@ -56,6 +57,7 @@ use tokio::sync::{Notify, oneshot};
 use auth::Identities;
 use disk::{LogQueue, Reader, Segments};
 use engine::{EngineGuard, SharedEngine};
+use lock_order::Lock;
 use metrics::{DiskTimes, Metrics};
 use waiters::Waiters;
 
@@ -63,6 +65,7 @@ pub use config::Config;
 pub use hold::HeldState;
 pub use ids::{cluster_id, member_id};
 pub use inspect::{StatusAnswer, VERSION};
+pub use lock_order::Ordered;
 pub use login::{IdentifyError, LoginError};
 pub use open::{MemberDir, OpenError, Plan, Running};
 pub use quarantine::describe;
@@ -278,7 +281,11 @@ impl Node {
     }
 
     /// Locks the state for reading. Hold the lock for bounded work only, and never across an `await`.
-    pub fn machine(&self) -> RwLockReadGuard<'_, Machine> {
+    ///
+    /// # Panics
+    /// If this thread holds the lock already (LOCKS-1). Many methods of this type take it.
+    #[track_caller]
+    pub fn machine(&self) -> Ordered<RwLockReadGuard<'_, Machine>> {
         self.0.machine()
     }
 
@@ -545,14 +552,19 @@ impl Node {
 }
 
 impl Shared {
-    fn machine(&self) -> RwLockReadGuard<'_, Machine> {
-        drop(self.writer_waits.lock());
-        self.machine.read().expect(MACHINE_WHOLE)
+    #[track_caller]
+    fn machine(&self) -> Ordered<RwLockReadGuard<'_, Machine>> {
+        Lock::Machine.take(|| {
+            drop(self.writer_waits.lock());
+            self.machine.read().expect(MACHINE_WHOLE)
+        })
     }
 
-    fn machine_mut(&self) -> RwLockWriteGuard<'_, Machine> {
-        let _waits = self.writer_waits.lock();
-        self.machine.write().expect(MACHINE_WHOLE)
+    fn machine_mut(&self) -> Ordered<RwLockWriteGuard<'_, Machine>> {
+        Lock::Machine.take(|| {
+            let _waits = self.writer_waits.lock();
+            self.machine.write().expect(MACHINE_WHOLE)
+        })
     }
 
     fn copies(&self) -> MutexGuard<'_, ()> {

@@ -71,6 +71,7 @@ impl Api {
         let header = self.header(Revision::ZERO);
         let no_leader = raft.leader.is_none().then(|| status::NO_LEADER.to_owned());
         let quarantine = self.node.quarantine().map(describe);
+        let is_learner = self.node.has_no_vote();
         let machine = self.node.machine();
         let size = encode::count(EMPTY_BYTES + machine.store().live_bytes());
         let alarms = machine.store().alarms().keys().map(shown);
@@ -85,7 +86,7 @@ impl Api {
             raft_applied_index: raft.applied,
             errors: errors.collect(),
             db_size_in_use: size,
-            is_learner: self.node.has_no_vote(),
+            is_learner,
             storage_version: version::CLUSTER_VERSION.to_owned(),
             db_size_quota: encode::count(self.node.config().quota_bytes.unwrap_or(0)),
             downgrade_info: Some(DowngradeInfo::default()),

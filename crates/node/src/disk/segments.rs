@@ -13,9 +13,8 @@
 //! SEGMENTS-1: a place (segment, offset and length) that the log thread has reported lies in a mapped segment, until
 //!     that segment is freed.
 //! SEGMENTS-2: while a reader exists, nothing is mapped or unmapped, so its slices stay valid.
-//! SEGMENTS-3: a thread has one reader at a time. A second one would wait for a writer that waits for the first.
 //!
-//! Lock order: the state machine is locked before a reader is created. A value must be read under the same lock of the
+//! The state machine is locked before a reader is created (LOCKS-1). A value must be read under the same lock of the
 //! state machine under which its place was found, because its segment may be freed afterwards.
 
 use std::cell::{Cell, RefCell};
@@ -29,6 +28,7 @@ use quorate_store::{BytesError, CorruptValue, ValueAt};
 use rustix::fs::OFlags;
 
 use super::{FsDisk, sigbus};
+use crate::lock_order::{Lock, Ordered};
 
 /// Minimum number of bytes to read when a span is fetched: as many as a page fault loads.
 const FETCH_BYTES: usize = 128 << 10;
@@ -88,11 +88,11 @@ impl Segments {
     /// A blocking reader, for bounded work: the log thread waits until it is dropped (SEGMENTS-2).
     ///
     /// # Panics
-    /// If this thread has a reader already (SEGMENTS-3).
+    /// If this thread has a reader already (LOCKS-1).
     pub fn reader(&self) -> Reader<'_> {
+        let read = || self.table.read().unwrap_or_else(PoisonError::into_inner);
         Reader {
-            _mark: ReaderMark::claim(),
-            table: self.table.read().unwrap_or_else(PoisonError::into_inner),
+            table: Lock::Segments.take(read),
             fetched: None,
             wanted: Cell::new(None),
             corrupt: RefCell::default(),
@@ -206,8 +206,7 @@ impl Table {
 /// A view of the mapped segments. Its slices live as long as the reader.
 #[derive(Debug)]
 pub struct Reader<'a> {
-    _mark: ReaderMark,
-    table: RwLockReadGuard<'a, Table>,
+    table: Ordered<RwLockReadGuard<'a, Table>>,
     /// The loaded spans of a non-blocking reader; `None` for a blocking one.
     fetched: Option<&'a Fetched>,
     wanted: Cell<Option<ValueAt>>,
@@ -304,30 +303,6 @@ fn page_bytes() -> usize {
     })
 }
 
-thread_local! {
-    static READS: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Marks that this thread has a reader (SEGMENTS-3).
-#[derive(Debug)]
-struct ReaderMark;
-
-impl ReaderMark {
-    fn claim() -> Self {
-        assert!(
-            !READS.replace(true),
-            "SEGMENTS-3: a thread has one reader at a time"
-        );
-        Self
-    }
-}
-
-impl Drop for ReaderMark {
-    fn drop(&mut self) {
-        READS.set(false);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs::File;
@@ -411,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "one reader at a time")]
+    #[should_panic(expected = "LOCKS-1")]
     fn a_second_reader_on_a_thread_is_a_mistake() {
         let (_directory, _path, segments) = directory_with(3);
         let _first = segments.reader();
