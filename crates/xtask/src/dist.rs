@@ -9,7 +9,7 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, Result};
 
 use crate::tools::{self, cargo};
-use crate::workspace;
+use crate::{pgo, workspace};
 
 /// The version of the workspace.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -66,18 +66,34 @@ pub(crate) fn packer(programs: &Path, version: &str, dir: &Path) -> Result<Comma
 
 /// Builds the programs with zig's linker, which can link with an old glibc. Returns their directory.
 fn build() -> Result<PathBuf> {
+    let server = build_server()?;
+    let [_server, clients @ ..] = PROGRAMS.map(|(package, _)| format!("--package={package}"));
+    tools::run(zigbuild()?.args(clients))?;
+    Ok(server.with_file_name(""))
+}
+
+/// Builds the server as it is packaged, and returns its path. This takes half an hour on 2 cores.
+pub(crate) fn build_server() -> Result<PathBuf> {
+    let server = workspace::target()
+        .join(tools::host()?)
+        .join("dist/quorate");
+    pgo::build(zigbuild()?.arg("--package=quorate"), &server)?;
+    Ok(server)
+}
+
+fn zigbuild() -> Result<Command> {
     let python = tools::venv_of("packaging", &workspace::root().join("packaging"))?;
-    let host = tools::host()?;
     let mut build = cargo(&["zigbuild", "--profile", "dist", "--target"]);
-    build.arg(format!("{host}.{GLIBC}"));
-    build.args(PROGRAMS.map(|(package, _)| format!("--package={package}")));
+    build.arg(format!("{}.{GLIBC}", tools::host()?));
     let mut commit = Command::new("git");
     commit.args(["rev-parse", "--short", "HEAD"]);
     let commit = tools::output(commit.current_dir(workspace::root()))?;
     build.env("QUORATE_GIT_SHA", commit.trim());
-    let bin = python.parent().context("Python has a directory")?;
-    tools::run(tools::with_path(&mut build, bin)?)?;
-    Ok(workspace::target().join(host).join("dist"))
+    tools::with_path(
+        &mut build,
+        python.parent().context("Python has a directory")?,
+    )?;
+    Ok(build)
 }
 
 /// Writes the crates in each program, with versions and licences, in CycloneDX's format.

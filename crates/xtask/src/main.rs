@@ -37,6 +37,7 @@ mod migrate;
 mod monitoring;
 mod normalise;
 mod packages;
+mod pgo;
 mod python;
 mod release;
 mod released;

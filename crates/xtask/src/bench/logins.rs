@@ -23,7 +23,8 @@ use super::cases::put;
 use super::pair::{Side, fill, fill_all, run};
 use super::results::Figures;
 use crate::certificates::Authority;
-use crate::{grpc, http, member, workspace};
+use crate::member::{self, Member};
+use crate::{grpc, http, workspace};
 
 const LOGINS_PER_SECOND: u32 = 20;
 /// Each opens one connection after the other: together 200/s.
@@ -39,12 +40,8 @@ pub(super) fn measure(side: &mut Side, time: Duration) -> Result<Figures> {
     let users: Vec<_> = (0..LOGINS_PER_SECOND * time.as_secs() as u32).collect();
     add_users(side, users.clone())?;
     let authority = Authority::new(&workspace::empty_dir("bench/logins")?, "authority")?;
-    let (http, (https, _)) = (side.member.client_port, member::free_ports());
-    let urls = format!("http://127.0.0.1:{http},https://127.0.0.1:{https}");
-    let command = side.member.command.args(authority.server()?.flags(""));
-    command.arg(format!("--listen-client-urls={urls}"));
-    side.member.restart()?;
-    side.member.await_ready()?;
+    let https = add_tls_port(&mut side.member, &authority)?;
+    let http = side.member.client_port;
 
     let login = |name: &str| AuthenticateRequest {
         name: name.into(),
@@ -71,6 +68,17 @@ pub(super) fn measure(side: &mut Side, time: Duration) -> Result<Figures> {
     puts(side, &put().with_token(&token), time, &others)
 }
 
+/// Restarts a member with a second client port, which has TLS, and returns that port.
+pub(super) fn add_tls_port(member: &mut Member, authority: &Authority) -> Result<u16> {
+    let (http, (https, _)) = (member.client_port, member::free_ports());
+    let urls = format!("http://127.0.0.1:{http},https://127.0.0.1:{https}");
+    let command = member.command.args(authority.server()?.flags(""));
+    command.arg(format!("--listen-client-urls={urls}"));
+    member.restart()?;
+    member.await_ready()?;
+    Ok(https)
+}
+
 /// Adds users whose names are these numbers, and root, and enables authentication.
 fn add_users(side: &Side, users: Vec<u32>) -> Result<()> {
     let add = |name: &str| AuthUserAddRequest {
@@ -95,7 +103,7 @@ fn auth(method: &str, message: &impl Message) -> Template {
 }
 
 /// Trusts the authority, and never resumes a session: each connection needs a full handshake.
-fn config(authority: &Authority) -> Result<ClientConfig> {
+pub(super) fn config(authority: &Authority) -> Result<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(&authority.file)?)?;
     let builder = ClientConfig::builder().with_root_certificates(roots);

@@ -22,6 +22,7 @@ mod results;
 mod rounds;
 mod sync;
 mod targets;
+mod train;
 mod watch;
 
 use std::path::{Path, PathBuf};
@@ -33,7 +34,7 @@ use anyhow::{Context, Result, ensure};
 use crate::rust_checks::ServerArg;
 use crate::{tools, workspace};
 use cases::{CASES, Case, Set};
-use pair::Side;
+use pair::{Side, TRAINED};
 use report::Page;
 use results::{Figures, Results};
 use rounds::Length;
@@ -65,6 +66,9 @@ pub(crate) struct Bench {
     /// Measure a migration of a million keys from etcd instead.
     #[arg(long, conflicts_with_all = ["save", "against", "only", "backup"])]
     migrate: bool,
+    /// Run all loads on a server that was built with counters, for profile-guided optimisation.
+    #[arg(long, hide = true, requires = "server")]
+    train: bool,
     /// Number of turns of each server with --against or --backup.
     #[arg(long, default_value_t = 20)]
     pairs: u32,
@@ -106,7 +110,7 @@ fn case_list() -> String {
 }
 
 impl Bench {
-    pub(crate) fn run(self) -> Result<ExitCode> {
+    pub(crate) fn run(mut self) -> Result<ExitCode> {
         if cfg!(debug_assertions) {
             // An unoptimised load generator would use too much CPU time.
             println!("building the load generator");
@@ -114,6 +118,13 @@ impl Bench {
             let mut command =
                 tools::cargo(&["run", "--quiet", "--release", "--package", "xtask", "--"]);
             tools::run(command.args(args))?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        if self.train {
+            self.quick = true;
+            let server = self.server.or_build()?;
+            self.measure(&[(TRAINED, server.clone())], &mut Results::default())?;
+            train::run(&server)?;
             return Ok(ExitCode::SUCCESS);
         }
         if self.backup {
@@ -245,7 +256,7 @@ impl Bench {
         let mut sides = start(programs, if set == Set::Three { 3 } else { 1 })?;
         if set == Set::Raft {
             sides.retain(|side| side.name != "etcd");
-            for Side { member, .. } in &mut sides {
+            for member in sides.iter_mut().flat_map(Side::members_mut) {
                 member.command.env("ETCD_CLIENT_THREADS", "1");
                 member.restart()?;
                 member.await_ready()?;

@@ -19,6 +19,9 @@ const FLAGS: &[&str] = &["--quota-backend-bytes=8589934592", "--bcrypt-cost=9"];
 /// The clients of most cases, which also fill a server.
 pub(super) const HUNDRED: Spread = Spread::single_clients(100);
 
+/// The name of a server with counters, which it writes only if it is not killed.
+pub(super) const TRAINED: &str = "trained";
+
 /// A server or a cluster under test.
 pub(super) struct Side {
     pub(super) name: &'static str,
@@ -58,6 +61,10 @@ impl Side {
         })
     }
 
+    pub(super) fn members_mut(&mut self) -> impl Iterator<Item = &mut Member> {
+        self.others.iter_mut().chain([&mut self.member])
+    }
+
     pub(super) fn connect(&self, spread: Spread, template: &Template) -> Result<Generator> {
         let connected = Generator::connect(self.member.client_port, spread, template);
         connected.with_context(|| format!("{} cannot be reached", self.name))
@@ -89,6 +96,14 @@ impl Side {
     /// A value from `/metrics`; 0 if the server does not have it.
     pub(super) fn metric(&self, name: &str) -> f64 {
         http::metric(self.member.client_port, name).unwrap_or(0.0)
+    }
+}
+
+impl Drop for Side {
+    fn drop(&mut self) {
+        if self.name == TRAINED {
+            self.members_mut().for_each(|member| drop(member.stop()));
+        }
     }
 }
 

@@ -1,0 +1,45 @@
+//! Builds the server with profile-guided optimisation: first with counters, then with the counts of a training run.
+//!
+//! Decision: docs/decisions/012-packages.md.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+
+use crate::{tools, workspace};
+
+/// Runs `build` twice, which writes `server`. The counts apply only to the same command: cargo derives the names of symbols from it.
+pub(crate) fn build(build: &mut Command, server: &Path) -> Result<()> {
+    let profdata = profdata()?;
+    let mut run =
+        |flags: &[&str]| tools::run(build.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f")));
+    println!("building the server with counters");
+    // zig cannot link the library that writes the counters.
+    run(&["-Cprofile-generate", "-Clinker=cc"])?;
+    let counts = workspace::empty_dir("pgo")?;
+    let mut train = Command::new(std::env::current_exe()?);
+    train.args(["bench", "--train", "--server"]).arg(server);
+    tools::run(train.env("LLVM_PROFILE_FILE", counts.join("%m.profraw")))?;
+    let profile = counts.join("server.profdata");
+    let mut merge = Command::new(profdata);
+    merge.arg("merge").arg("-o").arg(&profile);
+    tools::run(merge.args(workspace::files(&counts, "profraw")?))?;
+    println!("building the server with their counts");
+    run(&[&format!("-Cprofile-use={}", profile.display())])
+}
+
+/// Finds or installs the `llvm-profdata` of the compiler's version of LLVM.
+fn profdata() -> Result<PathBuf> {
+    let libraries = tools::output(Command::new("rustc").arg("--print=target-libdir"))?;
+    let component = Path::new(libraries.trim()).with_file_name("bin/llvm-profdata");
+    if component.exists() {
+        return Ok(component);
+    }
+    let about = tools::output(Command::new("rustc").arg("-vV"))?;
+    let (_, version) = about.split_once("LLVM version: ").context("no LLVM")?;
+    let package = format!("llvm-tools={}", version.trim());
+    let bin = tools::ensure_conda("llvm", &[&package]);
+    let bin = bin.context("llvm-profdata is needed: run `rustup component add llvm-tools`")?;
+    Ok(bin.join("llvm-profdata"))
+}
