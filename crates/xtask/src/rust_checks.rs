@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 
 use crate::tools::{self, cargo};
-use crate::{fuzz, workspace};
+use crate::{dist, fuzz, workspace};
 
 /// The server of a task.
 #[derive(clap::Args)]
@@ -21,9 +21,17 @@ impl ServerArg {
         self.or(&["--release"], "release")
     }
 
-    /// The given server, or one that is built as for packages. This takes minutes.
+    /// The given server, or one that is optimised as a whole. This takes minutes.
     pub(crate) fn or_build_dist(&self) -> Result<PathBuf> {
         self.or(&["--profile", "dist"], "dist")
+    }
+
+    /// The given server, or that of the packages.
+    pub(crate) fn or_build_packaged(&self) -> Result<PathBuf> {
+        match self.server {
+            Some(_) => self.or_build(),
+            None => dist::build_server(),
+        }
     }
 
     fn or(&self, profile: &[&str], dir: &str) -> Result<PathBuf> {

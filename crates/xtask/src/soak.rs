@@ -125,7 +125,7 @@ impl Soak {
             println!("{}", fleet::run(&self.server.or_build()?, lasts, seed)?);
         }
         if self.wants(Part::Systems) {
-            let servers = [self.server.or_build_dist()?, self.etcd()?];
+            let servers = [self.server.or_build_packaged()?, self.etcd()?];
             consumers::soak(&servers, &self.systems, self.kubernetes.as_deref())?;
         }
         if self.wants(Part::History) {
