@@ -67,8 +67,9 @@ def repeating(step, pause_s):
     finally:
         stop.set()
         thread.join()
-    if errors:
-        raise errors[0]
+        # Also if the block has failed: this may be the reason.
+        if errors:
+            raise errors[0]
 
 
 class Process:
