@@ -26,9 +26,6 @@ programs = [quorate] if system == "kubernetes-migration" else [quorate, *etcd]
 
 # etcd 3.6 refuses the flag, but ignores the variable.
 os.environ["ETCD_ENABLE_V2"] = "true"
-if system.startswith("kubernetes"):
-    # As docs/guide/kubernetes.md recommends. etcd ignores it.
-    os.environ.setdefault("ETCD_REPLICATION_DELAY", "10")
 run(quorate, "util", "certificates", "pki", "server=127.0.0.1", "client")
 results = {}
 for name, program in zip(["Quorate", "etcd"], programs):
