@@ -65,7 +65,8 @@ impl Api {
                 read.map_err(status::read)?;
                 let is_last = rows.left == 0;
                 let message = message(&written, is_last.then_some(&frame));
-                Ok(Some((message, (!is_last).then_some((rows, max * 2)))))
+                let next = (rows, max.saturating_mul(2));
+                Ok(Some((message, (!is_last).then_some(next))))
             },
         )))
     }

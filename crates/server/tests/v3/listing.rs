@@ -416,6 +416,27 @@ fn a_client_that_stops_reading_stops_nobody_else() {
     });
 }
 
+#[test]
+fn range_stream_continues_for_any_number_of_messages() {
+    block_on(async {
+        let member = Member::start().await;
+        let mut client = KvClient::new(member.channel().await);
+        fill(&mut client, 0..5 * KEYS).await;
+        let mut stream = client.range_stream(all()).await.unwrap().into_inner();
+        let (mut rows, mut messages) = (0, 0);
+        while let Some(message) = stream.message().await.unwrap() {
+            for row in message.range_response.unwrap().kvs {
+                assert_eq!((row.key, row.value), (key(rows), value(rows)));
+                rows += 1;
+            }
+            messages += 1;
+        }
+        assert_eq!(rows, 5 * KEYS);
+        assert!(messages > 2 * u64::BITS, "only {messages} messages");
+        member.stop().await;
+    });
+}
+
 /// Requests a range over HTTP/1.0, where the body ends with the connection.
 async fn as_json(member: &Member, request: serde_json::Value) -> serde_json::Value {
     let address = member.url.strip_prefix("http://").expect("a URL");
