@@ -1,6 +1,8 @@
 //! One watcher: its position in history, and the client's options.
 //!
 //! WATCHER-1: every matching event before `next` was sent, once and in order; none from `next` on.
+//! WATCHER-2: a client that resumes after the revision in the header of a response with events
+//!     misses no event.
 //!
 //! A step ends between revisions, never inside one.
 //!
@@ -87,6 +89,8 @@ struct EventBatch {
     /// Number of events whose revision was read completely.
     whole: usize,
     revisions: usize,
+    /// The revision for the header: that of the last of these events (WATCHER-2).
+    last: Revision,
 }
 
 impl Watcher {
@@ -105,14 +109,14 @@ impl Watcher {
         let (changes, last) = store.changes_for(range, self.next, &mut reading.looked);
         for change in changes {
             if change.revision != at {
-                batch.end_revision();
+                batch.end_revision(at);
                 if self.live {
-                    self.send(&mut batch, at, reading)?;
+                    self.send(&mut batch, reading)?;
                 }
                 let full = reading.out.len() + batch.bytes >= CHUNK_BYTES;
                 if full || reading.budget == 0 || batch.revisions >= RESPONSE_REVISIONS {
                     self.next = change.revision;
-                    self.send(&mut batch, present, reading)?;
+                    self.send(&mut batch, reading)?;
                     return Ok(Step::More);
                 }
                 at = change.revision;
@@ -128,13 +132,17 @@ impl Watcher {
                 Err(_) => {
                     batch.events.truncate(batch.whole);
                     self.next = at;
-                    self.send(&mut batch, present, reading)?;
+                    self.send(&mut batch, reading)?;
                     return Ok(Step::More);
                 }
             }
         }
-        let revision = if self.live { at } else { present };
-        self.send(&mut batch, revision, reading)?;
+        batch.end_revision(at);
+        if !self.live && last == present {
+            // As in etcd, the response that ends a replay has the latest revision.
+            batch.last = present;
+        }
+        self.send(&mut batch, reading)?;
         self.next = self.next.max(last.next());
         if last < present {
             return Ok(Step::More);
@@ -149,17 +157,12 @@ impl Watcher {
         self.registration.set_next(behind.map(|_| self.next));
     }
 
-    /// sends the events of `batch`, if any, in a response with `revision`.
-    fn send(
-        &mut self,
-        batch: &mut EventBatch,
-        revision: Revision,
-        reading: &mut Reading<'_>,
-    ) -> Result<(), Status> {
+    /// Sends the events of `batch`, if any.
+    fn send(&mut self, batch: &mut EventBatch, reading: &mut Reading<'_>) -> Result<(), Status> {
         if batch.events.is_empty() {
             return Ok(());
         }
-        let header = encode::at(reading.header, revision);
+        let header = encode::at(reading.header, batch.last);
         reading
             .out
             .add_events(&header, &self.address, &batch.events)?;
@@ -199,8 +202,11 @@ impl EventBatch {
         self.events.push(event);
     }
 
-    fn end_revision(&mut self) {
-        self.revisions += usize::from(self.events.len() > self.whole);
+    fn end_revision(&mut self, revision: Revision) {
+        if self.events.len() > self.whole {
+            self.revisions += 1;
+            self.last = revision;
+        }
         self.whole = self.events.len();
     }
 }
