@@ -108,9 +108,9 @@ impl Store {
     /// Calls `out` for each version that a compaction at `oldest` would keep, up to revision `last`.
     ///
     /// Resumes after `after` and updates it. Visits at most `max` versions and as many keys, and returns
-    /// whether more may be left. Omits compacted versions that are not purged yet, and a tombstone
-    /// exactly at the compaction, which only some versions of etcd keep. The last argument of `out` is
-    /// whether the version is the newest one at `last`.
+    /// whether more may be left. Omits compacted versions that are not purged yet. Includes a
+    /// tombstone exactly at `oldest`, because a watch may start there. The last argument of `out`
+    /// is whether the version is the newest one at `last`.
     pub fn kept_versions(
         &self,
         after: &mut Option<(Key, Revision)>,
@@ -124,11 +124,7 @@ impl Store {
         let start = start.as_ref().map(|key| &key[..]);
         let mut left = max;
         for (key, chain) in self.files.range((start, Bound::Unbounded)) {
-            let first = chain
-                .live_at(oldest)
-                .filter(|first| first.revision > behind);
-            let rest = chain.between(oldest.max(behind), last);
-            for version in first.into_iter().chain(rest) {
+            for version in chain.between(behind.max(chain.removed_up_to(oldest)), last) {
                 if left == 0 {
                     return true;
                 }

@@ -178,6 +178,10 @@ fn in_order(
         }
         let kept = (oldest, last);
         let more = store.kept_versions(&mut after, kept, STEP, &mut |key, version, stands| {
+            // No version of etcd hashes a tombstone at the compacted revision.
+            if version.count == 0 && version.revision == oldest {
+                return;
+            }
             let named = (version.revision, version.sub, key.clone());
             if stands || version.revision > oldest {
                 versions.push(named);
