@@ -128,25 +128,37 @@ impl FsDisk {
         Ok(self.list()?.iter().map(size).sum())
     }
 
-    /// Logs once if the directory was moved: the operator needs to know before the next start.
+    /// Logs once if its path no longer leads to the directory: the operator needs to know before
+    /// the next start.
     pub fn note_if_moved(&self) {
         let Shared {
             path, directory, ..
         } = &*self.shared;
         let id = |found: io::Result<std::fs::Metadata>| found.map(|it| (it.dev(), it.ino())).ok();
-        let is_here = id(std::fs::metadata(path)) == id(directory.metadata());
+        let leads_here = |path: &Path| id(std::fs::metadata(path)) == id(directory.metadata());
         let is_deleted = directory.metadata().is_ok_and(|it| it.nlink() == 0);
-        if is_here || is_deleted || self.shared.has_logged_move.swap(true, Ordering::Relaxed) {
+        let has_logged = &self.shared.has_logged_move;
+        if leads_here(path) || is_deleted || has_logged.swap(true, Ordering::Relaxed) {
             return;
         }
         let descriptor = std::os::fd::AsRawFd::as_raw_fd(directory);
-        let now = std::fs::read_link(format!("/proc/self/fd/{descriptor}")).unwrap_or_default();
-        tracing::error!(
-            data_dir = %path.display(),
-            moved_to = %now.display(),
-            "the data directory was moved while in use; the member still writes to it. Move it \
-            back, or set --data-dir to its new path before the next start"
-        );
+        let current = std::fs::read_link(format!("/proc/self/fd/{descriptor}"));
+        // The kernel also reports a path for a directory that is covered by a mount, or unmounted.
+        match current.ok().filter(|current| leads_here(current)) {
+            Some(current) => tracing::error!(
+                data_dir = %path.display(),
+                moved_to = %current.display(),
+                "the data directory was moved while in use; the member still writes to it. Move \
+                it back, or set --data-dir to its new path before the next start"
+            ),
+            None => tracing::error!(
+                data_dir = %path.display(),
+                "the data directory is hidden: a file system was mounted over it or over a \
+                parent, or its own was unmounted. The member still writes to the hidden \
+                directory. Undo the change of mounts before the next start, which would not \
+                find this data"
+            ),
+        }
     }
 
     /// Opens a file of the directory.
