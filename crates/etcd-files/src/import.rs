@@ -10,7 +10,8 @@ use bytes::Bytes;
 use quorate_log::{Config as JournalConfig, DirectoryId, Disk, Journal};
 use quorate_member::{Opened, begin_restored};
 use quorate_store::{
-    AlarmBy, DirVersion, FileVersion, Head, Key, Loader, Member, Revision, dir_row, file_row,
+    AlarmBy, ClusterTime, DirVersion, FileVersion, Head, Key, Loader, Member, Revision, dir_row,
+    file_row,
 };
 
 use super::bolt::Database;
@@ -90,6 +91,10 @@ pub struct Imported {
     pub revision: u64,
     /// The revision of the last compaction, -1 if there was none.
     pub compacted: i64,
+    /// Cluster time of the state.
+    pub time: ClusterTime,
+    /// [`quorate_store::Store::digest_with_history`] of the state.
+    pub digest: u64,
     /// What an operator should know.
     pub notes: Vec<String>,
 }
@@ -118,8 +123,8 @@ pub fn import<D: Disk>(
     }
     options.apply(&mut import.head, &mut import.notes)?;
     import.write()?;
-    import.check(directory)?;
-    Ok(import.summary())
+    let digest = import.check(directory)?;
+    Ok(import.summary(digest))
 }
 
 /// A state that is being imported.
@@ -267,18 +272,20 @@ impl<'a, D: Disk> Import<'a, D> {
         Ok(writer.finish()?)
     }
 
-    /// SNAPSHOT-2: opens the directory as a member does when it starts.
-    fn check(&self, directory: DirectoryId) -> Result<(), ImportError> {
+    /// SNAPSHOT-2: opens the directory as a member does when it starts. Returns its digest.
+    fn check(&self, directory: DirectoryId) -> Result<u64, ImportError> {
         let (disk, values) = (self.disk.clone(), DiskValues(self.disk.clone()));
         let config = JournalConfig::default();
         let opened = Opened::read(disk, directory, config, 0, &values, &mut |_| {})?;
         let revision = opened.machine.store().revision();
         assert_eq!(revision, self.head.revision, "SNAPSHOT-2");
-        Ok(())
+        Ok(opened.machine.store().digest_with_history())
     }
 
-    fn summary(self) -> Imported {
+    fn summary(self, digest: u64) -> Imported {
         Imported {
+            time: self.metadata.time(),
+            digest,
             keys: self.keys.versions.len(),
             versions: self.keys.versions.values().map(Vec::len).sum(),
             leases: self.head.leases.len(),

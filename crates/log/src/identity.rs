@@ -100,6 +100,15 @@ impl Identity {
         Ok(())
     }
 
+    /// Makes the directory part of another cluster, durably. Counts as a start.
+    ///
+    /// # Errors
+    /// As [`Self::increase_incarnation`].
+    pub fn set_cluster<D: Disk>(&mut self, disk: &D, cluster: u64) -> Result<(), LogError> {
+        self.cluster = cluster;
+        self.increase_incarnation(disk)
+    }
+
     fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(FILE_BYTES);
         bytes.extend_from_slice(&MAGIC);

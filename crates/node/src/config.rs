@@ -28,6 +28,8 @@ pub struct Config {
     pub client_cert_auth: bool,
     /// Turn this member with its data into a cluster of one.
     pub force_new_cluster: bool,
+    /// Do so even if the other members have a leader.
+    pub force_despite_leader: bool,
     /// Refuse membership changes after which the cluster would have no quorum.
     pub strict_reconfig_check: bool,
     /// Maximum number of learners.

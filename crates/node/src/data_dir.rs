@@ -5,6 +5,7 @@
 //! DATADIR-1: a new directory counts as a data directory only once its identity file exists. That file is moved into
 //!     place last.
 
+use std::fmt;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -46,7 +47,12 @@ pub enum CreateError {
         error: io::Error,
     },
     /// The directory already contains files.
-    #[error("data-dir {:?} exists", .0.display().to_string())]
+    #[error(
+        "data-dir {:?} exists, and is not empty: choose another one, or move all of it away with \
+        `mv {path} {path}.old`",
+        .0.display().to_string(),
+        path = shell_word(.0)
+    )]
     Exists(PathBuf),
     /// Another process has locked it.
     #[error(transparent)]
@@ -54,6 +60,39 @@ pub enum CreateError {
     /// It cannot be opened.
     #[error(transparent)]
     Disk(#[from] DiskError),
+}
+
+/// The sentence that tells how to empty a data directory. Runbooks for etcd delete only its
+/// subdirectory `member`, which has no effect here.
+#[derive(Debug)]
+pub struct WipeAdvice(String);
+
+impl WipeAdvice {
+    pub(crate) fn new(path: &Path) -> Self {
+        Self(shell_word(path))
+    }
+}
+
+impl fmt::Display for WipeAdvice {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            out,
+            "To empty the data directory, run `rm -r {}`; unlike etcd, Quorate does not keep its \
+            files in the subdirectory `member`",
+            self.0
+        )
+    }
+}
+
+/// Returns the absolute path without a final slash, quoted if a shell would interpret it.
+fn shell_word(path: &Path) -> String {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let text = path.components().as_path().display().to_string();
+    let is_literal = |char: char| char.is_alphanumeric() || "/._-".contains(char);
+    match text.chars().all(is_literal) {
+        true => text,
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
 }
 
 /// Refuses the directory of an interrupted import. A member that started in it would have no keys.
@@ -180,6 +219,13 @@ mod tests {
         check(&path).unwrap();
         let error = create_with(&path, Ok(())).unwrap_err();
         assert!(matches!(error, CreateError::Exists(_)), "{error}");
+    }
+
+    #[test]
+    fn paths_in_commands_are_absolute_and_quoted() {
+        assert_eq!(shell_word(Path::new("/var/lib/q.etcd/")), "/var/lib/q.etcd");
+        assert_eq!(shell_word(Path::new("/a b/it's*")), r"'/a b/it'\''s*'");
+        assert!(shell_word(Path::new("data")).contains("/data"));
     }
 
     /// DATADIR-1

@@ -19,6 +19,7 @@ use quorate_store::{Body, Reply, auth};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
+use super::data_dir::WipeAdvice;
 use super::peer::{self, Installed, PeerInput};
 use super::reads::Reads;
 use super::tasks::Tasks;
@@ -97,6 +98,9 @@ impl Driver {
                     }
                     continue;
                 }
+                Ok(Err(
+                    halt @ (Halt::Removed | Halt::LostEntries { .. } | Halt::Contradiction { .. }),
+                )) => format!("{halt}. {}", WipeAdvice::new(&shared.config.data_dir)),
                 Ok(Err(halt)) => halt.to_string(),
                 Err(_) => "internal error: see the panic in the log".into(),
             };

@@ -67,7 +67,7 @@ pub use ids::{cluster_id, member_id};
 pub use inspect::{StatusAnswer, VERSION};
 pub use lock_order::Ordered;
 pub use login::{IdentifyError, LoginError};
-pub use open::{MemberDir, OpenError, Plan, Running};
+pub use open::{ForceError, MemberDir, OpenError, Plan, Running};
 pub use quarantine::describe;
 pub use random::random;
 pub use values::Waits;

@@ -1,5 +1,6 @@
 //! Starts a member from its data directory.
 
+mod force;
 mod member_dir;
 
 use std::io;
@@ -26,12 +27,13 @@ use super::{Inbox, Node, Shared, Unavailable};
 use crate::auth::{Identities, KeyError};
 use crate::backup::{Backlog, BackupThread, Backups};
 use crate::config::Config;
-use crate::data_dir::NotDataDir;
+use crate::data_dir::{NotDataDir, WipeAdvice};
 use crate::disk::{
     DirLock, FsDisk, LockError, LogQueue, LogThread, ReserveOptions, Segments, available_bytes,
 };
 use crate::metrics::DiskTimes;
 use crate::random;
+pub use force::ForceError;
 pub(crate) use member_dir::common_command_bytes;
 pub use member_dir::{MemberDir, Plan};
 use quorate_net::tls::Tls;
@@ -78,26 +80,23 @@ pub enum OpenError {
     /// The directory was made for another member.
     #[error(
         "the data directory belongs to member {member:x} of cluster {cluster:x}, but these \
-        settings create another one: remove the directory, or use the settings of its first start"
+        settings create another one: empty the directory, or use the settings of its first start. \
+        {advice}"
     )]
     OtherMember {
         /// The directory's member id.
         member: u64,
         /// The directory's cluster id.
         cluster: u64,
+        /// How to empty the directory.
+        advice: WipeAdvice,
     },
-    /// `--force-new-cluster`, but the data directory does not contain the state of a member.
-    #[error(
-        "--force-new-cluster: the data directory has no state of a member; use that of another \
-        member, or restore a snapshot"
-    )]
-    NotAMember,
-    /// `--force-new-cluster`, but the state is corrupt.
-    #[error(
-        "--force-new-cluster: the data directory is corrupt ({0}); use that of another member, \
-        or restore a snapshot"
-    )]
-    NotWhole(String),
+    /// `--force-new-cluster` is refused.
+    #[error("--force-new-cluster: {0}")]
+    Force(#[from] ForceError),
+    /// The log is corrupt, and the other members cannot repair it.
+    #[error("{0}. {1}")]
+    Corrupt(Box<quorate_member::OpenError>, WipeAdvice),
     /// The key for tokens is not usable.
     #[error(transparent)]
     Key(#[from] KeyError),
@@ -109,12 +108,13 @@ pub enum OpenError {
     Halt(#[from] Halt),
     /// The state could not be restored from disk.
     #[error(transparent)]
-    Read(#[from] quorate_member::OpenError),
+    Read(quorate_member::OpenError),
     /// The cluster refuses this member.
     #[error(
-        "the cluster refuses this member: {0}; remove it, and add it again with an empty directory"
+        "the cluster refuses this member: {0}; remove it, and add it again with an empty \
+        directory. {1}"
     )]
-    Refused(Refusal),
+    Refused(Refusal, WipeAdvice),
     /// The member ran, but did not become ready.
     #[error("the member did not become ready: {0}")]
     NotReady(#[from] Unavailable),
@@ -127,6 +127,8 @@ pub struct Running {
     stop: oneshot::Sender<()>,
     driver: JoinHandle<()>,
     backup: Option<BackupThread>,
+    /// Whether this start turns the member into a cluster of one.
+    is_forced: bool,
     /// Held as long as the member runs.
     _lock: DirLock,
 }
@@ -140,17 +142,17 @@ impl Running {
     /// [`OpenError`]; its message tells the operator what to do.
     /// # Panics
     /// If the directory has no member: see [`MemberDir::create_member`].
-    pub fn start(config: Config, dir: MemberDir, tls: Arc<Tls>) -> Result<Self, OpenError> {
+    pub async fn start(config: Config, dir: MemberDir, tls: Arc<Tls>) -> Result<Self, OpenError> {
         let began = Instant::now();
         let MemberDir {
             disk,
             lock,
             journal: config_of_journal,
             identity,
+            has_state,
             others,
-            ..
         } = dir;
-        let identity = identity.expect("the caller has created a member");
+        let mut identity = identity.expect("the caller has created a member");
         // Half of the memory is expected to cache the log. The other half is for the index and for requests.
         let resident_bytes = available_bytes() / 2;
         let segments = Segments::open(&disk, resident_bytes).map_err(LogError::from)?;
@@ -159,7 +161,7 @@ impl Running {
         let (log_disk, log_times) = disk.timed();
         let (checkpoint_disk, checkpoint_times) = disk.timed();
         let mut backlog = Backlog::default();
-        let mut opened = {
+        let opened = {
             let mut seen = |applied: &[_]| {
                 if config.backup.is_some() {
                     backlog.add(applied);
@@ -167,8 +169,14 @@ impl Running {
             };
             let reader = segments.reader();
             let (config, recent) = (config_of_journal, RECENT_BYTES);
-            Opened::read(log_disk, directory, config, recent, &reader, &mut seen)?
+            Opened::read(log_disk, directory, config, recent, &reader, &mut seen)
         };
+        let mut opened = opened.map_err(|error| match error {
+            quorate_member::OpenError::Corrupt(_) => {
+                OpenError::Corrupt(error.into(), WipeAdvice::new(&config.data_dir))
+            }
+            other => OpenError::Read(other),
+        })?;
         for corrupt in &opened.rejected {
             tracing::warn!(%corrupt, "ignored corrupt data that this member can start without");
         }
@@ -181,6 +189,11 @@ impl Running {
                 killed or lost power, it was never acknowledged; if not, the disk has lost a \
                 write"
             );
+        }
+        let is_forced = force::is_due(&config, &disk, has_state)?;
+        if is_forced {
+            let peer_urls = force::peer_urls(&opened, identity.member)?;
+            force::leave_cluster(&config, &tls, peer_urls, &disk, &mut identity).await?;
         }
         tracing::info!(
             member_id = format!("{:x}", identity.member),
@@ -196,8 +209,7 @@ impl Running {
         let segment_bytes = config_of_journal.segment_bytes;
         let schedule = opened.schedule(segment_bytes.into());
         let settings = settings(&config, &identity);
-        let boot = if config.force_new_cluster {
-            check_force_new_cluster(&opened, &identity)?;
+        let boot = if is_forced {
             opened.boot_alone(settings)
         } else {
             opened.boot(settings)
@@ -263,6 +275,7 @@ impl Running {
             node,
             stop,
             driver,
+            is_forced,
             _lock: lock,
         })
     }
@@ -316,33 +329,21 @@ impl Running {
         })
     }
 
-    /// Removes all other members if `--force-new-cluster` is set.
-    async fn force_new_cluster(&self) -> Result<(), OpenError> {
-        let (node, change) = (&self.node, MemberChange::Alone);
-        if node.config().force_new_cluster {
-            let id = node.member_id();
-            let outcome = node
-                .propose(&Requester::Member, Body::Member { id, change })
-                .await?;
-            outcome.result.map_err(OpenError::Refused)?;
-            tracing::warn!(
-                "removed all other members permanently, because of --force-new-cluster; do not \
-                use this flag at the next start"
-            );
-        }
-        Ok(())
-    }
-
     /// Publishes this member's name and addresses once there is a leader.
     ///
     /// # Errors
     /// The cluster refuses this member, or the member has stopped.
     pub async fn publish(&self) -> Result<(), OpenError> {
-        self.force_new_cluster().await?;
         let node = &self.node;
         let config = node.config();
+        let refused = |refusal| OpenError::Refused(refusal, WipeAdvice::new(&config.data_dir));
         let texts = |urls: &[quorate_net::Url]| urls.iter().map(ToString::to_string).collect();
         let id = node.member_id();
+        if self.is_forced {
+            let change = MemberChange::Alone;
+            let outcome = node.propose(&Requester::Member, Body::Member { id, change });
+            outcome.await?.result.map_err(refused)?;
+        }
         let change = MemberChange::Publish {
             name: config.name.clone(),
             client_urls: texts(&config.advertise_client_urls),
@@ -356,7 +357,7 @@ impl Running {
             }
             match node.propose(&Requester::Member, body.clone()).await {
                 Ok(outcome) => {
-                    outcome.result.map_err(OpenError::Refused)?;
+                    outcome.result.map_err(refused)?;
                     break;
                 }
                 Err(Unavailable::Stopped) => return Err(Unavailable::Stopped.into()),
@@ -366,6 +367,15 @@ impl Running {
                     tokio::time::sleep(config.heartbeat_interval).await;
                 }
             }
+        }
+        if self.is_forced {
+            // Not earlier: only a later entry makes the commit index of `Alone` durable.
+            force::mark_done(node.0.segments.disk())?;
+            tracing::warn!(
+                cluster_id = format!("{:x}", node.cluster_id()),
+                "removed all other members permanently, because of --force-new-cluster; remove \
+                this flag now"
+            );
         }
         tracing::info!(
             name = config.name,
@@ -414,15 +424,4 @@ fn longest_checkpoint(disk: &FsDisk) -> Result<u64, LogError> {
         }
     }
     Ok(longest)
-}
-
-/// Checks that the data directory has the intact state of a member, as `--force-new-cluster` requires.
-fn check_force_new_cluster(opened: &Opened<FsDisk>, identity: &Identity) -> Result<(), OpenError> {
-    let members = opened.machine.store().members();
-    if opened.quarantine.is_some() {
-        let why = opened.rejected.last().map(ToString::to_string);
-        return Err(OpenError::NotWhole(why.unwrap_or_default()));
-    }
-    let is_member = members.contains_key(&identity.member);
-    is_member.then_some(()).ok_or(OpenError::NotAMember)
 }

@@ -9,6 +9,7 @@
 mod admission;
 mod connect;
 mod hello;
+mod lineage;
 mod links;
 mod requests;
 mod state;
@@ -20,10 +21,10 @@ use axum::http::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 
 pub(crate) use admission::{Installed, PeerInput, PeerUrls, Peers, StateReadGuard};
-pub(crate) use connect::Connected;
-pub use connect::{EtcdMember, is_etcd};
+pub(crate) use connect::{Connected, has_leader};
+pub use connect::{EtcdMember, confirm_leader, is_etcd};
 pub(crate) use hello::{Hello, proof};
-pub use hello::{LINK, PeerRefusal, STATE};
+pub use hello::{LEADER, LINK, PeerRefusal, STATE};
 pub(crate) use links::Links;
 pub(crate) use state::send as send_state;
 
@@ -54,6 +55,7 @@ pub fn is_upgrade(headers: &HeaderMap) -> bool {
 pub fn accept(node: &Node, mut request: Request<Body>) -> Result<Response<Body>, PeerRefusal> {
     let headers = request.headers();
     let theirs = Hello::read(headers).filter(|_| is_upgrade(headers));
+    let peer = theirs.as_ref().map(|theirs| theirs.member);
     let checked = theirs.ok_or(PeerRefusal::InvalidHello).and_then(|theirs| {
         node.check_hello(&theirs)?;
         Ok(theirs)
@@ -61,7 +63,6 @@ pub fn accept(node: &Node, mut request: Request<Body>) -> Result<Response<Body>,
     let theirs = match checked {
         Ok(theirs) => theirs,
         Err(why) => {
-            let peer = theirs.map(|theirs| theirs.member);
             if node.is_new_refusal(peer, &why) {
                 let peer = peer.map(|peer| format!("{peer:x}"));
                 tracing::warn!(%why, peer, "refused the connection of a peer");

@@ -173,7 +173,13 @@ async fn make_plan(config: &Config, is_retry: bool, client: &Client) -> Result<P
         return peers::join(client, &new).await;
     }
     rules::check_advertised(config, &members).await?;
-    peers::refuse_running(client, &new).await?;
+    if let Some(cluster_id) = peers::refuse_running(client, &new).await? {
+        return Ok(Plan {
+            cluster_id,
+            joining: true,
+            ..new
+        });
+    }
     let discovered = match &config.initial_cluster {
         InitialCluster::Static(_) | InitialCluster::Srv { .. } => return Ok(new),
         InitialCluster::Discovery(url) => {

@@ -74,8 +74,7 @@ fn run(config: Config, warnings: &[String]) -> ExitCode {
             if !is_log_on_stderr {
                 util::note(&error);
             }
-            // As in etcd, a removed member exits with 0, so that its supervisor does not restart it.
-            ExitCode::from(u8::from(!error.is_removal()))
+            ExitCode::from(error.exit_code())
         }
     }
 }

@@ -8,7 +8,7 @@ use quorate_backup::{BackupError, Catalog, RecoveryTarget, Repository, Restored}
 use quorate_log::{Config as JournalConfig, Identity, Journal};
 use quorate_member::{DiskValues, Opened, begin_restored, write_rows};
 use quorate_node::disk::FsDisk;
-use quorate_node::{Plan, cluster_id, data_dir, random};
+use quorate_node::{Plan, data_dir, random};
 use quorate_store::{Cursor, Head};
 
 use crate::bootstrap;
@@ -62,7 +62,6 @@ fn write(
     let (mut journal, _) = Journal::open(disk.clone(), identity.directory, config, None)?;
     let restored = quorate_backup::restore(repository, catalog, command.at, &mut journal);
     let restored = restored.map_err(|error| explain(&error, catalog))?;
-    let index = restored.machine.applied().0;
     write_checkpoint(command, restored, plan, &mut journal)?;
     let values = DiskValues(disk.clone());
     let opened = Opened::read(
@@ -74,10 +73,9 @@ fn write(
         &mut |_| {},
     )?;
     let store = opened.machine.store();
-    // Members that were restored to different states must refuse each other, and so must those of the old cluster.
-    identity.cluster = cluster_id(&[plan.cluster_id, index, store.digest()]);
-    identity.increase_incarnation(&disk)?;
-    let (revision, cluster) = (store.revision(), identity.cluster);
+    let cluster = plan.restored_cluster_id(store.digest_with_history(), opened.machine.time());
+    identity.set_cluster(&disk, cluster)?;
+    let revision = store.revision();
     Ok(format!(
         "revision {revision}, for the new cluster {cluster:x}"
     ))

@@ -10,7 +10,7 @@ use quorate_api::{Routes, accept, v3};
 use quorate_net::limits::Role;
 use quorate_net::tls::{Tls, TlsError};
 use quorate_net::{ClientThreads, ListenError, ListenUrl, Listener, Port, Scheme};
-use quorate_node::{MemberDir, Node, OpenError, Running};
+use quorate_node::{ForceError, MemberDir, Node, OpenError, Running};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -57,12 +57,16 @@ pub enum ServeError {
 }
 
 impl ServeError {
-    /// Whether the member was removed, so that starting it again would fail again.
-    pub fn is_removal(&self) -> bool {
-        matches!(
-            self,
-            Self::Removed(_) | Self::Boot(BootError::Removed { .. })
-        )
+    /// The exit code of the server, which tells a supervisor whether to restart it.
+    pub fn exit_code(&self) -> u8 {
+        match self {
+            // As in etcd. Not for `BootError::Removed`: a server without data is not the removed
+            // member, and only has wrong settings.
+            Self::Removed(_) => 0,
+            // A retry would act as soon as the other members have an outage.
+            Self::Open(OpenError::Force(ForceError::HasLeader(_))) => 3,
+            _ => 1,
+        }
     }
 }
 
@@ -201,7 +205,7 @@ pub async fn start(config: &Config) -> Result<Running, ServeError> {
         let plan = bootstrap::plan(config, dir.is_retry(), &tls).await?;
         dir.create_member(&settings, &plan)?;
     }
-    let running = Running::start(settings, dir, tls)?;
+    let running = Running::start(settings, dir, tls).await?;
     if let Some(warning) = bootstrap::check_first_settings(config, &running.node) {
         tracing::warn!("{warning}");
     }

@@ -14,7 +14,7 @@ use quorate_etcd_files::{self as etcd_files, DataDir, HashCheck, ImportError, Im
 use quorate_log::{Config as JournalConfig, Identity, LogError};
 
 use crate::bootstrap;
-use crate::config::{self, Config, Import, Restore, SnapshotCommand, UtilCommand, WriteOut};
+use crate::config::{self, Import, Restore, SnapshotCommand, UtilCommand, WriteOut};
 use quorate_node::disk::{DirLock, FsDisk};
 use quorate_node::{data_dir, random};
 
@@ -142,14 +142,25 @@ fn restore(
     etcd_dir: Option<DataDir>,
 ) -> Done {
     let config = command.config()?;
-    let imported = data_dir::create(
-        &config.member.data_dir,
-        |path| -> Result<_, Box<dyn Error>> {
-            let target = new_member(&config, path)?;
-            let imported = etcd_files::import(database, etcd_dir, target, command.options());
-            imported.map_err(|error| explain(error, file, &config.member.data_dir).into())
-        },
-    )?;
+    let (plan, directory) = (bootstrap::plan_offline(&config)?, &config.member.data_dir);
+    let write = |path: &Path| -> Result<_, Box<dyn Error>> {
+        let disk = FsDisk::open(path)?;
+        let journal = JournalConfig::default();
+        let identity = Identity::create(&disk, journal, random(), plan.cluster_id, plan.member_id);
+        let mut identity = identity.map_err(|error| named(directory, &error))?;
+        let target = Target {
+            disk: disk.clone(),
+            directory: identity.directory,
+            members: plan.first_members().collect(),
+        };
+        let imported = etcd_files::import(database, etcd_dir, target, command.options());
+        let imported = imported.map_err(|error| explain(error, file, directory))?;
+        let cluster = plan.restored_cluster_id(imported.digest, imported.time);
+        let updated = identity.set_cluster(&disk, cluster);
+        updated.map_err(|error| named(directory, &error))?;
+        Ok((imported, cluster))
+    };
+    let (imported, cluster) = data_dir::create(directory, write)?;
     let Imported {
         keys,
         versions,
@@ -157,6 +168,7 @@ fn restore(
         revision,
         compacted,
         notes,
+        ..
     } = imported;
     for note in notes {
         self::note(note);
@@ -167,24 +179,11 @@ fn restore(
     };
     print(format!(
         "{} holds {keys} keys in {versions} versions and {leases} leases, at revision {revision}, \
-         {compacted}; start it with --name={} and the same peer URLs",
-        config.member.data_dir.display(),
+         {compacted}, for the new cluster {cluster:x}; start it with --name={} and the same peer \
+         URLs",
+        directory.display(),
         config.member.name
     ))
-}
-
-/// Creates the identity of the member that `config` describes in the directory `path`.
-fn new_member(config: &Config, path: &Path) -> Result<Target<FsDisk>, Box<dyn Error>> {
-    let plan = bootstrap::plan_offline(config)?;
-    let disk = FsDisk::open(path)?;
-    let (journal, random) = (JournalConfig::default(), random());
-    let identity = Identity::create(&disk, journal, random, plan.cluster_id, plan.member_id);
-    let identity = identity.map_err(|error| named(&config.member.data_dir, &error))?;
-    Ok(Target {
-        disk,
-        directory: identity.directory,
-        members: plan.first_members().collect(),
-    })
 }
 
 /// Names the new data directory in errors of its disk, and the source in all others.

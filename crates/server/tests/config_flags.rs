@@ -93,6 +93,7 @@ fn companions(flag: &Flag) -> Vec<&'static str> {
         "peer-client-cert-file" => vec!["--peer-client-key-file=k"],
         "peer-client-key-file" => vec!["--peer-client-cert-file=c"],
         "backup-key-file" | "backup-interval" | "backup-retention" => vec!["--backup-to=b"],
+        "force-new-cluster-despite-leader" => vec!["--force-new-cluster"],
         "discovery-srv-name" => vec!["--discovery-srv=d.example"],
         "discovery-token" => vec!["--discovery-endpoints=d:1"],
         "discovery-endpoints" => vec!["--discovery-token=t"],

@@ -1,4 +1,5 @@
-//! Requests to the peer port that are not connections between members: version, members, new learners.
+//! Requests to the peer port that are not connections between members: version, members, leader,
+//! new learners.
 
 use axum::body::Body;
 use axum::http::{Request, Response, StatusCode};
@@ -17,6 +18,7 @@ pub(crate) async fn handle_peer(node: &Node, request: Request<Body>) -> Response
             let status = StatusCode::from_u16(why.status());
             refuse(&why, status.unwrap_or(StatusCode::BAD_REQUEST))
         }),
+        peer::LEADER => plain(peer::confirm_leader(node).await, ""),
         learner::PATH => learner::add(node, request.headers()).await,
         path if path.starts_with("/raft") => {
             refuse(&PeerRefusal::InvalidHello, StatusCode::NOT_IMPLEMENTED)

@@ -4,14 +4,14 @@ use std::os::unix::fs::DirBuilderExt;
 
 use quorate_log::{Config as JournalConfig, DiskErrorKind, Identity, LogError};
 use quorate_member::{has_no_state, write_genesis};
-use quorate_store::Member;
+use quorate_store::{ClusterTime, Member};
 
 use super::OpenError;
 use crate::config::Config;
-use crate::data_dir;
+use crate::data_dir::{self, WipeAdvice};
 use crate::disk::{DirLock, FsDisk};
 use crate::peer::PeerUrls;
-use crate::random;
+use crate::{cluster_id, random};
 
 /// If the disk has room for fewer segments than this, segments are shorter.
 const SEGMENTS_ON_DISK: u64 = 16;
@@ -42,6 +42,16 @@ impl Plan {
             ..member.clone()
         })
     }
+
+    /// The id of this cluster if it starts from restored or imported data, with this
+    /// [`quorate_store::Store::digest_with_history`] and cluster time.
+    ///
+    /// Raft assumes that members with the same log have the same state, and all restored logs are
+    /// equal. So members with different states must refuse each other, and so must the members of
+    /// the original cluster. The digest includes the revision, and thereby `--bump-revision`.
+    pub fn restored_cluster_id(&self, digest: u64, time: ClusterTime) -> u64 {
+        cluster_id(&[self.cluster_id, digest, time.0])
+    }
 }
 
 /// The data directory of a member that is about to start, locked against other processes.
@@ -51,7 +61,8 @@ pub struct MemberDir {
     pub(super) journal: JournalConfig,
     /// `None` in a new directory.
     pub(super) identity: Option<Identity>,
-    has_state: bool,
+    /// Whether it had a state when it was opened.
+    pub(super) has_state: bool,
     /// The other members, if the state does not contain them yet.
     pub(super) others: PeerUrls,
 }
@@ -130,6 +141,7 @@ impl MemberDir {
                 return Err(OpenError::OtherMember {
                     member: identity.member,
                     cluster: identity.cluster,
+                    advice: WipeAdvice::new(&config.data_dir),
                 });
             }
             Some(identity) => identity,

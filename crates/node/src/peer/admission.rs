@@ -12,8 +12,10 @@ use quorate_store::command::FORMAT;
 use quorate_store::{Refusal, StorageId, Store, UnixMs};
 use tokio::sync::{Notify, oneshot};
 
+use super::lineage::{self, Lineage};
 use super::requests::PeerRequests;
 use super::{Hello, Links, PeerRefusal, proof};
+use crate::data_dir::WipeAdvice;
 use crate::{Node, wall_clock};
 use quorate_net::RecentErrors;
 use quorate_net::tls::Tls;
@@ -122,6 +124,7 @@ impl Node {
         if !self.accepts_refusal_from(peer) {
             storage.directory = 0;
         }
+        let lineage = Lineage::of(self.machine().store().members().values());
         Hello {
             cluster: self.0.cluster_id,
             member: self.0.member_id,
@@ -130,11 +133,13 @@ impl Node {
             last_index: self.0.engine().replica().last_index(),
             wanted: 0,
             format: FORMAT,
+            lineage,
         }
     }
 
     /// Checks whether the sender of this hello may connect to this member (P7).
     pub(crate) fn check_hello(&self, theirs: &Hello) -> Result<(), PeerRefusal> {
+        self.check_cluster(theirs)?;
         if theirs.wanted != self.0.member_id {
             let ours = self.0.member_id;
             return Err(PeerRefusal::WrongMember { ours });
@@ -157,6 +162,7 @@ impl Node {
 
     /// Checks that the member that answers is the one that was called.
     pub(crate) fn check_answer(&self, member: u64, theirs: &Hello) -> Result<(), PeerRefusal> {
+        self.check_cluster(theirs)?;
         if theirs.member != member {
             let ours = theirs.member;
             return Err(PeerRefusal::WrongMember { ours });
@@ -164,13 +170,21 @@ impl Node {
         self.check(theirs).map(drop)
     }
 
-    /// Checks a hello. Returns the sender's storage id. If the hello has only a proof of the directory, its id is
-    /// filled in.
-    fn check(&self, theirs: &Hello) -> Result<StorageId, PeerRefusal> {
+    /// LINEAGE-1: refuses a member of another cluster. This comes before all other checks, whose
+    /// refusals would stop that member.
+    fn check_cluster(&self, theirs: &Hello) -> Result<(), PeerRefusal> {
         if theirs.cluster != self.0.cluster_id {
             let (ours, theirs) = (self.0.cluster_id, theirs.cluster);
             return Err(PeerRefusal::Cluster { ours, theirs });
         }
+        let ours = Lineage::of(self.machine().store().members().values());
+        let conflict = ours.conflict(&theirs.lineage);
+        conflict.map_or(Ok(()), |member| Err(PeerRefusal::Lineage { member }))
+    }
+
+    /// Checks a hello. Returns the sender's storage id. If the hello has only a proof of the directory, its id is
+    /// filled in.
+    fn check(&self, theirs: &Hello) -> Result<StorageId, PeerRefusal> {
         let member = theirs.member;
         let machine = self.machine();
         let store = machine.store();
@@ -379,9 +393,21 @@ impl Node {
         status.leader.is_none() && (replica.last_index(), status.term) == first
     }
 
-    /// Stops this member, because another one has refused it with this HTTP status.
-    pub(crate) fn stop_after_refusal(&self, status: u16, reason: String) {
+    /// Whether this member must stop, because `member` has refused it with this HTTP status.
+    pub(crate) fn is_final_refusal(&self, member: u64, status: u16) -> bool {
+        let is_credible = || lineage::may_report_removal(self.machine().store().members(), member);
+        PeerRefusal::is_final(status) && (status != PeerRefusal::REMOVED || is_credible())
+    }
+
+    /// Stops this member after a final refusal with this HTTP status and text.
+    pub(crate) fn stop_after_refusal(&self, status: u16, text: &str) {
         self.0.peers.known().is_removed |= status == PeerRefusal::REMOVED;
+        let advice = WipeAdvice::new(&self.config().data_dir);
+        self.stop_because(format!("{text}. {advice}"));
+    }
+
+    /// Stops this member from outside the driver.
+    pub(crate) fn stop_because(&self, reason: String) {
         self.0.halt(reason);
         self.0.wake.notify_one();
     }

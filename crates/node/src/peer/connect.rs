@@ -19,6 +19,9 @@ use quorate_net::tls::Tls;
 
 /// Timeout for connecting to a peer, from the dial to its hello.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Election timeouts that a member waits for a leader before it reports that it has none. The
+/// caller may have been the leader until a moment ago.
+const LEADER_WAIT_ELECTIONS: u32 = 4;
 /// Longest error text that is read from a peer, in bytes.
 const MAX_TEXT: usize = 4 << 10;
 
@@ -82,6 +85,43 @@ pub async fn is_etcd(tls: &Arc<Tls>, url: &str, timeout: Duration) -> bool {
         Ok::<_, LinkError>(is_ok && body.starts_with(br#"{"OK":true"#))
     };
     matches!(tokio::time::timeout(timeout, probe).await, Ok(Ok(true)))
+}
+
+/// Asks the member at `url` whether its cluster has a leader.
+///
+/// # Errors
+/// If no member responds there.
+pub(crate) async fn has_leader(
+    tls: &Arc<Tls>,
+    url: &str,
+    election_timeout: Duration,
+) -> Result<bool, LinkError> {
+    let probe = async {
+        let url = Url::parse(url).map_err(invalid)?;
+        let request = Request::get(hello::LEADER).header(HOST, url.authority());
+        let request = request.body(Empty::new()).map_err(invalid)?;
+        match open(tls, &url).await?.send_request(request).await?.status() {
+            StatusCode::NO_CONTENT => Ok(true),
+            StatusCode::SERVICE_UNAVAILABLE => Ok(false),
+            status => Err(LinkError::Refused {
+                status: status.as_u16(),
+                text: status.to_string(),
+            }),
+        }
+    };
+    let timeout = CONNECT_TIMEOUT + LEADER_WAIT_ELECTIONS * election_timeout;
+    let result = tokio::time::timeout(timeout, probe).await;
+    result.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()))
+}
+
+/// Returns the response status for [`hello::LEADER`]. A linearizable read decides, because the
+/// leader that a member remembers may have lost its quorum.
+pub async fn confirm_leader(node: &Node) -> StatusCode {
+    let timeout = LEADER_WAIT_ELECTIONS * node.config().election_timeout;
+    match tokio::time::timeout(timeout, node.read_index()).await {
+        Ok(Ok(())) => StatusCode::NO_CONTENT,
+        Ok(Err(_)) | Err(_) => StatusCode::SERVICE_UNAVAILABLE,
+    }
 }
 
 /// Connects to `member` at `url` for the stream at `path`. Also returns the hello of the member.

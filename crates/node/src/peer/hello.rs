@@ -7,10 +7,14 @@ use axum::http::header::{HeaderMap, HeaderName, HeaderValue};
 use quorate_store::StorageId;
 use sha2::{Digest as _, Sha256};
 
+use super::lineage::Lineage;
+
 /// The protocol's name and version, in the `Upgrade` header.
 pub(super) const PROTOCOL: &str = "quorate-1";
 /// Path for frames between members.
 pub const LINK: &str = "/quorate/link";
+/// Path that responds with 204 once a quorum has confirmed a leader, and with 503 if none does.
+pub const LEADER: &str = "/quorate/leader";
 /// Path for sending a state.
 pub const STATE: &str = "/quorate/state";
 
@@ -26,9 +30,11 @@ const URLS: HeaderName = HeaderName::from_static("x-quorate-peer-urls");
 /// The newest command format that the member reads. The first versions do not send it.
 const FORMAT: HeaderName = HeaderName::from_static("x-quorate-format");
 const LAST_INDEX: HeaderName = HeaderName::from_static("x-quorate-last-index");
+/// Older versions do not send it.
+const LINEAGE: HeaderName = HeaderName::from_static("x-quorate-lineage");
 
 /// How a member identifies itself.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Hello {
     pub(crate) cluster: u64,
     pub(crate) member: u64,
@@ -42,6 +48,8 @@ pub(crate) struct Hello {
     pub wanted: u64,
     /// The newest command format that it reads.
     pub format: u8,
+    /// The members that have started, according to its state.
+    pub(crate) lineage: Lineage,
 }
 
 /// Why a member is refused. For some reasons, it must then stop: see [`Self::is_final`].
@@ -56,12 +64,20 @@ pub enum PeerRefusal {
     InvalidHello,
     #[error(
         "cluster ID mismatch: this member belongs to cluster {ours:x}, the other one to \
-         {theirs:x}. Their data was created with different settings: correct --initial-cluster, \
-         --initial-cluster-token and the peer URLs, then delete the data directory of the \
-         member that had wrong ones, and start it again. After `quorate restore`, repeat it \
-         with the same --at for all members"
+         {theirs:x}. Either one of them has data from before a restore or --force-new-cluster: \
+         empty its data directory, and add it as a new member. Or they were restored or imported \
+         from different files, moments or flags: repeat that in the same way for all members. Or \
+         they were created with different settings: correct --initial-cluster, \
+         --initial-cluster-token and the peer URLs, and empty the data directory of the member \
+         that had wrong ones"
     )]
     Cluster { ours: u64, theirs: u64 },
+    #[error(
+        "cluster mismatch: the two members know member {member:x} with different data \
+         directories, so their cluster was created or restored twice with the same ID. Empty the \
+         data directory of the one with the older data, and add it as a new member"
+    )]
+    Lineage { member: u64 },
     #[error("this is member {ours:x}, not the expected one: check the peer URLs")]
     WrongMember { ours: u64 },
     /// The state does not contain it, perhaps not yet.
@@ -97,7 +113,7 @@ impl PeerRefusal {
     pub fn status(&self) -> u16 {
         match self {
             Self::InvalidHello => 400,
-            Self::Cluster { .. } | Self::WrongMember { .. } => 412,
+            Self::Cluster { .. } | Self::Lineage { .. } | Self::WrongMember { .. } => 412,
             Self::Unknown { .. } => 404,
             Self::Removed { .. } => Self::REMOVED,
             Self::OtherDirectory | Self::Outdated | Self::LogTruncated { .. } => 409,
@@ -126,6 +142,8 @@ impl Hello {
             let value = HeaderValue::from_str(&format!("{number:x}"));
             headers.insert(name, value.expect("a number is visible text"));
         }
+        let lineage = HeaderValue::from_str(&self.lineage.encode());
+        headers.insert(LINEAGE, lineage.expect("numbers are visible text"));
     }
 
     /// Reads it; `None` if it is incomplete.
@@ -146,6 +164,10 @@ impl Hello {
             proof: number(PROOF).unwrap_or_default(),
             last_index: short(LAST_INDEX)?,
             format: number(FORMAT).map_or(1, |format| format.try_into().unwrap_or(u8::MAX)),
+            lineage: match headers.get(LINEAGE) {
+                Some(value) => Lineage::decode(value.to_str().ok()?)?,
+                None => Lineage::default(),
+            },
         })
     }
 }
@@ -190,10 +212,11 @@ mod tests {
             last_index: 0,
             wanted: 0x8e9e_05c5_2164_694d,
             format: 3,
+            lineage: Lineage::decode("1=a,2=b").unwrap(),
         };
         let mut headers = HeaderMap::new();
         hello.write(&mut headers);
-        assert_eq!(Hello::read(&headers), Some(hello));
+        assert_eq!(Hello::read(&headers), Some(hello.clone()));
         headers.remove("x-quorate-format");
         let older = Hello { format: 1, ..hello };
         assert_eq!(Hello::read(&headers), Some(older));

@@ -208,10 +208,10 @@ impl Shared {
                 }
                 Err(error) => {
                     if let LinkError::Refused { status, text } = &error
-                        && super::hello::PeerRefusal::is_final(*status)
+                        && node.is_final_refusal(self.member, *status)
                         && may_refuse_us
                     {
-                        node.stop_after_refusal(*status, text.clone());
+                        node.stop_after_refusal(*status, text);
                         return;
                     }
                     // The peer may run etcd. Otherwise a new member would wait for it, and serve an empty store.
@@ -226,7 +226,7 @@ impl Shared {
                             url: url.clone(),
                             flags: node.config().import_flags.clone(),
                         };
-                        node.stop_after_refusal(404, why.to_string());
+                        node.stop_because(why.to_string());
                         return;
                     }
                     // Log each reason only once: the peer may be away for days.

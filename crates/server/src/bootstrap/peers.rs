@@ -50,16 +50,25 @@ pub(super) fn is_started(member: &Member) -> bool {
 }
 
 /// Fails if a cluster is already running at the URLs of the members, unless that cluster is waiting for this member.
-pub(super) async fn refuse_running(client: &Client, new: &Plan) -> Result<(), BootError> {
+///
+/// Returns that cluster's id if it was restored for the same members, and so has another id than
+/// the settings give.
+pub(super) async fn refuse_running(client: &Client, new: &Plan) -> Result<Option<u64>, BootError> {
     let mut requests = request_info(client, new, NEW_TIMEOUT);
+    let mut restored_id = None;
     while let Some(response) = requests.join_next().await {
         let Ok((_, Ok(info))) = response else {
             continue;
         };
         refuse_etcd(new, &info)?;
         check_running(new, &info)?;
+        let id = |member: &Member| member.id;
+        let has_same_members = info.members.iter().map(id).eq(new.members.iter().map(id));
+        if has_same_members && info.cluster_id != new.cluster_id {
+            restored_id = Some(info.cluster_id);
+        }
     }
-    Ok(())
+    Ok(restored_id)
 }
 
 /// Fails for etcd, which answers `GET /members` like Quorate, but uses another protocol between members.

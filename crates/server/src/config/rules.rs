@@ -49,6 +49,10 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
     listen_client_urls.extend(bindable(settings.urls("listen-client-http-urls"))?);
     let data_dir = settings.optional("data-dir");
     let traces = Traces::read(settings)?;
+    let force_new_cluster: bool = settings.get("force-new-cluster");
+    if !force_new_cluster {
+        settings.warn_without("force-new-cluster", &["force-new-cluster-despite-leader"]);
+    }
     let member = quorate_node::Config {
         data_dir: data_dir.unwrap_or_else(|| format!("{name}.etcd").into()),
         name,
@@ -64,7 +68,8 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
             bcrypt_cost: bcrypt_cost(settings),
         },
         client_cert_auth: settings.get("client-cert-auth"),
-        force_new_cluster: settings.get("force-new-cluster"),
+        force_new_cluster,
+        force_despite_leader: settings.get("force-new-cluster-despite-leader"),
         strict_reconfig_check: settings.get("strict-reconfig-check"),
         max_learners: settings.get("max-learners"),
         initial_election_tick_advance: settings.get("initial-election-tick-advance"),

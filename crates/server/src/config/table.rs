@@ -121,7 +121,11 @@ pub(super) const GROUPS: [(&str, &[Flag]); 8] = [
         flag("initial-cluster-token", Text, "etcd-cluster",
             "Makes the ids of the cluster and its members unique if other clusters use the same URLs."),
         flag("force-new-cluster", Bool, "false",
-            "Turn this member with its data into a cluster of one. The other members must never start again."),
+            "Turn this member with its data into a new cluster of one. Refused while the other \
+             members have a leader. If left set, it acts only at the first start."),
+        flag("force-new-cluster-despite-leader", Bool, "false",
+            "Let --force-new-cluster act although the other members have a leader. They continue \
+             as a separate cluster."),
         flag("strict-reconfig-check", Bool, "true",
             "Refuse to add or remove members if the cluster would lose its quorum."),
         flag("max-learners", Uint, "1", "Maximum number of learners.").renamed_from("experimental-max-learners"),

@@ -8,7 +8,7 @@ use quorate_log::{DiskError, DiskErrorKind};
 use quorate_member::Opened;
 
 use super::*;
-use crate::config::{self, Invocation};
+use crate::config::{self, Config, Invocation};
 use crate::serve;
 use quorate_node::disk::Segments;
 
