@@ -170,12 +170,12 @@ groups:
           summary: "{{ $labels.job }}: {{ $labels.instance }} found corrupt data and repaired it from another member"
           action: Nothing is lost, but its disk or memory is probably faulty. Replace them soon.
       - alert: QuorateCertificateExpires
-        expr: quorate_certificate_expiry_timestamp_seconds - time() < 14 * 24 * 3600
+        expr: quorate_certificate_expiry_timestamp_seconds - time() < 30 * 24 * 3600
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: the certificate --{{ $labels.flag }} of {{ $labels.instance }} expires within 14 days"
-          action: Replace the file. The member reads it again by itself.
+          summary: "{{ $labels.job }}: the certificate --{{ $labels.flag }} of {{ $labels.instance }} expires within 30 days"
+          action: Replace the file; from a file of authorities, remove those that are no longer used. The member reads it again by itself.
       - alert: QuorateBackupOld
         expr: time() - max by (job) (quorate_backup_timestamp_seconds and quorate_backup_enabled == 1) > 5 * 60
         for: 10m

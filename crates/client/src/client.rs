@@ -20,7 +20,9 @@ use http_body_util::BodyExt as _;
 use hyper::client::conn::http1;
 use hyper::header::HOST;
 use hyper_util::rt::TokioIo;
-use quorate_net::tls::{TlsError, client_config, dial};
+use quorate_net::tls::{
+    CertificateFile, TlsError, authority_error, client_certificates, client_config, dial,
+};
 use quorate_net::{Url, UrlError};
 use quorate_proto::Unary;
 use quorate_proto::etcdserverpb::AuthenticateRequest;
@@ -136,6 +138,14 @@ impl Client {
             let text = "no available endpoints: set --endpoints";
             return Err(Failure::connection(text));
         }
+        // Messages and results contain the endpoints.
+        let has_login = |endpoint: &String| {
+            endpoint.contains('@') && !Url::parse(endpoint).is_ok_and(|url| url.scheme.is_unix())
+        };
+        if settings.endpoints.iter().any(has_login) {
+            let text = "an endpoint contains a user or password: remove it, and set --user";
+            return Err(Failure::arguments(text));
+        }
         for file in [&mut settings.cacert, &mut settings.cert, &mut settings.key] {
             // From a script's `--cacert "$CA"` with an empty variable.
             file.take_if(|path| path.as_os_str().is_empty());
@@ -174,6 +184,14 @@ impl Client {
             endpoints: vec![endpoint.to_owned()],
             ..self.settings.clone()
         })
+    }
+
+    /// Describes the files of `--cacert` and `--cert`.
+    pub fn certificates(&self) -> Vec<CertificateFile> {
+        client_certificates(
+            self.settings.cacert.as_deref(),
+            self.settings.cert.as_deref(),
+        )
     }
 
     /// Sends a request that is safe to repeat.
@@ -484,6 +502,9 @@ fn refused(text: &str) -> io::Error {
 
 /// Replaces errors of the handshake that a wrong URL or a missing flag causes.
 fn explain(error: io::Error) -> io::Error {
+    if let Some(text) = authority_error(&error) {
+        return refused(text);
+    }
     let cause = error.get_ref();
     let cause = cause.and_then(|cause| cause.downcast_ref::<rustls::Error>());
     match cause {

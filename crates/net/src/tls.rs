@@ -30,11 +30,12 @@ use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
-pub use client::client_config;
+pub use client::{client_certificates, client_config};
 pub use handshake::MAX_HANDSHAKES;
 pub(crate) use handshake::{HandshakeError, TLS_TO_HTTP_PORT, detect_scheme};
 pub(crate) use stream::split;
 pub use stream::{Socket, Stream};
+pub use verify::authority_error;
 
 pub use settings::{SUITES, Settings, TlsVersion, Transport};
 
@@ -100,14 +101,14 @@ pub struct Tls {
     thread: Thread,
 }
 
-/// A certificate that this member presents.
+/// A file with certificates that this process presents or trusts.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct OwnCertificate {
+pub struct CertificateFile {
     /// The flag that names its file, without dashes.
     pub flag: String,
     /// Its file.
     pub path: PathBuf,
-    /// When the first certificate of the chain expires, in seconds since 1970.
+    /// When the first certificate that is still needed expires, in seconds since 1970.
     pub expires_at_s: i64,
 }
 
@@ -229,8 +230,8 @@ impl Tls {
         Ok(Stream::Right(Box::new(stream.into())))
     }
 
-    /// The certificates that this member presents to clients and to other members.
-    pub fn certificates(&self) -> Vec<OwnCertificate> {
+    /// The certificates that this member presents to clients and to other members, or trusts.
+    pub fn certificates(&self) -> Vec<CertificateFile> {
         let endpoints = self.clients.iter().chain([&self.peers]);
         endpoints.flat_map(Endpoint::certificates).collect()
     }

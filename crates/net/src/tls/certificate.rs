@@ -2,6 +2,7 @@
 //!
 //! `verify` decides whether it is trusted.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use rustls::client::verify_server_name;
@@ -61,27 +62,52 @@ pub(super) fn is_for(der: &CertificateDer<'_>, host: &str) -> bool {
     verify_server_name(&certificate, &name).is_ok()
 }
 
-/// Checks a certificate's validity period.
-pub(super) fn check_time(
-    der: &CertificateDer<'_>,
-    now: UnixTime,
-) -> Result<(), rustls::CertificateError> {
-    use rustls::CertificateError::{BadEncoding, Expired, NotValidYet};
-    let certificate = read(der).ok_or(BadEncoding)?;
-    let now = i64::try_from(now.as_secs()).map_err(|_| Expired)?;
-    let validity = certificate.validity();
-    if now < validity.not_before.timestamp() {
-        return Err(NotValidYet);
+/// A certificate's validity period, in seconds since 1970.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Validity {
+    not_before: i64,
+    not_after: i64,
+}
+
+impl Validity {
+    /// Returns `None` if the certificate is invalid.
+    pub(super) fn of(der: &CertificateDer<'_>) -> Option<Self> {
+        let certificate = read(der)?;
+        Some(Self {
+            not_before: certificate.validity().not_before.timestamp(),
+            not_after: certificate.validity().not_after.timestamp(),
+        })
     }
-    if now > validity.not_after.timestamp() {
-        return Err(Expired);
+
+    pub(super) fn check(self, now: UnixTime) -> Result<(), rustls::CertificateError> {
+        use rustls::CertificateError::{Expired, NotValidYet};
+        let now = i64::try_from(now.as_secs()).map_err(|_| Expired)?;
+        if now < self.not_before {
+            return Err(NotValidYet);
+        }
+        if now > self.not_after {
+            return Err(Expired);
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 /// When a certificate expires, in seconds since 1970; `None` if it is invalid.
 pub(super) fn expires_at(der: &CertificateDer<'_>) -> Option<i64> {
     Some(read(der)?.validity().not_after.timestamp())
+}
+
+/// When the first authority of a file expires. Of several certificates with the same subject and
+/// key, the latest counts: it is a renewal, and verifies all that the others have signed.
+pub(super) fn first_authority_expires_at(certificates: &[CertificateDer<'_>]) -> Option<i64> {
+    let mut latest = BTreeMap::new();
+    for certificate in certificates.iter().filter_map(read) {
+        let authority = [certificate.subject().as_raw(), certificate.public_key().raw].concat();
+        let end = certificate.validity().not_after.timestamp();
+        let known = latest.entry(authority).or_insert(end);
+        *known = end.max(*known);
+    }
+    latest.into_values().min()
 }
 
 /// The serial number without leading zeros; `None` if the certificate is invalid.
@@ -159,10 +185,8 @@ mod tests {
         use rustls::CertificateError::{Expired, NotValidYet};
         let der = certificate(&["a"], None);
         let at = |secs| {
-            check_time(
-                &der,
-                UnixTime::since_unix_epoch(std::time::Duration::from_secs(secs)),
-            )
+            let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(secs));
+            Validity::of(&der).unwrap().check(now)
         };
         assert_eq!(at(946_684_799), Err(NotValidYet));
         assert_eq!(at(946_684_800), Ok(()));

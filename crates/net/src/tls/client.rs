@@ -7,9 +7,9 @@ use rustls::ClientConfig;
 use rustls::crypto::aws_lc_rs;
 use rustls::sign::SingleCertAndKey;
 
-use super::TlsError;
 use super::files::{self, FlagFile};
 use super::verify::{Rules, ServerVerifier};
+use super::{CertificateFile, TlsError};
 
 /// Creates a configuration for gRPC from the files that `--cacert`, `--cert` and `--key` name.
 ///
@@ -46,5 +46,20 @@ pub fn client_config(
         }
     };
     config.alpn_protocols = vec![b"h2".to_vec()];
+    // A resumed session would skip the verification, also after a certificate has expired.
+    config.resumption = rustls::client::Resumption::disabled();
     Ok(config)
+}
+
+/// Describes the files that `--cacert` and `--cert` name, except invalid ones.
+pub fn client_certificates(cacert: Option<&Path>, cert: Option<&Path>) -> Vec<CertificateFile> {
+    let authorities = cacert.and_then(|path| {
+        let file = FlagFile::new("cacert".to_owned(), path);
+        file.describe_authorities(&files::authorities(std::slice::from_ref(&file)).ok()?)
+    });
+    let identity = cert.and_then(|path| {
+        let file = FlagFile::new("cert".to_owned(), path);
+        file.describe_chain(&files::certificates(&file).ok()?)
+    });
+    authorities.into_iter().chain(identity).collect()
 }

@@ -16,7 +16,7 @@ use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
 
 use super::files::{self, Authorities, FlagFile, Read, Reloading, Revoked};
 use super::verify::{ClientVerifier, Rules, ServerVerifier};
-use super::{OwnCertificate, Settings, TlsError, TlsVersion, Transport, certificate};
+use super::{CertificateFile, Settings, TlsError, TlsVersion, Transport, certificate};
 use crate::Url;
 
 /// A certificate and its key.
@@ -120,21 +120,18 @@ impl Endpoint {
         Ok(state.client.clone().expect("it was made just now"))
     }
 
-    /// The certificates that this member presents, from the current files.
-    pub(super) fn certificates(&self) -> Vec<OwnCertificate> {
+    /// The certificates that this member presents or trusts, from the current files.
+    pub(super) fn certificates(&self) -> Vec<CertificateFile> {
         let mut state = self.state();
         state.refresh();
         let identities = [&state.identity, &state.other_identity].into_iter();
-        let described = identities.flatten().filter_map(|identity| {
-            let chain = identity.value().cert.iter();
-            let FlagFile { flag, path } = identity.first_file().clone();
-            Some(OwnCertificate {
-                flag,
-                path,
-                expires_at_s: chain.filter_map(certificate::expires_at).min()?,
-            })
-        });
-        described.collect()
+        let identities = identities.flatten();
+        let identities = identities.map(|one| one.first_file().describe_chain(&one.value().cert));
+        // Without the flag they are the system's, of which some have always expired.
+        let authorities = state.authorities.iter();
+        let authorities = authorities.filter(|_| self.transport.trusted_ca_file.is_some());
+        let authorities = authorities.map(|all| all.first_file().describe_authorities(all.value()));
+        identities.chain(authorities).flatten().collect()
     }
 
     /// Warns if the certificate is not valid for the hosts of these URLs, under which others connect to this member.

@@ -16,10 +16,11 @@ use std::time::{Duration, SystemTime};
 
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, TrustAnchor};
 use rustls::sign::CertifiedKey;
 
-use super::{TlsError, certificate};
+use super::certificate::{self, Validity};
+use super::{CertificateFile, TlsError};
 
 /// A file that a flag names.
 #[derive(Clone, Debug)]
@@ -33,6 +34,27 @@ impl FlagFile {
     pub(super) fn new(flag: String, path: &Path) -> Self {
         let path = path.to_owned();
         Self { flag, path }
+    }
+
+    /// Describes this file, which has a certificate with its chain.
+    pub(super) fn describe_chain(&self, chain: &[CertificateDer<'_>]) -> Option<CertificateFile> {
+        let expires_at_s = chain.iter().filter_map(certificate::expires_at).min()?;
+        Some(self.describe(expires_at_s))
+    }
+
+    /// Describes this file, which has these authorities.
+    pub(super) fn describe_authorities(&self, all: &[Authority]) -> Option<CertificateFile> {
+        let certificates = Vec::from_iter(all.iter().map(|one| one.certificate.clone()));
+        Some(self.describe(certificate::first_authority_expires_at(&certificates)?))
+    }
+
+    fn describe(&self, expires_at_s: i64) -> CertificateFile {
+        let Self { flag, path } = self.clone();
+        CertificateFile {
+            flag,
+            path,
+            expires_at_s,
+        }
     }
 
     fn bytes(&self) -> Result<Vec<u8>, TlsError> {
@@ -188,44 +210,47 @@ pub(super) fn identity(files: &[FlagFile]) -> Result<CertifiedKey, TlsError> {
 
 /// Reads the certificates of authorities; at least one.
 pub(super) fn authorities(files: &[FlagFile]) -> Result<Authorities, TlsError> {
-    let mut all = Authorities::none();
+    let mut all = Authorities::new();
     for file in files {
         for certificate in certificates(file)? {
-            let added = all.roots.add(certificate.clone());
-            added.map_err(|error| file.invalid(format!("a certificate is invalid: {error}")))?;
-            all.certificates.push(certificate);
+            let invalid = |error| file.invalid(format!("a certificate is invalid: {error}"));
+            all.push(Authority::new(certificate).map_err(invalid)?);
         }
     }
     Ok(all)
 }
 
-/// Certificates whose signatures are trusted.
+pub(super) type Authorities = Vec<Authority>;
+
+/// A certificate whose signatures are trusted during its validity period.
 #[derive(Debug)]
-pub(super) struct Authorities {
-    pub(super) roots: rustls::RootCertStore,
-    /// The same certificates in full, because the other side may present one of them as its own.
-    pub(super) certificates: Vec<CertificateDer<'static>>,
+pub(super) struct Authority {
+    /// The part that webpki uses, which has no validity period.
+    pub(super) anchor: TrustAnchor<'static>,
+    pub(super) validity: Validity,
+    /// The other side may present this certificate as its own.
+    pub(super) certificate: CertificateDer<'static>,
 }
 
-impl Authorities {
-    fn none() -> Self {
-        Self {
-            roots: rustls::RootCertStore::empty(),
-            certificates: Vec::new(),
-        }
+impl Authority {
+    fn new(certificate: CertificateDer<'static>) -> Result<Self, rustls::Error> {
+        let mut store = rustls::RootCertStore::empty();
+        store.add(certificate.clone())?;
+        Ok(Self {
+            anchor: store.roots.pop().expect("it was just added"),
+            validity: Validity::of(&certificate).ok_or(rustls::CertificateError::BadEncoding)?,
+            certificate,
+        })
     }
 }
 
 /// Reads the authorities that the system trusts, without those that rustls does not support.
 pub(super) fn system_authorities(files: &[FlagFile]) -> Result<Authorities, TlsError> {
-    let mut all = Authorities::none();
+    let mut all = Authorities::new();
     for file in files {
         let bytes = file.bytes()?;
-        for certificate in CertificateDer::pem_slice_iter(&bytes).flatten() {
-            if all.roots.add(certificate.clone()).is_ok() {
-                all.certificates.push(certificate);
-            }
-        }
+        let certificates = CertificateDer::pem_slice_iter(&bytes).flatten();
+        all.extend(certificates.flat_map(Authority::new));
     }
     Ok(all)
 }
@@ -259,7 +284,7 @@ pub(super) fn revoked(files: &[FlagFile]) -> Result<Revoked, TlsError> {
 /// Serial numbers without leading zeros.
 pub(super) type Revoked = std::collections::HashSet<Vec<u8>>;
 
-fn certificates(file: &FlagFile) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+pub(super) fn certificates(file: &FlagFile) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let bytes = file.bytes()?;
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
     match all {

@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
 use super::stream::Socket;
-use super::{ClientCertificate, Tls, TlsError, address, certificate};
+use super::{ClientCertificate, Tls, TlsError, address, authority_error, certificate};
 use crate::Scheme;
 use crate::limits::Role;
 use crate::protocol::TLS_HANDSHAKE;
@@ -61,7 +61,7 @@ impl From<TlsError> for HandshakeError {
 
 impl From<io::Error> for HandshakeError {
     fn from(error: io::Error) -> Self {
-        Self::Failed(error.to_string())
+        Self::Failed(authority_error(&error).map_or_else(|| error.to_string(), str::to_owned))
     }
 }
 

@@ -38,6 +38,16 @@ impl Authority {
         }
     }
 
+    /// Another certificate of this authority, with the same key, between the starts of two years.
+    fn reissued(&self, name: &str, from: i32, to: i32) -> String {
+        let mut params = CertificateParams::new(Vec::new()).unwrap();
+        params.distinguished_name = called(name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.not_before = rcgen::date_time_ymd(from, 1, 1);
+        params.not_after = rcgen::date_time_ymd(to, 1, 1);
+        params.self_signed(self.issuer.key()).unwrap().pem()
+    }
+
     fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
@@ -185,6 +195,63 @@ async fn untrusted_certificates_are_refused_on_either_side() {
         error.contains("not valid for name \"127.0.0.1\""),
         "{error}"
     );
+}
+
+/// TLS-3
+#[tokio::test]
+async fn an_authority_is_trusted_only_while_it_is_valid() {
+    let (ours, other) = (Authority::new("ours"), Authority::new("other"));
+    let file = ours.path("trusted.pem");
+    std::fs::write(&file, &ours.pem).unwrap();
+    let strict = member(Transport {
+        trusted_ca_file: Some(file.clone()),
+        ..ours.sign("m1", &["127.0.0.1"], 1)
+    });
+    let peer = member(ours.sign("m2", &["127.0.0.1"], 2));
+    let expired = ours.reissued("ours", 2000, 2001);
+    for (trusted, reason) in [
+        (expired.clone(), "authority has expired"),
+        (expired.clone() + &other.pem, "authority has expired"),
+        (ours.reissued("ours", 3000, 3001), "is not valid yet"),
+    ] {
+        std::fs::write(&file, trusted).unwrap();
+        assert_refused(&strict, &peer, reason).await;
+        let error = meet(&peer, &strict).await.1.expect_err("refused");
+        assert!(error.to_string().contains(reason), "{error}");
+    }
+    let expires_at_s = || strict.certificates()[1].expires_at_s;
+    let year = |year| rcgen::date_time_ymd(year, 1, 1).unix_timestamp();
+    std::fs::write(&file, other.pem.clone() + &expired).unwrap();
+    assert_eq!(expires_at_s(), year(2001));
+
+    // The expired certificate of a renewed authority does no harm.
+    std::fs::write(&file, expired + &ours.reissued("ours", 2000, 3000)).unwrap();
+    assert_eq!(meet(&strict, &peer).await.0, Ok("m2".to_owned()));
+    assert_eq!(meet(&peer, &strict).await.0, Ok("m1".to_owned()));
+    assert_eq!(expires_at_s(), year(3000));
+}
+
+/// TLS-3
+#[test]
+fn an_authority_expires_without_a_change_of_its_file() {
+    use rustls::pki_types::pem::PemObject as _;
+    use rustls::pki_types::{CertificateDer, UnixTime};
+    use rustls::server::danger::ClientCertVerifier as _;
+
+    let ours = Authority::new("ours");
+    std::fs::write(ours.path("ca.pem"), ours.reissued("ours", 2000, 2001)).unwrap();
+    let file = files::FlagFile::new(String::new(), &ours.path("ca.pem"));
+    let rules = verify::Rules::new(files::authorities(&[file]).unwrap().into());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let verifier = verify::ClientVerifier::new(rules, &provider).unwrap();
+    let client = CertificateDer::from_pem_slice(ours.signed("ann", &[], 1).0.as_bytes()).unwrap();
+    let verify_at = |seconds| {
+        let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds));
+        verifier.verify_client_cert(&client, &[], now).map(drop)
+    };
+    assert_eq!(verify_at(978_307_200), Ok(()));
+    let expired = rustls::CertificateError::Expired;
+    assert_eq!(verify_at(978_307_201), Err(expired.into()));
 }
 
 #[tokio::test]
@@ -458,12 +525,18 @@ fn a_member_reports_when_its_certificates_expire() {
     let path = own.cert_file.clone().unwrap();
     let reported = member(own.clone()).certificates();
     let default = rcgen::date_time_ymd(4096, 1, 1).unix_timestamp();
-    let expected = |expires_at_s| OwnCertificate {
-        flag: "peer-cert-file".to_owned(),
-        path: path.clone(),
-        expires_at_s,
+    let expected = |expires_at_s| {
+        let file = |flag: &str, path, expires_at_s| CertificateFile {
+            flag: flag.to_owned(),
+            path,
+            expires_at_s,
+        };
+        [
+            file("peer-cert-file", path.clone(), expires_at_s),
+            file("peer-trusted-ca-file", ours.path("ca.pem"), default),
+        ]
     };
-    assert_eq!(reported, [expected(default)]);
+    assert_eq!(reported, expected(default));
 
     // The chain is valid until its first certificate expires.
     let mut params = CertificateParams::new(Vec::new()).unwrap();
@@ -473,7 +546,7 @@ fn a_member_reports_when_its_certificates_expire() {
     let chain = std::fs::read_to_string(&path).unwrap() + &intermediate;
     std::fs::write(&path, chain).unwrap();
     let reported = member(own).certificates();
-    assert_eq!(reported, [expected(1_893_456_000)]);
+    assert_eq!(reported, expected(1_893_456_000));
     assert_eq!(Tls::anonymous().certificates(), []);
 }
 

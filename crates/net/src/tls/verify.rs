@@ -3,7 +3,10 @@
 //! webpki checks the chain and the host name. The other rules are etcd's: a certificate that is itself in the file of
 //! authorities is trusted; a revoked serial number anywhere in the presented chain is refused, regardless of its
 //! issuer; and the certificate can be required to have one of several common names or host names.
+//!
+//! TLS-3: an authority is trusted only during its own validity period, as in Go.
 
+use std::io;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -12,10 +15,13 @@ use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signat
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
+    SignatureScheme,
+};
 
 use super::certificate;
-use super::files::{Authorities, Revoked};
+use super::files::{Authorities, Authority, Revoked};
 
 /// The rules for a certificate, in addition to its chain to an authority.
 #[derive(Debug)]
@@ -39,11 +45,34 @@ impl Rules {
 
     /// Whether the certificate itself is in the file of authorities, and valid now.
     fn is_trusted_itself(&self, shown: &CertificateDer<'_>, now: UnixTime) -> Result<bool, Error> {
-        let is_there = self.authorities.certificates.contains(shown);
-        if is_there {
-            certificate::check_time(shown, now)?;
-        }
-        Ok(is_there)
+        let mut authorities = self.authorities.iter();
+        let Some(authority) = authorities.find(|one| one.certificate == *shown) else {
+            return Ok(false);
+        };
+        authority.validity.check(now)?;
+        Ok(true)
+    }
+
+    /// Verifies a chain with the authorities that are valid now (TLS-3).
+    fn verify_chain(
+        &self,
+        now: UnixTime,
+        verify: impl Fn(Arc<RootCertStore>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let valid = self.authorities.iter();
+        let valid = roots(valid.filter(|one| one.validity.check(now).is_ok()));
+        let result = match valid.is_empty() {
+            true => Err(CertificateError::UnknownIssuer.into()),
+            false => verify(valid),
+        };
+        // Only for the error: would the chain be accepted at another time?
+        result.map_err(|error| {
+            let cause = self.authorities.iter().find_map(|one| {
+                let cause = one.validity.check(now).err()?;
+                verify(roots([one])).is_ok().then_some(cause)
+            });
+            cause.map_or(error, Error::from)
+        })
     }
 
     fn check(&self, shown: &CertificateDer<'_>, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
@@ -73,10 +102,31 @@ impl Rules {
     }
 }
 
+fn roots<'a>(authorities: impl IntoIterator<Item = &'a Authority>) -> Arc<RootCertStore> {
+    let anchors = authorities.into_iter().map(|one| one.anchor.clone());
+    Arc::new(anchors.collect())
+}
+
+/// Explains the error of a handshake that failed because of an authority's validity period.
+pub fn authority_error(error: &io::Error) -> Option<&'static str> {
+    // For the certificates that the other side presents, webpki uses the variants with a context.
+    match error.get_ref()?.downcast_ref()? {
+        Error::InvalidCertificate(CertificateError::Expired) => {
+            Some("the certificate of its authority has expired: renew it in the trusted CA file")
+        }
+        Error::InvalidCertificate(CertificateError::NotValidYet) => {
+            Some("the certificate of its authority is not valid yet: check this machine's clock")
+        }
+        _ => None,
+    }
+}
+
 /// Verifies clients' certificates.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
+    /// For everything but the chain, which depends on the time.
     chain: Arc<dyn ClientCertVerifier>,
+    provider: Arc<CryptoProvider>,
     rules: Rules,
 }
 
@@ -87,9 +137,14 @@ impl ClientVerifier {
         rules: Rules,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Arc<Self>, VerifierBuilderError> {
-        let roots = Arc::new(rules.authorities.roots.clone());
+        let roots = roots(rules.authorities.iter());
         let chain = WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build()?;
-        Ok(Arc::new(Self { chain, rules }))
+        let provider = provider.clone();
+        Ok(Arc::new(Self {
+            chain,
+            provider,
+            rules,
+        }))
     }
 }
 
@@ -105,7 +160,12 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         if !self.rules.is_trusted_itself(shown, now)? {
-            self.chain.verify_client_cert(shown, chain, now)?;
+            self.rules.verify_chain(now, |roots| {
+                let provider = self.provider.clone();
+                let webpki = WebPkiClientVerifier::builder_with_provider(roots, provider).build();
+                let webpki = webpki.expect("there is an authority");
+                webpki.verify_client_cert(shown, chain, now).map(drop)
+            })?;
         }
         self.rules.check(shown, chain)?;
         Ok(ClientCertVerified::assertion())
@@ -138,7 +198,7 @@ impl ClientCertVerifier for ClientVerifier {
 #[derive(Debug)]
 pub(super) struct ServerVerifier {
     /// `None` accepts any certificate: each member has a self-signed one, or verification is disabled.
-    chain: Option<(Arc<WebPkiServerVerifier>, Rules)>,
+    rules: Option<Rules>,
     provider: Arc<CryptoProvider>,
 }
 
@@ -149,10 +209,11 @@ impl ServerVerifier {
         rules: Rules,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Arc<Self>, VerifierBuilderError> {
-        let roots = Arc::new(rules.authorities.roots.clone());
-        let chain = WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).build()?;
+        if rules.authorities.is_empty() {
+            return Err(VerifierBuilderError::NoRootAnchors);
+        }
         Ok(Arc::new(Self {
-            chain: Some((chain, rules)),
+            rules: Some(rules),
             provider: provider.clone(),
         }))
     }
@@ -160,7 +221,7 @@ impl ServerVerifier {
     /// Accepts any certificate, as etcd does with `--peer-auto-tls`.
     pub(super) fn any(provider: &Arc<CryptoProvider>) -> Arc<Self> {
         Arc::new(Self {
-            chain: None,
+            rules: None,
             provider: provider.clone(),
         })
     }
@@ -175,7 +236,7 @@ impl ServerCertVerifier for ServerVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some((webpki, rules)) = &self.chain else {
+        let Some(rules) = &self.rules else {
             return Ok(ServerCertVerified::assertion());
         };
         if rules.is_trusted_itself(shown, now)? {
@@ -183,7 +244,14 @@ impl ServerCertVerifier for ServerVerifier {
                 return Err(CertificateError::NotValidForName.into());
             }
         } else {
-            webpki.verify_server_cert(shown, chain, name, ocsp, now)?;
+            rules.verify_chain(now, |roots| {
+                let provider = self.provider.clone();
+                let webpki = WebPkiServerVerifier::builder_with_provider(roots, provider).build();
+                let webpki = webpki.expect("there is an authority");
+                webpki
+                    .verify_server_cert(shown, chain, name, ocsp, now)
+                    .map(drop)
+            })?;
         }
         rules.check(shown, chain)?;
         Ok(ServerCertVerified::assertion())
