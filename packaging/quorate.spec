@@ -36,7 +36,7 @@ ln -s quoratectl %{buildroot}/usr/bin/etcdctl
 
 %files
 /usr/bin/quorate*
-/usr/lib/systemd/system/quorate.service
+/usr/lib/systemd/system/quorate*.service
 /usr/lib/sysusers.d/quorate.conf
 /usr/share/bash-completion/completions/quorate*
 /usr/share/doc/quorate
@@ -62,7 +62,7 @@ fi
 %preun
 # $1 is the number of versions that remain installed.
 if [ $1 -eq 0 ] && [ -d /run/systemd/system ]; then
-    systemctl disable --now quorate.service
+    systemctl disable --now quorate.service quorate-fleet-agent.service quorate-fleet-engine.service
 fi
 
 %postun

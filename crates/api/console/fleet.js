@@ -53,10 +53,10 @@ async function start({ row, unit }, isStarted, reload) {
 
 /** Where an instance is, and whether it runs there. */
 function Instance({ work, run }) {
-  const exit = run?.exit ?? null;
-  const state = !run ? "starting" : exit === null ? "running" : `ended with ${exit}`;
-  return html`<li class=${run && exit === null ? "running" : ""}>
+  const state = { running: "running", exited: `ended with ${run?.code}`, failed: "failed" }[run?.state] ?? "starting";
+  return html`<li class=${state === "running" ? "running" : ""}>
     <b><${Bytes} bytes=${work.number} /></b> ${state} on <${Bytes} bytes=${work.machine} />${run?.restarts > 0 && `, restarted ${run.restarts}×`}
+    ${run?.error && html`: <${Bytes} bytes=${fromText(String(run.error).slice(0, 200))} />`}
   </li>`;
 }
 

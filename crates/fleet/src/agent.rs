@@ -9,14 +9,16 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Read as _, Seek as _, SeekFrom};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, FuturesUnordered};
+use nix::sys::prctl::set_dumpable;
+use nix::unistd::geteuid;
 use quorate_client::client::Client;
 use quorate_client::failure::Failure;
 use quorate_client::session::{Session, execute};
@@ -24,15 +26,19 @@ use quorate_client::{machine_id, note, note_retry};
 use quorate_recipes::{Compare, Contender, Held, Op, Txn};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use crate::fleet::{Fleet, Run, key, wait_for_change};
+use crate::fleet::{Fleet, Run, State, key, wait_for_change};
 use crate::keeper::{self, Keeper};
+use crate::launch;
 use crate::schedule::Work;
 use crate::unit::{Instance, Labels, Restart, json, name};
 
 /// Pause before a command is restarted, and before a failed request is retried.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// How long a command must run before it is reported as running.
+const MIN_UPTIME: Duration = Duration::from_millis(500);
 /// Maximum size of an instance's output file; one older file is kept.
 const MAX_OUTPUT_BYTES: u64 = 16 << 20;
 /// Size of the part that can be read from other machines.
@@ -46,9 +52,8 @@ pub(crate) struct Flags {
     /// A label that units can require; may be repeated.
     #[arg(long = "label", value_name = "LABEL=VALUE", value_parser = label)]
     labels: Vec<(String, String)>,
-    /// Directory for the output of commands.
-    #[arg(long, default_value = "/var/lib/quorate-fleet")]
-    dir: PathBuf,
+    #[command(flatten)]
+    launch: launch::Flags,
     /// Seconds until other machines take over its work after a failure.
     #[arg(long = "ttl", default_value_t = 10, value_name = "TTL", value_parser = clap::value_parser!(i64).range(2..))]
     ttl_s: i64,
@@ -81,9 +86,12 @@ impl Agent {
 
     /// Runs until a signal arrives and all commands have ended.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
-        // The output of commands may contain secrets.
-        let mut dir = fs::DirBuilder::new();
-        dir.recursive(true).mode(0o700).create(&self.flags.dir)?;
+        self.flags.launch.create_directories()?;
+        if !geteuid().is_root() {
+            note!("warning: units run as this agent's user; as root, it would give each its own");
+            // Otherwise units could read the password from this process's environment and memory.
+            set_dumpable(false).map_err(io::Error::from)?;
+        }
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
         // After a signal, the agent always stops, even if the lease is lost before all commands have ended.
@@ -198,82 +206,138 @@ impl Agent {
     }
 
     /// Runs an instance's command, and restarts it if the unit requires that.
-    async fn keep(&self, session: &Session<'_>, held: &Held, job: &mut Job) {
+    async fn keep(&self, session: &Session<'_>, lock: &Held, job: &mut Job) {
         let mut run = Run {
             machine: self.id.clone(),
             token: job.token,
             restarts: 0,
-            exit: None,
+            state: State::Starting,
+            is_final: false,
         };
-        loop {
-            let mut report = held.proclaim(json(&run), session.lease());
-            let assignment = key("work", &job.instance);
-            report.when.push(Compare::Modified(assignment, job.token));
-            let reported = retry(async || execute(&self.client, &report).await).await;
-            if !reported.succeeded {
+        let assignment = Compare::Modified(key("work", &job.instance), job.token);
+        // Returns whether the instance still has its lock and its assignment.
+        let report = async |run: Option<&Run>| {
+            let mut txn = lock.proclaim(json(&run), session.lease());
+            txn.when.push(assignment.clone());
+            if run.is_none() {
+                txn.then.clear();
+            }
+            retry(async || execute(&self.client, &txn).await)
+                .await
+                .succeeded
+        };
+        let mut is_assigned = report(Some(&run)).await;
+        while is_assigned {
+            let running = Run {
+                state: State::Running,
+                ..run.clone()
+            };
+            let on_running = async || _ = report(Some(&running)).await;
+            let state = match self.command(session, lock, job, on_running).await {
+                Ok(code) => State::Exited { code },
+                Err(error) => self.failure(&job.instance, &error, &run.state),
+            };
+            run.is_final = match job.work.restart {
+                Restart::Always => false,
+                Restart::OnFailure => !state.is_failure(),
+                Restart::Never => true,
+            };
+            run.state = state;
+            if job.stopped.has_changed().is_err() || !report(Some(&run)).await {
                 return;
             }
-            if run.exit.is_some() {
+            if run.is_final {
                 let _ = job.stopped.changed().await;
                 return;
             }
-            let code = self.command(session, held, job).await;
-            let code = code.unwrap_or_else(|error| {
-                note!("{}: {error}", job.instance);
-                126
-            });
-            let restarts = match job.work.restart {
-                Restart::Always => true,
-                Restart::OnFailure => code != 0,
-                Restart::Never => false,
-            };
-            if restarts {
-                run.restarts += 1;
-                // Ends early if the instance is stopped.
-                let _ = timeout(RETRY_PAUSE, job.stopped.changed()).await;
-            } else {
-                run.exit = Some(code);
-            }
-            if job.stopped.has_changed().is_err() {
-                return;
-            }
+            run.restarts = run.restarts.saturating_add(1);
+            let is_stopped = timeout(RETRY_PAUSE, job.stopped.changed()).await.is_ok();
+            is_assigned = !is_stopped && report(None).await;
         }
     }
 
-    /// Runs the command once and returns its exit code.
-    async fn command(&self, session: &Session<'_>, held: &Held, job: &mut Job) -> io::Result<u8> {
-        let path = self.output(&job.instance);
-        let mut options = File::options();
-        let output = options.create(true).append(true).mode(0o600).open(&path)?;
-        let lock_key = String::from_utf8_lossy(&held.key).into_owned();
+    /// Logs why a command could not run, also to its output, unless the last attempt failed alike.
+    fn failure(&self, instance: &Instance, error: &io::Error, last: &State) -> State {
+        let text = error.to_string();
+        let state = State::Failed { error: text };
+        if state != *last {
+            note!("{instance}: {error}");
+            let _ = self
+                .open_output(instance)
+                .map(|mut file| writeln!(file, "{error}"));
+        }
+        state
+    }
+
+    /// Runs the command once and returns its exit code. Calls `on_running` after [`MIN_UPTIME`].
+    async fn command(
+        &self,
+        session: &Session<'_>,
+        lock: &Held,
+        job: &mut Job,
+        on_running: impl AsyncFnOnce(),
+    ) -> io::Result<u8> {
+        let (path, output) = (self.output(&job.instance), self.open_output(&job.instance)?);
+        let (unit, settings) = (&job.instance.unit, &self.client.settings);
+        let mut launch = self.flags.launch.launch(unit, &job.work, settings)?;
         let variables = [
-            ("ETCD_LOCK_KEY", lock_key),
-            ("ETCD_LOCK_REV", held.revision.to_string()),
+            (
+                "ETCD_LOCK_KEY",
+                String::from_utf8_lossy(&lock.key).into_owned(),
+            ),
+            ("ETCD_LOCK_REV", lock.revision.to_string()),
             ("FLEET_INSTANCE", job.instance.to_string()),
         ];
-        let (mut keeper, child) = Keeper::start(&job.work.command, &variables, &output)?;
-        let mut ended = tokio::task::spawn_blocking(move || keeper::wait(child));
-        let mut is_stopped = false;
-        let mut deleted = pin!(session.key_deleted(held));
-        loop {
-            keeper.extend(|| session.safe_for());
-            // Failing to rotate the output must not stop the command.
-            let _ = rotate(&output, &path);
-            tokio::select! {
-                code = &mut ended => return code.map_err(io::Error::other),
-                () = sleep(Duration::from_secs(self.flags.ttl_s.unsigned_abs()) / 10) => {}
-                // The keeper kills the command when it gets no more messages.
-                () = &mut deleted => return Err(io::Error::other("its lock was deleted")),
-                _ = job.stopped.changed(), if !is_stopped => {
-                    is_stopped = true;
-                    keeper.stop();
+        let variables = variables.map(|(name, value)| (name.to_owned(), value));
+        launch.environment.extend(variables);
+        let (keeper, child, report) = Keeper::start(&launch, &output)?;
+        let (alive, mut exited) = watch::channel(());
+        let supervise = async {
+            // The keeper kills the command when it is dropped.
+            let (mut keeper, _alive) = (keeper, alive);
+            let mut ended = spawn_blocking(move || keeper::wait(child));
+            let mut is_stopped = false;
+            let mut deleted = pin!(session.key_deleted(lock));
+            loop {
+                keeper.extend(|| session.safe_for());
+                // Failing to rotate the output must not stop the command.
+                let _ = rotate(&output, &path);
+                tokio::select! {
+                    code = &mut ended => return code.map_err(io::Error::other),
+                    () = sleep(Duration::from_secs(self.flags.ttl_s.unsigned_abs()) / 10) => {}
+                    () = &mut deleted => return Err(io::Error::other("its lock was deleted")),
+                    _ = job.stopped.changed(), if !is_stopped => {
+                        is_stopped = true;
+                        keeper.stop();
+                    }
                 }
             }
-        }
+        };
+        // Never cancelled, so that its write cannot overtake that of the exit code.
+        let announce = async {
+            spawn_blocking(move || keeper::wait_for_start(report)).await??;
+            if timeout(MIN_UPTIME, exited.changed()).await.is_err() {
+                on_running().await;
+            }
+            io::Result::Ok(())
+        };
+        let (code, started) = tokio::join!(supervise, announce);
+        started.and(code)
+    }
+
+    fn open_output(&self, instance: &Instance) -> io::Result<File> {
+        // The output of commands may contain secrets.
+        let mut options = File::options();
+        options
+            .create(true)
+            .append(true)
+            .mode(0o600)
+            .open(self.output(instance))
     }
 
     fn output(&self, instance: &Instance) -> PathBuf {
         self.flags
+            .launch
             .dir
             .join(format!("{}.{}.log", instance.unit, instance.number))
     }

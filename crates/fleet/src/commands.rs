@@ -13,7 +13,7 @@ use quorate_client::session::{Session, execute};
 use quorate_recipes::{Compare, Op, Txn};
 use tokio::time::timeout;
 
-use crate::fleet::{Fleet, key, wait_for_change};
+use crate::fleet::{Fleet, Run, State, key, wait_for_change};
 use crate::unit::{Instance, InvalidUnit, Unit, json, name};
 
 /// How long `start` and `stop` wait for the result.
@@ -121,11 +121,36 @@ async fn settle(client: &Client, names: &[String]) -> Result<(), Failure> {
     settled.unwrap_or_else(|_| {
         let text = format!("not finished after {SETTLE_TIMEOUT:?}; the fleet keeps trying");
         Err(Failure::error(text))
-    })
+    })?;
+    let mut runs = fleet.runs.iter();
+    match runs.find(|(instance, run)| names.contains(&instance.unit) && run.state.is_failure()) {
+        Some((instance, _)) => Err(Failure::error(format!(
+            "{instance} has failed: correct the unit and submit it again; `journal {instance}` \
+             prints its output"
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn describe(run: &Run) -> String {
+    let (machine, restarts) = (&run.machine, run.restarts);
+    let result = match &run.state {
+        State::Starting => return format!("is starting on {machine}"),
+        State::Running => return format!("runs on {machine}, restarted {restarts} times"),
+        State::Exited { code } => format!("exited on {machine} with code {code}"),
+        State::Failed { error } => format!(
+            "failed on {machine}: {}",
+            error.replace(char::is_control, " ")
+        ),
+    };
+    match run.is_final {
+        true => result,
+        false => format!("{result}; will be restarted (restarted {restarts} times)"),
+    }
 }
 
 impl Fleet {
-    /// Whether enough instances run, all with their current assignments, or none if none is wanted.
+    /// Whether enough instances run or have ended, all with their current assignments, or none if none is wanted.
     fn is_settled(&self, name: &str) -> bool {
         let runs = self.runs.iter();
         let runs: Vec<_> = runs.filter(|(instance, _)| instance.unit == name).collect();
@@ -134,7 +159,10 @@ impl Fleet {
             wanted => {
                 let mut runs = runs.into_iter();
                 runs.len() >= wanted
-                    && runs.all(|(instance, run)| self.tokens.get(instance) == Some(&run.token))
+                    && runs.all(|(instance, run)| {
+                        self.tokens.get(instance) == Some(&run.token)
+                            && run.state != State::Starting
+                    })
             }
         }
     }
@@ -166,10 +194,7 @@ impl Fleet {
         }
         for instance in instances {
             let status = match (self.runs.get(&instance), self.plan.get(&instance)) {
-                (Some(run), Some(_)) => match run.exit {
-                    Some(code) => format!("exited on {} with code {code}", run.machine),
-                    None => format!("runs on {}, restarted {} times", run.machine, run.restarts),
-                },
+                (Some(run), Some(_)) => describe(run),
                 (Some(run), None) => format!("is being stopped on {}", run.machine),
                 (None, Some(work)) => format!("is starting on {}", work.machine),
                 (None, None) => "waits for a machine that can run it".to_owned(),
@@ -185,7 +210,8 @@ pub(crate) async fn list_units(client: &Client) -> Result<(), Failure> {
     let mut rows = vec![["UNIT", "WANTED", "RUNS", "COMMAND"].map(str::to_owned)];
     for (name, unit) in &fleet.units {
         let runs = fleet.runs.iter();
-        let runs = runs.filter(|(instance, run)| instance.unit == *name && run.exit.is_none());
+        let runs =
+            runs.filter(|(instance, run)| instance.unit == *name && run.state == State::Running);
         let wanted = match unit {
             None => "?".to_owned(),
             Some(unit) if unit.started && unit.one_per_machine => "each".to_owned(),
@@ -205,7 +231,7 @@ pub(crate) async fn list_machines(client: &Client) -> Result<(), Failure> {
     let mut rows = vec![["MACHINE", "RUNS", "LABELS"].map(str::to_owned)];
     for (id, labels) in &fleet.machines {
         let runs = fleet.runs.values();
-        let runs = runs.filter(|run| run.machine == *id && run.exit.is_none());
+        let runs = runs.filter(|run| run.machine == *id && run.state == State::Running);
         let labels = labels
             .iter()
             .map(|(label, value)| format!("{label}={value}"));

@@ -35,8 +35,36 @@ pub(crate) struct Run {
     /// Fencing token of its assignment.
     pub(crate) token: i64,
     pub(crate) restarts: u32,
-    /// Exit code, if the command will not be restarted.
-    pub(crate) exit: Option<u8>,
+    #[serde(flatten)]
+    pub(crate) state: State,
+    /// Whether the command has ended and will not be restarted.
+    pub(crate) is_final: bool,
+}
+
+/// What an instance's command does. After a restart, the last result stays until it runs again.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(tag = "state", rename_all = "lowercase")]
+pub(crate) enum State {
+    Starting,
+    /// It was started, and has not exited at once.
+    Running,
+    Exited {
+        code: u8,
+    },
+    /// It could not be started.
+    Failed {
+        error: String,
+    },
+}
+
+impl State {
+    pub(crate) fn is_failure(&self) -> bool {
+        match self {
+            Self::Starting | Self::Running => false,
+            Self::Exited { code } => *code != 0,
+            Self::Failed { .. } => true,
+        }
+    }
 }
 
 #[derive(Default)]

@@ -4,15 +4,19 @@
 //! Each confirmation is a deadline, earlier than the lease can expire. After the last deadline, the keeper kills the
 //! command and all its child processes, whether the agent has lost the cluster, hangs, or has died.
 //!
-//! A keeper is the process `quorate-fleet keep COMMAND`, which leads the command's process group. It reads lines from
-//! standard input: a deadline in milliseconds of the monotonic clock, or `stop`. Its exit code is that of the
+//! A keeper is the process `quorate-fleet keep`, which leads the command's process group. It reads
+//! lines from standard input: first a [`Launch`] as JSON, then deadlines in milliseconds of the
+//! monotonic clock, or `stop`. It prints one line: empty if the command has started, otherwise the
+//! error. The command writes to the keeper's standard error. The keeper's exit code is that of the
 //! command, or 128 plus the signal that killed it.
+//!
+//! The keeper has the agent's user, so a unit cannot stop it. The unit's environment applies only
+//! to the command: `LD_PRELOAD` would otherwise run code as that user.
 
-use std::ffi::OsString;
 use std::fs::File;
-use std::io::{Write as _, stdin};
+use std::io::{self, BufRead as _, BufReader, Write as _, stderr, stdin, stdout};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
-use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
+use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -20,7 +24,9 @@ use nix::sys::signal::{SigSet, Signal, killpg};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::time::{ClockId, clock_gettime};
 use nix::unistd::{Pid, getpgrp};
-use quorate_client::note;
+
+use crate::launch::Launch;
+use crate::unit::json;
 
 /// Time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(10);
@@ -35,24 +41,21 @@ pub(crate) struct Keeper(ChildStdin);
 
 impl Keeper {
     /// Starts a keeper. The command starts with the first call of [`Self::extend`].
-    pub(crate) fn start(
-        command: &[String],
-        variables: &[(&str, String)],
-        output: &File,
-    ) -> std::io::Result<(Self, Child)> {
+    pub(crate) fn start(launch: &Launch, output: &File) -> io::Result<(Self, Child, ChildStdout)> {
         // Runs the same program version, even if the file on disk was replaced.
         let mut child = Command::new("/proc/self/exe")
             .arg0("quorate-fleet")
-            .args(["keep", "--"])
-            .args(command)
-            .envs(variables.iter().map(|(name, value)| (name, value)))
+            .arg("keep")
+            .env_clear()
             .stdin(Stdio::piped())
-            .stdout(output.try_clone()?)
+            .stdout(Stdio::piped())
             .stderr(output.try_clone()?)
             .process_group(0)
             .spawn()?;
-        let stdin = child.stdin.take().expect("it is piped");
-        Ok((Self(stdin), child))
+        let mut keeper = Self(child.stdin.take().expect("it is piped"));
+        keeper.send(&String::from_utf8_lossy(&json(launch)));
+        let report = child.stdout.take().expect("it is piped");
+        Ok((keeper, child, report))
     }
 
     /// Allows the command to run for the returned time from now on.
@@ -70,6 +73,17 @@ impl Keeper {
     fn send(&mut self, line: &str) {
         // The keeper may have exited.
         let _ = writeln!(self.0, "{line}");
+    }
+}
+
+/// Waits until a keeper reports whether its command has started. Blocks.
+pub(crate) fn wait_for_start(report: ChildStdout) -> io::Result<()> {
+    let mut line = String::new();
+    BufReader::new(report).read_line(&mut line)?;
+    match &line[..] {
+        "\n" => Ok(()),
+        "" => Err(io::Error::other("its keeper process has ended")),
+        error => Err(io::Error::other(error.trim_end())),
     }
 }
 
@@ -105,25 +119,47 @@ impl Event {
     }
 }
 
+fn spawn(launch: &Launch) -> io::Result<Child> {
+    let (program, arguments) = (launch.command.split_first())
+        .ok_or_else(|| io::Error::other("the command has no program"))?;
+    let mut command = Command::new(program);
+    command
+        .args(arguments)
+        .env_clear()
+        .envs(&launch.environment);
+    command.stdin(Stdio::null()).stdout(stderr());
+    if let Some((user, group)) = launch.ids {
+        // This also clears the supplementary groups.
+        command.uid(user).gid(group);
+    }
+    // The unit's own directory is entered with the agent's rights, as its parents may be private.
+    // Any other one is entered with those of the unit.
+    std::env::set_current_dir(&launch.home)?;
+    let mut subject = program.clone();
+    if let Some(directory) = &launch.directory {
+        command.current_dir(directory);
+        subject += &format!(" in {}", directory.display());
+    }
+    let child = command.spawn();
+    child.map_err(|error| io::Error::other(format!("cannot run {subject}: {error}")))
+}
+
 /// Runs the keeper process. Returns its exit code, unless it kills its own process group.
-pub(crate) fn keep(command: &[OsString]) -> u8 {
-    let mut line = String::new();
-    // Start the command only after the first deadline was received.
-    let Ok(Event::Deadline(mut deadline)) =
-        stdin().read_line(&mut line).map(|_| Event::parse(&line))
-    else {
+pub(crate) fn keep() -> u8 {
+    let read_line = || stdin().lines().next()?.ok();
+    let Some(Ok(launch)) = read_line().map(|line| serde_json::from_str(&line)) else {
         return 255;
     };
-    let child = Command::new(&command[0])
-        .args(&command[1..])
-        .stdin(Stdio::null())
-        .spawn();
-    let mut child = match child {
-        Ok(child) => child,
-        Err(error) => {
-            note!("cannot run {}: {error}", command[0].display());
-            return 127;
-        }
+    // Start the command only after the first deadline was received.
+    let Some(Event::Deadline(mut deadline)) = read_line().map(|line| Event::parse(&line)) else {
+        return 255;
+    };
+    let child = spawn(&launch);
+    let error = child.as_ref().err().map(ToString::to_string);
+    // If the agent has exited, the next read ends the command.
+    let _ = writeln!(stdout(), "{}", error.unwrap_or_default().replace('\n', " "));
+    let Ok(mut child) = child else {
+        return 127;
     };
     // SIGTERM is for the other processes in the group. Threads started from here on also block it.
     let mut others = SigSet::empty();

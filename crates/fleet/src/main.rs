@@ -4,7 +4,7 @@
 //! ([`engine`], with the pure function [`schedule`]). Agents run the instances of their machine ([`agent`]). They
 //! communicate only through the keys of [`fleet`].
 //!
-//! Stores nothing outside the cluster except output, and uses clocks only to measure the length of leases.
+//! Stores nothing outside the cluster except the output and directories of units, and uses clocks only to measure the length of leases.
 //!
 //! Guarantees: docs/guide/fleet.md.
 
@@ -15,6 +15,7 @@ mod commands;
 mod engine;
 mod fleet;
 mod keeper;
+mod launch;
 mod schedule;
 mod unit;
 
@@ -75,10 +76,7 @@ enum Command {
     Manual(Manual),
     /// Run a command for an agent.
     #[command(hide = true)]
-    Keep {
-        #[arg(required = true, last = true)]
-        command: Vec<OsString>,
-    },
+    Keep,
 }
 
 #[derive(clap::Args)]
@@ -109,7 +107,7 @@ fn main() -> ExitCode {
     let cli = parse(std::env::args_os().collect(), std::env::vars_os());
     let Cli { settings, command } = cli.unwrap_or_else(|error| error.exit());
     let done = match command {
-        Command::Keep { command } => return keeper::keep(&command).into(),
+        Command::Keep => return keeper::keep().into(),
         Command::Manual(manual) => manual
             .render(command_line())
             .and_then(|text| Ok(std::io::stdout().write_all(&text)?)),
@@ -131,7 +129,7 @@ async fn run(settings: Settings, command: Command) -> Result<(), Failure> {
         Command::ListMachines => commands::list_machines(&client).await,
         Command::Status { unit } => commands::status(&client, &unit).await,
         Command::Journal { instance } => commands::journal(&client, &instance).await,
-        Command::Manual(_) | Command::Keep { .. } => Ok(()),
+        Command::Manual(_) | Command::Keep => Ok(()),
     }
 }
 

@@ -5,10 +5,11 @@
 //! SCHEDULE-3: The instances of an invalid unit keep running as before.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::unit::{Instance, Labels, Restart, Unit};
+use crate::unit::{Environment, Instance, Labels, Restart, Unit};
 
 /// An instance's machine, with everything that the machine needs to run it.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -16,6 +17,14 @@ pub(crate) struct Work {
     pub(crate) machine: String,
     pub(crate) command: Vec<String>,
     pub(crate) restart: Restart,
+    #[serde(default)]
+    pub(crate) user: Option<String>,
+    #[serde(default)]
+    pub(crate) directory: Option<PathBuf>,
+    #[serde(default)]
+    pub(crate) environment: Environment,
+    #[serde(default)]
+    pub(crate) login: bool,
 }
 
 /// Units by name; `None` for an invalid one.
@@ -107,6 +116,10 @@ impl Unit {
             machine: machine.to_owned(),
             command: self.command.clone(),
             restart: self.restart,
+            user: self.user.clone(),
+            directory: self.directory.clone(),
+            environment: self.environment.clone(),
+            login: self.login,
         }
     }
 }

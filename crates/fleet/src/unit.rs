@@ -2,10 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::path::PathBuf;
 use std::str::FromStr;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+
+/// Maximum size of the fields that the engine copies into each assignment. It writes up to 100 in
+/// one transaction, which is limited to 1.5 MiB.
+const MAX_WORK_BYTES: usize = 10_000;
+
+/// Environment variables by name.
+pub(crate) type Environment = BTreeMap<String, String>;
 
 /// Labels of a machine, or those that a unit requires.
 pub(crate) type Labels = BTreeMap<String, String>;
@@ -18,6 +26,17 @@ pub(crate) struct Unit {
     pub(crate) command: Vec<String>,
     #[serde(default)]
     pub(crate) restart: Restart,
+    /// The user that runs the command, instead of the unit's own.
+    #[serde(default)]
+    pub(crate) user: Option<String>,
+    /// The working directory, instead of the unit's own.
+    #[serde(default)]
+    pub(crate) directory: Option<PathBuf>,
+    #[serde(default)]
+    pub(crate) environment: Environment,
+    /// Whether the command gets the agent's connection settings, including its password.
+    #[serde(default)]
+    pub(crate) login: bool,
     /// Number of instances.
     #[serde(default = "one")]
     pub(crate) count: u32,
@@ -57,8 +76,12 @@ pub(crate) enum InvalidUnit {
     Json(#[from] serde_json::Error),
     #[error("`command` has no program")]
     NoProgram,
-    #[error("`command` is longer than 10,000 bytes: use a script")]
+    #[error("`command` and `environment` are longer than 10,000 bytes: use a script")]
     CommandTooLong,
+    #[error("`directory` is not an absolute path")]
+    RelativeDirectory,
+    #[error("`environment` has a name that is empty or contains `=`")]
+    VariableName,
     #[error("`count` is {0}, not 1 to 1000")]
     Count(u32),
     #[error("{0:?} is not the number of an instance")]
@@ -75,9 +98,25 @@ impl FromStr for Unit {
         if unit.command.first().is_none_or(String::is_empty) {
             return Err(InvalidUnit::NoProgram);
         }
-        // The engine writes up to 100 units in one transaction, which is limited to 1.5 MiB.
-        if json(&unit.command).len() > 10_000 {
+        let work = (
+            &unit.command,
+            &unit.environment,
+            &unit.directory,
+            &unit.user,
+        );
+        if json(&work).len() > MAX_WORK_BYTES {
             return Err(InvalidUnit::CommandTooLong);
+        }
+        if unit
+            .directory
+            .as_ref()
+            .is_some_and(|path| path.is_relative())
+        {
+            return Err(InvalidUnit::RelativeDirectory);
+        }
+        let mut names = unit.environment.keys();
+        if names.any(|name| name.is_empty() || name.contains('=')) {
+            return Err(InvalidUnit::VariableName);
         }
         // Larger numbers are probably typing errors.
         if !(1..=1000).contains(&unit.count) {
@@ -141,6 +180,11 @@ mod tests {
         assert!(wrong(r#"{"command": [""]}"#).contains("has no program"));
         let long = "a".repeat(10_000);
         assert!(wrong(&format!(r#"{{"command": ["{long}"]}}"#)).contains("a script"));
+        let long = long.repeat(100);
+        let environment = format!(r#"{{"command": ["a"], "environment": {{"A": "{long}"}}}}"#);
+        assert!(wrong(&environment).contains("a script"));
+        assert!(wrong(r#"{"command": ["a"], "environment": {"A=": ""}}"#).contains("a name"));
+        assert!(wrong(r#"{"command": ["a"], "directory": "b"}"#).contains("absolute"));
         assert!(wrong(r#"{"command": ["a"], "count": 0}"#).contains("1 to 1000"));
         assert!(wrong(r#"{"command": ["a"], "restart": "often"}"#).contains("on-failure"));
     }

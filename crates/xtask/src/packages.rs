@@ -29,6 +29,7 @@ $ readlink /proc/$(pidof quorate)/exe
 const RPM: &str = "\
 ```console
 $ systemd-analyze verify --man=no quorate.service
+$ systemd-analyze verify --man=no quorate-fleet-agent.service quorate-fleet-engine.service
 $ systemd-analyze security --threshold=20 quorate.service
 …
 $ systemctl disable --now quorate

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -40,6 +40,9 @@ pub(crate) fn run(server: &Path, lasts: Duration, seed: u64) -> Result<String> {
     let fleet = Fleet {
         client: cluster.client(clients.join("quorate-fleet")),
         dir: cluster.dir.clone(),
+        user: tools::output(Command::new("id").arg("-un"))?
+            .trim()
+            .to_owned(),
     };
     let units: Vec<_> = (1..=UNITS).map(|number| format!("u{number}")).collect();
     fleet.submit(&units)?;
@@ -126,6 +129,8 @@ fn count(unit: &str) -> usize {
 struct Fleet {
     client: Client,
     dir: PathBuf,
+    /// The user of this process. Units run as it, because they share files in `dir`.
+    user: String,
 }
 
 impl Fleet {
@@ -137,7 +142,9 @@ impl Fleet {
         for unit in units {
             let file = self.dir.join(format!("{unit}.json"));
             let command = ["sh", "-c", COMMAND, &locks.display().to_string()];
-            let unit = json!({ "command": command, "count": count(unit), "started": true });
+            let unit = json!({
+                "command": command, "count": count(unit), "started": true, "user": self.user
+            });
             fs::write(&file, unit.to_string())?;
             submit.arg(file);
         }
@@ -148,7 +155,7 @@ impl Fleet {
         let name = format!("a{at}");
         let dir = self.dir.join(format!("output-{at}")).display().to_string();
         let args = ["agent", "--machine", &name, "--ttl", "5", "--dir", &dir];
-        self.start(&name, &args)
+        self.start(&name, &[&args[..], &["--allow-user", &self.user]].concat())
     }
 
     fn engine(&self, at: usize) -> Result<Process> {
