@@ -1,10 +1,10 @@
-// The page Backup: downloads a snapshot of all keys, users and leases.
+// The page Backup: the state of the continuous backup, and a snapshot of all keys, users and leases.
 
 import { stream } from "./api.js";
 import { fromBase64, toArray } from "./bytes.js";
-import { cluster } from "./cluster.js";
-import { size } from "./format.js";
-import { Bar, Failure, Heading, save } from "./parts.js";
+import { backupProblems, cluster, nameOf } from "./cluster.js";
+import { duration, size } from "./format.js";
+import { Bar, Failure, Heading, Problems, save } from "./parts.js";
 import { useStore } from "./state.js";
 import { html, useRef, useState } from "./vendor/preact.js";
 
@@ -20,8 +20,22 @@ async function download(signal, onProgress) {
   return new Blob(parts);
 }
 
+/** A sentence about the continuous backup, which only the leader writes. */
+function summary({ members, isPartial }) {
+  if (isPartial) return "Log in as a user with the role root to see its state.";
+  const leader = members.find((member) => member.is_leader);
+  if (!leader?.status) return "No leader responds, and only the leader writes the backup.";
+  const { backup, clock } = leader.status;
+  if (!backup) return "There is none. Start all members with --backup-to.";
+  const target = `${nameOf(leader)} writes to ${backup.url}, ${backup.is_encrypted ? "" : "not "}encrypted.`;
+  if (!Number(backup.complete_at ?? 0)) return `${target} The backup is not complete yet.`;
+  const age = duration((Number(clock) - Number(backup.complete_at)) / 1000);
+  return `${target} The last complete upload was ${age} ago, up to revision ${backup.revision}.`;
+}
+
 export function Backup() {
-  const { header } = useStore(cluster);
+  const known = useStore(cluster);
+  const { header } = known;
   const [state, setState] = useState({});
   const abort = useRef(null);
   const start = async () => {
@@ -45,8 +59,11 @@ export function Backup() {
     <${Failure} error=${error} />
     ${done !== undefined && html`<p role="status"><${Bar} part=${done / all} isFull=${false} /> ${size(done)} of ${size(all)}</p>`}
     ${saved && html`<p role="status">Saved ${saved.name}, ${size(saved.bytes)}.</p>`}
+    <${Problems} found=${backupProblems(known)} />
     <section>
-      <h2>Restore it</h2>
+      <h2>Continuous backup</h2>
+      <p>${known.members && summary(known)}</p>
+      <h2>Restore a snapshot</h2>
       <p>Create a member with the data of the snapshot. For a cluster, do this once for each member.</p>
       <pre class="value">quorate util snapshot restore ${saved?.name ?? "FILE"} --data-dir DIR</pre>
       <h2>Back up regularly</h2>

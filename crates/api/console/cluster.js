@@ -6,7 +6,7 @@ import { store } from "./state.js";
 
 /**
  * The last response of `/v3/inspect/members`, and the error of the last attempt. `isPartial`: the user may not see the
- * state of the members, only their names.
+ * state of the members, only their names. Each member then has `is_unknown`.
  */
 export const cluster = store({ header: {}, members: null, alarms: [], isPartial: false, error: null });
 
@@ -23,7 +23,8 @@ async function load(signal) {
   const [{ members }, { header, leader }] = await Promise.all(
     ["/v3/cluster/member/list", "/v3/maintenance/status"].map((path) => call(path, {}, signal)));
   const known = members.map(({ ID, name, clientURLs, isLearner }) => ({
-    id: ID, name, client_urls: clientURLs, is_learner: isLearner, is_leader: ID === leader, is_reachable: true,
+    id: ID, name, client_urls: clientURLs, is_learner: isLearner, is_leader: ID === leader,
+    is_unknown: true,
   }));
   return { isPartial: true, header, members: known };
 }
@@ -67,7 +68,11 @@ export function verdict({ members, alarms, isPartial }) {
   }
   if (isPartial) {
     const text = "Log in as a user with the role root to see how they are.";
-    return { state: "good", title: plural(members.length, "member"), text };
+    return { state: "", title: plural(members.length, "member"), text };
+  }
+  if (up === voters.length && members.some(({ status }) => status?.backup?.error)) {
+    const text = `${up === 1 ? "The only member is" : `All ${up} members are`} up. Reads and writes work.`;
+    return { state: "warn", title: "The backup fails", text };
   }
   if (voters.length === 1) {
     const text = "Its data has no second copy. Three members survive the loss of one.";
@@ -86,6 +91,7 @@ function memberProblems(member, alarms) {
   const ahead = Math.abs(Number(member.clock_ahead_ms ?? 0));
   const found = [];
   const add = (cause, action) => found.push({ name, cause, action });
+  if (member.is_unknown) return found;
   if (!member.is_reachable) {
     add("does not respond.", "Start it again. If its disk is lost, remove the member and add a new one.");
     return found;
@@ -111,13 +117,31 @@ function memberProblems(member, alarms) {
   return found;
 }
 
+/** What is wrong with the continuous backup, as `quoratectl doctor` reports it. */
+export function backupProblems({ members }) {
+  const known = (members ?? []).filter((member) => member.status);
+  const found = known.filter(({ status }) => status.backup?.error).map((member) => ({
+    name: nameOf(member),
+    cause: `cannot write the backup to ${member.status.backup.url}: ${member.status.backup.error}.`,
+    action: "New writes are not backed up until you remove the cause.",
+  }));
+  const target = ({ status: { backup } }) => (backup ? `${backup.url}${backup.is_encrypted ? " with a key" : ""}` : "not set");
+  if (new Set(known.map(target)).size > 1) {
+    found.push({
+      name: "Backup", cause: `The members differ in --backup-to (${known.map((one) => `${nameOf(one)}: ${target(one)}`).join(", ")}).`,
+      action: "Only the leader writes the backup. Restart the members one at a time, all with the same value.",
+    });
+  }
+  return found;
+}
+
 /** Everything that needs attention, each with its cause and the next step. */
 export function problems({ members, alarms }) {
   const found = alarms.map(({ member_id: id, name, cause, action }) => {
     const member = members.find((one) => one.id === id);
     return { name: member ? `${nameOf(member)}: ${name}.` : `${name}.`, cause: sentence(cause), action: sentence(action) };
   });
-  found.push(...members.flatMap((member) => memberProblems(member, alarms)));
+  found.push(...members.flatMap((member) => memberProblems(member, alarms)), ...backupProblems({ members }));
   const status = members.find((member) => member.status)?.status ?? {};
   const [used, quota] = [Number(status.db_size_in_use ?? 0), Number(status.quota ?? 0)];
   if (quota && used > 0.8 * quota && !alarms.length) {

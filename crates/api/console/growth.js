@@ -20,38 +20,54 @@ async function load(prefix, signal) {
     call("/v3/inspect/usage", request, signal),
     call("/v3/inspect/writes", { ...request, since_revision: 1 }, signal),
   ]);
-  const seconds = (Number(writes.last_at ?? 0) - Number(writes.first_at ?? 0)) / 1000;
+  const [firstAt, lastAt] = [Number(writes.first_at ?? 0), Number(writes.last_at ?? 0)];
+  const seconds = (lastAt - firstAt) / 1000;
   const counts = new Map((writes.groups ?? []).map(({ name, count }) => [name, Number(count)]));
   const groups = (usage.groups ?? []).map((group) => ({
     ...group, name: fromBase64(group.name), writes: counts.get(group.name) ?? 0,
   }));
   const { since_revision: since, total: { count: changes = 0 } = {} } = writes;
-  return { groups, total: usage.total ?? {}, more: usage.more, seconds, since, changes };
+  const { revision } = writes.header;
+  return { groups, total: usage.total ?? {}, more: usage.more, seconds, firstAt, lastAt, since, revision, changes };
 }
 
-/** The number of bytes by which the data grows in a day, from the number of keys now and at an earlier revision. */
-async function growth({ total, seconds, since, changes }, signal) {
-  const isEnough = seconds >= MIN_SECONDS || changes >= MIN_CHANGES;
-  if (!isEnough || !Number(since) || !Number(total.keys)) return null;
-  const range = { key: toBase64("\0"), range_end: toBase64("\0"), count_only: true, serializable: true, revision: since };
-  const { count = 0 } = await call("/v3/kv/range", range, signal);
-  const keys = (Number(total.keys) - Number(count)) * (DAY / seconds);
-  return keys * (Number(total.total_bytes) / Number(total.keys));
+/**
+ * The bytes by which the current keys have grown in the observed changes, if they continue to. The smaller of the last two
+ * quarters counts, so that keys which were created once are no trend. History does not count: compaction frees it.
+ */
+async function growth({ total, seconds, since, revision, changes }, signal) {
+  const isEnough = seconds >= MIN_SECONDS || (seconds > 0 && changes >= MIN_CHANGES);
+  if (!isEnough || !Number(total.keys)) return null;
+  const quarter = (BigInt(revision) - BigInt(since ?? 0)) / 4n;
+  const [half, later, now] = await Promise.all([2n, 1n, 0n].map(async (quarters) => {
+    const range = {
+      key: toBase64("\0"), range_end: toBase64("\0"), count_only: true, serializable: true,
+      revision: String(BigInt(revision) - quarters * quarter),
+    };
+    return Number((await call("/v3/kv/range", range, signal)).count ?? 0);
+  }));
+  const bytesPerKey = (Number(total.total_bytes) - Number(total.history_bytes ?? 0)) / Number(total.keys);
+  return 4 * Math.min(later - half, now - later) * bytesPerKey;
 }
 
-function forecast(status, bytesPerDay, seconds) {
-  const quota = Number(status?.quota ?? 0);
+function forecast(status, { bytes, firstAt, lastAt, total }) {
+  const quota = Number(status.quota ?? 0);
   if (!quota) return { title: "Growth", note: "This member has no quota." };
-  if (bytesPerDay === null) {
+  if (bytes === null) {
     return { title: "Growth", note: "After some more minutes of changes, you see here when the quota will be full." };
   }
-  const basis = `at the pace of the last ${duration(seconds)}`;
-  const free = quota - Number(status.db_size_in_use ?? 0);
-  if (bytesPerDay < free / 3650) {
-    return { title: "The quota will last for years", note: `The number of keys does not grow ${basis}.` };
+  // The time since the last change counts, too: an import that has ended is no trend.
+  const seconds = (Math.max(lastAt, Number(status.clock ?? 0)) - firstAt) / 1000;
+  const history = `Older versions take ${size(total.history_bytes)} of the quota until they are compacted.`;
+  if (bytes <= 0) {
+    return { title: "The number of keys does not grow", note: `This is the trend of the last ${duration(seconds)}. ${history}` };
   }
-  const left = duration((free / bytesPerDay) * DAY);
-  return { title: `The quota is full in ${left}`, note: `Keys take ${size(bytesPerDay)} more each day, ${basis}.` };
+  const bytesPerDay = bytes * (DAY / seconds);
+  const days = (quota - Number(status.db_size_in_use ?? 0)) / bytesPerDay;
+  return {
+    title: days > 3650 ? "The quota will last for years" : `The quota is full in ${duration(days * DAY)}`,
+    note: `New keys take ${size(bytesPerDay)} more each day, at the pace of the last ${duration(seconds)}. ${history}`,
+  };
 }
 
 /** Links to all prefixes that contain this one. */
@@ -84,9 +100,9 @@ export function Growth({ rest }) {
   const { data, error } = useLive((signal) => load(prefix, signal), [prefix]);
   const all = useLive(async (signal) => {
     const loaded = await load("", signal);
-    return { bytes: await growth(loaded, signal), seconds: loaded.seconds };
+    return { ...loaded, bytes: await growth(loaded, signal) };
   }, []);
-  const { title, note } = all.data && status ? forecast(status, all.data.bytes, all.data.seconds) : { title: "Growth" };
+  const { title, note } = all.data && status ? forecast(status, all.data) : { title: "Growth" };
   return html`
     <${Heading} title=${title} note=${note} />
     <${Path} prefix=${prefix} />

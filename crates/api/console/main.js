@@ -6,7 +6,7 @@ import { Backup } from "./backup.js";
 import { Clients } from "./clients.js";
 import { cluster, nameOf, refresh, self } from "./cluster.js";
 import { Fleet } from "./fleet.js";
-import { date } from "./format.js";
+import { date, plural } from "./format.js";
 import { Growth } from "./growth.js";
 import { Keys } from "./keys.js";
 import { Leases } from "./leases.js";
@@ -66,7 +66,8 @@ function State() {
   const leader = members.find((member) => member.is_leader);
   const own = self(state);
   const health = leader ? `${nameOf(leader)} leads` : "no leader";
-  const text = `${up} of ${members.length} up, ${state.alarms.length ? "writes refused" : health}`;
+  const count = state.isPartial ? plural(members.length, "member") : `${up} of ${members.length} up`;
+  const text = `${count}, ${state.alarms.length ? "writes refused" : health}`;
   return html`
     <a class="state" href="#/" aria-label="Overview">
       <${Mark} members=${lostAt ? members.map((member) => ({ ...member, is_reachable: false })) : state.members} />

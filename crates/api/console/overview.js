@@ -5,7 +5,7 @@ import { connection } from "./api.js";
 import { cluster, nameOf, problems, self, verdict } from "./cluster.js";
 import { date, duration, latency, measured, number, percent, plural, size } from "./format.js";
 import { Mark } from "./mark.js";
-import { Bar, Failure, Table } from "./parts.js";
+import { Bar, Failure, Problems, Table } from "./parts.js";
 import { Plots } from "./plot.js";
 import { useStore } from "./state.js";
 import { html } from "./vendor/preact.js";
@@ -15,7 +15,8 @@ const IN_PROGRESS = 100;
 
 /** How far the log of a member reaches, compared with the leader's. Each tenth of the track is a tenfold lag. */
 function Track({ member }) {
-  if (!member.is_reachable) return html`<span class="track lost"><i /></span> <span>not reachable</span>`;
+  if (!member.is_reachable && !member.is_unknown) return html`<span class="track lost"><i /></span> <span>not reachable</span>`;
+  if (!member.status) return html`<span class="quiet">unknown</span>`;
   const entries = Number(member.entries_behind ?? 0);
   const behind = entries < IN_PROGRESS ? 0 : entries;
   const part = Math.max(0.04, 1 - Math.log10(1 + behind) / 10);
@@ -51,11 +52,6 @@ function columns(own, members) {
     { name: "Version", cell: status((one) => one.version) },
   ];
 }
-
-const Problems = ({ found }) => found.length > 0 && html`
-  <ul class="problems" aria-label="What needs attention">
-    ${found.map(({ name, cause, action }) => html`<li><b>${name}</b> ${cause} <span>${action}</span></li>`)}
-  </ul>`;
 
 function Quota({ member }) {
   const { db_size_in_use: used = 0, quota = 0 } = member?.status ?? {};

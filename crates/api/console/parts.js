@@ -129,6 +129,12 @@ const Alert = ({ text }) => html`<p class="failure" role="alert">${text}</p>`;
 /** Why a page could not be loaded. While the member does not answer, the frame says so. */
 export const Failure = ({ error }) => error && !error.isOffline && html`<${Alert} text=${error.message} />`;
 
+/** What needs attention: each entry has a `name`, a `cause` and an `action`. */
+export const Problems = ({ found }) => found.length > 0 && html`
+  <ul class="problems" aria-label="What needs attention">
+    ${found.map(({ name, cause, action }) => html`<li><b>${name}</b> ${cause} <span>${action}</span></li>`)}
+  </ul>`;
+
 /** The title of a page, a sentence about its state, and its buttons. */
 export const Heading = ({ title, note, children }) => html`
   <header class="heading">
