@@ -7,6 +7,7 @@ use jsonwebtoken::Algorithm;
 use quorate_backup::Location;
 use quorate_member::AutoCompaction;
 use quorate_net::Url;
+use quorate_proto::inspect::Listener;
 
 /// The settings of a member.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -19,6 +20,8 @@ pub struct Config {
     pub advertise_client_urls: Vec<Url>,
     /// URLs at which other members reach this one; sorted as text, not empty.
     pub advertise_peer_urls: Vec<Url>,
+    /// The listeners that other machines can connect to. Used only in the status.
+    pub network_listeners: Vec<Listener>,
     /// Flags for `quorate util import` that match these settings, each preceded by a space. Used only in error
     /// messages.
     pub import_flags: String,

@@ -77,6 +77,7 @@ impl Node {
             election_timeout_ms: ms(config.election_timeout),
             longest_command: self.0.space.longest_entry as u64,
             backup: self.backup_status(),
+            network_listeners: config.network_listeners.clone(),
         }
     }
 

@@ -13,6 +13,7 @@
 
 mod backup;
 mod cluster;
+mod demo;
 mod flags;
 mod help;
 mod manual;
@@ -35,6 +36,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_net::{ListenUrl, UrlError, tls};
 use quorate_proto::duration::DurationError;
+use quorate_proto::inspect::Listener;
 use settings::Settings;
 use tracing::Level;
 
@@ -42,6 +44,7 @@ pub use backup::RestoreBackup;
 pub use cluster::{
     ClusterState, InitialCluster, KeyRegistry, PeerUrls, parse_peer_urls, peer_urls_text,
 };
+pub use demo::Demo;
 pub use flags::{Flag, Kind};
 pub use manual::command_line;
 pub use migrate::Migrate;
@@ -133,7 +136,7 @@ pub enum Invocation {
     /// Restore a continuous backup.
     Restore(Box<RestoreBackup>),
     /// Run a cluster of three to try out.
-    Demo,
+    Demo(Demo),
 }
 
 /// Why a setting is invalid. The text is etcd's if etcd has one.
@@ -192,8 +195,7 @@ pub fn parse(
             let restore = parse_command::<RestoreBackup>(args)?;
             return Ok(restore.map_or_else(Invocation::Help, |r| Invocation::Restore(Box::new(r))));
         }
-        Some("demo") if args.len() == 1 => return Ok(Invocation::Demo),
-        Some("demo") => return Err(UsageError::config("quorate demo has no arguments")),
+        Some("demo") => return demo::parse(args[1..].to_vec(), env),
         Some(command @ ("gateway" | "grpc-proxy")) => {
             return Err(UsageError::config(format!(
                 "Quorate has no command '{command}'"
@@ -272,6 +274,26 @@ fn parse_command<C: clap::Parser>(args: Vec<String>) -> Result<Result<C, String>
     }
 }
 
+impl Config {
+    /// The client and peer listeners that other machines can connect to.
+    pub(crate) fn network_listeners(&self) -> Vec<Listener> {
+        let ports = [
+            (&self.listen_client_urls, &self.tls.clients, false),
+            (&self.listen_peer_urls, &self.tls.peers, true),
+        ];
+        let listeners = ports.into_iter().flat_map(|(urls, tls, is_for_peers)| {
+            let is_local = |listen: &ListenUrl| listen.address.ip().to_canonical().is_loopback();
+            let urls = urls.iter().filter(move |listen| !is_local(listen));
+            urls.map(move |ListenUrl { url, .. }| Listener {
+                url: url.to_string(),
+                is_for_peers,
+                requires_certificate: url.scheme.is_secure() && tls.asks_for_certificates(),
+            })
+        });
+        listeners.collect()
+    }
+}
+
 impl Default for Config {
     /// The defaults of all flags.
     fn default() -> Self {
@@ -283,7 +305,7 @@ impl UsageError {
     /// An unknown flag or an invalid value. As in Go, the usage follows, and the exit code is 2.
     fn flags(text: String) -> Self {
         Self {
-            text: format!("{text}\n{}", help::USAGE),
+            text: format!("{text}\n{}", help::usage()),
             exit_code: 2,
         }
     }

@@ -49,9 +49,9 @@ pub(crate) fn end_with_parent() {
     }
 }
 
-/// Runs the demo until `q` is pressed or `stop` resolves.
-pub(crate) async fn run(stop: impl Future<Output = ()>) -> Done {
-    let mut cluster = Cluster::start()?;
+/// Runs the demo until `q` is pressed or `stop` resolves. All members get `flags`.
+pub(crate) async fn run(flags: &[String], stop: impl Future<Output = ()>) -> Done {
+    let mut cluster = Cluster::start(flags)?;
     print(cluster.introduction())?;
     let _terminal = SingleKeys::read();
     let mut keys = keys();
@@ -63,6 +63,7 @@ pub(crate) async fn run(stop: impl Future<Output = ()>) -> Done {
             () = &mut stop => return Ok(true),
             Some(key) = keys.recv() => key,
             _ = ticks.tick() => {
+                cluster.check_started()?;
                 cluster.write(written);
                 written += 1;
                 let status = cluster.status();
@@ -127,7 +128,7 @@ struct Member {
 }
 
 impl Cluster {
-    fn start() -> io::Result<Self> {
+    fn start(flags: &[String]) -> io::Result<Self> {
         let dir = std::env::temp_dir().join(format!("quorate-demo-{}", std::process::id()));
         fs::create_dir(&dir)?;
         let mut cluster = Self {
@@ -142,10 +143,23 @@ impl Cluster {
         let urls = urls.map(|(name, (_, peer))| format!("{name}=http://127.0.0.1:{peer}"));
         let all = Vec::from_iter(urls).join(",");
         for (name, ports) in named {
-            let member = Member::start(name, ports, &all, &cluster.dir)?;
+            let member = Member::start(name, ports, &all, &cluster.dir, flags)?;
             cluster.members.push(member);
         }
         Ok(cluster)
+    }
+
+    /// Fails if all members have exited with an error, for example because a flag names no file.
+    fn check_started(&mut self) -> io::Result<()> {
+        for member in &mut self.members {
+            let code = member.process.try_wait()?.and_then(|status| status.code());
+            if code.is_none_or(|code| code == 0) {
+                return Ok(());
+            }
+        }
+        let log = fs::read_to_string(self.dir.join(format!("{}.log", self.members[0].name)))?;
+        let last = log.lines().last().unwrap_or_default();
+        Err(io::Error::other(format!("all members have failed: {last}")))
     }
 
     fn introduction(&self) -> String {
@@ -212,11 +226,23 @@ impl Drop for Cluster {
 }
 
 impl Member {
-    fn start(name: String, (port, peer): (u16, u16), all: &str, dir: &Path) -> io::Result<Self> {
+    fn start(
+        name: String,
+        (port, peer): (u16, u16),
+        all: &str,
+        dir: &Path,
+        flags: &[String],
+    ) -> io::Result<Self> {
         let url = |port| format!("http://127.0.0.1:{port}");
         let log = File::create(dir.join(format!("{name}.log")))?;
         let mut command = Command::new(std::env::current_exe()?);
+        // `flags` has the variables that apply to the demo.
+        let variables = std::env::vars_os().map(|(name, _)| name);
+        for name in variables.filter(|name| name.as_encoded_bytes().starts_with(b"ETCD_")) {
+            command.env_remove(name);
+        }
         command
+            .args(flags)
             .arg(format!("--name={name}"))
             .arg(format!("--data-dir={}", dir.join(&name).display()))
             .arg(format!("--initial-cluster={all}"))

@@ -25,7 +25,7 @@ fn main() -> ExitCode {
         Ok(Invocation::Util(command)) => util::run(&command),
         Ok(Invocation::Migrate(command)) => util::finish(migrate::run(&command, shutdown_signal())),
         Ok(Invocation::Restore(command)) => util::finish(restore::run(&command)),
-        Ok(Invocation::Demo) => util::finish(demo()),
+        Ok(Invocation::Demo(settings)) => util::finish(demo(&settings.flags)),
         Err(error) => {
             let _ = write!(io::stderr(), "{error}");
             ExitCode::from(error.exit_code())
@@ -33,8 +33,8 @@ fn main() -> ExitCode {
     }
 }
 
-fn demo() -> util::Done {
-    quorate_net::runtime()?.block_on(demo::run(shutdown_signal()))
+fn demo(flags: &[String]) -> util::Done {
+    quorate_net::runtime()?.block_on(demo::run(flags, shutdown_signal()))
 }
 
 fn serve(config: Config, warnings: &[String]) -> ExitCode {

@@ -186,6 +186,7 @@ async fn publish(config: &Config, running: &Running) -> Result<(), ServeError> {
 /// [`ServeError`].
 pub async fn start(config: &Config) -> Result<Running, ServeError> {
     let settings = quorate_node::Config {
+        network_listeners: config.network_listeners(),
         import_flags: bootstrap::import_flags(config),
         ..config.member.clone()
     };

@@ -1,16 +1,18 @@
 //! The output of `--help`, generated from the table of flags.
 
+use clap::{Command, CommandFactory as _};
+
 use super::flags::Flag;
 use super::table::{GROUPS, INERT};
+use super::util::Util;
 
-/// Also printed after an error about a flag.
-pub(super) const USAGE: &str = "\
+const USAGE: &str = "\
 Usage:
 
   quorate [flags]
     Start a server.
 
-  quorate demo
+  quorate demo [flags]
     Run three members with sample data on this machine, until you press q.
 
   quorate --version
@@ -27,14 +29,33 @@ Usage:
 
   quorate restore --from URL [--at TIME|REVISION]
     Make a data directory from a continuous backup (--backup-to).
-
-  quorate util verify DATA-DIR
-    Check every record of a data directory.
 ";
 
+/// Lists all commands. Also printed after an error about a flag.
+pub(super) fn usage() -> String {
+    let mut text = USAGE.to_owned();
+    list_subcommands("quorate util", &Util::command(), &mut text);
+    text + "\nEach command prints its own flags with --help.\n"
+}
+
+fn list_subcommands(path: &str, parent: &Command, text: &mut String) {
+    for command in parent.get_subcommands() {
+        let path = format!("{path} {}", command.get_name());
+        if command.has_subcommands() {
+            list_subcommands(&path, command, text);
+            continue;
+        }
+        let names = command.get_positionals();
+        let names = names.flat_map(|argument| argument.get_value_names().unwrap_or_default());
+        let arguments = String::from_iter(names.map(|name| format!(" {name}")));
+        let about = command.get_about().unwrap_or_default();
+        *text += &format!("\n  {path}{arguments}\n    {about}.\n");
+    }
+}
+
 pub(super) fn text() -> String {
-    let mut help =
-        format!("{USAGE}\nEach flag is also an ETCD_* variable: --data-dir is ETCD_DATA_DIR.\n");
+    let mut help = usage();
+    help += "\nEach flag is also an ETCD_* variable: --data-dir is ETCD_DATA_DIR.\n";
     for (group, flags) in GROUPS {
         help += &format!("\n{group}:\n\n");
         for flag in flags {

@@ -34,7 +34,7 @@ pub fn command_line() -> Command {
             .help(help)
     };
     Command::new("quorate")
-        .override_usage("quorate [--FLAG[=VALUE]]...\nquorate demo\nquorate migrate --from=<URLS>\nquorate restore --from=<URL>\nquorate util <COMMAND>")
+        .override_usage("quorate [--FLAG[=VALUE]]...\nquorate demo [--FLAG[=VALUE]]...\nquorate migrate --from=<URLS>\nquorate restore --from=<URL>\nquorate util <COMMAND>")
         .disable_help_flag(true)
         .disable_version_flag(true)
         .version(QUORATE_VERSION)

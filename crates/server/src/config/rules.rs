@@ -58,6 +58,7 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
         name,
         advertise_client_urls: settings.urls("advertise-client-urls"),
         advertise_peer_urls: settings.urls("initial-advertise-peer-urls"),
+        network_listeners: Vec::new(),
         import_flags: String::new(),
         logins: Logins {
             tokens: tokens(settings.text("auth-token"))?,

@@ -1,0 +1,103 @@
+//! The arguments of `quorate demo`: flags of the server, which all three members get.
+
+use std::ffi::OsString;
+
+use super::settings::{self, Settings};
+use super::table::GROUPS;
+use super::{Invocation, UsageError, flags, rules};
+
+const HELP: &str = "\
+Run three members with sample data on this machine, until you press q.
+
+Usage: quorate demo [flags]
+
+All members get the flags, such as --quota-backend-bytes=1000000. 'quorate --help' lists them.
+The demo sets the names, data directories, URLs and initial cluster itself. Its console may write,
+unless you set --console.
+";
+
+/// The settings of `quorate demo`.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Demo {
+    /// Flags for all members, including those that were set as variables.
+    pub flags: Vec<String>,
+}
+
+/// Whether a flag would give a member another identity, other data, or other addresses.
+fn is_reserved(flag: &str) -> bool {
+    let names = ["name", "data-dir", "config-file", "force-new-cluster"];
+    let prefixes = ["listen-", "initial-cluster", "discovery"];
+    names.contains(&flag)
+        || flag.contains("advertise-")
+        || prefixes.iter().any(|prefix| flag.starts_with(prefix))
+}
+
+pub(super) fn parse(
+    args: Vec<String>,
+    env: impl IntoIterator<Item = (OsString, OsString)>,
+) -> Result<Invocation, UsageError> {
+    let mut settings = Settings::default();
+    match settings.read_command_line(args)? {
+        Some(Invocation::Help(_)) => return Ok(Invocation::Help(HELP.to_owned())),
+        Some(other) => return Ok(other),
+        None => {}
+    }
+    if let Some(flag) = settings.command_line.iter().find(|flag| is_reserved(flag)) {
+        let reason = format!("quorate demo does not take --{flag}: it forms its own cluster");
+        return Err(UsageError::config(reason));
+    }
+    // Reserved variables describe this machine's real member, whose data the demo must not touch.
+    let known = GROUPS.iter().flat_map(|(_, flags)| *flags);
+    let reserved = known.filter(|flag| is_reserved(flag.name));
+    let reserved = Vec::from_iter(reserved.map(|flag| flags::variable(flag.name)));
+    let mut variables = settings::etcd_variables(Vec::from_iter(env))?;
+    variables.retain(|(name, _)| !reserved.contains(name) && !name.starts_with("ETCD_BACKUP_"));
+    settings.read_variables(&variables)?;
+    let console = settings.values.entry("console");
+    console.or_insert_with(|| "write".to_owned());
+    let values = settings.values.iter();
+    let flags = Vec::from_iter(values.map(|(name, value)| format!("--{name}={value}")));
+    let config = rules::config(&mut settings).map_err(UsageError::config)?;
+    if !config.enable_v2 {
+        let reason = "quorate demo needs --enable-v2, to write its sample data";
+        return Err(UsageError::config(reason));
+    }
+    Ok(Invocation::Demo(Demo { flags }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn demo(args: &[&str], env: &[(&str, &str)]) -> Result<Vec<String>, String> {
+        let args = args.iter().map(|arg| (*arg).to_owned()).collect();
+        let env = env.iter().map(|(name, value)| (name.into(), value.into()));
+        match parse(args, env).map_err(|error| error.to_string())? {
+            Invocation::Demo(demo) => Ok(demo.flags),
+            other => Err(format!("{other:?}")),
+        }
+    }
+
+    #[test]
+    fn members_get_the_flags_but_not_the_settings_of_a_real_member() {
+        assert_eq!(demo(&[], &[]).unwrap(), ["--console=write"]);
+        let env = [
+            ("ETCD_CONFIG_FILE", "/etc/etcd.yaml"),
+            ("ETCD_DATA_DIR", "/var/lib/quorate"),
+            ("ETCD_BACKUP_TO", "/srv/backup"),
+            ("ETCD_MAX_TXN_OPS", "7"),
+        ];
+        let flags = demo(&["--console", "read"], &env).unwrap();
+        assert_eq!(flags, ["--console=read", "--max-txn-ops=7"]);
+        for (flag, text) in [
+            ("--data-dir=x", "does not take --data-dir"),
+            ("--enable-v2=false", "needs --enable-v2"),
+            ("--consol=read", "not defined"),
+            ("extra", "extra"),
+            ("--help", "Usage: quorate demo"),
+        ] {
+            let error = demo(&[flag], &[]).unwrap_err();
+            assert!(error.contains(text), "{error}");
+        }
+    }
+}
