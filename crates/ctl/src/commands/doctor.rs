@@ -2,12 +2,14 @@
 
 pub(super) mod checks;
 
+use std::time::{SystemTime, UNIX_EPOCH};
+
 use futures_util::future::join_all;
 use quorate_client::client::Client;
 use quorate_client::failure::Failure;
 use quorate_client::settings::Settings;
-use quorate_proto::etcdserverpb::{AuthStatusRequest, StatusRequest};
-use quorate_proto::inspect::MembersRequest;
+use quorate_proto::etcdserverpb::{AuthStatusRequest, RangeRequest, ResponseHeader, StatusRequest};
+use quorate_proto::inspect::{Certificate, MembersRequest};
 use serde_json::json;
 
 use super::{Context, alarm, is_unknown_service, member::members};
@@ -15,17 +17,23 @@ use crate::metrics::Metrics;
 use crate::print::{Format, Printer};
 use checks::{Cluster, Finding, Member, NEEDS_QUORATE};
 
-/// Check the cluster: members, disks, clocks, certificates, quota, alarms, backups and configuration.
+/// Check the cluster: members, disks, clocks, certificates, quota, alarms, backups, security and configuration.
 ///
 /// Prints each problem and what to do about it. The exit code is 1 if there is any. Also checks clusters of etcd, with
 /// fewer checks.
 #[derive(clap::Args)]
-pub(crate) struct Doctor {}
+pub(crate) struct Doctor {
+    /// Omit the problems of these checks, such as `backups`. Each problem starts with its check.
+    #[arg(long, value_name = "CHECK", value_delimiter = ',')]
+    skip: Vec<String>,
+}
 
 impl Doctor {
     pub(super) async fn run(self, Context { client, print }: &Context) -> Result<(), Failure> {
         let (cluster, skipped) = collect(client).await?;
-        let findings = cluster.check();
+        let mut findings = cluster.check();
+        findings.extend(own_certificates(client));
+        findings.retain(|finding| !self.skip.iter().any(|check| check == finding.check));
         show(*print, &findings, skipped.as_deref())?;
         match findings.is_empty() {
             true => Ok(()),
@@ -37,8 +45,12 @@ impl Doctor {
 /// Also returns why the checks that need Quorate are not possible.
 pub(super) async fn collect(client: &Client) -> Result<(Cluster, Option<String>), Failure> {
     // Not linearizable, because there may be no leader.
-    let known = members(client, true).await?.members;
-    let members = join_all(known.into_iter().map(|member| ask(client, member))).await;
+    let known = members(client, true).await?;
+    let cluster_id = known.header.map_or(0, |header| header.cluster_id);
+    let endpoints = identify_endpoints(client).await;
+    let members = known.members.into_iter();
+    let members = members.map(|member| query_member(client, member, cluster_id, &endpoints));
+    let members = join_all(members).await;
     let (inspected, skipped) = match client.read(MembersRequest {}).await {
         Ok(response) => (response, None),
         Err(failure) if is_unknown_service(&failure) => (
@@ -52,54 +64,113 @@ pub(super) async fn collect(client: &Client) -> Result<(Cluster, Option<String>)
         // `inspected` has them, with their causes.
         None => Ok(Vec::new()),
     };
-    let auth = client.read(AuthStatusRequest {}).await;
+    let endpoints = endpoints.into_iter();
+    let endpoints = endpoints.map(|(endpoint, header)| (endpoint, header.cluster_id));
     let cluster = Cluster {
-        endpoints: clusters_of_endpoints(client).await,
+        endpoints: endpoints.collect(),
         members,
         inspected,
         alarms,
-        has_users: auth.is_ok_and(|status| status.enabled),
+        has_users: has_users(client).await,
     };
     Ok((cluster, skipped))
 }
 
-/// The endpoints that respond, with the ids of their clusters.
-async fn clusters_of_endpoints(client: &Client) -> Vec<(String, u64)> {
-    let ids = client.settings.endpoints.iter().map(async |endpoint| {
-        let settings = Settings {
-            endpoints: vec![endpoint.clone()],
-            command_timeout: client.settings.dial_timeout,
-            ..client.settings.clone()
+/// Checks the certificates that this program uses: members need not know their clients' authority.
+fn own_certificates(client: &Client) -> impl Iterator<Item = Finding> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    let now_s = now.unwrap_or_default().as_secs().cast_signed();
+    client.certificates().into_iter().filter_map(move |file| {
+        let certificate = Certificate {
+            flag: file.flag,
+            file: file.path.display().to_string(),
+            expires_at_s: file.expires_at_s,
+            days_left: (file.expires_at_s - now_s).div_euclid(24 * 60 * 60),
         };
-        let status = Client::new(settings).ok()?.read(StatusRequest {}).await;
-        Some((endpoint.clone(), status.ok()?.header?.cluster_id))
-    });
-    join_all(ids).await.into_iter().flatten().collect()
+        checks::expiry("this client", &certificate)
+    })
 }
 
-/// Asks a member for its status and its metrics.
-async fn ask(client: &Client, member: quorate_proto::etcdserverpb::Member) -> Member {
-    let settings = Settings {
-        endpoints: member.client_ur_ls.clone(),
-        // A member that does not respond must not delay the others' results for long.
+/// Whether authentication is enabled; `None` if that is unknown.
+async fn has_users(client: &Client) -> Option<bool> {
+    if let Ok(status) = client.read(AuthStatusRequest {}).await {
+        return Some(status.enabled);
+    }
+    // That call needs a leader, the role root, and etcd 3.5. So try a read without a login.
+    let anonymous = Client::new(Settings {
+        user: String::new(),
+        ..client.settings.clone()
+    });
+    let request = RangeRequest {
+        key: "\0".into(),
+        serializable: true,
+        ..RangeRequest::default()
+    };
+    let refusals = ["user name is empty", "permission denied"];
+    match anonymous.ok()?.read(request).await {
+        // A certificate may have been the login.
+        Ok(_) => client.settings.cert.is_none().then_some(false),
+        Err(failure) => (refusals.iter().any(|text| failure.text.contains(text))).then_some(true),
+    }
+}
+
+/// A client of one member, with a short timeout, so that it does not delay the others' results.
+fn member_client(client: &Client, endpoints: &[String]) -> Result<Client, Failure> {
+    Client::new(Settings {
+        endpoints: endpoints.to_vec(),
         command_timeout: client.settings.dial_timeout,
         ..client.settings.clone()
-    };
-    let (mut status, mut metrics) = (Err("it has no client URL".to_owned()), None);
-    if let Ok(client) = Client::new(settings) {
-        status = client
-            .read(StatusRequest {})
-            .await
-            .map_err(|failure| failure.text);
-        if status.is_ok() {
-            let text = client.get("/metrics").await.ok();
-            metrics = text.map(|text| Metrics::parse(&text));
+    })
+}
+
+/// The endpoints that respond, with the ids of their members and clusters.
+async fn identify_endpoints(client: &Client) -> Vec<(String, ResponseHeader)> {
+    let headers = client.settings.endpoints.iter().map(async |endpoint| {
+        let client = member_client(client, std::slice::from_ref(endpoint)).ok()?;
+        let status = client.read(StatusRequest {}).await.ok()?;
+        Some((endpoint.clone(), status.header?))
+    });
+    join_all(headers).await.into_iter().flatten().collect()
+}
+
+/// Reads a member's status and metrics at its advertised URLs, or else at one of `endpoints`.
+async fn query_member(
+    client: &Client,
+    member: quorate_proto::etcdserverpb::Member,
+    cluster_id: u64,
+    endpoints: &[(String, ResponseHeader)],
+) -> Member {
+    let is_it =
+        |header: &ResponseHeader| (header.member_id, header.cluster_id) == (member.id, cluster_id);
+    let query = async |urls: &[String]| {
+        if urls.is_empty() {
+            return Err(Failure::error("it has no client URL"));
         }
+        let client = member_client(client, urls)?;
+        let status = client.read(StatusRequest {}).await?;
+        if !status.header.as_ref().is_some_and(is_it) {
+            return Err(Failure::error("another server responds at its URL"));
+        }
+        let metrics = client.get("/metrics").await.unwrap_or_default();
+        Ok((status, Metrics::parse(&metrics)))
+    };
+    let (mut result, mut url_error) = (query(&member.client_ur_ls).await, None);
+    if let Err(failure) = &result
+        && let Some((endpoint, _)) = endpoints.iter().find(|(_, header)| is_it(header))
+        && let Ok(report) = query(std::slice::from_ref(endpoint)).await
+    {
+        url_error = Some(failure.text.clone());
+        result = Ok(report);
     }
+    let (status, metrics) = match result {
+        Ok((status, metrics)) => (Ok(status), metrics),
+        Err(failure) => (Err(failure.text), Metrics::default()),
+    };
     Member {
         member,
         status,
-        metrics: metrics.unwrap_or_default(),
+        metrics,
+        url_error,
     }
 }
 

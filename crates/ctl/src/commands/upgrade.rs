@@ -180,6 +180,7 @@ mod tests {
     /// Members with these metrics, of which m1 leads.
     fn cluster(metrics: &[&str]) -> Cluster {
         let member = |(id, metrics): (u64, &&str)| Member {
+            url_error: None,
             member: etcdserverpb::Member {
                 id,
                 name: format!("m{id}"),
@@ -196,7 +197,7 @@ mod tests {
             members: (1..).zip(metrics).map(member).collect(),
             inspected: Default::default(),
             alarms: Ok(Vec::new()),
-            has_users: false,
+            has_users: None,
         }
     }
 

@@ -1,10 +1,12 @@
 //! Finds problems in what the members of a cluster report. Sends no requests.
 
+mod exposure;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_client::failure::Failure;
 use quorate_proto::etcdserverpb::{AlarmMember, StatusResponse};
-use quorate_proto::inspect::{MemberStatus, MembersResponse};
+use quorate_proto::inspect::{Certificate, MemberStatus, MembersResponse};
 
 use crate::commands::endpoint::different_clusters;
 use crate::metrics::{Metrics, quantile};
@@ -17,6 +19,7 @@ pub(crate) const NEEDS_QUORATE: &[&str] = &[
     "free disk space",
     "quarantine",
     "timeouts",
+    "backups",
 ];
 
 /// 99 % of the syncs should be faster. etcd recommends 10 ms; this is the next bound of the metric's buckets.
@@ -49,7 +52,8 @@ pub(crate) struct Cluster {
     /// Empty if the servers are etcd.
     pub(crate) inspected: MembersResponse,
     pub(crate) alarms: Result<Vec<AlarmMember>, Failure>,
-    pub(crate) has_users: bool,
+    /// Whether authentication is enabled; `None` if that is unknown.
+    pub(crate) has_users: Option<bool>,
 }
 
 pub(crate) struct Member {
@@ -57,6 +61,8 @@ pub(crate) struct Member {
     /// Its status, or why it does not respond.
     pub(crate) status: Result<StatusResponse, String>,
     pub(crate) metrics: Metrics,
+    /// Why its advertised URLs do not work, if its status is from one of the user's endpoints.
+    pub(crate) url_error: Option<String>,
 }
 
 fn finding(check: &'static str, problem: String, action: impl Into<String>) -> Finding {
@@ -82,8 +88,16 @@ impl Cluster {
     /// Runs all checks.
     pub(crate) fn check(&self) -> Vec<Finding> {
         let each = self.members.iter().flat_map(|member| {
-            let (started, responds) = (self.never_started(member), does_not_respond(member));
-            let checks = [started, responds, slow_disk(member), full_quota(member)];
+            let checks = [
+                self.never_started(member),
+                self.does_not_respond(member),
+                member
+                    .url_error
+                    .as_ref()
+                    .and_then(|error| unreachable_url(member, error)),
+                slow_disk(member),
+                full_quota(member),
+            ];
             checks.into_iter().flatten().chain(bad_urls(member))
         });
         let inspected = self.inspected.members.iter();
@@ -103,6 +117,7 @@ impl Cluster {
         ];
         let all = all.into_iter().flatten().chain(self.alarms());
         let all = all.chain(each).chain(inspected).chain(self.differences());
+        let all = all.chain(exposure::check(self));
         all.chain(backups(&self.inspected)).collect()
     }
 
@@ -111,7 +126,7 @@ impl Cluster {
         let each = self.members.iter().flat_map(|member| {
             [
                 self.never_started(member),
-                does_not_respond(member),
+                self.does_not_respond(member),
                 self.catching_up(member),
             ]
         });
@@ -149,14 +164,32 @@ impl Cluster {
     fn has_leader(&self) -> bool {
         let mut statuses = self.members.iter().flat_map(|member| &member.status);
         statuses.any(|status| status.leader != 0)
+            || self.inspected.members.iter().any(|member| member.is_leader)
+    }
+
+    /// Whether a member responds to this program or to another member.
+    fn is_running(&self, member: &Member) -> bool {
+        let mut inspected = self.inspected.members.iter();
+        inspected.any(|one| one.id == member.member.id && one.is_reachable)
+            || member.url_error.is_some()
+    }
+
+    fn does_not_respond(&self, member: &Member) -> Option<Finding> {
+        let error = member.status.as_ref().err()?;
+        if self.is_running(member) {
+            return unreachable_url(member, error);
+        }
+        (!member.member.name.is_empty()).then(|| {
+            let problem = format!("{} does not respond: {error}", member.name());
+            let action = "check that its process runs, and that its --advertise-client-urls can be reached from here";
+            finding("members", problem, action)
+        })
     }
 
     /// A member publishes its name only once there is a leader, so one without a name may be running.
     fn never_started(&self, member: &Member) -> Option<Finding> {
         let id = member.member.id;
-        let mut inspected = self.inspected.members.iter();
-        let is_running = inspected.any(|one| one.id == id && one.is_reachable);
-        if !member.member.name.is_empty() || is_running {
+        if !member.member.name.is_empty() || self.is_running(member) {
             return None;
         }
         let name = member.name();
@@ -176,7 +209,11 @@ impl Cluster {
     fn no_leader(&self) -> Option<Finding> {
         let action = "start the members that do not respond: writes need a majority of the voters. If the majority is \
                       lost for good, see --force-new-cluster";
-        (!self.has_leader()).then(|| finding("members", "there is no leader".to_owned(), action))
+        // If no member has reported anything, there may well be one.
+        let is_known = !self.inspected.members.is_empty()
+            || self.members.iter().any(|member| member.status.is_ok());
+        let problem = "there is no leader".to_owned();
+        (is_known && !self.has_leader()).then(|| finding("members", problem, action))
     }
 
     fn even_voters(&self) -> Option<Finding> {
@@ -204,7 +241,7 @@ impl Cluster {
             .iter()
             .flat_map(|member| &member.member.client_ur_ls);
         let mut cleartext = urls.filter(|url| url.starts_with("http://") && !is_local(url));
-        let url = cleartext.next().filter(|_| self.has_users)?;
+        let url = cleartext.next().filter(|_| self.has_users == Some(true))?;
         let problem = format!("clients send passwords and tokens in cleartext to {url}");
         let action = "use https URLs with --cert-file and --key-file";
         Some(finding("configuration", problem, action))
@@ -334,12 +371,14 @@ fn difference<S>(
     })
 }
 
-fn does_not_respond(member: &Member) -> Option<Finding> {
-    let error = member.status.as_ref().err()?;
+/// A member that has no name has not published its URLs either.
+fn unreachable_url(member: &Member, error: &str) -> Option<Finding> {
     (!member.member.name.is_empty()).then(|| {
-        let problem = format!("{} does not respond: {error}", member.name());
-        let action = "check that its process runs, and that its --advertise-client-urls can be reached from here";
-        finding("members", problem, action)
+        let (name, urls) = (member.name(), member.member.client_ur_ls.join(", "));
+        let problem = format!("{name} runs, but cannot be reached from here at {urls}: {error}");
+        let action = "unless you use a forwarded port or a proxy, set its --advertise-client-urls \
+                      to an address that clients can reach";
+        finding("configuration", problem, action)
     })
 }
 
@@ -434,31 +473,40 @@ fn of_status(name: &str, status: &MemberStatus) -> Vec<Finding> {
         let action = "free space on the disk of its data directory, or enlarge it: a full disk refuses writes";
         findings.push(finding("free disk space", problem, action));
     }
-    for certificate in &status.certificates {
-        let (file, flag, days) = (&certificate.file, &certificate.flag, certificate.days_left);
-        let problem = match days {
-            ..0 => format!("the certificate {file} of {name} (--{flag}) has expired"),
-            0..MIN_CERTIFICATE_DAYS => {
-                format!("the certificate {file} of {name} (--{flag}) expires in {days} days")
-            }
-            _ => continue,
-        };
-        let action = "replace the file: the next connection uses it, without a restart";
-        findings.push(finding("certificates", problem, action));
-    }
+    let certificates = status.certificates.iter();
+    findings.extend(certificates.filter_map(|certificate| expiry(name, certificate)));
     findings
+}
+
+/// Checks a file of certificates that `owner` presents or trusts.
+pub(crate) fn expiry(owner: &str, certificate: &Certificate) -> Option<Finding> {
+    let (file, flag) = (&certificate.file, &certificate.flag);
+    let when = match certificate.days_left {
+        ..0 => "has expired".to_owned(),
+        days @ 0..MIN_CERTIFICATE_DAYS => format!("expires in {days} days"),
+        _ => return None,
+    };
+    let problem = format!("the certificate {file} of {owner} (--{flag}) {when}");
+    let action = match flag.ends_with("trusted-ca-file") || flag == "cacert" {
+        true => {
+            "all certificates of an expired authority are refused: renew it on all members and \
+                 clients, or remove it from the file if it is no longer used"
+        }
+        false => "replace the file: the next connection uses it, without a restart",
+    };
+    Some(finding("certificates", problem, action))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use quorate_proto::etcdserverpb;
-    use quorate_proto::inspect::{self, Alarm, Certificate};
+    use quorate_proto::inspect::{self, Alarm};
 
     const SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds_bucket";
 
     /// Three members without problems.
-    fn healthy() -> Cluster {
+    pub(super) fn healthy() -> Cluster {
         let member = |id: u64| Member {
             member: etcdserverpb::Member {
                 id,
@@ -473,6 +521,7 @@ mod tests {
                 db_size: 79,
                 ..StatusResponse::default()
             }),
+            url_error: None,
             metrics: Metrics::parse(&format!(
                 "etcd_server_quota_backend_bytes 100\n{SYNCS}{{le=\"0.016\"}} 9950\n\
                  {SYNCS}{{le=\"+Inf\"}} 10000\n"
@@ -504,7 +553,7 @@ mod tests {
                 ..MembersResponse::default()
             },
             alarms: Ok(Vec::new()),
-            has_users: false,
+            has_users: Some(false),
         }
     }
 
@@ -545,7 +594,10 @@ mod tests {
                 "2 different clusters, with separate data (7: 10.0.0.1:2379, 10.0.0.3:2379; 8: 10.0.0.2:2379)",
             ),
             (
-                |c| c.members[1].status = Err("gone".into()),
+                |c| {
+                    c.members[1].status = Err("gone".into());
+                    c.inspected.members[1].is_reachable = false;
+                },
                 "members",
                 "m2 does not respond: gone",
             ),
@@ -572,7 +624,7 @@ mod tests {
                 "there is no leader",
             ),
             (
-                |c| c.has_users = true,
+                |c| c.has_users = Some(true),
                 "configuration",
                 "cleartext to http://10.0.0.1:2379",
             ),
@@ -643,6 +695,21 @@ mod tests {
         }
     }
 
+    #[test]
+    fn unreachable_urls_say_nothing_about_the_leader() {
+        let mut cluster = healthy();
+        for member in &mut cluster.members {
+            member.status = Err("refused".to_owned());
+        }
+        cluster.inspected.members[0].is_leader = true;
+        for expected in [" runs, but cannot be reached ", " does not respond"] {
+            let findings = cluster.check();
+            assert_eq!(findings.len(), 3, "{findings:?}");
+            assert!(findings.iter().all(|one| one.problem.contains(expected)));
+            (cluster.inspected, cluster.has_users) = Default::default();
+        }
+    }
+
     /// Members without a leader have published neither names nor client URLs.
     #[test]
     fn a_running_member_of_a_cluster_that_never_had_a_leader_is_not_to_be_removed() {
@@ -690,6 +757,7 @@ mod tests {
         assert_eq!(text, "NOSPACE of m2: the disk is full");
         let (_, text) = problem(|cluster| {
             cluster.alarms = Ok(vec![raised]);
+            cluster.has_users = None;
             cluster.inspected = MembersResponse::default();
         });
         assert_eq!(text, "NOSPACE of m2 is raised");
