@@ -69,13 +69,25 @@ pub(crate) fn clippy() -> Result<String> {
 
 /// Runs the workspace's tests, documentation examples included.
 pub(crate) fn unit() -> Result<String> {
+    // These modules of `crates/e2e` are named after the program that they need.
+    let mut filters = vec!["--"];
+    for (module, package) in [("etcd::", "etcd-server"), ("chromium::", "chromium")] {
+        if let Err(error) = tools::ensure_debian(module.trim_end_matches(':'), package) {
+            println!("skipping the tests in {module}: {error}");
+            filters.extend(["--skip", module]);
+        }
+    }
     if tools::find("cargo-nextest").is_none() {
-        tools::run(&mut cargo(&["test", "--workspace"]))?;
+        tools::run(cargo(&["test", "--workspace"]).args(&filters))?;
         return Ok("by cargo test, since cargo-nextest is missing".into());
     }
     tools::run(&mut cargo(&["test", "--workspace", "--doc"]))?;
     // Last, so that the log ends with its number of tests.
     let mut nextest = cargo(&["nextest", "run", "--workspace"]);
-    tools::run(nextest.args(["--no-tests=fail", "--no-fail-fast"]))?;
+    tools::run(
+        nextest
+            .args(["--no-tests=fail", "--no-fail-fast"])
+            .args(&filters),
+    )?;
     Ok(String::new())
 }

@@ -1,6 +1,9 @@
 //! Tests with real processes, one module for each area.
 //!
-//! The modules below `etcd` also need Debian's etcd 3.4.23 in `PATH`.
+//! The modules below `etcd` also need Debian's etcd 3.4.23 in `PATH`, and `chromium` its Chromium.
 
+mod chromium;
+mod doctor;
+mod fleet;
 mod large;
 mod recovery;
