@@ -104,6 +104,8 @@ pub struct Engine {
     /// The oldest revision that is not compacted.
     compacted: Revision,
     is_purged: bool,
+    /// The value of `compacted` when the last purge began.
+    purge_target: Revision,
     /// Changes made since the last purge.
     changes: usize,
     install: Install,
@@ -138,6 +140,7 @@ impl Engine {
             unreadable: BTreeSet::new(),
             compacted: Revision::ZERO,
             is_purged: false,
+            purge_target: Revision::ZERO,
             changes: 0,
             install: Install::None,
             is_short: false,
@@ -280,7 +283,8 @@ impl Engine {
                 }
             }
             Done::Purge(purged) => {
-                self.is_purged = purged == Purged::All;
+                // Another compaction may have been applied since the purge ran.
+                self.is_purged = purged == Purged::All && self.purge_target == self.compacted;
                 if self.is_purged && self.is_short {
                     self.free_early();
                 }
@@ -312,6 +316,7 @@ impl Engine {
         // Nothing is purged while a checkpoint reads the state.
         if !self.is_purged && !self.is_checkpointing {
             let most = self.sizes.purge_changes.max(2 * changes);
+            self.purge_target = self.compacted;
             out.push(Effect::Start(Task::Purge(most)));
         }
         let has_ticked = std::mem::take(&mut self.has_ticked);

@@ -58,6 +58,12 @@ impl StateLimits {
             .is_some_and(|quota| store.live_bytes().saturating_add(more) > quota)
     }
 
+    /// Whether an empty store would have space for `bytes`. A larger write raises no alarm:
+    /// smaller ones may still fit.
+    pub fn fits_quota(&self, bytes: u64) -> bool {
+        self.quota_bytes.is_none_or(|quota| bytes <= quota)
+    }
+
     /// Whether the quota has space again: a tenth of it, and enough for the refused write.
     fn has_space(&self, store: &Store, refused_bytes: u64) -> bool {
         self.quota_bytes.is_none_or(|quota| {
@@ -150,9 +156,8 @@ impl Upkeep {
     }
 
     fn alarm(&mut self, now: Monotonic, store: &Store, space: Space) -> Option<Body> {
-        // A write larger than the whole quota does not mean that smaller writes have no space.
         let refused = space.refused_for_quota;
-        let is_over = refused > 0 && self.limits.quota_bytes.is_none_or(|quota| refused <= quota);
+        let is_over = refused > 0 && self.limits.fits_quota(refused);
         // Other members may have accepted more than this member's quota.
         let before = std::mem::replace(&mut self.checked, store.revision());
         let has_grown = ![Revision::ZERO, store.revision()].contains(&before);

@@ -2,6 +2,10 @@
 //!
 //! One task of the main thread. A turn takes all waiting input, so the requests of a turn form one batch. The engine
 //! makes all decisions. A panic of the engine or the machine stops the member.
+//!
+//! DRIVER-1: the engine learns of applied entries before the state machine's write lock is
+//!     released, and responses are sent after that. So a client that has seen a change, in a
+//!     response, a read or an event, also finds it in the lease table, the status and the purge.
 
 mod links;
 
@@ -13,9 +17,10 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quorate_member::{
-    Applied, Committed, Conditions, Done, Effect, Halt, Input, LogRequest, Machine, Upkeep,
+    Committed, Conditions, Done, Effect, Halt, Input, LogRequest, Machine, Upkeep,
 };
-use quorate_store::{Body, Reply, auth};
+use quorate_store::command::RequestId;
+use quorate_store::{Body, Outcome, Reply, auth};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -195,13 +200,10 @@ impl Driver {
             kept: shared.space.reserve().unwrap_or_default(),
             is_receiving: shared.is_receiving(),
         };
-        let is_purged = {
-            let mut engine = shared.engine();
-            engine.schedule(shared.now(), around, &mut effects)?;
-            engine.is_purged()
-        };
-        let note = |was: &mut bool| mem::replace(was, is_purged) != is_purged;
-        shared.is_purged.send_if_modified(note);
+        let mut engine = shared.engine();
+        engine.schedule(shared.now(), around, &mut effects)?;
+        shared.publish_purge(&engine);
+        drop(engine);
         self.perform(effects)
     }
 
@@ -216,22 +218,19 @@ impl Driver {
     fn perform(&mut self, mut effects: Vec<Effect>) -> Result<(), Halt> {
         while !effects.is_empty() {
             for effect in mem::take(&mut effects) {
-                if let Some(input) = self.perform_one(effect)? {
-                    let now = self.shared.now();
-                    self.shared.engine().step(now, input, &mut effects)?;
-                }
+                self.perform_one(effect, &mut effects)?;
             }
         }
         Ok(())
     }
 
-    /// Returns an input that the engine must process at once, if any.
-    fn perform_one(&mut self, effect: Effect) -> Result<Option<Input>, Halt> {
+    /// Appends the effects that this one causes to `out`.
+    fn perform_one(&mut self, effect: Effect, out: &mut Vec<Effect>) -> Result<(), Halt> {
         let shared = &self.shared;
         let node = || Node(shared.clone());
         match effect {
             Effect::Persist(persist) => shared.log.request(LogRequest::Persist(persist)),
-            Effect::Apply(batch) => return self.apply(&batch).map(Some),
+            Effect::Apply(batch) => self.apply(&batch, out)?,
             Effect::Send { member, frame } => {
                 shared.peers.links.send(member, peer::REPLICA, frame);
             }
@@ -258,36 +257,53 @@ impl Driver {
                 received.map(|(_, answer)| answer.send(Ok(())));
             }
         }
-        Ok(None)
+        Ok(())
     }
 
-    fn apply(&mut self, batch: &[Committed]) -> Result<Input, Halt> {
+    fn apply(&mut self, batch: &[Committed], out: &mut Vec<Effect>) -> Result<(), Halt> {
         let shared = &self.shared;
-        let (applied, began, took) = {
-            let mut machine = shared.machine_mut();
-            let rights = machine.store().auth().rights_version();
-            let began = Instant::now();
-            let applied = machine.apply(batch, &shared.segments.reader());
-            let took = began.elapsed();
-            if shared.config.backup.is_some() {
-                shared.backups.backlog().add(batch);
-            }
-            // Publish before the lock is released.
-            let publish = |applied: &Applied| shared.publish(machine.store(), applied, rights);
-            (applied.inspect(publish), began, took)
-        };
-        let Applied {
-            outcomes, notice, ..
-        } = match applied {
+        let mut machine = shared.machine_mut();
+        let rights = machine.store().auth().rights_version();
+        let began = Instant::now();
+        let applied = machine.apply(batch, &shared.segments.reader());
+        let took = began.elapsed();
+        if shared.config.backup.is_some() {
+            shared.backups.backlog().add(batch);
+        }
+        let applied = match applied {
             Ok(applied) => applied,
             Err(halt) => {
                 tracing::error!(%halt, "could not apply an entry of the log");
-                return shared.engine().failed(halt);
+                let mut engine = shared.engine();
+                let input = engine.failed(halt)?;
+                return engine.step(shared.now(), input, out);
             }
         };
-        if notice.members.is_some() {
+        shared.publish(machine.store(), &applied, rights);
+        let has_new_members = applied.notice.members.is_some();
+        // DRIVER-1.
+        let stepped = {
+            let mut engine = shared.engine();
+            let stepped = engine.step(shared.now(), Input::Applied(applied.notice), out);
+            shared.publish_purge(&engine);
+            stepped
+        };
+        drop(machine);
+        if has_new_members {
             self.link();
         }
+        // The entries took effect, even if the member must stop now.
+        self.respond(batch, applied.outcomes, (began, took));
+        stepped
+    }
+
+    /// Counts the commands of an applied batch, and passes their outcomes to waiting requests.
+    fn respond(
+        &mut self,
+        batch: &[Committed],
+        outcomes: Vec<(RequestId, Outcome)>,
+        (began, took): (Instant, Duration),
+    ) {
         self.shared.metrics.applied.long.ended(began, took);
         report::applied(&self.shared, batch, took);
         let times = self.write_times(batch, (began, took));
@@ -306,8 +322,6 @@ impl Driver {
                     .answer(id.counter, Ok((outcome, times.clone())));
             }
         }
-        drop(inbox);
-        Ok(Input::Applied(notice))
     }
 
     /// When this member synced and applied a batch, if requests are traced.

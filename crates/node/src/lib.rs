@@ -535,6 +535,8 @@ impl Node {
         while Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(2)).await;
             if is_it(self.status().leader) {
+                // Count the change before the client learns of it, not at the next tick.
+                report::leader(&self.0);
                 return true;
             }
         }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use quorate_member::Applied;
+use quorate_member::{Applied, Engine};
 use quorate_store::{Action, Change, KeyKind, Revision, Store, V2Event, tree};
 
 use super::Shared;
@@ -33,6 +33,14 @@ impl Shared {
         self.identities.follow(store.auth());
         let is_incomplete = store.is_incomplete();
         self.is_incomplete.store(is_incomplete, Ordering::Relaxed);
+        self.space.follow(store);
+    }
+
+    /// Updates [`crate::Node::purged`].
+    pub(super) fn publish_purge(&self, engine: &Engine) {
+        if *self.is_purged.borrow() != engine.is_purged() {
+            self.is_purged.send_replace(engine.is_purged());
+        }
     }
 
     /// Makes all watchers look for changes from this revision on.

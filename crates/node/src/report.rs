@@ -17,7 +17,9 @@ pub(super) fn late_tick(shared: &Shared, since: Duration) {
 }
 
 pub(super) fn leader(shared: &Shared) {
-    let leader = shared.engine().replica().status().leader;
+    // Keep the lock, so that two threads do not record their leaders in the wrong order.
+    let engine = shared.engine();
+    let leader = engine.replica().status().leader;
     let election = shared.config.election_timeout;
     if shared.leadership.note(leader, Instant::now(), election) {
         shared.metrics.leader_changes.increment();

@@ -5,14 +5,19 @@
 //! [`Upkeep`]: quorate_member::Upkeep
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use quorate_log::ReserveState;
 use quorate_member::StateLimits;
 use quorate_store::command::Body;
 use quorate_store::{AlarmKind, Outcome, Refusal, Requester, Store};
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::{Node, Unavailable};
+
+/// How long a refused write waits for its alarm. A member proposes at most one alarm per second.
+const ALARM_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Available space, and the writes that were refused since [`Space::take`].
 #[derive(Debug)]
@@ -24,6 +29,8 @@ pub(super) struct Space {
     pub(super) reserve: watch::Receiver<Option<ReserveState>>,
     refused_for_quota: AtomicU64,
     refused_for_disk: AtomicBool,
+    /// Whether the state had a NOSPACE alarm when it last changed.
+    has_alarm: watch::Sender<bool>,
 }
 
 impl Space {
@@ -38,6 +45,15 @@ impl Space {
             reserve,
             refused_for_quota: AtomicU64::new(0),
             refused_for_disk: AtomicBool::new(false),
+            has_alarm: watch::Sender::new(false),
+        }
+    }
+
+    /// Wakes the requests that wait for the alarm.
+    pub(super) fn follow(&self, store: &Store) {
+        let has_alarm = store.is_raised(AlarmKind::NoSpace);
+        if *self.has_alarm.borrow() != has_alarm {
+            self.has_alarm.send_replace(has_alarm);
         }
     }
 
@@ -67,7 +83,8 @@ impl Space {
 }
 
 impl Node {
-    /// Refuses a write for which there is no space, and triggers the alarm.
+    /// Refuses a write for which there is no space. As in etcd, the alarm is raised before the
+    /// client gets the error.
     pub(super) async fn refuse_for_space(
         &self,
         body: &Body,
@@ -91,20 +108,22 @@ impl Node {
         }
         // Another member may have told a client that there is space again.
         self.read_index().await?;
-        let machine = self.machine();
-        let store = machine.store();
-        let (is_over, is_raised, is_short) = check(store);
+        let mut has_alarm = space.has_alarm.subscribe();
+        let (is_over, is_raised, is_short) = check(self.machine().store());
         if !is_over && !is_raised && !is_short {
             return Ok(None);
         }
-        if !is_raised {
+        if !is_raised && (is_short || space.limits.fits_quota(bytes)) {
             let over = if is_over { bytes } else { 0 };
             space.refused_for_quota.fetch_max(over, Relaxed);
             space.refused_for_disk.fetch_or(is_short, Relaxed);
             self.0.wake.notify_one();
+            // The write is refused even if the alarm cannot be logged.
+            let raised = async { has_alarm.wait_for(|has_alarm| *has_alarm).await.is_ok() };
+            let _ = timeout(ALARM_TIMEOUT, raised).await;
         }
         Ok(Some(Outcome {
-            revision: store.revision(),
+            revision: self.machine().store().revision(),
             result: Err(Refusal::NoSpace),
         }))
     }

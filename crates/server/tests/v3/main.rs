@@ -19,4 +19,5 @@ mod recorded;
 mod snapshot;
 mod streams;
 mod users;
+mod visibility;
 mod wire;
