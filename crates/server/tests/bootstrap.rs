@@ -81,7 +81,8 @@ impl Running {
 async fn start(line: &str) -> oneshot::Sender<()> {
     let (stop, stopped) = oneshot::channel::<()>();
     let (ready, started) = oneshot::channel();
-    let settings = settings(line);
+    let mut settings = settings(line);
+    settings.client_threads = ports::CLIENT_THREADS;
     tokio::spawn(async move {
         let stopped = async { drop(stopped.await) };
         let served = serve::run(&settings, stopped, |_| {

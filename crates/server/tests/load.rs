@@ -34,6 +34,7 @@ fn with_member(test: impl FnOnce(u16, &dyn Fn() -> i64)) {
     let mut config = Config {
         listen_client_urls: vec![urls],
         listen_peer_urls: vec![listen(peer)],
+        client_threads: crate::ports::CLIENT_THREADS,
         ..Config::default()
     };
     config.member.data_dir = directory.path().join("data");

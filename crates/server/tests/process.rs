@@ -44,6 +44,7 @@ fn start(directory: &std::path::Path, port: u16, out: Stdio, log: Stdio) -> Chil
             &client,
         ])
         .args(["--listen-peer-urls", &peer])
+        .arg(format!("--client-threads={}", ports::CLIENT_THREADS))
         .stdout(out)
         .stderr(log);
     command.spawn().expect("the binary")

@@ -137,6 +137,7 @@ impl Member {
                 "--listen-peer-urls=http://127.0.0.1:{}",
                 ports::free_port()
             ))
+            .arg(format!("--client-threads={}", ports::CLIENT_THREADS))
             .arg("--enable-distributed-tracing")
             .arg(format!(
                 "--distributed-tracing-address=127.0.0.1:{collector}"

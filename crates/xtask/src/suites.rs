@@ -1,7 +1,9 @@
 //! The list of suites.
 
+use std::env;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -89,6 +91,9 @@ pub(crate) const SUITES: &[Suite] = &[
         "The packages are installed, upgraded and removed in clean systems, and the guide's commands work there."),
 ];
 
+/// Suites use client threads also on small machines, unless this variable is set already.
+const CLIENT_THREADS: &str = "ETCD_CLIENT_THREADS";
+
 /// Exit code of a skipped suite, as in automake.
 pub(crate) const SKIPPED: u8 = 77;
 
@@ -115,6 +120,14 @@ impl Suite {
 
     /// Runs the suite in this process. The last line of its output is the summary, or the reason for skipping it.
     pub(crate) fn run(&self, server: &Path) -> Result<ExitCode> {
+        if self.needs_server() && env::var_os(CLIENT_THREADS).is_none() {
+            // Servers inherit the variable, including those that a client's own tests start.
+            let mut command = Command::new(env::current_exe()?);
+            command
+                .args(env::args_os().skip(1))
+                .env(CLIENT_THREADS, "2");
+            return Err(command.exec().into());
+        }
         // Some suites start the server in another directory.
         match (self.run)(&std::path::absolute(server)?) {
             Err(error) if error.is::<Skipped>() => {

@@ -54,6 +54,7 @@ impl Member {
             listen_client_urls: vec![client],
             listen_peer_urls: vec![peer],
             listen_metrics_urls: vec![metrics],
+            client_threads: crate::ports::CLIENT_THREADS,
             ..Config::default()
         };
         config.member.data_dir = directory.path().join("member");

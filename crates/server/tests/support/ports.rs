@@ -1,8 +1,11 @@
-//! Addresses of in-process members.
+//! Addresses and client threads of the members that tests start.
 
 use quorate_net::{ListenUrl, Url};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicU32, Ordering};
+
+/// Tests use client threads also on small machines: only then can a request overtake the driver.
+pub(crate) const CLIENT_THREADS: usize = 2;
 
 /// The range of ports for tests, below the ephemeral range.
 const FIRST: u32 = 20_000;

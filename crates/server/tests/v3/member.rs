@@ -48,6 +48,7 @@ impl Member {
         let mut config = Config {
             listen_client_urls: vec![client],
             listen_peer_urls: vec![listen(peer)],
+            client_threads: crate::ports::CLIENT_THREADS,
             ..Config::default()
         };
         config.member.data_dir = scratch().join(name);
