@@ -193,7 +193,7 @@ pub enum Renewal {
         /// Its TTL in seconds.
         ttl_s: i64,
     },
-    /// The renewal must be logged: propose a `LeaseRenew`.
+    /// The renewal must be logged: propose a `LeaseRenew` or a `LeaseRenewBatch`.
     ByLog,
     /// The lease has expired or never existed.
     Unknown,

@@ -7,7 +7,7 @@
 //! LEASECLOCK-1: A lease whose expiration time is logged, or being logged, is renewed only through the log.
 //! LEASECLOCK-2: While an entry that ends or renews a lease is in flight, the lease does not expire.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_store::{ClusterTime, LeaseTime};
 
@@ -25,6 +25,8 @@ pub(crate) struct LeaseClocks {
     /// Leases that are ended or renewed by an entry in flight, and the index of the last such entry. They may
     /// not be granted yet.
     in_flight: BTreeMap<i64, u64>,
+    /// The same entries as (index, lease), in the order of the log.
+    entries: VecDeque<(u64, i64)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -113,9 +115,13 @@ impl LeaseClocks {
 
     /// Processes the lease events of applied entries up to `index`.
     pub(crate) fn applied(&mut self, index: u64, events: &[LeaseEvent], now: ClusterTime) {
-        let in_flight = std::mem::take(&mut self.in_flight).into_iter();
-        let (decided, in_flight) = in_flight.partition::<BTreeMap<_, _>, _>(|(_, at)| *at <= index);
-        self.in_flight = in_flight;
+        let mut decided = Vec::new();
+        while let Some((at, id)) = self.entries.pop_front_if(|(at, _)| *at <= index) {
+            if self.in_flight.get(&id) == Some(&at) {
+                self.in_flight.remove(&id);
+                decided.push(id);
+            }
+        }
         for event in events {
             match *event {
                 LeaseEvent::Granted { id, ttl_s } => self.grant(id, ttl_s, now),
@@ -137,7 +143,7 @@ impl LeaseClocks {
             }
         }
         // Refused commands cause no event: their leases can expire again.
-        for id in decided.into_keys() {
+        for id in decided {
             self.change(id, |lease| {
                 if lease.stage == Stage::InFlight {
                     lease.stage = Stage::Logged;
@@ -176,6 +182,7 @@ impl LeaseClocks {
     /// This member became leader: its entries in flight from an earlier term no longer count.
     pub(crate) fn begin_term(&mut self) {
         self.in_flight.clear();
+        self.entries.clear();
     }
 
     /// This member leads, and has applied all entries of earlier leaders. A lease without a logged expiration
@@ -262,7 +269,15 @@ impl LeaseClocks {
     /// Notes that entry `index`, which ends or renews a lease, is in flight (LEASECLOCK-2).
     pub(crate) fn note_in_flight(&mut self, id: i64, index: u64) {
         self.in_flight.insert(id, index);
+        self.entries.push_back((index, id));
         self.change(id, |lease| lease.stage = Stage::InFlight);
+    }
+
+    /// Whether an entry up to `index` that is not applied yet ends or renews the lease.
+    pub(crate) fn is_changed_up_to(&self, id: i64, index: u64) -> bool {
+        let entries = self.entries.iter().take_while(|(at, _)| *at <= index);
+        self.in_flight.contains_key(&id)
+            && entries.map(|(_, lease)| *lease).any(|lease| lease == id)
     }
 
     /// Ids, earliest expiration first.
@@ -335,5 +350,18 @@ mod tests {
         // The renewal was refused.
         clocks.applied(5, &[], late);
         assert_eq!(clocks.take_expired(late, 9), [ID]);
+    }
+
+    #[test]
+    fn committed_renewal_counts_until_it_is_applied() {
+        let mut clocks = granted();
+        clocks.note_in_flight(ID, 5);
+        clocks.note_in_flight(ID, 7);
+        assert!(!clocks.is_changed_up_to(ID, 4));
+        assert!(clocks.is_changed_up_to(ID, 5));
+        assert!(!clocks.is_changed_up_to(ID + 1, 5));
+        clocks.applied(5, &[LeaseEvent::Renewed { id: ID }], ClusterTime(0));
+        assert!(!clocks.is_changed_up_to(ID, 6));
+        assert_eq!(clocks.renew(ID, ClusterTime(0)), Renewal::ByLog);
     }
 }

@@ -118,6 +118,9 @@ impl LeaseEvent {
                 ttl_s: *ttl_s,
             }],
             Body::LeaseRenew { id } => vec![Self::Renewed { id: *id }],
+            Body::LeaseRenewBatch { ids } => {
+                ids.iter().map(|id| Self::Renewed { id: *id }).collect()
+            }
             Body::LeaseRevoke { id } => vec![Self::Ended { id: *id }],
             Body::LeaseEnds { leases } => {
                 let noted = |(id, ends): &(i64, ClusterTime)| Self::Noted {

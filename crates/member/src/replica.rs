@@ -289,6 +289,12 @@ impl Replica {
         Some(LeaseAnswer { left_ms, ttl_s })
     }
 
+    /// Whether a committed entry that ends or renews a lease is not applied yet. Followers may have
+    /// acknowledged it to their clients already. Valid only on the leader.
+    pub fn is_lease_outdated(&self, lease: i64) -> bool {
+        self.leases.is_changed_up_to(lease, self.core.committed())
+    }
+
     /// All leases, earliest expiration first.
     pub fn leases_by_end(&self) -> Vec<i64> {
         self.leases.by_end()

@@ -79,6 +79,9 @@ pub const MAX_WAITING: usize = 100_000;
 /// member's disk has run out of space.
 const MAX_WAITING_BYTES: usize = 64 << 20;
 
+/// Maximum number of leases for one call of [`Node::renew`].
+pub const MAX_RENEWALS: usize = 1024;
+
 /// Longest answer to a transaction or a deletion, in bytes (approximate).
 pub const MAX_RESPONSE_BYTES: u64 = 256 << 20;
 

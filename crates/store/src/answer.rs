@@ -19,6 +19,7 @@ impl Store {
             | Body::LeaseGrant { .. }
             | Body::LeaseRevoke { .. }
             | Body::LeaseRenew { .. }
+            | Body::LeaseRenewBatch { .. }
             | Body::LeaseEnds { .. }
             | Body::Alarm { .. }
             | Body::Expire

@@ -65,6 +65,8 @@ pub enum Reply {
         /// Time to live in seconds.
         ttl_s: i64,
     },
+    /// The reply to a batch of renewals: each lease's TTL in seconds, `None` if it does not exist.
+    LeasesRenewed(Vec<Option<i64>>),
     /// The alarm raised or cleared, if any.
     Alarm(Option<Alarm>),
     /// The reply to a v2 write.
@@ -151,6 +153,7 @@ impl Store {
             Body::LeaseGrant { id, ttl_s } => self.grant(id, ttl_s),
             Body::LeaseRevoke { id } => self.revoke(id, batch),
             Body::LeaseRenew { id } => self.renew_lease(id),
+            Body::LeaseRenewBatch { ids } => Ok(self.renew_leases(&ids)),
             Body::LeaseEnds { leases } => {
                 for (id, ends) in leases {
                     // The lease may no longer exist.
@@ -313,5 +316,13 @@ impl Store {
         let ttl_s = self.set_lease_end(id, None);
         let ttl_s = ttl_s.ok_or(Refusal::LeaseNotFound { id })?;
         Ok(Reply::LeaseRenewed { ttl_s })
+    }
+
+    fn renew_leases(&mut self, ids: &[i64]) -> Reply {
+        let ttls = ids.iter().map(|id| match self.renew_lease(*id) {
+            Ok(Reply::LeaseRenewed { ttl_s }) => Some(ttl_s),
+            Ok(_) | Err(_) => None,
+        });
+        Reply::LeasesRenewed(ttls.collect())
     }
 }

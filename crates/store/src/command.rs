@@ -76,6 +76,11 @@ pub enum Body {
         /// The lease.
         id: i64,
     },
+    /// [`Self::LeaseRenew`] of several leases. Those that do not exist are skipped.
+    LeaseRenewBatch {
+        /// The leases.
+        ids: Vec<i64>,
+    },
     /// Logs when leases end that were not renewed recently, so that the next leader knows it.
     LeaseEnds {
         /// For each lease its id, and the cluster time at which it ends unless it is renewed.

@@ -80,6 +80,7 @@ impl Store {
             Body::Txn(txn) => rights.may_txn(txn, &may_lease),
             Body::LeaseGrant { .. } => true,
             Body::LeaseRevoke { id } | Body::LeaseRenew { id } => may_lease(*id),
+            Body::LeaseRenewBatch { ids } => ids.iter().copied().all(may_lease),
             Body::Tree(request) => self.may_write_tree(rights, request),
             Body::Compact { .. }
             | Body::LeaseEnds { .. }

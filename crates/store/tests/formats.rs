@@ -43,7 +43,9 @@ fn commands_have_their_bytes() {
     let changes = user_changes().into_iter();
     newer.extend(changes.map(|(name, change)| (name, Body::Auth(change))));
     commands_are(Golden::open("golden_v2/commands"), newer);
-    commands_are(Golden::open("golden_v3/commands"), mirror_bodies());
+    let mut newest = mirror_bodies();
+    newest.push(("renew leases", Body::LeaseRenewBatch { ids: vec![7, id] }));
+    commands_are(Golden::open("golden_v3/commands"), newest);
 }
 
 fn commands_are(mut golden: Golden, bodies: Vec<(&'static str, Body)>) {

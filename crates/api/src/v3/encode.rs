@@ -67,6 +67,7 @@ fn response_op(at: Revision, reply: Reply) -> pb::ResponseOp {
         | Reply::LeaseGranted { .. }
         | Reply::LeaseRevoked
         | Reply::LeaseRenewed { .. }
+        | Reply::LeasesRenewed(_)
         | Reply::Tree(_)
         | Reply::Auth(_)
         | Reply::Done => None, // No operation of a txn is answered so.

@@ -1,11 +1,12 @@
 //! The Lease service.
 
-use std::future::poll_fn;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Poll;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use prost::Message;
 use quorate_member::LeaseAnswer;
 use quorate_proto::etcdserverpb::{
@@ -19,7 +20,11 @@ use tonic::Status;
 use super::messages::{self, Messages, Responses};
 use super::unary::{decode, framed};
 use super::{Api, encode, limits, status};
+use quorate_node::MAX_RENEWALS;
 use quorate_node::auth::Caller;
+
+/// Batches of one keepalive stream that may wait for the leader or the log at the same time.
+const BATCHES_IN_FLIGHT: usize = 4;
 
 impl Api {
     /// Executes a unary call of the Lease service.
@@ -135,34 +140,61 @@ impl Api {
     }
 
     /// Renews leases at the client's requests, until the client closes its side of the stream.
+    /// Requests that have arrived together are one batch, so a late renewal does not wait for the
+    /// log entries of all renewals before it. Responses keep the order of the requests.
     pub(super) fn keep_alives(
         &self,
         caller: Caller,
         requests: Messages<LeaseKeepAliveRequest>,
     ) -> Responses {
-        let start = (self.clone(), caller, requests);
-        messages::framed(stream::try_unfold(start, |mut state| async move {
-            let (api, caller, requests) = &mut state;
-            let Some(request) = poll_fn(|context| requests.poll_next(context)).await else {
-                return Ok(None);
-            };
-            let response = api.keep_alive(caller, request?.id).await?;
-            Ok(Some((response, state)))
-        }))
+        let context = Arc::new((self.clone(), caller));
+        let batches = keep_alive_batches(requests).map(move |ids| {
+            let context = context.clone();
+            async move {
+                let (api, caller) = &*context;
+                let (mut ids, mut error) = (ids?, None);
+                if let Err((position, status)) = api.permit_renewals(caller, &ids).await {
+                    if position == 0 {
+                        return Err(status);
+                    }
+                    ids.truncate(position);
+                    error = Some(Err(status));
+                }
+                Ok(stream::iter(api.renew(ids).await?.map(Ok).chain(error)))
+            }
+        });
+        messages::framed(batches.buffered(BATCHES_IN_FLIGHT).try_flatten())
     }
 
-    async fn keep_alive(&self, caller: &Caller, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
-        let requester = self.requester(caller).await?;
-        self.refuse_in_mirror()?;
-        self.permit(&requester, |store, rights| {
-            let lease = store.leases().get(&id);
-            lease.is_none_or(|lease| rights.may_write_lease(lease))
-        })
-        .await?;
+    /// The error has the position of the first lease that the caller may not renew.
+    async fn permit_renewals(&self, caller: &Caller, ids: &[i64]) -> Result<(), (usize, Status)> {
+        let requester = self.requester(caller).await.map_err(|status| (0, status))?;
+        self.refuse_in_mirror().map_err(|status| (0, status))?;
+        if !self.node.identities().is_enabled() {
+            return Ok(());
+        }
+        for (position, id) in ids.iter().enumerate() {
+            let permitted = self.permit(&requester, |store, rights| {
+                let lease = store.leases().get(id);
+                lease.is_none_or(|lease| rights.may_write_lease(lease))
+            });
+            permitted.await.map_err(|status| (position, status))?;
+            // A lease may have very many keys.
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(())
+    }
+
+    async fn renew(
+        &self,
+        ids: Vec<i64>,
+    ) -> Result<impl Iterator<Item = LeaseKeepAliveResponse> + use<>, Status> {
         let header = Some(self.header(self.revision()));
-        let renewed = self.node.renew(id).await.map_err(status::unavailable)?;
-        let ttl = renewed.unwrap_or(0);
-        Ok(LeaseKeepAliveResponse { header, id, ttl })
+        let ttls = self.node.renew(&ids).await.map_err(status::unavailable)?;
+        Ok(ids.into_iter().zip(ttls).map(move |(id, ttl_s)| {
+            let ttl = ttl_s.unwrap_or(0);
+            LeaseKeepAliveResponse { header, id, ttl }
+        }))
     }
 
     /// Minimum TTL in seconds, so that a change of leader does not end a lease early.
@@ -170,6 +202,29 @@ impl Api {
         let ms = self.node.config().election_timeout.as_millis() * 3 / 2;
         i64::try_from(ms.div_ceil(1_000)).unwrap_or(i64::MAX)
     }
+}
+
+/// The lease ids of the requests that have arrived, without waiting for more. An error is the last
+/// item.
+fn keep_alive_batches(
+    mut requests: Messages<LeaseKeepAliveRequest>,
+) -> impl Stream<Item = Result<Vec<i64>, Status>> {
+    let (mut has_ended, mut error) = (false, None);
+    stream::poll_fn(move |context| {
+        let mut ids = Vec::new();
+        while !has_ended && ids.len() < MAX_RENEWALS {
+            match requests.poll_next(context) {
+                Poll::Ready(Some(Ok(request))) => ids.push(request.id),
+                Poll::Ready(last) => (has_ended, error) = (true, last.and_then(Result::err)),
+                Poll::Pending => break,
+            }
+        }
+        match (ids.is_empty(), has_ended) {
+            (false, _) => Poll::Ready(Some(Ok(ids))),
+            (true, true) => Poll::Ready(error.take().map(Err)),
+            (true, false) => Poll::Pending,
+        }
+    })
 }
 
 /// Generates lease ids: the upper 16 bits of the member id, then a counter that starts at the current time.

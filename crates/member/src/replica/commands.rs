@@ -68,7 +68,7 @@ impl Replica {
             .members
             .iter()
             .filter(|member| member.id != self.member);
-        format <= self.format || draft.lease().is_none() && others.all(|member| reads(&member.id))
+        format <= self.format || draft.leases().is_empty() && others.all(|member| reads(&member.id))
     }
 
     /// Reports that a command is not in the log to the member that sent it.
@@ -134,7 +134,7 @@ impl Replica {
         // The last index of each member's commands.
         let mut origins = BTreeMap::new();
         for (index, draft) in (self.core.last_index() + 1..).zip(&batch) {
-            leases.extend(draft.lease().map(|id| (id, index)));
+            leases.extend(draft.leases().iter().map(|id| (*id, index)));
             if self.core.batching.is_enabled() {
                 origins.insert(draft.id().member, index);
             }

@@ -43,11 +43,11 @@ impl Apply<'_> {
             Body::LeaseGrant { id, ttl_s } => self.grant(*id, *ttl_s)?,
             Body::LeaseRevoke { id } => self.revoke(*id)?,
             Body::LeaseRenew { id } => {
-                let lease = self.model.leases.get_mut(id);
-                let lease = lease.ok_or(Refusal::LeaseNotFound { id: *id })?;
-                lease.renewed(self.times.now);
-                lease.logged = None;
-                Reply::LeaseRenewed { ttl_s: lease.ttl_s }
+                let ttl_s = self.renew(*id).ok_or(Refusal::LeaseNotFound { id: *id })?;
+                Reply::LeaseRenewed { ttl_s }
+            }
+            Body::LeaseRenewBatch { ids } => {
+                Reply::LeasesRenewed(ids.iter().map(|id| self.renew(*id)).collect())
             }
             Body::LeaseEnds { leases } => {
                 for (id, ends) in leases {
@@ -90,6 +90,7 @@ impl Apply<'_> {
         let only_frees = match body {
             Body::LeaseRevoke { .. }
             | Body::LeaseRenew { .. }
+            | Body::LeaseRenewBatch { .. }
             | Body::LeaseEnds { .. }
             | Body::Alarm { .. }
             | Body::Expire
@@ -220,6 +221,13 @@ impl Apply<'_> {
         lease.renewed(self.times.now);
         self.model.leases.insert(id, lease);
         Ok(Reply::LeaseGranted { id, ttl_s })
+    }
+
+    fn renew(&mut self, id: i64) -> Option<i64> {
+        let lease = self.model.leases.get_mut(&id)?;
+        lease.renewed(self.times.now);
+        lease.logged = None;
+        Some(lease.ttl_s)
     }
 
     fn revoke(&mut self, id: i64) -> Result<Reply, Refusal> {

@@ -122,6 +122,7 @@ impl Users {
             Body::Txn(txn) => rights.may_txn(txn),
             Body::LeaseGrant { .. } => true,
             Body::LeaseRevoke { id } | Body::LeaseRenew { id } => rights.may_end_lease(*id),
+            Body::LeaseRenewBatch { ids } => ids.iter().all(|id| rights.may_end_lease(*id)),
             _ => false,
         };
         is_permitted.then_some(()).ok_or(Refusal::Denied)

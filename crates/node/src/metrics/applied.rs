@@ -10,7 +10,7 @@ use super::{LastLong, StepBounds, StepTimes};
 
 /// API version and name of each kind of command, by its number in docs/formats/command.md. The names are those of
 /// etcd's `etcd_server_apply_duration_seconds`, where it has such a command.
-const KINDS: [(&str, &str); 16] = [
+const KINDS: [(&str, &str); 18] = [
     ("", ""),
     ("v3", "Put"),
     ("v3", "DeleteRange"),
@@ -27,6 +27,8 @@ const KINDS: [(&str, &str); 16] = [
     ("v3", "LeaseRenew"),
     ("v3", "LeaseCheckpoint"),
     ("v3", "Auth"),
+    ("v3", "Mirror"),
+    ("v3", "LeaseRenewBatch"),
 ];
 
 /// Applied v3 commands, and expired leases.

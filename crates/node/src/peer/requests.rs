@@ -6,6 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use quorate_member::{LeaseAnswer, NotDone, Renewal};
 use quorate_store::codec::{DecodeError, Read, Write};
 use quorate_store::{Body, CorruptValue, Reply, Requester, Revision};
@@ -13,7 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{REQUEST, RESPONSE};
-use crate::{Node, TIMED_OUT, Unavailable};
+use crate::{MAX_RENEWALS, Node, TIMED_OUT, Unavailable};
 
 /// Requests that wait for an answer.
 #[derive(Default)]
@@ -29,6 +30,9 @@ const RENEW: u8 = 1;
 const LEFT: u8 = 2;
 const VALUE: u8 = 3;
 const STATUS: u8 = 4;
+
+/// Time between two requests to a leader that has not applied the grant of a lease yet.
+const LEADER_LAG_PAUSE: Duration = Duration::from_millis(5);
 
 impl PeerRequests {
     fn pending(&self) -> MutexGuard<'_, Pending> {
@@ -58,28 +62,36 @@ impl Drop for PendingRequest<'_> {
 }
 
 impl Node {
-    /// Renews a lease. Returns its TTL in seconds; `None` if it is unknown or expired.
+    /// Renews leases, with at most one request to the leader and one log entry. Returns the TTL of
+    /// each in seconds; `None` if it is unknown or expired.
     ///
     /// # Errors
     /// [`Unavailable::NoLeader`], [`Unavailable::TimedOut`]; those of [`Self::propose`].
-    pub async fn renew(&self, lease: i64) -> Result<Option<i64>, Unavailable> {
-        let renewal = match self.renew_here(lease) {
-            Some(renewal) => renewal,
-            None => decode_renewal(self.ask_leader(RENEW, lease).await?)?,
+    pub async fn renew(&self, leases: &[i64]) -> Result<Vec<Option<i64>>, Unavailable> {
+        let renewals = match self.renew_here(leases) {
+            Some(renewals) => renewals,
+            None => decode_renewals(self.ask_leader(RENEW, leases).await?, leases.len())?,
         };
-        let renewed = match renewal {
-            Renewal::Done { ttl_s } => Some(ttl_s),
-            Renewal::ByLog => self.renew_by_log(lease).await?,
-            // This member may have applied the grant before the leader did.
-            Renewal::Unknown if self.machine().store().leases().contains_key(&lease) => {
-                self.renew_by_log(lease).await?
+        let mut ttls = vec![None; leases.len()];
+        let (mut late, mut unknown) = (Vec::new(), Vec::new());
+        for (position, renewal) in renewals.into_iter().enumerate() {
+            match renewal {
+                Renewal::Done { ttl_s } => ttls[position] = Some(ttl_s),
+                Renewal::Unknown if !self.has_lease(leases[position]) => unknown.push(position),
+                // This member may have applied the grant before the leader did.
+                Renewal::ByLog | Renewal::Unknown => late.push(position),
             }
-            Renewal::Unknown => None,
-        };
-        if renewed.is_some() {
-            self.0.metrics.leases_renewed.increment();
         }
-        Ok(renewed)
+        self.renew_by_log(leases, &late, &mut ttls).await?;
+        if !unknown.is_empty() {
+            // So may a third member, which has then acknowledged the grant.
+            self.read_index().await?;
+            unknown.retain(|position| self.has_lease(leases[*position]));
+            self.renew_by_log(leases, &unknown, &mut ttls).await?;
+        }
+        let renewed = ttls.iter().flatten().count();
+        self.0.metrics.leases_renewed.add(renewed as u64);
+        Ok(ttls)
     }
 
     /// The remaining time of a lease; `None` if it is unknown.
@@ -87,58 +99,92 @@ impl Node {
     /// # Errors
     /// [`Unavailable::NoLeader`], [`Unavailable::TimedOut`].
     pub async fn lease_left(&self, lease: i64) -> Result<Option<LeaseAnswer>, Unavailable> {
-        if let Some(left) = self.lease_left_here(lease) {
-            return Ok(left);
+        let deadline = Instant::from_std(self.0.deadline());
+        while Instant::now() < deadline {
+            let left = match self.lease_left_here(lease) {
+                Some(left) => left,
+                None => decode_left(self.ask_leader(LEFT, &[lease]).await?)?,
+            };
+            if left.is_some() {
+                return Ok(left);
+            }
+            // If the leader's disk is slow, followers acknowledge a grant before it applies that.
+            self.read_index().await?;
+            if !self.has_lease(lease) {
+                return Ok(None);
+            }
+            tokio::time::sleep(LEADER_LAG_PAUSE).await;
         }
-        let mut read = Read::new(self.ask_leader(LEFT, lease).await?);
-        let mut decode = || match read.bool()? {
-            true => Ok(Some(LeaseAnswer {
-                left_ms: read.u64()?,
-                ttl_s: read.i64()?,
-            })),
-            false => Ok(None),
-        };
-        // A malformed answer counts as a timeout.
-        decode().map_err(|_: DecodeError| TIMED_OUT)
+        Err(TIMED_OUT)
     }
 
-    /// Renews a lease through the log. The caller has checked permissions.
-    async fn renew_by_log(&self, id: i64) -> Result<Option<i64>, Unavailable> {
-        let outcome = match self
-            .propose(&Requester::Member, Body::LeaseRenew { id })
-            .await
-        {
+    fn has_lease(&self, lease: i64) -> bool {
+        self.machine().store().leases().contains_key(&lease)
+    }
+
+    /// Renews the leases at `positions` through the log, and sets their TTLs. The caller has
+    /// checked permissions.
+    async fn renew_by_log(
+        &self,
+        leases: &[i64],
+        positions: &[usize],
+        ttls: &mut [Option<i64>],
+    ) -> Result<(), Unavailable> {
+        if positions.is_empty() {
+            return Ok(());
+        }
+        let ids = || positions.iter().map(|position| leases[*position]);
+        let batch = Body::LeaseRenewBatch {
+            ids: ids().collect(),
+        };
+        // A renewal never raises the format of the log. Single entries still share a sync.
+        let commands = match positions.len() > 1 && batch.format() <= self.machine().format() {
+            true => vec![batch],
+            false => ids().map(|id| Body::LeaseRenew { id }).collect(),
+        };
+        let proposals = commands.into_iter().map(|body| self.propose_renewal(body));
+        let renewed = try_join_all(proposals).await?;
+        for (position, ttl_s) in positions.iter().zip(renewed.into_iter().flatten()) {
+            ttls[*position] = ttl_s;
+        }
+        Ok(())
+    }
+
+    async fn propose_renewal(&self, body: Body) -> Result<Vec<Option<i64>>, Unavailable> {
+        let outcome = match self.propose(&Requester::Member, body).await {
             // Not all members support this command yet, so the lease is not renewed.
-            Err(Unavailable::NotDone(NotDone::NotUnderstood)) => return Ok(None),
+            Err(Unavailable::NotDone(NotDone::NotUnderstood)) => return Ok(vec![None]),
             outcome => outcome?,
         };
         Ok(match outcome.result {
-            Ok(Reply::LeaseRenewed { ttl_s }) => Some(ttl_s),
+            Ok(Reply::LeasesRenewed(ttls)) => ttls,
+            Ok(Reply::LeaseRenewed { ttl_s }) => vec![Some(ttl_s)],
             // This command is refused only if the lease no longer exists.
-            Ok(_) | Err(_) => None,
+            Ok(_) | Err(_) => vec![None],
         })
     }
 
     /// `None` if this member is not the leader.
-    fn renew_here(&self, lease: i64) -> Option<Renewal> {
+    fn renew_here(&self, leases: &[i64]) -> Option<Vec<Renewal>> {
         let (mut engine, now) = (self.0.engine(), self.0.now());
-        let leads = engine.replica().leads_at(now);
-        leads.then(|| engine.replica_mut().renew(now, lease))
+        let replica = engine.replica_mut();
+        let leads = replica.leads_at(now);
+        leads.then(|| leases.iter().map(|id| replica.renew(now, *id)).collect())
     }
 
+    /// `None` if this member is not the leader, or must first apply a change of the lease.
     fn lease_left_here(&self, lease: i64) -> Option<Option<LeaseAnswer>> {
         let (engine, now) = (self.0.engine(), self.0.now());
         let replica = engine.replica();
-        replica
-            .leads_at(now)
-            .then(|| replica.lease_left(now, lease))
+        let is_current = replica.leads_at(now) && !replica.is_lease_outdated(lease);
+        is_current.then(|| replica.lease_left(now, lease))
     }
 
     /// Asks the leader, and repeats the request until an answer arrives or the request times out. The leader may change
     /// in the meantime.
-    async fn ask_leader(&self, kind: u8, lease: i64) -> Result<Bytes, Unavailable> {
+    async fn ask_leader(&self, kind: u8, leases: &[i64]) -> Result<Bytes, Unavailable> {
         let mut request = Vec::new();
-        request.i64(lease);
+        leases.iter().for_each(|lease| request.i64(*lease));
         let deadline = Instant::from_std(self.0.deadline());
         let pause = self.config().heartbeat_interval;
         loop {
@@ -160,7 +206,7 @@ impl Node {
             }
             tokio::time::sleep(pause).await;
             // This member may be the leader by now.
-            if let Some(answer) = self.answer_here(kind, lease) {
+            if let Some(answer) = self.answer_here(kind, leases) {
                 return Ok(answer);
             }
         }
@@ -212,10 +258,10 @@ impl Node {
     }
 
     /// The answer to a request; `None` if this member is not the leader, or for an unknown kind.
-    fn answer_here(&self, kind: u8, lease: i64) -> Option<Bytes> {
+    fn answer_here(&self, kind: u8, leases: &[i64]) -> Option<Bytes> {
         match kind {
-            RENEW => self.renew_here(lease).map(encode_renewal),
-            LEFT => self.lease_left_here(lease).map(encode_left),
+            RENEW => self.renew_here(leases).map(encode_renewals),
+            LEFT => self.lease_left_here(*leases.first()?).map(encode_left),
             _ => None,
         }
     }
@@ -233,8 +279,8 @@ impl Node {
             let Ok((revision, key)) = asked else { return };
             self.intact_value(key, Revision::new(revision)).await
         } else {
-            let Ok(lease) = read.i64() else { return };
-            self.answer_here(kind, lease)
+            let leases = std::iter::from_fn(|| read.i64().ok()).take(MAX_RENEWALS);
+            self.answer_here(kind, &Vec::from_iter(leases))
         };
         let mut frame = Vec::new();
         frame.u64(number);
@@ -243,30 +289,46 @@ impl Node {
     }
 }
 
-fn encode_renewal(renewal: Renewal) -> Bytes {
+fn encode_renewals(renewals: Vec<Renewal>) -> Bytes {
     let mut out = Vec::new();
-    match renewal {
-        Renewal::Unknown => out.u8(0),
-        Renewal::Done { ttl_s } => {
-            out.u8(1);
-            out.i64(ttl_s);
+    for renewal in renewals {
+        match renewal {
+            Renewal::Unknown => out.u8(0),
+            Renewal::Done { ttl_s } => {
+                out.u8(1);
+                out.i64(ttl_s);
+            }
+            Renewal::ByLog => out.u8(2),
         }
-        Renewal::ByLog => out.u8(2),
     }
     out.into()
 }
 
-fn decode_renewal(answer: Bytes) -> Result<Renewal, Unavailable> {
-    let mut read = Read::new(answer);
-    let mut decoded = || {
-        Ok(match read.u8()? {
-            0 => Renewal::Unknown,
-            1 => Renewal::Done { ttl_s: read.i64()? },
-            2 => Renewal::ByLog,
-            _ => return Err(DecodeError::Bad("renewal")),
+/// Leases that the response omits are renewed through the log, which is always safe.
+fn decode_renewals(response: Bytes, count: usize) -> Result<Vec<Renewal>, Unavailable> {
+    let mut read = Read::new(response);
+    let renewals = (0..count).map(|_| {
+        Ok(match read.u8().ok() {
+            Some(0) => Renewal::Unknown,
+            Some(1) => Renewal::Done { ttl_s: read.i64()? },
+            Some(2) | None => Renewal::ByLog,
+            Some(_) => return Err(DecodeError::Bad("renewal")),
         })
+    });
+    renewals.collect::<Result<_, _>>().map_err(|_| TIMED_OUT)
+}
+
+fn decode_left(response: Bytes) -> Result<Option<LeaseAnswer>, Unavailable> {
+    let mut read = Read::new(response);
+    let mut decode = || match read.bool()? {
+        true => Ok(Some(LeaseAnswer {
+            left_ms: read.u64()?,
+            ttl_s: read.i64()?,
+        })),
+        false => Ok(None),
     };
-    decoded().map_err(|_| TIMED_OUT)
+    // A malformed response counts as a timeout.
+    decode().map_err(|_: DecodeError| TIMED_OUT)
 }
 
 fn encode_left(left: Option<LeaseAnswer>) -> Bytes {

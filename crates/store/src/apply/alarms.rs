@@ -46,6 +46,7 @@ fn writes(body: &Body) -> bool {
         | Body::Mirror(_) => true,
         Body::LeaseRevoke { .. }
         | Body::LeaseRenew { .. }
+        | Body::LeaseRenewBatch { .. }
         | Body::LeaseEnds { .. }
         | Body::Alarm { .. }
         | Body::Expire

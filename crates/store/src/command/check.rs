@@ -37,6 +37,7 @@ impl Body {
             | Self::LeaseGrant { .. }
             | Self::LeaseRevoke { .. }
             | Self::LeaseRenew { .. }
+            | Self::LeaseRenewBatch { .. }
             | Self::LeaseEnds { .. }
             | Self::Alarm { .. }
             | Self::Tree(_)

@@ -28,6 +28,7 @@ impl Body {
             | Self::Compact { .. }
             | Self::LeaseRevoke { .. }
             | Self::LeaseRenew { .. }
+            | Self::LeaseRenewBatch { .. }
             | Self::LeaseEnds { .. }
             | Self::Alarm { .. }
             | Self::Expire

@@ -29,7 +29,7 @@ pub(super) const MAX_DEPTH: usize = 128;
 #[derive(Debug)]
 pub struct Draft {
     bytes: Vec<u8>,
-    lease: Option<i64>,
+    leases: Vec<i64>,
 }
 
 impl Draft {
@@ -57,12 +57,13 @@ impl Draft {
     }
 
     fn with(bytes: Vec<u8>, body: &Body) -> Self {
-        let lease = match body {
-            Body::LeaseRevoke { id } | Body::LeaseRenew { id } => Some(*id),
-            _ => None,
+        let leases = match body {
+            Body::LeaseRevoke { id } | Body::LeaseRenew { id } => Vec::from([*id]),
+            Body::LeaseRenewBatch { ids } => ids.clone(),
+            _ => Vec::new(),
         };
         assert!(bytes.len() >= TIME_AT + 8, "COMMAND-1: no cluster time");
-        Self { bytes, lease }
+        Self { bytes, leases }
     }
 
     /// Decodes a command from another member, with or without its cluster time.
@@ -109,9 +110,9 @@ impl Draft {
         }
     }
 
-    /// The lease that it revokes or renews, if any.
-    pub fn lease(&self) -> Option<i64> {
-        self.lease
+    /// The leases that it revokes or renews.
+    pub fn leases(&self) -> &[i64] {
+        &self.leases
     }
 
     /// Length in bytes.
@@ -205,6 +206,7 @@ const LEASE_RENEW: u8 = 13;
 const LEASE_ENDS: u8 = 14;
 const AUTH: u8 = 15;
 const MIRROR: u8 = 16;
+const LEASE_RENEW_BATCH: u8 = 17;
 
 impl Body {
     fn kind(&self) -> u8 {
@@ -216,6 +218,7 @@ impl Body {
             Self::LeaseGrant { .. } => LEASE_GRANT,
             Self::LeaseRevoke { .. } => LEASE_REVOKE,
             Self::LeaseRenew { .. } => LEASE_RENEW,
+            Self::LeaseRenewBatch { .. } => LEASE_RENEW_BATCH,
             Self::LeaseEnds { .. } => LEASE_ENDS,
             Self::Alarm { .. } => ALARM,
             Self::Tree(_) => TREE,
@@ -231,7 +234,7 @@ impl Body {
     pub fn format(&self) -> u8 {
         match self {
             Self::LeaseRenew { .. } | Self::LeaseEnds { .. } | Self::Auth(_) => 2,
-            Self::Mirror(_) => 3,
+            Self::Mirror(_) | Self::LeaseRenewBatch { .. } => 3,
             _ => 1,
         }
     }
@@ -239,6 +242,7 @@ impl Body {
     fn size_hint(&self) -> usize {
         match self {
             Self::LeaseEnds { leases } => 4 + 16 * leases.len(),
+            Self::LeaseRenewBatch { ids } => 4 + 8 * ids.len(),
             Self::Put(put) => put.key.len() + put.value.bytes.len(),
             Self::Mirror(change) => change.size_hint(),
             _ => 64,
@@ -256,6 +260,10 @@ impl Body {
                 out.i64(*ttl_s);
             }
             Self::LeaseRevoke { id } | Self::LeaseRenew { id } => out.i64(*id),
+            Self::LeaseRenewBatch { ids } => {
+                out.count(ids.len());
+                ids.iter().for_each(|id| out.i64(*id));
+            }
             Self::LeaseEnds { leases } => {
                 out.count(leases.len());
                 for (id, ends) in leases {
@@ -293,6 +301,11 @@ impl Body {
             },
             LEASE_REVOKE => Self::LeaseRevoke { id: read.i64()? },
             LEASE_RENEW => Self::LeaseRenew { id: read.i64()? },
+            LEASE_RENEW_BATCH => {
+                let ids = (0..read.count()?).map(|_| read.i64());
+                let ids = ids.collect::<Result<_, _>>()?;
+                Self::LeaseRenewBatch { ids }
+            }
             LEASE_ENDS => {
                 let leases =
                     (0..read.count()?).map(|_| Ok((read.i64()?, ClusterTime(read.u64()?))));

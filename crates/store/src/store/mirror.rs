@@ -41,6 +41,7 @@ impl Store {
             | Body::LeaseGrant { .. }
             | Body::LeaseRevoke { .. }
             | Body::LeaseRenew { .. }
+| Body::LeaseRenewBatch { .. }
             | Body::Expire
             // Only changes by v2 have revisions.
             | Body::Auth(auth::Change::Tree(_))

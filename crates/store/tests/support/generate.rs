@@ -36,6 +36,9 @@ impl Generator<'_> {
             82..85 => Body::LeaseRevoke {
                 id: self.rng.pick(&LEASES),
             },
+            85 if self.revision % 2 == 0 => Body::LeaseRenewBatch {
+                ids: vec![self.rng.pick(&LEASES), LEASES[0]],
+            },
             85 => Body::LeaseRenew {
                 id: self.rng.pick(&LEASES),
             },

@@ -130,6 +130,7 @@ fn print(out: &mut String, indent: &str, revision: Revision, reply: &Reply) {
             ));
         }
         Reply::LeaseRenewed { ttl_s } => line(&format!("renew: revision {revision}, {ttl_s} s")),
+        Reply::LeasesRenewed(ttls) => line(&format!("renew: revision {revision}, {ttls:?}")),
         Reply::LeaseRevoked => line(&format!("revoke: revision {revision}")),
         Reply::Tree(reply) => line(&format!("tree: revision {revision}, {}", event(reply))),
         Reply::Alarm(alarm) => line(&format!("alarm: revision {revision}, {alarm:?}")),
