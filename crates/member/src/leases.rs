@@ -27,6 +27,8 @@ pub(crate) struct LeaseClocks {
     in_flight: BTreeMap<i64, u64>,
     /// The same entries as (index, lease), in the order of the log.
     entries: VecDeque<(u64, i64)>,
+    /// The last lease of a full round of revocations, until its revocation is applied.
+    round_end: Option<i64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -36,6 +38,8 @@ struct LeaseClock {
     /// Its expiration time according to the applied entries.
     logged: Option<ClusterTime>,
     stage: Stage,
+    /// Number of its keys when its expiration time was logged: an estimate of the work to end it.
+    keys: usize,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -92,7 +96,7 @@ impl LeaseClocks {
         for LeaseTime { id, ttl_s, ends } in leases {
             clocks.grant(*id, *ttl_s, now);
             if let Some(ends) = ends {
-                clocks.note(*id, *ends);
+                clocks.note(*id, *ends, 0);
             }
         }
         clocks
@@ -125,7 +129,7 @@ impl LeaseClocks {
         for event in events {
             match *event {
                 LeaseEvent::Granted { id, ttl_s } => self.grant(id, ttl_s, now),
-                LeaseEvent::Noted { id, ends } => self.note(id, ends),
+                LeaseEvent::Noted { id, ends, keys } => self.note(id, ends, keys),
                 LeaseEvent::Renewed { id } => {
                     let is_going = self.in_flight.contains_key(&id);
                     self.change(id, |lease| {
@@ -144,6 +148,7 @@ impl LeaseClocks {
         }
         // Refused commands cause no event: their leases can expire again.
         for id in decided {
+            self.round_end.take_if(|last| *last == id);
             self.change(id, |lease| {
                 if lease.stage == Stage::InFlight {
                     lease.stage = Stage::Logged;
@@ -158,6 +163,7 @@ impl LeaseClocks {
             ends: end_of(ttl_s, now),
             logged: None,
             stage: Stage::InFlight,
+            keys: 0,
         };
         let replaced = self.leases.insert(id, lease);
         assert!(
@@ -169,9 +175,9 @@ impl LeaseClocks {
         }
     }
 
-    fn note(&mut self, id: i64, ends: ClusterTime) {
+    fn note(&mut self, id: i64, ends: ClusterTime, keys: usize) {
         self.change(id, |lease| {
-            lease.logged = Some(ends);
+            (lease.logged, lease.keys) = (Some(ends), keys);
             // Otherwise this member logged the time itself, and may know a newer one.
             if lease.stage == Stage::Unlogged {
                 (lease.ends, lease.stage) = (ends, Stage::Logged);
@@ -183,6 +189,7 @@ impl LeaseClocks {
     pub(crate) fn begin_term(&mut self) {
         self.in_flight.clear();
         self.entries.clear();
+        self.round_end = None;
     }
 
     /// This member leads, and has applied all entries of earlier leaders. A lease without a logged expiration
@@ -254,16 +261,28 @@ impl LeaseClocks {
         noted.filter(|_| is_loggable).collect()
     }
 
-    /// Up to `max` expired leases, whose revocation must be proposed (LEASECLOCK-2).
+    /// Expired leases, whose revocation must be proposed (LEASECLOCK-2). Stops once they and their
+    /// keys add up to `max`, and then returns none until these revocations are applied.
     pub(crate) fn take_expired(&mut self, now: ClusterTime, max: usize) -> Vec<i64> {
-        let due = self.queues.expiring.iter();
-        let due = due.take_while(|(ends, _)| *ends <= now).take(max);
-        let due: Vec<i64> = due.map(|(_, id)| *id).collect();
+        let (mut due, mut work) = (Vec::new(), 0);
+        for (ends, id) in &self.queues.expiring {
+            if *ends > now || self.round_end.is_some() {
+                break;
+            }
+            due.push(*id);
+            work += 1 + self.leases[id].keys;
+            self.round_end = (work >= max).then_some(*id);
+        }
         for id in &due {
             assert!(!self.in_flight.contains_key(id), "LEASECLOCK-2");
             self.change(*id, |lease| lease.stage = Stage::InFlight);
         }
         due
+    }
+
+    /// Whether [`Self::take_expired`] waits for a full round of revocations.
+    pub(crate) fn is_round_in_flight(&self) -> bool {
+        self.round_end.is_some()
     }
 
     /// Notes that entry `index`, which ends or renews a lease, is in flight (LEASECLOCK-2).
@@ -330,7 +349,11 @@ mod tests {
         let unnoted = clocks.take_unlogged(ClusterTime(31_000), 9, true);
         assert_eq!(unnoted, [(ID, ends)]);
         assert_eq!(clocks.renew(ID, ClusterTime(31_000)), Renewal::ByLog);
-        let noted = LeaseEvent::Noted { id: ID, ends };
+        let noted = LeaseEvent::Noted {
+            id: ID,
+            ends,
+            keys: 0,
+        };
         clocks.applied(2, &[noted], ClusterTime(31_000));
         assert_eq!(clocks.renew(ID, ClusterTime(31_000)), Renewal::ByLog);
         clocks.applied(3, &[LeaseEvent::Renewed { id: ID }], ClusterTime(32_000));
@@ -363,5 +386,27 @@ mod tests {
         clocks.applied(5, &[LeaseEvent::Renewed { id: ID }], ClusterTime(0));
         assert!(!clocks.is_changed_up_to(ID, 6));
         assert_eq!(clocks.renew(ID, ClusterTime(0)), Renewal::ByLog);
+    }
+
+    #[test]
+    fn round_of_revocations_is_limited_by_keys_and_waits_for_the_previous_one() {
+        let (mut clocks, ends) = (LeaseClocks::default(), ClusterTime(1_000));
+        for (id, keys) in [(1, 4), (2, 4), (3, 1_000), (4, 0)] {
+            let events = [
+                LeaseEvent::Granted { id, ttl_s: 1 },
+                LeaseEvent::Noted { id, ends, keys },
+            ];
+            clocks.applied(1, &events, ClusterTime(0));
+        }
+        let mut index = 1;
+        for round in [&[1, 2][..], &[3], &[4]] {
+            assert_eq!(clocks.take_expired(ends, 10), round);
+            for id in round.iter().copied() {
+                assert_eq!(clocks.take_expired(ends, 10), []);
+                index += 1;
+                clocks.note_in_flight(id, index);
+                clocks.applied(index, &[LeaseEvent::Ended { id }], ends);
+            }
+        }
     }
 }

@@ -70,8 +70,8 @@ pub struct Notice {
     pub leases: Vec<LeaseEvent>,
     /// When the next v2 TTL expires.
     pub next_deadline: Option<ClusterTime>,
-    /// An `Expire` command was applied. Some expired keys may be left.
-    pub expired: bool,
+    /// Number of `Expire` commands applied. Some expired keys may be left.
+    pub expire_commands: usize,
     /// Number of changes added to the history.
     pub changes: usize,
     /// The oldest revision that is not compacted.
@@ -96,6 +96,8 @@ pub enum LeaseEvent {
         id: i64,
         /// When it expires, unless it is renewed.
         ends: ClusterTime,
+        /// Number of its keys at that time.
+        keys: usize,
     },
     /// It was renewed through the log.
     Renewed {
@@ -111,7 +113,7 @@ pub enum LeaseEvent {
 
 impl LeaseEvent {
     /// The lease events of a command, if it succeeds.
-    fn of(body: &Body) -> Vec<Self> {
+    fn of(body: &Body, store: &Store) -> Vec<Self> {
         match body {
             Body::LeaseGrant { id, ttl_s } => vec![Self::Granted {
                 id: *id,
@@ -126,6 +128,7 @@ impl LeaseEvent {
                 let noted = |(id, ends): &(i64, ClusterTime)| Self::Noted {
                     id: *id,
                     ends: *ends,
+                    keys: store.leases().get(id).map_or(0, |lease| lease.keys.len()),
                 };
                 leases.iter().map(noted).collect()
             }
@@ -214,9 +217,9 @@ impl Machine {
             self.time = command.time;
             self.format = self.format.max(entry.data[0]);
             let id = command.id;
-            let mut lease_events = LeaseEvent::of(&command.body);
+            let mut lease_events = LeaseEvent::of(&command.body, &self.store);
             let was_mirror = self.store.mirror().is_some();
-            notice.expired |= matches!(command.body, Body::Expire);
+            notice.expire_commands += usize::from(matches!(command.body, Body::Expire));
             let changes_members = matches!(command.body, Body::Member { .. });
             let place = LogPosition {
                 segment: entry.place.segment,

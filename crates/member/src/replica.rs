@@ -80,8 +80,8 @@ pub struct Replica {
     next_deadline: Option<ClusterTime>,
     stall: Stall,
     hand_over: Option<HandOver>,
-    /// An `Expire` command is in flight.
-    expiring: bool,
+    /// Number of `Expire` commands in flight.
+    expiring: usize,
     members: Vec<Member>,
     /// Last entry that may change the configuration; the next change waits until it is applied.
     conf_index: u64,
@@ -143,7 +143,7 @@ impl Replica {
             next_deadline: boot.next_deadline,
             stall: Stall::default(),
             hand_over: None,
-            expiring: false,
+            expiring: 0,
             members: boot.members.clone(),
             conf_index: 0,
             committed_before: 0,
@@ -368,7 +368,7 @@ impl Replica {
         self.maybe_end_quarantine();
         self.answer_digest(out);
         let time = self.clock.at(now.monotonic);
-        self.leases.applied(notice.index, &notice.leases, time);
+        self.follow_expirations(now, notice);
         if self
             .led_from
             .take_if(|first| *first <= notice.index)
@@ -376,8 +376,6 @@ impl Replica {
         {
             self.take_leases_over(time);
         }
-        self.next_deadline = notice.next_deadline;
-        self.expiring &= !notice.expired;
         if let Some(members) = &notice.members {
             let ids = |votes: bool| {
                 let members = members.iter();
@@ -414,7 +412,7 @@ impl Replica {
             self.led = leads;
             self.led_from = leads.then(|| self.core.last_index());
             self.unconfirmed = None;
-            self.expiring = false;
+            self.expiring = 0;
             if leads {
                 assert!(
                     self.core.term_of(self.core.last_index()) == self.core.term(),

@@ -22,7 +22,7 @@ impl Shared {
                 self.publish_all(store.revision().next());
             }
         }
-        if applied.notice.expired {
+        if applied.notice.expire_commands > 0 {
             let ended = changes().filter(|change| self.is_end_of_ttl(store, change));
             self.metrics.tree.expired(ended.count() as u64);
         }

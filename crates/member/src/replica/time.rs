@@ -6,11 +6,16 @@ use quorate_store::command::Body;
 
 use super::Replica;
 use crate::clocks::Now;
+use crate::machine::Notice;
 
-/// Maximum number of leases that expire per tick.
-const LEASE_ENDS: usize = 500;
-/// Maximum number of leases in an entry that logs expiration times; there is one such entry per tick.
+/// Leases plus keys in one round of revocations. Applying a round delays heartbeats.
+const REVOCATION_ROUND: usize = 20_000;
+/// `Expire` commands in one round, if an earlier one left expired v2 nodes. Each removes 1,000.
+const EXPIRE_ROUND: usize = 10;
+/// Maximum number of leases in an entry that logs expiration times.
 const LEASE_NOTES: usize = 4096;
+/// Maximum number of such entries per tick.
+const NOTE_ENTRIES: usize = 16;
 /// While a lease or v2 TTL exists, a cluster time is logged at least this often, in milliseconds.
 const STAMP_EVERY_MS: u64 = 60_000;
 /// Minimum time between two such entries, in milliseconds.
@@ -23,23 +28,56 @@ impl Replica {
         // same id, they would otherwise apply to the new lease (promise P5).
         let format = Body::LeaseEnds { leases: vec![] }.format();
         let is_loggable = self.format >= format;
-        let leases = self.leases.take_unlogged(time, LEASE_NOTES, is_loggable);
-        if !leases.is_empty() && !has(Bug::LeaseTimesNotLogged) {
-            let draft = self.own_draft(now, &Body::LeaseEnds { leases });
-            self.held.push_front(draft);
+        let max = NOTE_ENTRIES * LEASE_NOTES;
+        let unlogged = self.leases.take_unlogged(time, max, is_loggable);
+        if !has(Bug::LeaseTimesNotLogged) {
+            for leases in unlogged.chunks(LEASE_NOTES).map(<[_]>::to_vec) {
+                let draft = self.own_draft(now, &Body::LeaseEnds { leases });
+                self.held.push_front(draft);
+            }
         }
-        for id in self.leases.take_expired(time, LEASE_ENDS).into_iter().rev() {
-            let draft = self.own_draft(now, &Body::LeaseRevoke { id });
-            self.held.push_front(draft);
-        }
-        let due = self.next_deadline.is_some_and(|deadline| deadline <= time);
-        if due && !self.expiring {
-            self.expiring = true;
-            self.propose_own(now, &Body::Expire);
+        self.revoke_expired(now);
+        if self.next_deadline.is_some_and(|deadline| deadline <= time) {
+            self.propose_expire(now, 1);
         }
         let timed = self.next_deadline.is_some() || !self.leases.is_empty();
         if timed && time.0 >= self.last_stamp.0 + self.stamp_apart_ms() {
             self.propose_own(now, &Body::Tick);
+        }
+    }
+
+    /// Updates the leases and v2 TTLs from applied entries. If more has expired than the last round
+    /// could remove, starts the next round without waiting for a tick (promise P5).
+    pub(super) fn follow_expirations(&mut self, now: Now, notice: &Notice) {
+        let time = self.clock.at(now.monotonic);
+        let had_full_round = self.leases.is_round_in_flight();
+        self.leases.applied(notice.index, &notice.leases, time);
+        self.next_deadline = notice.next_deadline;
+        self.expiring = self.expiring.saturating_sub(notice.expire_commands);
+        let has_overdue_nodes =
+            notice.expire_commands > 0 && self.next_deadline.is_some_and(|due| due <= notice.time);
+        if had_full_round && self.leads_at(now) {
+            self.revoke_expired(now);
+        }
+        if has_overdue_nodes && self.leads_at(now) {
+            self.propose_expire(now, EXPIRE_ROUND);
+        }
+    }
+
+    fn revoke_expired(&mut self, now: Now) {
+        let time = self.clock.at(now.monotonic);
+        let expired = self.leases.take_expired(time, REVOCATION_ROUND);
+        for id in expired.into_iter().rev() {
+            let draft = self.own_draft(now, &Body::LeaseRevoke { id });
+            self.held.push_front(draft);
+        }
+    }
+
+    /// Proposes `count` `Expire` commands, unless one is in flight.
+    fn propose_expire(&mut self, now: Now, count: usize) {
+        if self.expiring == 0 {
+            self.expiring = count;
+            (0..count).for_each(|_| self.propose_own(now, &Body::Expire));
         }
     }
 

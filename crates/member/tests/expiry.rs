@@ -1,0 +1,196 @@
+//! P5 with many leases and v2 TTLs, on a single member in virtual time.
+
+mod common;
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use quorate_log::{EntryAt, MemoryDisk};
+use quorate_member::{DiskValues, Effect, Input, Machine, Now, Persisted, Renewal, Replica};
+use quorate_store::command::{Blob, Body, Draft, Put, RequestId};
+use quorate_store::{Requester, tree};
+
+/// Duration of a sync, in milliseconds.
+const SYNC_MS: u64 = 100;
+const TICK_MS: u64 = 100;
+const TTL_MS: u64 = 4_000;
+/// P5.
+const LATE_MS: u64 = 1_000;
+
+struct Leader {
+    replica: Replica,
+    machine: Machine,
+    now: Now,
+    counter: u64,
+    /// Writes in flight, and when each is durable.
+    syncs: VecDeque<(u64, Persisted)>,
+    /// The largest number of changes in one applied batch.
+    max_changes: usize,
+}
+
+impl Leader {
+    fn start() -> Self {
+        let replica = common::replica(1);
+        let mut leader = Self {
+            machine: Machine::genesis(replica.members().to_vec()),
+            replica,
+            now: Now::default(),
+            counter: 0,
+            syncs: VecDeque::new(),
+            max_changes: 0,
+        };
+        leader.run(1_000);
+        assert!(leader.replica.leads());
+        leader
+    }
+
+    fn step(&mut self, input: Input) {
+        let mut inputs = VecDeque::from([input]);
+        while let Some(input) = inputs.pop_front() {
+            let mut effects = Vec::new();
+            self.replica.step(self.now, input, &mut effects).unwrap();
+            for effect in effects {
+                if let Effect::Persist(persist) = effect {
+                    let indexes = persist.entries.iter().map(|entry| entry.index);
+                    let at = indexes.map(|index| (index, EntryAt::default())).collect();
+                    let (due, ready) = (self.now.monotonic.0 + SYNC_MS, persist.ready);
+                    self.syncs.push_back((due, Persisted { ready, at }));
+                } else if let Effect::Apply(batch) = effect {
+                    let values = DiskValues(MemoryDisk::default());
+                    let notice = self.machine.apply(&batch, &values).unwrap().notice;
+                    self.max_changes = self.max_changes.max(notice.changes);
+                    inputs.push_back(Input::Applied(notice));
+                }
+            }
+        }
+    }
+
+    fn run(&mut self, ms: u64) {
+        for _ in 0..ms {
+            self.now.monotonic.0 += 1;
+            let now_ms = self.now.monotonic.0;
+            while let Some((_, synced)) = self.syncs.pop_front_if(|(due, _)| *due <= now_ms) {
+                self.step(Input::Persisted(synced));
+            }
+            if now_ms.is_multiple_of(TICK_MS) {
+                self.step(Input::Tick);
+            }
+        }
+    }
+
+    /// Proposes commands at once, and waits for one sync.
+    fn write(&mut self, bodies: impl Iterator<Item = Body>) {
+        let drafts = bodies.map(|body| {
+            self.counter += 1;
+            let id = RequestId {
+                member: 1,
+                incarnation: 1,
+                counter: self.counter,
+            };
+            Draft::requested_by(&Requester::Member, id, self.now.wall, &body)
+        });
+        let drafts = drafts.collect();
+        self.step(Input::Propose(drafts));
+        self.run(SYNC_MS);
+    }
+
+    /// Grants leases with ids from 1 that end at the same moment.
+    fn grant(&mut self, count: i64, keys_each: usize) {
+        let ttl_s = TTL_MS as i64 / 1_000;
+        self.write((1..=count).flat_map(|id| {
+            let keys = (0..keys_each).map(move |key| put(format!("{id}/{key}"), id));
+            [Body::LeaseGrant { id, ttl_s }].into_iter().chain(keys)
+        }));
+        assert_eq!(self.leases(), count as usize);
+        self.max_changes = 0;
+    }
+
+    fn leases(&self) -> usize {
+        self.machine.store().leases().len()
+    }
+}
+
+fn put(key: String, lease: i64) -> Body {
+    Body::Put(Put {
+        key: key.into(),
+        value: Blob::new(Bytes::new()),
+        lease,
+        prev_kv: false,
+        ignore_value: false,
+        ignore_lease: false,
+    })
+}
+
+#[test]
+fn thirty_thousand_leases_expire_within_a_second() {
+    let mut leader = Leader::start();
+    leader.grant(30_000, 1);
+    leader.run(TTL_MS - 1);
+    assert_eq!(leader.leases(), 30_000);
+    leader.run(LATE_MS);
+    assert_eq!(leader.leases(), 0);
+}
+
+#[test]
+fn thirty_thousand_v2_keys_expire_within_a_second() {
+    let mut leader = Leader::start();
+    leader.write((0..30_000).map(|key| {
+        let write = tree::Write {
+            value: Blob::new(Bytes::new()),
+            ttl_s: Some(TTL_MS / 1_000),
+            refresh: false,
+        };
+        Body::Tree(tree::Request {
+            path: tree::Path::parse(format!("/{key}").into()).unwrap(),
+            op: tree::Op::Set { dir: false, write },
+        })
+    }));
+    let revision = leader.machine.store().revision().get();
+    leader.run(TTL_MS - SYNC_MS - 1);
+    assert_eq!(leader.machine.store().revision().get(), revision);
+    leader.run(LATE_MS);
+    assert_eq!(leader.machine.store().revision().get(), revision + 30_000);
+}
+
+#[test]
+fn leases_with_many_keys_expire_in_bounded_rounds() {
+    let mut leader = Leader::start();
+    leader.grant(100, 1_000);
+    leader.run(TTL_MS + LATE_MS);
+    assert_eq!(leader.leases(), 0);
+    assert_eq!(leader.max_changes, 20_000);
+}
+
+#[test]
+fn lease_with_more_keys_than_a_round_expires_at_one_revision() {
+    let mut leader = Leader::start();
+    leader.grant(1, 100_000);
+    let revision = leader.machine.store().revision();
+    leader.run(TTL_MS + LATE_MS);
+    assert_eq!((leader.leases(), leader.max_changes), (0, 100_000));
+    assert_eq!(leader.machine.store().revision(), revision.next());
+}
+
+#[test]
+fn backlog_of_half_a_million_leases_expires() {
+    let mut leader = Leader::start();
+    leader.grant(500_000, 0);
+    leader.run(TTL_MS + 25 * SYNC_MS + LATE_MS);
+    assert_eq!(leader.leases(), 0);
+}
+
+// LEASECLOCK-2.
+#[test]
+fn batch_of_renewals_protects_its_leases_while_it_is_in_flight() {
+    let mut leader = Leader::start();
+    leader.grant(1_500, 0);
+    leader.run(TTL_MS - 1);
+    assert_eq!(leader.replica.renew(leader.now, 1), Renewal::ByLog);
+    // Lease 1 is left out, and the last one does not exist.
+    let ids = (2..=1_501).collect();
+    leader.write([Body::LeaseRenewBatch { ids }].into_iter());
+    let renewed = Renewal::Done { ttl_s: 4 };
+    assert_eq!(leader.replica.renew(leader.now, 2), renewed);
+    leader.run(TTL_MS - 1);
+    assert_eq!(leader.leases(), 1_499);
+}
