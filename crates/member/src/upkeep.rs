@@ -4,9 +4,11 @@
 //! same history. If a command is lost, a later decision proposes it again.
 //!
 //! UPKEEP-1: an alarm that a client has raised is never cleared, and one that a client has cleared is raised again only
-//!     after another write was refused.
+//!     after another write was refused, or accepted by another member.
+//! UPKEEP-2: the leader clears the alarm of a member that it does not hear from, once the quota has
+//!     space. A member that returns and still has no space raises its alarm again.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use quorate_store::{Alarm, AlarmBy, AlarmKind, Body, Revision, Store};
@@ -20,6 +22,10 @@ const INTERVAL_MS: u64 = 1000;
 const REVISION_INTERVAL_MS: u64 = 5 * 60 * 1000;
 /// Checks with too much history after which a follower compacts it. The leader does so after the first.
 const FOLLOWER_CHECKS: u32 = 3;
+
+/// Time after which the leader clears a silent member's alarm, in milliseconds. It begins one
+/// election timeout after that member's last message.
+const SILENCE_MS: u64 = 2000;
 
 /// Automatic compaction.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -96,6 +102,8 @@ pub struct Upkeep {
     /// Whether the alarm shall be raised; `None` once that is applied.
     wanted: Option<bool>,
     next_alarm: Monotonic,
+    /// Alarms of members that this leader does not hear from, and when it may clear each.
+    orphaned_alarms: BTreeMap<Alarm, Monotonic>,
     next_history: Monotonic,
     /// Consecutive checks with too much history.
     history_checks: u32,
@@ -124,6 +132,7 @@ impl Upkeep {
             checked: Revision::ZERO,
             wanted: None,
             next_alarm: now,
+            orphaned_alarms: BTreeMap::new(),
             next_history: now,
             history_checks: 0,
             samples: VecDeque::new(),
@@ -134,8 +143,10 @@ impl Upkeep {
 
     /// The commands to propose now. `store` is the state that `engine` has applied.
     pub fn decide(&mut self, now: Now, store: &Store, engine: &Engine, space: Space) -> Vec<Body> {
-        let now = now.monotonic;
         let leads = engine.replica().leads();
+        let is_silent = |member| leads && !engine.replica().heard_from(now, member);
+        let now = now.monotonic;
+        let orphaned = self.clear_orphaned_alarms(now, store, is_silent);
         let alarm = self.alarm(now, store, space);
         let scheduled = self.scheduled_compaction(now, store.revision().get());
         let scheduled =
@@ -152,17 +163,46 @@ impl Upkeep {
         let compaction = due.map(|revision| Body::Compact {
             revision: revision as i64,
         });
-        alarm.into_iter().chain(compaction).collect()
+        alarm
+            .into_iter()
+            .chain(orphaned)
+            .chain(compaction)
+            .collect()
+    }
+
+    /// UPKEEP-2. This includes an alarm that was logged after its member's removal.
+    fn clear_orphaned_alarms(
+        &mut self,
+        now: Monotonic,
+        store: &Store,
+        is_silent: impl Fn(u64) -> bool,
+    ) -> Vec<Body> {
+        let (raise, by) = (false, AlarmBy::Member);
+        let mut previous = std::mem::take(&mut self.orphaned_alarms);
+        let mut commands = Vec::new();
+        for (&alarm, raised_by) in store.alarms() {
+            let is_automatic = alarm.kind == AlarmKind::NoSpace && *raised_by == by;
+            if !is_automatic || alarm == self.own || !is_silent(alarm.member) {
+                continue;
+            }
+            let mut due = previous.remove(&alarm).unwrap_or(after(now, SILENCE_MS));
+            if now >= due && self.limits.has_space(store, 0) {
+                due = after(now, INTERVAL_MS);
+                commands.push(Body::Alarm { alarm, raise, by });
+            }
+            self.orphaned_alarms.insert(alarm, due);
+        }
+        commands
     }
 
     fn alarm(&mut self, now: Monotonic, store: &Store, space: Space) -> Option<Body> {
         let refused = space.refused_for_quota;
         let is_over = refused > 0 && self.limits.fits_quota(refused);
-        // Other members may have accepted more than this member's quota.
+        // Other members may have accepted more than this member's quota or disk has space for.
         let before = std::mem::replace(&mut self.checked, store.revision());
         let has_grown = ![Revision::ZERO, store.revision()].contains(&before);
-        let is_overrun =
-            has_grown && store.members().len() > 1 && self.limits.is_over_quota(store, 0);
+        let is_full = space.is_short || self.limits.is_over_quota(store, 0);
+        let is_overrun = has_grown && store.members().len() > 1 && is_full;
         let was_short = std::mem::replace(&mut self.was_short, space.is_short);
         let is_short = space.is_short && (space.refused_for_disk || !was_short);
         let raised = store.alarms().get(&self.own);
@@ -355,6 +395,62 @@ mod tests {
             }),
         );
         assert_eq!(upkeep.alarm(at(6), &store, Space::default()), None);
+    }
+
+    fn no_space(member: u64, raise: bool, by: AlarmBy) -> Option<Body> {
+        let kind = AlarmKind::NoSpace;
+        let alarm = Alarm { member, kind };
+        Some(Body::Alarm { alarm, raise, by })
+    }
+
+    // UPKEEP-2.
+    #[test]
+    fn leader_clears_only_automatic_alarms_of_silent_members_and_only_with_space() {
+        let (mut upkeep, mut store) = (upkeep(MINUTE, 0), Store::default());
+        for member in 1..=3 {
+            apply(&mut store, no_space(member, true, AlarmBy::Member));
+        }
+        apply(&mut store, no_space(4, true, AlarmBy::Client));
+        apply(&mut store, Some(Body::LeaseGrant { id: 1, ttl_s: 9 }));
+        let mut cleared = |minute, quota_bytes| {
+            upkeep.limits.quota_bytes = Some(quota_bytes);
+            upkeep.clear_orphaned_alarms(at(minute), &store, |member| member != 2)
+        };
+        assert_eq!(cleared(0, 1_000), [], "a new leader has heard nobody yet");
+        assert_eq!(cleared(1, 65), [], "the quota is almost full");
+        let clear = no_space(3, false, AlarmBy::Member);
+        assert_eq!(cleared(2, 1_000), Vec::from_iter(clear));
+        assert_eq!(cleared(2, 1_000), [], "it is proposed");
+    }
+
+    // UPKEEP-2.
+    #[test]
+    fn member_with_a_full_disk_raises_its_alarm_again_when_others_write() {
+        use quorate_store::command::{Blob, Put};
+        let member = |id| quorate_store::Member {
+            id,
+            ..Default::default()
+        };
+        let (mut upkeep, mut store) = (upkeep(MINUTE, 0), Store::with_members([1, 2].map(member)));
+        let full = Space {
+            is_short: true,
+            ..Space::default()
+        };
+        let raise = no_space(1, true, AlarmBy::Member);
+        assert_eq!(upkeep.alarm(at(0), &store, full), raise);
+        apply(&mut store, raise.clone());
+        assert_eq!(upkeep.alarm(at(1), &store, full), None);
+        apply(&mut store, no_space(1, false, AlarmBy::Member));
+        let put = Put {
+            key: "key".into(),
+            value: Blob::new("value".into()),
+            lease: 0,
+            prev_kv: false,
+            ignore_value: false,
+            ignore_lease: false,
+        };
+        apply(&mut store, Some(Body::Put(put)));
+        assert_eq!(upkeep.alarm(at(2), &store, full), raise);
     }
 
     fn apply(store: &mut Store, body: Option<Body>) {

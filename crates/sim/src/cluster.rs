@@ -4,6 +4,7 @@
 //! Owns virtual time and the order of all events. Every failed check panics; the message names the broken promise
 //! (`requests`, `ledger`).
 
+mod alarms;
 mod clients;
 mod faults;
 mod leases;
@@ -26,6 +27,7 @@ use quorate_member::{Halt, Input};
 use quorate_store::command::{Body, Draft, FORMAT, RequestId};
 use quorate_store::{Command, MemberChange, Outcome};
 
+pub use alarms::orphaned_alarm;
 pub use faults::{last_of_two, third_of_three};
 pub use leases::abandoned_lease;
 pub use lock::shared_lock;

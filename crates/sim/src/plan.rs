@@ -27,6 +27,8 @@ pub struct Plan {
     pub longest_value: u64,
     /// Bytes that a torn write keeps or loses as a unit.
     pub sector_bytes: usize,
+    /// The quota of live data, in bytes. It raises the alarm, but refuses no write by itself.
+    pub quota_bytes: Option<u64>,
 }
 
 impl Plan {
@@ -46,6 +48,7 @@ impl Plan {
             purge_chunk: 1 + rng.below(8) as usize,
             longest_value: u64::from(segment_bytes) / *rng.pick(&[5, 5, 8, 40]),
             sector_bytes: *rng.pick(&[512, 4096]),
+            quota_bytes: None,
         }
     }
 

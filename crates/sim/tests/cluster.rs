@@ -5,8 +5,8 @@ use std::ops::Range;
 use quorate_sim::Trace;
 use quorate_sim::cluster::{
     ClusterPlan, ClusterStats, Scenario, abandoned_lease, cluster, corrupt_disks, corrupt_leader,
-    diverged_leader, missed_put, quarantined_successor, shared_lock, slow_disk, slow_disks,
-    stopped_leader,
+    diverged_leader, missed_put, orphaned_alarm, quarantined_successor, shared_lock, slow_disk,
+    slow_disks, stopped_leader,
 };
 
 fn run(plan: ClusterPlan) -> ClusterStats {
@@ -67,6 +67,12 @@ fn no_seed_of_restless_members_breaks_a_promise() {
 #[test]
 fn a_leader_change_extends_a_lease_by_at_most_half_its_ttl() {
     run_all(abandoned_lease, 0..30);
+}
+
+// UPKEEP-2.
+#[test]
+fn alarm_of_a_stopped_or_removed_member_clears_when_the_quota_has_space() {
+    run_all(orphaned_alarm, 0..12);
 }
 
 #[test]

@@ -34,7 +34,7 @@ pub enum AlarmKind {
 pub enum AlarmBy {
     /// A client.
     Client = 0,
-    /// The member that the alarm is about.
+    /// The member that the alarm is about, or the leader on its behalf.
     Member = 1,
 }
 

@@ -19,12 +19,6 @@ use crate::rng::Rng;
 /// Size at which a batch of the log is written, in bytes.
 const BATCH_BYTES: usize = 8 << 10;
 const ELECTION_TICKS: usize = 10;
-/// Without a quota, only a full disk raises the alarm. The history is compacted only by requests of clients.
-const LIMITS: StateLimits = StateLimits {
-    quota_bytes: None,
-    history_bytes: u64::MAX,
-    compaction: AutoCompaction::Off,
-};
 /// The id of a single member.
 pub(crate) const ALONE: u64 = 7;
 const CLUSTER: u64 = 9;
@@ -135,6 +129,12 @@ impl SimMember {
             purge_changes: plan.purge_chunk,
         };
         let engine = Engine::new(opened.boot(settings), sizes, schedule)?;
+        // The history is compacted only by requests of clients.
+        let limits = StateLimits {
+            quota_bytes: plan.quota_bytes,
+            history_bytes: u64::MAX,
+            compaction: AutoCompaction::Off,
+        };
         let growth = plan.checkpoint_growth;
         let reserve = Reserve::new(disk.clone(), directory, plan.segment_bytes, growth, false);
         let member = Self {
@@ -142,7 +142,7 @@ impl SimMember {
             machine: opened.machine,
             values,
             engine,
-            upkeep: Upkeep::new(identity.member, LIMITS, now.monotonic),
+            upkeep: Upkeep::new(identity.member, limits, now.monotonic),
             log: LogWriter::new(opened.journal, SimFiles::new(reserve), BATCH_BYTES),
             directory,
             incarnation: identity.incarnation,

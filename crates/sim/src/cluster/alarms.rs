@@ -1,0 +1,72 @@
+//! The NOSPACE alarm of a member that cannot clear it (UPKEEP-2).
+
+use quorate_store::command::{Body, DeleteRange};
+use quorate_store::{Alarm, AlarmBy, AlarmKind, KeyRange, MemberChange, Outcome};
+
+use super::{Cluster, ClusterPlan, ClusterStats};
+use crate::trace::Trace;
+use crate::workload;
+
+const QUOTA_BYTES: u64 = 4 << 10;
+
+/// Fills the quota, and stops a member that has raised the alarm. With some seeds, that member is
+/// removed, and its alarm is logged once more after that. Then a client frees space.
+///
+/// # Panics
+/// If the alarm is cleared while the quota is full, or stays when there is space.
+pub fn orphaned_alarm(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
+    let mut plan = plan.quiet();
+    plan.sizes.quota_bytes = Some(QUOTA_BYTES);
+    let mut cluster = Cluster::new(plan, trace);
+    let put = workload::plain_put();
+    while cluster.execute(&Body::Put(put.clone())).result.is_ok() {}
+    let (&alarm, _) = (cluster.ledger.model.alarms.first_key_value()).expect("a put was refused");
+    let id = alarm.member;
+    cluster.crash(id);
+    cluster.node(id).starts_ms = u64::MAX;
+    if cluster.plan.seed.is_multiple_of(3) {
+        cluster.remove_with_late_alarm(alarm);
+    }
+    let until_ms = cluster.now_ms + 10_000;
+    cluster.wait("the end of the pause", |cluster| cluster.now_ms >= until_ms);
+    let is_raised = cluster.ledger.model.alarms.contains_key(&alarm);
+    assert!(is_raised, "UPKEEP-2: the quota is still full");
+
+    let (range, prev_kv) = (KeyRange::point(put.key.clone()), false);
+    let deleted = cluster.execute(&Body::DeleteRange(DeleteRange { range, prev_kv }));
+    let revision = deleted.revision.to_wire();
+    cluster.execute(&Body::Compact { revision });
+    cluster.wait("a state without alarms", |cluster| {
+        cluster.ledger.model.alarms.is_empty()
+    });
+    let written = cluster.execute(&Body::Put(put));
+    assert!(written.result.is_ok(), "UPKEEP-2: {written:?}");
+    cluster.settle_and_end()
+}
+
+impl Cluster {
+    fn remove_with_late_alarm(&mut self, alarm: Alarm) {
+        assert_eq!(alarm.kind, AlarmKind::NoSpace);
+        let (id, change) = (alarm.member, MemberChange::Remove);
+        self.execute(&Body::Member { id, change });
+        self.node(id).is_gone = true;
+        let (raise, by) = (true, AlarmBy::Member);
+        self.execute(&Body::Alarm { alarm, raise, by });
+    }
+
+    /// Sends a command to the leader until it is applied.
+    fn execute(&mut self, body: &Body) -> Outcome {
+        loop {
+            self.wait("a leader", |cluster| cluster.leader().is_some());
+            let leader = self.leader().expect("waited for");
+            let request = self.ask(leader, body).expect("it leads");
+            let until_ms = self.now_ms + 5_000;
+            self.wait("a response", |cluster| {
+                cluster.answer(&request).is_some() || cluster.now_ms >= until_ms
+            });
+            if let Some(outcome) = self.answer(&request) {
+                return outcome;
+            }
+        }
+    }
+}
