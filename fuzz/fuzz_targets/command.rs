@@ -1,4 +1,4 @@
-//! What peers and the log send to the state machine: a command that is valid, or refused.
+//! What peers and the log send to the state machine: a command that can be applied, or is refused.
 #![no_main]
 
 use bytes::Bytes;
@@ -18,4 +18,5 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let again = Command::decode(&entry).expect("what was written is read");
     let twice = Draft::new(again.id, again.wall, &again.body).stamp(again.time);
     assert_eq!(entry, twice);
+    quorate_fuzz::apply(&Bytes::copy_from_slice(bytes));
 });

@@ -34,5 +34,7 @@ fn txn(bytes: &[u8]) {
         return;
     };
     let draft = Draft::new(RequestId::default(), UnixMs(0), &Body::Txn(Box::new(txn)));
-    Command::decode(&draft.stamp(ClusterTime(0))).expect("a converted request is a valid command");
+    let entry = draft.stamp(ClusterTime(0));
+    Command::decode(&entry).expect("a converted request is a valid command");
+    quorate_fuzz::apply(&entry);
 }

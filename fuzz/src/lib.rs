@@ -1,6 +1,51 @@
-//! Edits of files, and a file without a name.
+//! Edits of files, a file without a name, and stores for commands.
 
+use bytes::Bytes;
 use quorate_log::{Disk, MemoryDisk};
+use quorate_member::DiskValues;
+use quorate_store::command::{Blob, Body, Draft, Put, RequestId};
+use quorate_store::{ClusterTime, Command, LogPosition, Requester, Revision, Store, UnixMs, mirror};
+
+/// Applies an entry to a store with a key and to a new mirror, and then continues to use both.
+pub fn apply(entry: &Bytes) {
+    let encode = |body: Body| {
+        let draft = Draft::requested_by(&Requester::Member, RequestId::default(), UnixMs(0), &body);
+        draft.stamp(ClusterTime(u64::MAX))
+    };
+    let put = encode(Body::Put(Put {
+        key: "/a".into(),
+        value: Blob::new("value".into()),
+        lease: 0,
+        prev_kv: false,
+        ignore_value: false,
+        ignore_lease: false,
+    }));
+    let begin = encode(Body::Mirror(mirror::Change::Begin {
+        source: 1,
+        complete_at: Revision::FIRST,
+    }));
+    let values = DiskValues(MemoryDisk::default());
+    // After a value that cannot be read, a member applies nothing more.
+    let apply = |store: &mut Store, entry: &Bytes| {
+        let command = Command::decode(entry).ok()?;
+        store.apply(command, LogPosition::default(), &values).ok()
+    };
+    for first in [&put, &begin] {
+        let mut store = Store::default();
+        apply(&mut store, first);
+        if apply(&mut store, entry).is_none() {
+            continue;
+        }
+        let (revision, v2) = (store.revision(), mirror::V2Tree::default());
+        let end = encode(Body::Mirror(mirror::Change::End { revision, v2 }));
+        let revision = revision.to_wire();
+        let (expire, compact) = (encode(Body::Expire), encode(Body::Compact { revision }));
+        for entry in [&end, &put, &put, &expire, &compact] {
+            apply(&mut store, entry);
+        }
+        while store.purge(100) {}
+    }
+}
 
 /// Writes `bytes` at `at` in a file, without making it longer.
 ///

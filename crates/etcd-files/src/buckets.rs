@@ -218,7 +218,7 @@ impl QuorateHead {
             return Err(DecodeError::Newer(format));
         }
         let revision = read.u64()?;
-        if revision > i64::MAX as u64 {
+        if revision > Revision::MAX_LOADED.get() {
             return Err(DecodeError::Bad("revision"));
         }
         let head = Self {

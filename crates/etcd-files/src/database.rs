@@ -115,7 +115,7 @@ impl Metadata {
         let mut items = database.items(&bucket)?;
         while let Some(item) = items.next()? {
             let (revision, sub, is_tombstone) = buckets::decode_revision_key(item.key)
-                .filter(|(revision, ..)| *revision < i64::MAX as u64)
+                .filter(|(revision, ..)| *revision <= Revision::MAX_LOADED.get())
                 .ok_or_else(|| {
                     invalid("key", format!("a key is not a revision: {:?}", item.key))
                 })?;
@@ -127,7 +127,8 @@ impl Metadata {
                 return Err(wrong("it occurs twice"));
             }
             last = (revision, sub);
-            let sub = u32::try_from(sub).map_err(|_| wrong("too many changes"))?;
+            let sub = u32::try_from(sub).ok().filter(|sub| *sub < u32::MAX);
+            let sub = sub.ok_or_else(|| wrong("too many changes"))?;
             let kv =
                 KeyValue::decode(item.shared_value()).map_err(|error| wrong(&error.to_string()))?;
             // An item without a key only raises the revision, as `etcdutl --bump-revision` does.

@@ -46,7 +46,7 @@ pub enum ImportError {
     )]
     TwoSetsOfUsers,
     /// The increased revision is too high.
-    #[error("--bump-revision={0} exceeds the highest possible revision")]
+    #[error("--bump-revision={0} exceeds the highest possible revision, 2^62: use a lower number")]
     Revision(u64),
     /// The new data directory could not be written.
     #[error("{0}")]

@@ -54,7 +54,8 @@ impl Options {
     /// [`ImportError::Revision`].
     pub fn apply(self, head: &mut Head, notes: &mut Vec<String>) -> Result<(), ImportError> {
         let bumped = head.revision.get().checked_add(self.bump_revision);
-        let bumped = bumped.filter(|revision| *revision < i64::MAX as u64);
+        let max = head.revision.max(Revision::MAX_ASSIGNED);
+        let bumped = bumped.filter(|revision| *revision <= max.get());
         let revision = bumped.ok_or(ImportError::Revision(self.bump_revision))?;
         head.revision = Revision::new(revision);
         if self.mark_compacted {

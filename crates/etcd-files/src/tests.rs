@@ -205,6 +205,10 @@ fn a_raised_revision_is_compacted() {
     };
     let error = case.import(&database, options).unwrap_err();
     assert!(matches!(error, ImportError::Revision(_)), "{error}");
+    // A store at this revision would have no revision left for its second write.
+    options.bump_revision = i64::MAX as u64 - 7;
+    let error = case.import(&database, options).unwrap_err();
+    assert!(matches!(error, ImportError::Revision(_)), "{error}");
     options.bump_revision = 1_000;
     case.import(&database, options).unwrap();
     let (machine, values) = case.opened().unwrap();

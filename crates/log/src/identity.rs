@@ -87,8 +87,9 @@ impl Identity {
     /// Those of the disk; the incarnation on disk is then the old or the new one.
     /// [`LogError::Full`] if the reserve is used up.
     pub fn increase_incarnation<D: Disk>(&mut self, disk: &D) -> Result<(), LogError> {
+        let corrupt = || LogError::Corrupt(Corrupt::new(NAME, 0, "the count of starts is invalid"));
         let raised = Self {
-            incarnation: self.incarnation + 1,
+            incarnation: self.incarnation.checked_add(1).ok_or_else(corrupt)?,
             ..self.clone()
         };
         let bytes = raised.encode();

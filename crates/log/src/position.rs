@@ -188,10 +188,15 @@ impl Position {
             last_index,
             hard,
         };
-        let is_good = is_batch_start(link.at) && hard.term < MAX_NUMBER;
+        let is_good = is_batch_start(link.at)
+            && link.at.segment < MAX_SEGMENT
+            && hard.term.max(hard.commit).max(last_index) < MAX_NUMBER;
         is_good.then_some(Self { point, segments })
     }
 }
+
+/// A log that continues in a lower segment never exhausts the numbers of segments.
+const MAX_SEGMENT: u32 = 1 << 31;
 
 /// Whether a batch may start there.
 fn is_batch_start(at: EntryAt) -> bool {

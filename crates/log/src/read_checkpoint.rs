@@ -148,7 +148,7 @@ impl<D: Disk> CheckpointReader<D> {
             finished: false,
         };
         let (kind, block) = reader.next_block()?;
-        let head = (kind == BlockKind::Head)
+        let head = (kind == BlockKind::Head && index < crate::record::MAX_NUMBER)
             .then(|| decode_head(index, &block))
             .flatten();
         reader.head = head.ok_or_else(|| reader.corrupt("the head is malformed"))?;

@@ -199,7 +199,7 @@ impl LeaseClocks {
         for (id, lease) in &mut self.leases {
             match lease.logged {
                 Some(ends) => (lease.ends, lease.stage) = (ends, Stage::Logged),
-                None => lease.restart(ClusterTime(now.0 + grace_ms)),
+                None => lease.restart(ClusterTime(now.0.saturating_add(grace_ms))),
             }
             if self.in_flight.contains_key(id) {
                 lease.stage = Stage::InFlight;

@@ -454,7 +454,12 @@ impl Replica {
         let (is_member, has_started) = (member.is_some(), member.is_some_and(Member::has_started));
         match frame {
             Frame::Raft(time, message) => {
-                let latest = ClusterTime(self.clock.at(now.monotonic).0 + MAX_TIME_STEP_MS);
+                let latest = ClusterTime(
+                    self.clock
+                        .at(now.monotonic)
+                        .0
+                        .saturating_add(MAX_TIME_STEP_MS),
+                );
                 if time > latest {
                     return Ok(());
                 }

@@ -216,3 +216,34 @@ fn a_state_behind_which_no_log_can_go_on_is_refused() {
         assert_eq!(begun.is_ok(), is_good, "index {index}, term {term}");
     }
 }
+
+#[test]
+fn extreme_numbers_in_any_frame_cause_no_panic() {
+    const EXTREMES: [u64; 6] = [0, 1, (1 << 62) - 1, (1 << 63) - 1, 1 << 63, u64::MAX];
+    let pairs = EXTREMES.map(|one| EXTREMES.map(|other| (one, other)));
+    for &(one, other) in pairs.as_flattened() {
+        let mut frames = vec![
+            heartbeat(one, 2, other),
+            heartbeat(0, one, other),
+            append(2, (one, other), &command(0)),
+            append(2, (1, 1), &command(one)),
+        ];
+        for kind in 2..=12 {
+            let frame =
+                Bytes::from([&[kind][..], &one.to_le_bytes(), &other.to_le_bytes()].concat());
+            frames.extend([frame.slice(..9), frame]);
+        }
+        for frame in frames {
+            let (mut replica, mut now) = (common::replica(3), Now::default());
+            for frame in [heartbeat(0, 2, 1), frame, heartbeat(0, 2, 1)] {
+                now.monotonic.0 += 100;
+                let inputs = [Input::Peer { from: 2, frame }, Input::Tick];
+                // A member may stop with an error if its leader contradicts its log.
+                let step = |input| replica.step(now, input, &mut Vec::new());
+                if inputs.into_iter().try_for_each(step).is_err() {
+                    break;
+                }
+            }
+        }
+    }
+}

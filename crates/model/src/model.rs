@@ -88,7 +88,7 @@ impl Lease {
 
     /// Restarts the TTL at `now_ms`.
     pub fn renewed(&mut self, now_ms: u64) {
-        let ttl_ms = u64::try_from(self.ttl_s).expect("positive") * 1000;
+        let ttl_ms = u64::try_from(self.ttl_s).unwrap_or(0) * 1000;
         self.ends = self.ends.max(now_ms + ttl_ms);
     }
 }

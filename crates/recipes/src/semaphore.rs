@@ -157,14 +157,16 @@ impl Semaphore {
         }
         document.holders.take_if(|holders| holders.is_empty());
         document.since.remove(holder);
-        document.free += 1;
+        document.free = document.free.saturating_add(1);
         Ok(())
     }
 
     /// Changes the maximum number of holders. Current holders keep their places.
     pub fn set_max(&mut self, max: u32) {
         let max = i64::from(max);
-        self.document.free += max - self.document.max;
+        // Any client can write these numbers.
+        let added = max.saturating_sub(self.document.max);
+        self.document.free = self.document.free.saturating_add(added);
         self.document.max = max;
     }
 

@@ -29,6 +29,8 @@ pub struct Plan {
     pub sector_bytes: usize,
     /// The quota of live data, in bytes. It raises the alarm, but refuses no write by itself.
     pub quota_bytes: Option<u64>,
+    /// Whether some requests have extreme values in their integer fields.
+    pub has_extremes: bool,
 }
 
 impl Plan {
@@ -49,6 +51,7 @@ impl Plan {
             longest_value: u64::from(segment_bytes) / *rng.pick(&[5, 5, 8, 40]),
             sector_bytes: *rng.pick(&[512, 4096]),
             quota_bytes: None,
+            has_extremes: seed % 13 == 2,
         }
     }
 

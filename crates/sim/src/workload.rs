@@ -3,12 +3,15 @@
 //! v2 files, directories and v3 keys have separate names, few enough to cause conflicts. v3 also writes v2's files,
 //! and two keys always get the same value in one transaction, which reveals a partly applied one.
 
+mod extremes;
+
 use bytes::Bytes;
 use quorate_store::command::{
     Blob, Body, Compare, DeleteRange, Op, Operand, Put, Range, Relation, Txn,
 };
 use quorate_store::{Alarm, AlarmBy, AlarmKind, KeyRange, tree};
 
+use crate::plan::Plan;
 use crate::rng::Rng;
 use quorate_model::Model;
 
@@ -21,7 +24,15 @@ pub(crate) const PAIR: [&str; 2] = ["pair/a", "pair/b"];
 const LEASES: i64 = 5;
 
 /// Returns a random request. It uses the model so that conditions often hold.
-pub(crate) fn request(rng: &mut Rng, model: &Model, longest_value: u64) -> Body {
+pub(crate) fn request(rng: &mut Rng, model: &Model, plan: &Plan) -> Body {
+    let mut body = ordinary_request(rng, model, plan.longest_value);
+    if plan.has_extremes && rng.one_in(3) {
+        extremes::insert(rng, &mut body);
+    }
+    body
+}
+
+fn ordinary_request(rng: &mut Rng, model: &Model, longest_value: u64) -> Body {
     let mut draw = Generator {
         rng,
         model,

@@ -243,8 +243,8 @@ impl World {
         self.now_ms += self.rng.below(8);
         match self.rng.below(32) {
             0..=13 => {
-                let longest = self.node.plan.longest_value;
-                let body = workload::request(&mut self.rng, &self.oracle.ledger.model, longest);
+                let plan = &self.node.plan;
+                let body = workload::request(&mut self.rng, &self.oracle.ledger.model, plan);
                 self.ask(&body);
             }
             14..=16 => self.renew(),

@@ -44,6 +44,16 @@ fn no_seed_breaks_a_promise() {
 }
 
 #[test]
+fn extreme_integers_in_requests_break_no_promise() {
+    for seed in 0..15 {
+        let mut plan = ClusterPlan::draw(seed);
+        plan.sizes.has_extremes = true;
+        quorate_sim::swarm(plan.sizes.clone(), Trace::Silent);
+        run(plan);
+    }
+}
+
+#[test]
 fn no_seed_of_a_lone_voter_with_a_learner_breaks_a_promise() {
     for seed in 0..20 {
         run(ClusterPlan::lone_voter(seed));

@@ -126,6 +126,7 @@ impl Auth {
         roles: impl IntoIterator<Item = (String, Role)>,
         users: impl IntoIterator<Item = (String, User)>,
     ) -> Self {
+        let revision = revision.min(crate::Revision::MAX_ASSIGNED.get());
         let mut auth = Self {
             enabled,
             revision: revision.max(1),

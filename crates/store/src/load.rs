@@ -210,8 +210,7 @@ impl Loader {
     fn head(&mut self, read: &mut Read) -> Result<(), DecodeError> {
         let revision = decode_revision(read)?;
         let compacted = read.i64()?;
-        // The highest revision is refused, because none could follow.
-        if revision < Revision::FIRST || revision.to_wire() == i64::MAX {
+        if !(Revision::FIRST..=Revision::MAX_LOADED).contains(&revision) {
             return Err(DecodeError::Bad("revision"));
         }
         if !(-1..=revision.to_wire()).contains(&compacted) {
@@ -423,6 +422,10 @@ type Stamp = (Revision, u32, V2Event);
 fn decode_stamp(read: &mut Read, before: Revision) -> Result<Stamp, DecodeError> {
     let revision = decode_step(read, before)?;
     let sub = read.varint32()?;
+    // A watcher's position after this version is `sub + 1`.
+    if sub == u32::MAX {
+        return Err(DecodeError::Bad("position of a version"));
+    }
     let bits = read.u8()?;
     let action = Action::from_number(bits & 7).ok_or(DecodeError::Bad("action"))?;
     let v2_event = match bits >> 3 {

@@ -14,6 +14,12 @@ impl Revision {
     pub const ZERO: Self = Self(0);
     /// The revision of a new store.
     pub const FIRST: Self = Self(1);
+    /// The highest revision that a migration or a revision bump may set. Writes never exhaust the
+    /// revisions after it.
+    pub const MAX_ASSIGNED: Self = Self(1 << 62);
+    /// The highest revision of a state that is loaded.
+    /// Halfway from [`Self::MAX_ASSIGNED`] to the end.
+    pub const MAX_LOADED: Self = Self(3 << 61);
 
     /// The revision with this number.
     pub const fn new(number: u64) -> Self {

@@ -70,6 +70,7 @@ fn target_run(program: &Path, root: &Path, name: &Path, seconds: u64) -> Result<
             .arg(format!("-max_total_time={seconds}"))
             .args("-rss_limit_mb=1024 -malloc_limit_mb=512 -timeout=5 -verbosity=0".split(' '))
             .arg(format!("-artifact_prefix={}/", artifacts.display()))
+            .arg(format!("-dict={}", root.join("extremes.dict").display()))
             .arg(&corpus),
     )
 }

@@ -14,7 +14,7 @@ use super::super::error::ImportError;
 use super::super::replay::Replay;
 use super::{FIRST_EXPIRATION_NS, MS_NS, SECOND_NS, invalid, path};
 
-const LAST_INDEX: u64 = i64::MAX as u64 - 1;
+const LAST_INDEX: u64 = Revision::MAX_ASSIGNED.get();
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]

@@ -41,7 +41,7 @@ impl Replica {
             self.propose_expire(now, 1);
         }
         let timed = self.next_deadline.is_some() || !self.leases.is_empty();
-        if timed && time.0 >= self.last_stamp.0 + self.stamp_apart_ms() {
+        if timed && time.0 >= self.last_stamp.0.saturating_add(self.stamp_apart_ms()) {
             self.propose_own(now, &Body::Tick);
         }
     }

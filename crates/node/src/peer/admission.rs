@@ -482,7 +482,7 @@ fn clock_drift(theirs: UnixMs, ours: UnixMs, took: Duration) -> Option<i64> {
     let is_high = |drift_ms: i64| drift_ms.unsigned_abs() > MAX_DRIFT.as_millis() as u64;
     let (least, most) = (ahead_ms, ahead_ms.saturating_add(took_ms));
     let is_sure = is_high(least) && is_high(most) && (least > 0) == (most > 0);
-    is_sure.then_some(ahead_ms + took_ms / 2)
+    is_sure.then_some(ahead_ms.saturating_add(took_ms / 2))
 }
 
 fn refused(refusal: Refusal) -> PeerRefusal {

@@ -277,7 +277,10 @@ impl Node {
         } else if kind == VALUE {
             let asked = (|| Ok::<_, DecodeError>((read.u64()?, read.bytes()?)))();
             let Ok((revision, key)) = asked else { return };
-            self.intact_value(key, Revision::new(revision)).await
+            let Some(revision) = i64::try_from(revision).ok().and_then(Revision::from_wire) else {
+                return;
+            };
+            self.intact_value(key, revision).await
         } else {
             let leases = std::iter::from_fn(|| read.i64().ok()).take(MAX_RENEWALS);
             self.answer_here(kind, &Vec::from_iter(leases))

@@ -3,6 +3,7 @@
 mod buffered;
 mod console;
 mod crowd;
+mod extremes;
 mod gateway;
 mod golden;
 mod history;

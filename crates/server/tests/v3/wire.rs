@@ -32,6 +32,15 @@ pub(crate) fn method(name: &str) -> MethodDescriptor {
         .expect("a known method")
 }
 
+/// The methods of all services that the server has.
+pub(crate) fn service_methods() -> Vec<MethodDescriptor> {
+    let pool = DescriptorPool::decode(quorate_proto::DESCRIPTORS).expect("descriptors");
+    let methods = pool
+        .services()
+        .map(|service| Vec::from_iter(service.methods()));
+    methods.flatten().collect()
+}
+
 fn path(method: &MethodDescriptor) -> PathAndQuery {
     let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
     path.parse().expect("a path")

@@ -45,8 +45,7 @@ impl Cluster {
         let id = *self.rng.pick(&awake);
         match self.rng.below(24) {
             0..=7 => {
-                let longest = self.plan.sizes.longest_value;
-                let body = workload::request(&mut self.rng, &self.ledger.model, longest);
+                let body = workload::request(&mut self.rng, &self.ledger.model, &self.plan.sizes);
                 // While an alarm is active, nearly every request is refused.
                 let raises = matches!(body, Body::Alarm { raise: true, .. });
                 if !raises || self.rng.one_in(8) {

@@ -10,6 +10,8 @@ use crate::workload;
 const REST_MS: u64 = 120_000;
 /// Slightly more than the longest lease or TTL, in milliseconds.
 const LIMITS_MS: u64 = 11_000;
+/// Only an extreme TTL ends after this time, in milliseconds.
+const EXTREME_MS: u64 = 1 << 40;
 
 impl Cluster {
     /// # Panics
@@ -26,8 +28,11 @@ impl Cluster {
         self.wait("rest", Self::is_at_rest);
         // P5: there was a leader for longer than any lease or TTL lasts.
         let model = &self.ledger.model;
-        assert!(model.leases.is_empty(), "P5: late: {:?}", model.leases);
-        let dues = model.dues();
+        let mut leases = model.leases.clone();
+        leases.retain(|_, lease| lease.ends < EXTREME_MS);
+        assert!(leases.is_empty(), "P5: late: {leases:?}");
+        let mut dues = model.dues();
+        dues.retain(|(at, ..), _| *at < EXTREME_MS);
         assert!(dues.is_empty(), "P5: late: {dues:?}");
         let ids: Vec<u64> = self.ledger.store().members().keys().copied().collect();
         for id in ids {

@@ -293,6 +293,9 @@ impl Auth {
         if kind == AUTH {
             self.enabled = read.bool()?;
             self.revision = read.u64()?;
+            if self.revision > crate::Revision::MAX_LOADED.get() {
+                return Err(DecodeError::Bad("auth revision"));
+            }
             self.since = read.u64()?;
             self.seen_by_tree = read.bool()?;
             return Ok(());

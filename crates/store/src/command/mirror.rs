@@ -189,7 +189,7 @@ impl Batch {
                 return Err(Refusal::Invalid("key that is written twice at a revision"));
             }
         }
-        let is_after = self.revision >= last.0 && self.revision.to_wire() < i64::MAX;
+        let is_after = self.revision >= last.0 && self.revision <= Revision::MAX_ASSIGNED;
         if !is_after || self.compacted < -1 {
             return Err(Refusal::Invalid("revision"));
         }
@@ -199,7 +199,7 @@ impl Batch {
 
 impl V2Batch {
     fn check(&self) -> Result<(), Refusal> {
-        if self.after >= self.revision || self.revision.to_wire() == i64::MAX {
+        if self.after >= self.revision || self.revision > Revision::MAX_ASSIGNED {
             return Err(Refusal::Invalid("revision"));
         }
         let mut last = (self.after.next(), &[][..]);
@@ -241,7 +241,7 @@ impl V2Tree {
         if is_dir.len() < self.nodes.len() || !is_dir.keys().all(is_valid) {
             return Err(Refusal::Invalid("path"));
         }
-        match self.index.max(after.get()) < i64::MAX as u64 - self.nodes.len() as u64 {
+        match self.index.max(after.get()) <= Revision::MAX_ASSIGNED.get() {
             true => Ok(()),
             false => Err(Refusal::Invalid("revision")),
         }
@@ -252,6 +252,10 @@ impl Write {
     fn check(&self) -> Result<(), Refusal> {
         if self.key.is_empty() {
             return Err(Refusal::Invalid("key"));
+        }
+        // A watcher's position after this write is `sub + 1`.
+        if self.sub == u32::MAX {
+            return Err(Refusal::Invalid("order of writes"));
         }
         let is_deletion = self.version == 0;
         if is_deletion && (self.lease != 0 || !self.value.bytes.is_empty()) {

@@ -1,0 +1,182 @@
+//! No integer in a command or a state makes the store panic, at once or in a later write.
+//!
+//! The tests write each extreme value at every offset of the golden samples, so they cover every
+//! field of every kind, including future ones.
+
+mod support;
+
+use bytes::Bytes;
+use quorate_store::codec::Write as _;
+use quorate_store::command::{Blob, Body, DeleteRange, Draft, Put, RequestId};
+use quorate_store::{ClusterTime, Command, KeyRange, Requester, Revision, UnixMs, auth, mirror};
+use support::{World, load, rows};
+
+const EXTREMES: [u64; 12] = [
+    0,
+    1,
+    u32::MAX as u64 - 1,
+    u32::MAX as u64,
+    u64::MAX / 1_000,
+    Revision::MAX_ASSIGNED.get(),
+    Revision::MAX_LOADED.get(),
+    i64::MAX as u64 - 2,
+    i64::MAX as u64 - 1,
+    i64::MAX as u64,
+    i64::MIN as u64,
+    u64::MAX,
+];
+
+/// The named byte strings of a golden file.
+fn golden(name: &str) -> Vec<(String, Bytes)> {
+    let path = format!("{}/testdata/{name}", env!("CARGO_MANIFEST_DIR"));
+    let text = std::fs::read_to_string(path).unwrap();
+    let lines = text.lines().map(|line| {
+        let (name, hex) = line.rsplit_once(": ").unwrap();
+        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+        (
+            name.to_owned(),
+            (0..hex.len()).step_by(2).map(byte).collect(),
+        )
+    });
+    lines.collect()
+}
+
+/// `bytes` with an extreme value at some offset: in place of 8 or 4 bytes, or of a short varint.
+fn variants(bytes: &[u8]) -> Vec<Bytes> {
+    let mut variants = Vec::new();
+    for number in EXTREMES {
+        let (fixed, mut varint) = (number.to_le_bytes(), Vec::new());
+        varint.varint(number);
+        for (new, old_len) in [
+            (&fixed[..], 8),
+            (&fixed[..4], 4),
+            (&varint, 1),
+            (&varint, 2),
+        ] {
+            let replace = |at| [&bytes[..at], new, &bytes[at + old_len..]].concat().into();
+            variants.extend((0..(bytes.len() + 1).saturating_sub(old_len)).map(replace));
+        }
+    }
+    variants
+}
+
+fn put(key: &'static str) -> Body {
+    Body::Put(Put {
+        key: key.into(),
+        value: Blob::new("value".into()),
+        lease: 0,
+        prev_kv: false,
+        ignore_value: false,
+        ignore_lease: false,
+    })
+}
+
+/// A store with a key and a lease.
+fn plain() -> World {
+    let mut world = World::default();
+    world.apply(&Body::LeaseGrant { id: -7, ttl_s: 60 });
+    world.apply(&put("key"));
+    world
+}
+
+/// A mirror at a revision from which a golden command continues.
+fn mirror_at(revision: u64) -> World {
+    let mut world = World::default();
+    let (source, complete_at) = (1, Revision::FIRST);
+    let begin = mirror::Change::Begin {
+        source,
+        complete_at,
+    };
+    let write = mirror::Change::Write(mirror::Batch {
+        after: Revision::FIRST,
+        revision: Revision::new(revision),
+        compacted: -1,
+        leases: Vec::new(),
+        writes: Vec::new(),
+    });
+    for change in [begin, write] {
+        world.apply(&Body::Mirror(change)).result.unwrap();
+    }
+    world
+}
+
+/// Does what a cluster will do with the state: writes, expirations, a compaction.
+fn keep_working(world: &mut World) {
+    let (revision, v2) = (world.store.revision(), mirror::V2Tree::default());
+    let end = Body::Mirror(mirror::Change::End { revision, v2 });
+    let name = "new role".to_owned();
+    let (range, prev_kv) = (KeyRange::from_parts("".into(), "\0".into()), false);
+    let mut bodies = vec![end, put("key"), put("key"), put("key"), Body::Expire];
+    bodies.push(Body::Auth(auth::Change::AddRole { name }));
+    let leases = world.store.leases().keys();
+    bodies.extend(leases.map(|id| Body::LeaseRevoke { id: *id }));
+    bodies.push(Body::DeleteRange(DeleteRange { range, prev_kv }));
+    let revision = revision.to_wire();
+    bodies.push(Body::Compact { revision });
+    for change in world.store.changes(Revision::ZERO) {
+        assert!(change.sub < u32::MAX, "no position follows {change:?}");
+    }
+    for body in bodies {
+        let draft = Draft::requested_by(&Requester::Member, RequestId::default(), UnixMs(0), &body);
+        apply(world, &draft.stamp(ClusterTime(u64::MAX)));
+    }
+    while world.store.purge(100) {}
+}
+
+/// Returns whether the entry is a command that succeeds.
+fn apply(world: &mut World, entry: &Bytes) -> bool {
+    let Ok(command) = Command::decode(entry) else {
+        return false;
+    };
+    let position = world.log.append(entry);
+    world.store.response_bytes(&command.body, u64::MAX);
+    let outcome = world.store.apply(command, position, &world.log);
+    outcome.is_ok_and(|outcome| outcome.result.is_ok())
+}
+
+#[test]
+fn extreme_integers_in_commands_are_applied_or_refused() {
+    let mut applied = 0;
+    for format in ["golden_v1", "golden_v2", "golden_v3"] {
+        for (name, bytes) in golden(&format!("{format}/commands")) {
+            let mut entries = variants(&bytes);
+            entries.retain(|entry| Command::decode(entry).is_ok());
+            for entry in entries {
+                let worlds = match name.contains("mirror") {
+                    true => vec![mirror_at(2), mirror_at(300)],
+                    false => vec![plain()],
+                };
+                for mut world in worlds {
+                    if apply(&mut world, &entry) {
+                        applied += 1;
+                        keep_working(&mut world);
+                        let loaded = load(&rows(&world.store, 100));
+                        assert!(loaded.is_ok(), "{name}: no restart after {entry:?}");
+                    }
+                }
+            }
+        }
+    }
+    assert!(applied > 10_000, "only {applied} commands succeeded");
+}
+
+#[test]
+fn extreme_integers_in_a_state_are_loaded_or_refused() {
+    let mut loaded = 0;
+    for file in ["golden_v2/state", "golden_v2/users"] {
+        let valid = Vec::from_iter(golden(file).into_iter().map(|(_, row)| row));
+        for (position, row) in valid.iter().enumerate() {
+            let mut changed = valid.clone();
+            for variant in variants(row) {
+                changed[position] = variant;
+                if let Ok(store) = load(&changed) {
+                    loaded += 1;
+                    let mut world = World::default();
+                    world.store = store;
+                    keep_working(&mut world);
+                }
+            }
+        }
+    }
+    assert!(loaded > 1_000, "only {loaded} states were loaded");
+}
