@@ -6,4 +6,5 @@ mod chromium;
 mod doctor;
 mod fleet;
 mod large;
+mod leases;
 mod recovery;

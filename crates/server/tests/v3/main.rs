@@ -8,6 +8,7 @@ mod gateway;
 mod golden;
 mod history;
 mod http2;
+mod keep_alive;
 mod listing;
 mod locks;
 mod maintenance;
