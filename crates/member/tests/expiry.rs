@@ -48,7 +48,9 @@ impl Leader {
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
             let mut effects = Vec::new();
-            self.replica.step(self.now, input, &mut effects).unwrap();
+            self.replica
+                .step(self.now, input, &mut effects)
+                .expect("no halt");
             for effect in effects {
                 if let Effect::Persist(persist) = effect {
                     let indexes = persist.entries.iter().map(|entry| entry.index);
@@ -57,7 +59,7 @@ impl Leader {
                     self.syncs.push_back((due, Persisted { ready, at }));
                 } else if let Effect::Apply(batch) = effect {
                     let values = DiskValues(MemoryDisk::default());
-                    let notice = self.machine.apply(&batch, &values).unwrap().notice;
+                    let notice = self.machine.apply(&batch, &values).expect("no halt").notice;
                     self.max_changes = self.max_changes.max(notice.changes);
                     inputs.push_back(Input::Applied(notice));
                 }

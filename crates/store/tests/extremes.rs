@@ -29,10 +29,10 @@ const EXTREMES: [u64; 12] = [
 /// The named byte strings of a golden file.
 fn golden(name: &str) -> Vec<(String, Bytes)> {
     let path = format!("{}/testdata/{name}", env!("CARGO_MANIFEST_DIR"));
-    let text = std::fs::read_to_string(path).unwrap();
+    let text = std::fs::read_to_string(path).expect("a golden file");
     let lines = text.lines().map(|line| {
-        let (name, hex) = line.rsplit_once(": ").unwrap();
-        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+        let (name, hex) = line.rsplit_once(": ").expect("a name and hex");
+        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex");
         (
             name.to_owned(),
             (0..hex.len()).step_by(2).map(byte).collect(),
@@ -95,7 +95,10 @@ fn mirror_at(revision: u64) -> World {
         writes: Vec::new(),
     });
     for change in [begin, write] {
-        world.apply(&Body::Mirror(change)).result.unwrap();
+        world
+            .apply(&Body::Mirror(change))
+            .result
+            .expect("no refusal");
     }
     world
 }

@@ -8,7 +8,7 @@ use serde_json::json;
 /// Renews leases on one stream, and returns their TTLs.
 fn keep_alive(member: &Member, ids: &[i64]) -> Vec<i64> {
     let body = String::from_iter(ids.iter().map(|id| json!({"ID": id}).to_string()));
-    let mut stream = member.stream("lease/keepalive", &body).unwrap();
+    let mut stream = member.stream("lease/keepalive", &body).expect("a stream");
     let ttls = ids.iter().map(|id| {
         let response = stream.message().expect("a response for each request");
         assert_eq!(int(&response["result"]["ID"]), *id, "{response}");

@@ -35,7 +35,8 @@ async fn at_response<T: Send + 'static>(node: &Node, body: Body, inspect: fn(&No
     let polled = proposal.as_mut().poll(&mut Context::from_waker(&waker));
     assert!(polled.is_pending());
     let value = receiver.await.expect("the driver responds");
-    proposal.await.unwrap().result.unwrap();
+    let outcome = proposal.await.expect("an outcome");
+    outcome.result.expect("no refusal");
     value
 }
 
