@@ -236,4 +236,13 @@ mod tests {
             "an old answer does not count"
         );
     }
+
+    #[test]
+    fn only_the_newest_digests_are_kept() {
+        let (mut agreement, last) = (Agreement::starting_at(0, 0), 100 * REMEMBERED as u64);
+        agreement.applied(last, &Vec::from_iter(1..=last));
+        let oldest = last + 1 - REMEMBERED as u64;
+        assert_eq!(agreement.digest_at(oldest), Some(oldest));
+        assert_eq!(agreement.digest_at(oldest - 1), None);
+    }
 }

@@ -177,3 +177,24 @@ impl LoggedEntries {
         self.fetched = Vec::new();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn oldest_entries_are_forgotten_beyond_the_limit() {
+        let (mut logged, last) = (LoggedEntries::after((0, 0)), 25_600);
+        let mut entry = Entry {
+            term: 1,
+            data: vec![0; MOST_BYTES / 256 - EACH_BYTES].into(),
+            ..Entry::default()
+        };
+        for index in 1..=last {
+            entry.index = index;
+            logged.push(&entry, EntryAt::default());
+        }
+        assert_eq!((logged.start(), logged.end()), (last - 256, last));
+        assert!(logged.term(last - 257).is_err());
+    }
+}

@@ -135,8 +135,17 @@ fn thirty_thousand_leases_expire_within_a_second() {
 
 #[test]
 fn thirty_thousand_v2_keys_expire_within_a_second() {
+    expire_v2_keys(30_000, LATE_MS);
+}
+
+#[test]
+fn backlog_of_v2_keys_expires() {
+    expire_v2_keys(200_000, 20 * SYNC_MS + LATE_MS);
+}
+
+fn expire_v2_keys(count: u64, late_ms: u64) {
     let mut leader = Leader::start();
-    leader.write((0..30_000).map(|key| {
+    leader.write((0..count).map(|key| {
         let write = tree::Write {
             value: Blob::new(Bytes::new()),
             ttl_s: Some(TTL_MS / 1_000),
@@ -150,8 +159,8 @@ fn thirty_thousand_v2_keys_expire_within_a_second() {
     let revision = leader.machine.store().revision().get();
     leader.run(TTL_MS - SYNC_MS - 1);
     assert_eq!(leader.machine.store().revision().get(), revision);
-    leader.run(LATE_MS);
-    assert_eq!(leader.machine.store().revision().get(), revision + 30_000);
+    leader.run(late_ms);
+    assert_eq!(leader.machine.store().revision().get(), revision + count);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use quorate_log::EntryAt;
 use quorate_member::{Effect, Input, Monotonic, Now, Persisted, Replica};
 use quorate_store::Requester;
 use quorate_store::codec::{Read, Write as _};
-use quorate_store::command::{Body, Draft, RequestId};
+use quorate_store::command::{Blob, Body, Draft, Put, RequestId};
 
 const APPEND: u8 = 1;
 const APPEND_ANSWER: u8 = 2;
@@ -211,4 +211,78 @@ fn a_lost_connection_and_a_leader_transfer_end_the_delay() {
         step(&mut replica, now, write(1));
         assert_eq!(step(&mut replica, now, input), ["to 2: [3], commit 2"]);
     }
+}
+
+/// A put of about 1 MiB by a client of `member`.
+fn large_put(member: u64, counter: u64) -> Draft {
+    let put = Put {
+        key: "key".into(),
+        value: Blob::new(vec![0; 1 << 20].into()),
+        lease: 0,
+        prev_kv: false,
+        ignore_value: false,
+        ignore_lease: false,
+    };
+    let id = RequestId {
+        member,
+        incarnation: 1,
+        counter,
+    };
+    Draft::requested_by(&Requester::Member, id, Now::default().wall, &Body::Put(put))
+}
+
+#[test]
+fn delayed_appends_stay_complete_and_in_order_under_load() {
+    let (mut replica, now) = leading(3);
+    let (mut sent, last) = (Vec::new(), 1_602);
+    for index in 3..=last {
+        let mut appends = step(&mut replica, now, write(1));
+        appends.extend(step(&mut replica, now, answer(3, APPEND_ANSWER, index)));
+        for append in appends.iter().filter(|append| append.starts_with("to 2")) {
+            let indexes = append.split(['[', ']']).nth(1).expect("a list");
+            sent.extend(indexes.split(", ").flat_map(str::parse::<u64>));
+            let newest = sent.last().copied().unwrap_or(2);
+            step(&mut replica, now, answer(2, APPEND_ANSWER, newest));
+        }
+    }
+    assert!(sent.iter().copied().eq(3..3 + sent.len() as u64));
+    assert!(
+        sent.len() as u64 + 16 >= last - 2,
+        "{} are sent",
+        sent.len()
+    );
+}
+
+#[test]
+fn leader_without_a_quorum_refuses_forwarded_commands_beyond_its_limits() {
+    const NOT_DONE: u8 = 3;
+    let (mut replica, now) = leading(3);
+    let mut refused = 0;
+    for counter in 1..=1_000 {
+        let mut frame = vec![2];
+        frame.u64(2);
+        frame.u32(1);
+        frame.bytes(&large_put(2, counter).into_bytes());
+        let (from, frame, mut effects) = (2, frame.into(), Vec::new());
+        let stepped = replica.step(now, Input::Peer { from, frame }, &mut effects);
+        stepped.expect("no halt");
+        refused +=
+            u64::from(effects.iter().any(
+                |effect| matches!(effect, Effect::Send { frame, .. } if frame[0] == NOT_DONE),
+            ));
+    }
+    // 64 MiB are in the log, and as many wait.
+    assert_eq!((replica.last_index(), refused), (2 + 63, 1_000 - 2 * 63));
+}
+
+#[test]
+fn commands_beyond_one_batch_are_appended_as_the_log_commits() {
+    let (mut replica, now) = leading(3);
+    let drafts = (1..=160).map(|counter| large_put(1, counter)).collect();
+    step(&mut replica, now, Input::Propose(drafts));
+    assert!(replica.last_index() <= 2 + 64);
+    for index in 3..=162 {
+        step(&mut replica, now, answer(3, APPEND_ANSWER, index));
+    }
+    assert_eq!(replica.status().committed, 162);
 }

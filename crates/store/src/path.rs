@@ -134,6 +134,8 @@ mod tests {
         assert!(is_path(&long));
         long.push(b'x');
         assert!(!is_path(&long));
+        assert!(!is_path(&b"/a".repeat(100 * MAX_ELEMENTS)));
+        assert!(!is_path(&long.repeat(100)));
     }
 
     #[test]

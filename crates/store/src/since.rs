@@ -305,4 +305,15 @@ mod tests {
         let (received, cost) = received(&store, &range("/0", "/3"), from);
         assert!(received.is_empty() && cost < KEYS / 50, "{cost}");
     }
+
+    #[test]
+    fn search_that_visits_too_much_falls_back_to_the_history() {
+        let (mut store, keys) = (Store::default(), 10 * MAX_VISITED);
+        for key in (0..keys).rev() {
+            put(&mut store, &format!("/{key:06}"));
+        }
+        let (received, _) = received(&store, &range("/", "0"), Revision::FIRST.next());
+        assert_eq!(received.len(), keys);
+        assert!(received.is_sorted());
+    }
 }

@@ -8,3 +8,4 @@ mod fleet;
 mod large;
 mod leases;
 mod recovery;
+mod replication;

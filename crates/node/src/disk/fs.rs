@@ -450,7 +450,7 @@ mod tests {
     fn only_a_few_descriptors_stay_open() {
         let parent = tempfile::tempdir().unwrap();
         let disk = FsDisk::open(parent.path()).unwrap();
-        for number in 0..5 * MOST_OPEN {
+        for number in 0..100 * MOST_OPEN {
             let name = number.to_string();
             disk.create(&name).unwrap();
             disk.write_at(&name, 0, b"x").unwrap();

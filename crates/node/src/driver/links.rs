@@ -69,3 +69,15 @@ impl Driver {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn newest_unknown_peers_replace_the_oldest() {
+        let (mut peers, max) = (UnknownPeers::default(), MAX_UNKNOWN_PEERS as u64);
+        (0..100 * max).for_each(|member| peers.add(member, Vec::new()));
+        assert!(peers.0.iter().map(|(id, _)| *id).eq(99 * max..100 * max));
+    }
+}

@@ -14,6 +14,7 @@ mod locks;
 mod maintenance;
 mod member;
 mod mirror;
+mod overload;
 mod pages;
 #[path = "../support/ports.rs"]
 mod ports;
