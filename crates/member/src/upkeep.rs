@@ -407,11 +407,11 @@ mod tests {
     #[test]
     fn leader_clears_only_automatic_alarms_of_silent_members_and_only_with_space() {
         let (mut upkeep, mut store) = (upkeep(MINUTE, 0), Store::default());
+        apply(&mut store, Some(Body::LeaseGrant { id: 1, ttl_s: 9 }));
         for member in 1..=3 {
             apply(&mut store, no_space(member, true, AlarmBy::Member));
         }
         apply(&mut store, no_space(4, true, AlarmBy::Client));
-        apply(&mut store, Some(Body::LeaseGrant { id: 1, ttl_s: 9 }));
         let mut cleared = |minute, quota_bytes| {
             upkeep.limits.quota_bytes = Some(quota_bytes);
             upkeep.clear_orphaned_alarms(at(minute), &store, |member| member != 2)

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use prost::Message;
 use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -68,6 +69,21 @@ fn variants(descriptor: &MessageDescriptor, number: i64, depth: u32) -> Vec<Dyna
     messages
 }
 
+/// The requests with one extreme field, and those in which all fields are extreme.
+fn requests(descriptor: &MessageDescriptor) -> Vec<DynamicMessage> {
+    let mut requests = Vec::new();
+    for number in EXTREMES {
+        let variants = variants(descriptor, number, 2);
+        // With ones, the request would raise an alarm.
+        if number != 1 && variants.len() > 1 {
+            let merged = Vec::from_iter(variants.iter().flat_map(Message::encode_to_vec));
+            requests.push(DynamicMessage::decode(descriptor.clone(), &merged[..]).expect("valid"));
+        }
+        requests.extend(variants);
+    }
+    requests
+}
+
 async fn http(member: &Member, request: &str) -> String {
     let address = member.url.strip_prefix("http://").expect("a URL");
     let mut socket = TcpStream::connect(address).await.expect("it listens");
@@ -93,10 +109,7 @@ fn extreme_integers_in_every_v3_request_cause_no_panic() {
         let wire = Wire(member.channel().await);
         let mut calls = 0;
         for method in service_methods() {
-            for request in EXTREMES
-                .map(|number| variants(&method.input(), number, 2))
-                .concat()
-            {
+            for request in requests(&method.input()) {
                 let call = async {
                     if !method.is_client_streaming() {
                         return drop(wire.unary(&method, &request, &[]).await);

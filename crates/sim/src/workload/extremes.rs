@@ -65,7 +65,8 @@ fn insert_into_txn(rng: &mut Rng, txn: &mut Txn) {
                     replace(rng, number, &SIGNED);
                 }
             }
-            Op::Put(put) if rng.one_in(4) => replace(rng, &mut put.lease, &SIGNED),
+            // The keys of the pair must not expire separately.
+            Op::Put(put) if put.lease != 0 => replace(rng, &mut put.lease, &SIGNED),
             Op::Txn(txn) => insert_into_txn(rng, txn),
             Op::Put(_) | Op::DeleteRange(_) => {}
         }

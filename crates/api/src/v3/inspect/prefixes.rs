@@ -278,7 +278,9 @@ fn first_counted(store: &Store, since: i64) -> Revision {
     let most = since.map_or(CHANGES, |_| MAX_CHANGES);
     let first = store.revision_at(store.history_len().saturating_sub(most));
     let first = first.unwrap_or(store.revision().next());
-    since.map_or(first, |since| first.max(since.next()))
+    since.map_or(first, |since| {
+        first.max(since.min(Revision::MAX_LOADED).next())
+    })
 }
 
 #[cfg(test)]
