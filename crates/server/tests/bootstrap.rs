@@ -179,7 +179,11 @@ fn three_members_find_one_another_and_a_fourth_one_is_too_late() {
         let again = join(&token, "b", 2).await;
         assert_eq!(again, Err(DiscoveryError::DuplicateId));
         let cut_short = bootstrap::plan(&member(&token, "b", 2), true, &Tls::anonymous()).await;
-        assert_eq!(cut_short.expect("a plan"), plans[1]);
+        // The plans are in the order in which the members finished.
+        let cut_short = cut_short.expect("a plan");
+        let own = cut_short.members.iter().find(|one| one.name == "b");
+        assert_eq!(own.map(|one| one.id), Some(cut_short.member_id));
+        assert!(plans.contains(&cut_short));
     });
 }
 
