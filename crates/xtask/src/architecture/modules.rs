@@ -26,6 +26,10 @@ pub(super) fn check(crates: &Path) -> Result<Vec<String>> {
     let mut wrong = Vec::new();
     for entry in fs::read_dir(crates)? {
         let path = entry?.path();
+        if !path.join("src").is_dir() {
+            // A crate that has only tests.
+            continue;
+        }
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let cyclic = cyclic(&imports(&path.join("src"))?);
         wrong.extend(cyclic.into_iter().map(|(module, imports)| {
