@@ -22,6 +22,7 @@ mod inspect;
 mod leader;
 mod lock_order;
 mod login;
+mod long_reads;
 mod members;
 pub mod metrics;
 mod open;
@@ -67,6 +68,7 @@ pub use ids::{cluster_id, member_id};
 pub use inspect::{StatusAnswer, VERSION};
 pub use lock_order::Ordered;
 pub use login::{IdentifyError, LoginError};
+pub use long_reads::LongRead;
 pub use open::{ForceError, MemberDir, OpenError, Plan, Running};
 pub use quarantine::describe;
 pub use random::random;
@@ -193,6 +195,7 @@ struct Shared {
     driver_thread: ThreadId,
     /// Whether all compacted versions are purged.
     is_purged: Sender<bool>,
+    long_reads: long_reads::LongReads,
     /// Why the member stopped; `None` while it runs.
     stopped: Sender<Option<String>>,
     /// Whether new requests are refused.
@@ -487,8 +490,11 @@ impl Node {
         self.0.engine().replica().leases_by_end()
     }
 
-    /// Waits until all compacted versions are purged.
+    /// Waits until all compacted versions are purged. Long reads that need them fail.
     pub async fn purged(&self) {
+        if !*self.0.is_purged.borrow() {
+            self.0.long_reads.end_grace_period();
+        }
         // The sender lives as long as this handle.
         let _ = self
             .0

@@ -308,6 +308,7 @@ impl Running {
             wake: Notify::new(),
             driver_thread: std::thread::current().id(),
             is_purged: watch::Sender::new(false),
+            long_reads: Default::default(),
             stopped: watch::Sender::new(None),
             closed: watch::Sender::new(false),
             watch_hub: Arc::default(),

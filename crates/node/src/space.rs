@@ -67,6 +67,11 @@ impl Space {
         self.reserve().is_some_and(|reserve| reserve.is_short)
     }
 
+    /// Whether the disk is short of space, or more than half of the quota is used.
+    pub(super) fn is_low(&self, store: &Store) -> bool {
+        self.is_short() || self.limits.is_over_quota(store, store.live_bytes())
+    }
+
     /// Whether writes were refused since the last [`Self::take`].
     pub(super) fn has_refused(&self) -> bool {
         self.refused_for_disk.load(Relaxed) || self.refused_for_quota.load(Relaxed) > 0

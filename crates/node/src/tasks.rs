@@ -67,7 +67,7 @@ impl Tasks {
     ) {
         match task {
             Task::Purge(most) => {
-                let purged = shared.machine_mut().purge(most);
+                let purged = shared.purge(&mut shared.machine_mut(), most);
                 shared.inbox().arrived.done.push(Done::Purge(purged));
                 // A reader that blocks the purge wakes the driver when it ends.
                 if purged != Purged::Blocked {

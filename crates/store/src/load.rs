@@ -217,6 +217,7 @@ impl Loader {
             return Err(DecodeError::Bad("compacted revision"));
         }
         (self.store.revision, self.store.compacted) = (revision, compacted);
+        self.store.unpurged = self.store.oldest();
         self.store.written = match read.is_empty() {
             true => None,
             false => Some(read.u64()?),

@@ -93,7 +93,7 @@ impl Store {
         revision: Revision,
     ) -> impl Iterator<Item = (&'a Key, Option<&'a FileVersion>)> + use<'a> {
         assert!(revision <= self.revision, "{revision} is in the future");
-        assert!(revision >= self.oldest(), "{revision} is compacted");
+        assert!(revision >= self.unpurged, "{revision} is purged");
         // Finding a single key takes half as long as finding both ends of a range.
         let (one, many) = match range.end {
             KeyEnd::Point => (self.files.get_key_value(&range.start), None),

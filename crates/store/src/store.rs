@@ -55,6 +55,8 @@ pub struct Store {
     pub(crate) compacted: i64,
     /// [`Store::purge`] has finished up to here.
     pub(crate) purged: Revision,
+    /// See [`Store::oldest_unpurged`].
+    pub(crate) unpurged: Revision,
     pub(crate) leases: BTreeMap<i64, Lease>,
     /// Deadlines of live v2 nodes, earliest first.
     pub(crate) deadlines: BTreeSet<(ClusterTime, Key, KeyKind)>,
@@ -85,6 +87,7 @@ impl Default for Store {
             revision: Revision::FIRST,
             compacted: -1,
             purged: Revision::ZERO,
+            unpurged: Revision::ZERO,
             leases: BTreeMap::new(),
             deadlines: BTreeSet::new(),
             members: BTreeMap::new(),
@@ -193,6 +196,12 @@ impl Store {
     /// The oldest revision that can be read.
     pub fn oldest(&self) -> Revision {
         Revision::oldest_after(self.compacted)
+    }
+
+    /// The oldest revision of which no version was purged. A read that began before a compaction
+    /// can continue at this revision or a later one. Differs between members.
+    pub fn oldest_unpurged(&self) -> Revision {
+        self.unpurged
     }
 
     /// Bytes that count against the quota: 256 + key + value for each stored version of a key or directory,
@@ -543,6 +552,7 @@ impl Store {
     /// Not part of the replicated state: reads return the same. Returns whether more is left.
     pub fn purge(&mut self, max: usize) -> bool {
         let oldest = self.oldest();
+        self.unpurged = oldest;
         let watched = match has(Bug::CompactsWatched) {
             true => oldest.next(),
             false => oldest,

@@ -55,6 +55,10 @@ impl ObjectJoiner {
     fn join(&mut self, object: &[u8]) -> Vec<u8> {
         let fields = object.strip_prefix(b"{").and_then(|o| o.strip_suffix(b"}"));
         let mut fields = fields.expect("a message is an object");
+        if fields.is_empty() {
+            // Padding, which an error follows.
+            return Vec::new();
+        }
         let mut out = Vec::with_capacity(object.len() + 2);
         let before: &[u8] = match (self.begun, self.is_open) {
             (false, _) => b"{",

@@ -392,14 +392,13 @@ async fn get(
         let listing = Listing::begin(&mut body, (path, there), scope, now, last, values);
         let mut listing = listing.map_err(broken)?;
         listing.write(&mut body, store, values).map_err(broken)?;
-        Ok((current, listing, body))
+        Ok((current, listing.into_content(node, body)))
     });
     let read = read.await;
     if let Some(is_there) = is_there {
         node.metrics().tree.read(params.recursive, is_there);
     }
-    let (current, listing, body) = read?;
-    let body = listing.into_content(node, body);
+    let (current, body) = read?;
     Ok(found(node, StatusCode::OK, current, body))
 }
 

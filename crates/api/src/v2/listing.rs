@@ -1,7 +1,7 @@
 //! Body of a get: a node with everything below it, in pieces.
 //!
 //! A listing of any size is read at one revision, with a bounded buffer, and the state machine's lock is held for a
-//! bounded time. If that revision is compacted meanwhile, or a value fails verification, the connection is reset: a
+//! bounded time. If that revision is purged meanwhile, or a value fails verification, the connection is reset: a
 //! body that ends cleanly is complete (one-store.md M13).
 //!
 //! Nodes are sorted by name. In a queue (a directory whose entries have numbers as names), the oldest entry usually
@@ -10,7 +10,7 @@
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
-use bytes::Bytes;
+use futures_util::{StreamExt, stream};
 use quorate_store::auth::Rights;
 use quorate_store::tree::{FileOrDir, Lister, Path, Step, View};
 use quorate_store::{ClusterTime, Revision, Store, ValueError, Values};
@@ -20,7 +20,7 @@ use axum::body::Body;
 use super::keys::Content;
 use super::render::Nodes;
 use quorate_net::long_read_turn;
-use quorate_node::Node;
+use quorate_node::{LongRead, Node};
 
 /// Approximate number of bytes written each time the state machine is locked.
 const PIECE_BYTES: usize = 64 << 10;
@@ -96,9 +96,6 @@ impl Listing {
         store: &Store,
         values: &dyn Values,
     ) -> Result<(), ListingError> {
-        if store.oldest() > self.at {
-            return Err(ListingError::Compacted(self.at));
-        }
         let mut walk = self.lister.resume(store);
         while !self.done && out.len() < PIECE_BYTES {
             match walk.step() {
@@ -120,47 +117,37 @@ impl Listing {
         Ok(())
     }
 
-    /// Returns the whole body. `first` is the part written so far.
+    /// Returns the whole body. `first` is the part written so far, and the caller still holds the
+    /// state machine's lock under which it was written.
     pub(super) fn into_content(self, node: &Node, first: Vec<u8>) -> Content {
         if self.done {
             return Content::Whole(first);
         }
-        let state = (self, node.clone(), first);
-        Content::Stream(Body::from_stream(futures_util::stream::unfold(
-            state,
-            |(listing, node, piece)| async {
-                let (piece, listing) = (piece, listing);
-                if !piece.is_empty() {
-                    return Some((Ok(Bytes::from(piece)), (listing, node, Vec::new())));
-                }
-                listing.next_piece(node).await
-            },
-        )))
+        let state = (LongRead::begin(node, self.at), node.clone(), self);
+        let rest = stream::try_unfold(state, |(read, node, listing)| async {
+            if listing.done {
+                return Ok(None);
+            }
+            let (listing, piece) = listing.next_piece(&node, &read).await?;
+            Ok::<_, ListingError>(Some((piece, (read, node, listing))))
+        });
+        Content::Stream(Body::from_stream(stream::iter([Ok(first)]).chain(rest)))
     }
 
     async fn next_piece(
-        mut self,
-        node: Node,
-    ) -> Option<(Result<Bytes, ListingError>, (Self, Node, Vec<u8>))> {
-        if self.done {
-            return None;
-        }
+        self,
+        node: &Node,
+        read: &LongRead,
+    ) -> Result<(Self, Vec<u8>), ListingError> {
         long_read_turn().await;
         let written = node.read(|machine, values| {
+            if !read.can_continue(machine.store()) {
+                return Err(ListingError::Compacted(self.at));
+            }
             let (mut next, mut piece) = (self.clone(), Vec::with_capacity(PIECE_BYTES + 4096));
             next.write(&mut piece, machine.store(), values)?;
             Ok((next, piece))
         });
-        let piece = match written.await {
-            Ok((next, piece)) => {
-                self = next;
-                Ok(Bytes::from(piece))
-            }
-            Err(broken) => {
-                self.done = true;
-                Err(broken)
-            }
-        };
-        Some((piece, (self, node, Vec::new())))
+        written.await
     }
 }

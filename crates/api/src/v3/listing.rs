@@ -7,9 +7,10 @@
 //! written when HTTP/2's flow control permits.
 //!
 //! LISTING-1: both passes find the same rows: a revision does not change while it can be read.
-//! LISTING-2: a message that ends cleanly is complete. If the revision is compacted meanwhile, or a value
-//!     fails verification, the stream is reset.
+//! LISTING-2: a call that succeeds has all rows. If the revision is purged meanwhile, or a value
+//!     fails verification, the call ends with that error's status.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -24,8 +25,8 @@ use tonic::{Code, Status};
 
 use super::{rows, sorted, status, unary};
 use quorate_net::long_read_turn;
-use quorate_node::Node;
 use quorate_node::metrics::{Call, Metrics};
+use quorate_node::{LongRead, Node};
 
 /// Number of keys measured each time the state machine is locked.
 pub(super) const MEASURE_KEYS: usize = 2_048;
@@ -41,8 +42,7 @@ pub(super) struct Pinned {
     pub(super) node: Node,
     pub(super) asked: Range,
     pub(super) revision: Revision,
-    /// See [`Node::state_number`].
-    state: u64,
+    read: LongRead,
 }
 
 impl Pinned {
@@ -52,7 +52,7 @@ impl Pinned {
         let revision = machine.store().revision_asked(asked.revision)?;
         let latest = machine.store().revision();
         let pinned = Self {
-            state: node.state_number(),
+            read: LongRead::begin(node, revision),
             node: node.clone(),
             asked,
             revision,
@@ -62,10 +62,8 @@ impl Pinned {
 
     /// Checks that the revision can still be read. A replaced state may have other rows there (LISTING-1).
     pub(super) fn check(&self, store: &Store) -> Result<(), ReadError> {
-        let asked = self.revision.to_wire();
-        store.revision_asked(asked)?;
-        if self.state != self.node.state_number() {
-            let oldest = store.oldest();
+        if !self.read.can_continue(store) {
+            let (asked, oldest) = (self.revision.to_wire(), store.oldest());
             return Err(Refusal::Compacted { asked, oldest }.into());
         }
         Ok(())
@@ -114,10 +112,13 @@ pub(super) struct Listing {
     frame: rows::Frame,
     /// The message's length in bytes.
     len: usize,
+    /// Number of its bytes that were not written yet.
+    unwritten: usize,
     rows: Rows,
     /// The next piece, if it was written already.
     ready: Option<Bytes>,
-    done: bool,
+    /// Why the remaining rows cannot be read.
+    error: Option<ReadError>,
 }
 
 /// The rows written while the state machine was locked once.
@@ -136,12 +137,14 @@ impl Listing {
     pub(super) async fn begin(pinned: Pinned, header: ResponseHeader) -> Result<Self, ReadError> {
         let (rows, size) = Rows::find(pinned).await?;
         let frame = size.frame(header);
+        let len = frame.message_len(size.bytes);
         let mut listing = Self {
-            len: frame.message_len(size.bytes),
+            len,
+            unwritten: unary::PREFIX_BYTES + len,
             frame,
             rows,
             ready: None,
-            done: false,
+            error: None,
         };
         let mut head = BytesMut::with_capacity(PIECE_BYTES);
         // `check_len` refuses longer messages.
@@ -167,7 +170,10 @@ impl Listing {
         let frames = stream::unfold(Some((self, call)), |state| async {
             let (mut listing, call) = state?;
             Some(match listing.piece().await {
-                Ok(Some(piece)) => (Ok(Frame::data(piece)), Some((listing, call))),
+                Ok(Some(piece)) => (
+                    Ok::<_, Infallible>(Frame::data(piece)),
+                    Some((listing, call)),
+                ),
                 Ok(None) => {
                     call.metrics.sent_bytes.add(listing.len as u64);
                     call.end(Code::Ok);
@@ -177,7 +183,7 @@ impl Listing {
                 Err(error) => {
                     let status = status::read(error);
                     call.end(status.code());
-                    (Err(status), None)
+                    (Ok(Frame::trailers(unary::trailers(&status))), None)
                 }
             })
         });
@@ -189,12 +195,21 @@ impl Listing {
         if let Some(ready) = self.ready.take() {
             return Ok(Some(ready));
         }
-        if self.done {
-            return Ok(None);
+        if self.unwritten == 0 {
+            return self.error.take().map_or(Ok(None), Err);
         }
         long_read_turn().await;
-        let piece = self.write(BytesMut::with_capacity(PIECE_BYTES)).await?;
-        Ok(Some(piece))
+        if self.error.is_none() {
+            match self.write(BytesMut::with_capacity(PIECE_BYTES)).await {
+                Ok(piece) => return Ok(Some(piece)),
+                Err(error) => self.error = Some(error),
+            }
+        }
+        // gRPC libraries report an incomplete or malformed message instead of the call's status.
+        // So the message gets its announced length, and the status then makes them discard it.
+        let padding = rows::padding(self.unwritten, PIECE_BYTES);
+        self.unwritten -= padding.len();
+        Ok(Some(padding))
     }
 
     /// Writes the next rows, and the message's tail after the last one.
@@ -202,8 +217,8 @@ impl Listing {
         self.rows.write(&mut piece, u64::MAX).await?;
         if self.rows.left == 0 {
             self.frame.put_tail(&mut piece);
-            self.done = true;
         }
+        self.unwritten -= piece.len();
         Ok(piece.freeze())
     }
 }

@@ -20,6 +20,8 @@ const HEADER: u32 = 1;
 const KVS: u32 = 2;
 const MORE: u32 = 3;
 const COUNT: u32 = 4;
+/// Not a field of `RangeResponse`; the highest number whose tag has one byte.
+const PADDING: u32 = 15;
 /// `KeyValue.key`.
 const KEY: u32 = 1;
 const CREATE: u32 = 2;
@@ -94,6 +96,20 @@ pub(super) fn response(
     let len = to.len() - unary::PREFIX_BYTES;
     unary::put_prefix(&mut &mut to[..unary::PREFIX_BYTES], len);
     Ok((len <= max_bytes).then(|| to.freeze()))
+}
+
+/// Returns the next piece of the fields that fill the last `missing` bytes of a message, which must
+/// be at least 2. Decoders skip these fields. A piece has at most about `max_bytes`.
+pub(super) fn padding(mut missing: usize, max_bytes: usize) -> Bytes {
+    let mut to = BytesMut::new();
+    while missing > 0 && to.len() < max_bytes {
+        // Two bytes are a field's tag and length, so one byte must not be left over.
+        let len = if missing > 127 { 100 } else { missing };
+        put_len(&mut to, PADDING, len - 2);
+        to.put_bytes(0, len - 2);
+        missing -= len;
+    }
+    to.freeze()
 }
 
 /// Length of a row in the message, in bytes.
@@ -394,5 +410,18 @@ mod tests {
             ..RangeResponse::default()
         };
         assert_eq!(written, Some(unary::framed(&expected)));
+    }
+
+    #[test]
+    fn padding_of_any_length_is_a_valid_message() {
+        for len in (2..1_000).chain([1 << 20]) {
+            let mut message = Vec::new();
+            while message.len() < len {
+                message.extend(padding(len - message.len(), 300));
+            }
+            assert_eq!(message.len(), len);
+            let decoded = quorate_proto::etcdserverpb::RangeResponse::decode(&message[..]);
+            assert_eq!(decoded, Ok(Default::default()));
+        }
     }
 }

@@ -315,31 +315,48 @@ fn writes_go_on_between_pieces_and_are_not_in_them() {
     });
 }
 
-/// LISTING-2.
+/// Starts a range, takes its first piece, and then overwrites and compacts keys that it needs.
+async fn overtaken(member: &Member, request: &RangeRequest, physical: bool) -> (Bytes, HeaderMap) {
+    let Ok(response) = services(member, 10, 10).call(call(request)).await;
+    let mut body = response.into_body();
+    let first = body.frame().await.expect("a frame").expect("a piece");
+    let mut client = KvClient::new(member.channel().await);
+    fill(&mut client, (0..KEYS).step_by(100)).await;
+    let revision = member.node.machine().store().revision().to_wire();
+    let compaction = CompactionRequest { revision, physical };
+    client.compact(compaction).await.expect("a compaction");
+    // One more turn of the member, in which it could purge.
+    fill(&mut client, 0..1).await;
+    let rest = body.collect().await.expect("no reset");
+    let trailers = rest.trailers().expect("trailers").clone();
+    let first = first.into_data().expect("data");
+    ([first, rest.to_bytes()].concat().into(), trailers)
+}
+
+/// LISTING-2
 #[test]
-fn a_compaction_resets_an_answer_that_has_begun() {
+fn a_range_that_is_overtaken_by_a_compaction_is_complete_or_fails_as_compacted() {
     block_on(async {
-        let (member, mut client, revision) = filled().await;
+        let (member, _, revision) = filled().await;
         for sort_order in [0, 2] {
             let request = RangeRequest {
                 sort_order,
                 ..all()
             };
-            let Ok(response) = services(&member, 10, 10).call(call(&request)).await;
-            let mut body = response.into_body();
-            assert!(
-                body.frame()
-                    .await
-                    .expect("a frame")
-                    .expect("a piece")
-                    .is_data()
+            let (expected, success, _) = answer(&mut services(&member, 10, 10), &request).await;
+            assert!(overtaken(&member, &request, false).await == (expected, success));
+
+            let (message, trailers) = overtaken(&member, &request, true).await;
+            let status = tonic::Status::from_header_map(&trailers).expect("a status");
+            let compacted = "etcdserver: mvcc: required revision has been compacted";
+            assert_eq!(
+                (status.code(), status.message()),
+                (Code::OutOfRange, compacted)
             );
-            fill(&mut client, 0..1).await;
-            let latest = member.node.machine().store().revision().to_wire();
-            compact(&mut client, latest).await;
-            let reset = body.frame().await.expect("a frame").expect_err("a reset");
-            assert!(reset.to_string().contains("compacted"), "{reset}");
-            assert!(body.frame().await.is_none());
+            // gRPC libraries look at the status only after a complete and valid message.
+            let (prefix, message) = message.split_at(PREFIX_BYTES);
+            assert_eq!(prefix[1..], (message.len() as u32).to_be_bytes());
+            assert!(RangeResponse::decode(message).is_ok());
         }
         let past = RangeRequest { revision, ..all() };
         let Ok(response) = services(&member, 10, 10).call(call(&past)).await;

@@ -78,7 +78,7 @@ impl Lister {
 
     /// Continues the walk. The store may change again after the returned [`Walk`] is dropped.
     pub fn resume<'a>(&mut self, store: &'a Store) -> Walk<'_, 'a> {
-        assert!(self.at >= store.oldest(), "{} is compacted", self.at);
+        assert!(self.at >= store.oldest_unpurged(), "{} is purged", self.at);
         let view = View::new(store, self.at);
         Walk {
             lister: self,

@@ -1,0 +1,138 @@
+//! Lets reads that are sent in pieces finish after their revision has been compacted.
+//!
+//! A compaction takes effect for new requests at once, but the purge waits for the reads that need
+//! the compacted versions.
+//!
+//! LONGREADS-1: slow clients delay a purge by at most [`GRACE_PERIOD`], and not at all if space is
+//!     low or a client waits for the purge. Their reads then fail.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use quorate_member::{Machine, Purged};
+use quorate_store::{Revision, Store};
+
+use super::{Node, Shared};
+
+/// Longest delay of a purge.
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
+
+/// The reads in progress.
+#[derive(Debug, Default)]
+pub(super) struct LongReads(Mutex<Schedule>);
+
+/// Decides when the purge may run. Times count from the member's start.
+#[derive(Debug, Default)]
+struct Schedule {
+    /// Number of reads at each revision.
+    reads: BTreeMap<Revision, usize>,
+    /// End of the grace period. Kept until everything is purged, so that overlapping reads and
+    /// compactions cannot extend it.
+    deadline: Option<Duration>,
+}
+
+impl Schedule {
+    /// Whether the purge of the revisions from `unpurged` to before `oldest` must wait.
+    fn must_wait(&mut self, unpurged: Revision, oldest: Revision, now: Duration) -> bool {
+        let is_needed = self.reads.range(unpurged..oldest).next().is_some();
+        is_needed && now < *self.deadline.get_or_insert(now + GRACE_PERIOD)
+    }
+}
+
+impl LongReads {
+    fn schedule(&self) -> MutexGuard<'_, Schedule> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Lets the pending purge run without waiting for reads.
+    pub(super) fn end_grace_period(&self) {
+        self.schedule().deadline = Some(Duration::ZERO);
+    }
+}
+
+impl Shared {
+    /// Purges up to `max` compacted changes, unless reads still need them (LONGREADS-1).
+    pub(super) fn purge(&self, machine: &mut Machine, max: usize) -> Purged {
+        let (store, now) = (machine.store(), self.started.elapsed());
+        let must_wait = !self.space.is_low(store) && {
+            let mut schedule = self.long_reads.schedule();
+            schedule.must_wait(store.oldest_unpurged(), store.oldest(), now)
+        };
+        // The driver tries again in each turn, so at least once per tick.
+        let purged = if must_wait {
+            Purged::Blocked
+        } else {
+            machine.purge(max)
+        };
+        if purged == Purged::All {
+            self.long_reads.schedule().deadline = None;
+        }
+        purged
+    }
+}
+
+/// A read at one revision that takes the state machine's lock several times.
+pub struct LongRead {
+    node: Node,
+    revision: Revision,
+    /// See [`Node::state_number`].
+    state: u64,
+}
+
+impl LongRead {
+    /// Begins a read. Call this under the lock under which `revision` was found to be readable.
+    pub fn begin(node: &Node, revision: Revision) -> Self {
+        let mut schedule = node.0.long_reads.schedule();
+        *schedule.reads.entry(revision).or_default() += 1;
+        Self {
+            node: node.clone(),
+            revision,
+            state: node.state_number(),
+        }
+    }
+
+    /// Whether `store` still has the revision, with the same keys as at the beginning.
+    pub fn can_continue(&self, store: &Store) -> bool {
+        self.state == self.node.state_number() && self.revision >= store.oldest_unpurged()
+    }
+}
+
+impl Drop for LongRead {
+    fn drop(&mut self) {
+        let reads = &mut self.node.0.long_reads.schedule().reads;
+        let count = reads.get_mut(&self.revision).expect("`begin` counted it");
+        *count -= 1;
+        if *count == 0 {
+            reads.remove(&self.revision);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// LONGREADS-1
+    #[test]
+    fn overlapping_reads_delay_a_purge_by_one_grace_period() {
+        let [one, two, three] = [1, 2, 3].map(Revision::new);
+        let mut schedule = Schedule::default();
+        schedule.reads.insert(two, 1);
+        assert!(
+            !schedule.must_wait(one, two, Duration::ZERO),
+            "not compacted"
+        );
+        assert!(
+            !schedule.must_wait(three, three, Duration::ZERO),
+            "already purged"
+        );
+        assert!(schedule.must_wait(one, three, GRACE_PERIOD));
+        assert!(schedule.must_wait(one, three, GRACE_PERIOD * 3 / 2));
+        for period in 2..200 {
+            let [read, oldest] = [period, period + 1].map(|at| Revision::new(at.into()));
+            schedule.reads.insert(read, 1);
+            assert!(!schedule.must_wait(read, oldest, GRACE_PERIOD * period));
+        }
+    }
+}
