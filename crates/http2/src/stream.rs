@@ -18,6 +18,8 @@ pub(crate) struct Stream {
     pub(crate) released: u32,
     /// Remaining send window, in bytes; negative if the client has reduced the initial window.
     pub(crate) sendable: i64,
+    /// Whether the client has enlarged the send window.
+    pub(crate) is_being_read: bool,
     pub(crate) body: Bytes,
     /// Whether `body` counts in [`crate::Connection::buffered`].
     pub(crate) counts: bool,

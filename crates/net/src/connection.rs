@@ -26,12 +26,12 @@ use crate::http2::Serving;
 use crate::limits::Role;
 use crate::open::{Counted, OpenConnection};
 use crate::output::{self, BufferedConnection, Paced};
-use crate::plain;
 use crate::port::{Handler, Port, shutdown};
 use crate::protocol::{self, Protocol, Rewind};
 use crate::timeouts::{HeadTimeout, Stage, close_with};
 use crate::tls::{Accepted, ClientCertificate, Secured, Stream, TLS_TO_HTTP_PORT};
 use crate::unread::Unread;
+use crate::{panics, plain};
 
 /// The response to a request whose head did not arrive in time.
 const HEAD_TIMEOUT: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nContent-Type: text/plain; charset=utf-8\r\n\
@@ -84,7 +84,7 @@ pub(crate) async fn serve<H: Handler>(
         tracing::warn!(remote_addr = %from, "rejected connection: TLS to an http URL");
         return close_with(stream, TLS_TO_HTTP_PORT).await;
     }
-    let role = port.role;
+    let (role, counters) = (port.role, port.counters.clone());
     let _ = stream.open.protocol.set(match protocol {
         Protocol::Http2 => "HTTP/2",
         Protocol::Http1 | Protocol::Tls => "HTTP/1.1",
@@ -98,10 +98,13 @@ pub(crate) async fn serve<H: Handler>(
         head_timeout,
         stopping,
     };
+    // Over HTTP/1.1, closing the connection is the only way to fail a response that has begun.
     match (protocol, role) {
         (Protocol::Http2, _) => connection.serve_http2().await,
-        (_, Role::Peer) => connection.serve_peer().await,
-        (_, Role::Client | Role::Metrics) => connection.serve_http1().await,
+        (_, Role::Peer) => _ = panics::catch_future(&counters, pin!(connection.serve_peer())).await,
+        (_, Role::Client | Role::Metrics) => {
+            panics::catch_future(&counters, pin!(connection.serve_http1())).await;
+        }
     }
 }
 
@@ -127,7 +130,11 @@ impl<H: Handler> Connection<H> {
             let (port, stage) = (port.clone(), stage.clone());
             stage.asked();
             async move {
-                let response = port.handler.answer(request).await;
+                let response = {
+                    let response = pin!(port.handler.answer(request));
+                    panics::catch_future(&port.counters, response).await
+                };
+                let response = response.unwrap_or_else(|| panics::response(false));
                 if response.body().size_hint().exact().is_some() {
                     stage.answered();
                 }

@@ -21,6 +21,8 @@ pub struct Counters {
     pub requests_refused: Counter,
     /// Bytes of responses that clients have not read yet; over HTTP/1.1 only long ones.
     pub buffered_answer_bytes: Counter,
+    /// Requests that failed because their handler panicked.
+    pub panics: Counter,
 }
 
 /// TLS connections by the result of their handshakes.

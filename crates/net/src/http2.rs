@@ -10,6 +10,8 @@
 //! CALLS-1: while the client does not read responses, no more requests are accepted, and at most one piece of each
 //!     response is buffered. While too many bytes wait (`buffered`), other calls wait as well, except watches and
 //!     lease keepalives.
+//! CALLS-2: long reads that the client does not read never fill the buffer. They stop earlier, so
+//!     that other calls, and long reads that the client does read, continue.
 
 mod body;
 mod buffered;
@@ -32,11 +34,13 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::limits::Role;
 use crate::open::Counted;
+use crate::panics;
 use crate::port::{CallResponse, Handler, Port};
 use crate::tls::{ClientCertificate, Secured, Stream};
+use crate::turns::without_long_reads;
 use crate::unread::Unread;
 use body::BodySender;
-use buffered::{MAX_BYTES, Writes};
+use buffered::{LONG_READ_BYTES, RESERVED_BYTES, Writes};
 use call::{Answering, Call, Encoded};
 pub use call::{Continuous, WakesItself};
 use wakers::{CallWaker, Wakers};
@@ -70,6 +74,11 @@ pub(crate) struct Serving<H: Handler> {
     calls: BTreeMap<u32, Call>,
     /// Calls that wait until the client reads responses.
     delayed: BTreeSet<u32>,
+    /// Long reads that wait for the same (CALLS-2).
+    paused: BTreeSet<u32>,
+    /// Unread bytes after the last poll that began below [`LONG_READ_BYTES`]. The reserve for other
+    /// calls starts there, so that one long value cannot use it up.
+    reserve_start: usize,
     unread: Unread,
     writes: Arc<Writes>,
     wakers: Wakers,
@@ -119,6 +128,8 @@ impl<H: Handler> Serving<H> {
             expected: Vec::new(),
             calls: BTreeMap::new(),
             delayed: BTreeSet::new(),
+            paused: BTreeSet::new(),
+            reserve_start: 0,
             unread: Unread::new(&port.counters),
             writes: Writes::new(),
             shutdown: Some((shutdown, wakers.get(0))),
@@ -161,7 +172,11 @@ impl<H: Handler> Serving<H> {
     /// Whether calls must wait until the client has read responses.
     fn is_full(&self) -> bool {
         let bytes = self.http2.buffered();
-        bytes >= MAX_BYTES || bytes > 0 && self.unread.is_limited()
+        let max_bytes = self.reserve_start.max(LONG_READ_BYTES) + RESERVED_BYTES;
+        // The oldest call is exempt from the limit of long reads, so it must not use the reserve.
+        let exempt_bytes = || self.http2.oldest_counted().map_or(0, |(_, bytes)| bytes);
+        bytes >= max_bytes && bytes - exempt_bytes() >= max_bytes
+            || bytes > 0 && self.unread.is_limited()
     }
 
     fn turn(&mut self, context: &mut Context<'_>, input: &mut Vec<u8>) -> Poll<io::Result<()>> {
@@ -203,6 +218,12 @@ impl<H: Handler> Serving<H> {
         while !self.is_full()
             && let Some(stream) = self.delayed.pop_first()
         {
+            self.poll_call(stream);
+        }
+        while !self.is_full()
+            && let Some(stream) = next_long_read(&self.http2, self.paused.iter().copied())
+        {
+            self.paused.remove(&stream);
             self.poll_call(stream);
         }
     }
@@ -306,7 +327,11 @@ impl<H: Handler> Serving<H> {
     fn call(&mut self, stream: u32, method: H::Method, request: &Request, message: &[u8]) {
         let message = Bytes::copy_from_slice(message);
         let handler = &self.port.handler;
-        let called = handler.call(method, request, self.client.as_ref(), message);
+        let call = || handler.call(method, request, self.client.as_ref(), message);
+        let Ok(called) = panics::catch(&self.port.counters, call) else {
+            let failed = Encoded::new(panics::response(true), true, false);
+            return self.start(stream, Box::pin(std::future::ready(failed)), true, None);
+        };
         let answering = async move {
             match called.await {
                 CallResponse::Message(message) => Encoded::Message(message),
@@ -314,7 +339,7 @@ impl<H: Handler> Serving<H> {
             }
         };
         let answering = self.in_turn(Some(method), answering);
-        self.start(stream, answering, None);
+        self.start(stream, answering, true, None);
     }
 
     /// Starts any other request.
@@ -345,7 +370,7 @@ impl<H: Handler> Serving<H> {
             Encoded::new(port.handler.answer(request).await, is_grpc, is_head)
         };
         let answering = self.in_turn(H::method(head.path()), answering);
-        self.start(stream, answering, sender);
+        self.start(stream, answering, is_grpc, sender);
     }
 
     /// Delays a write until there is room for its response.
@@ -361,18 +386,20 @@ impl<H: Handler> Serving<H> {
         Box::pin(async move { writes.answer(answering).await })
     }
 
-    fn start(&mut self, stream: u32, answering: Answering, body: Option<BodySender>) {
-        let is_full = self.is_full();
-        if is_full && self.delayed.len() >= MAX_DELAYED {
+    fn start(
+        &mut self,
+        stream: u32,
+        answering: Answering,
+        is_grpc: bool,
+        body: Option<BodySender>,
+    ) {
+        let is_crowded = self.is_full() || self.http2.buffered() >= LONG_READ_BYTES;
+        if is_crowded && self.delayed.len() + self.paused.len() >= MAX_DELAYED {
             return self.http2.reset(stream, Reason::Refused);
         }
-        let mut call = Call::new(answering, self.wakers.get(stream), body);
-        if is_full {
-            self.delayed.insert(stream);
-        } else if call.poll(&mut self.http2, stream).is_ready() {
-            return self.wakers.put_back(call.waker);
-        }
+        let call = Call::new(answering, is_grpc, self.wakers.get(stream), body);
         self.calls.insert(stream, call);
+        self.poll_call(stream);
     }
 
     /// Polls the calls that were woken.
@@ -407,8 +434,23 @@ impl<H: Handler> Serving<H> {
         };
         if is_full && !call.is_continuous() {
             self.delayed.insert(stream);
-        } else if call.poll(&mut self.http2, stream).is_ready() {
+            return;
+        }
+        let (http2, counters) = (&mut self.http2, &self.port.counters);
+        let had_room = http2.buffered() < LONG_READ_BYTES;
+        let may_read_long = call.is_continuous() || next_long_read(http2, [stream]).is_some();
+        let (polled, is_paused) = if may_read_long {
+            (call.poll(http2, stream, counters), false)
+        } else {
+            without_long_reads(|| call.poll(http2, stream, counters))
+        };
+        if had_room {
+            self.reserve_start = http2.buffered();
+        }
+        if polled.is_ready() {
             self.end(stream);
+        } else if is_paused {
+            self.paused.insert(stream);
         }
     }
 
@@ -417,8 +459,22 @@ impl<H: Handler> Serving<H> {
         if let Some(call) = self.calls.remove(&stream) {
             self.wakers.put_back(call.waker);
             self.delayed.remove(&stream);
+            self.paused.remove(&stream);
         }
     }
+}
+
+/// Returns the first of `streams` that may produce the next piece of a long read (CALLS-2).
+fn next_long_read(http2: &Connection, streams: impl IntoIterator<Item = u32>) -> Option<u32> {
+    let mut streams = streams.into_iter();
+    let first = streams.next()?;
+    // A client may read its responses in order, so the oldest call never waits for later ones.
+    let is_oldest = || http2.oldest_counted().is_some_and(|(id, _)| id == first);
+    if http2.buffered() < LONG_READ_BYTES || is_oldest() {
+        return Some(first);
+    }
+    let mut streams = std::iter::once(first).chain(streams);
+    streams.find(|stream| http2.is_being_read(*stream))
 }
 
 fn is_grpc(request: &Request) -> bool {

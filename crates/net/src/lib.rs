@@ -12,6 +12,7 @@ pub mod limits;
 mod listener;
 mod open;
 mod output;
+mod panics;
 pub mod plain;
 mod port;
 mod protocol;

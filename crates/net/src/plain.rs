@@ -17,6 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::panics;
 use crate::port::{Handler, Parsed, shutdown};
 use crate::timeouts::Stage;
 use crate::tls::ClientCertificate;
@@ -53,7 +54,14 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin, H: Handler>(
                 Parsed::Plain(request, length) => {
                     stage.asked();
                     input.advance(length);
-                    let (head, body) = handler.answer_plain(request, client, is_last).await;
+                    let response = {
+                        let response = pin!(handler.answer_plain(request, client, is_last));
+                        panics::catch_future(unread.counters(), response).await
+                    };
+                    let Some((head, body)) = response else {
+                        send(stream, panics::raw_response(), None, unread).await?;
+                        return Ok(false);
+                    };
                     send(stream, head, body, unread).await?;
                     stage.answered();
                     deadline = None;

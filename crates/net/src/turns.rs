@@ -1,7 +1,9 @@
 //! Lets long reads on a thread take turns, so that a short request waits behind one of them, however many there are.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::task::Poll;
 
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
@@ -9,6 +11,35 @@ use tokio::task::yield_now;
 thread_local! {
     /// The long reads that wait for their turn on this thread, or `None` if the next one need not wait.
     static WAITING: RefCell<Option<VecDeque<oneshot::Sender<()>>>> = const { RefCell::new(None) };
+    static GATE: Cell<Gate> = const { Cell::new(Gate::Open) };
+}
+
+/// Whether the call that is being polled may continue a long read.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Gate {
+    Open,
+    Closed,
+    /// Closed, and the call waits at it.
+    Reached,
+}
+
+/// Runs `poll` such that it stops at [`long_read_turn`]. Also returns whether it has stopped there:
+/// nothing wakes such a call, so the caller must poll it again when its response has room.
+pub(crate) fn without_long_reads<T>(poll: impl FnOnce() -> T) -> (T, bool) {
+    struct Reopen;
+    impl Drop for Reopen {
+        fn drop(&mut self) {
+            GATE.set(Gate::Open);
+        }
+    }
+    let _reopen = Reopen;
+    GATE.set(Gate::Closed);
+    (poll(), is_paused())
+}
+
+/// Whether the call that is being polled has stopped at [`long_read_turn`].
+pub(crate) fn is_paused() -> bool {
+    GATE.get() == Gate::Reached
 }
 
 /// Gives the waiting reads their turns, in a task of its own: a connection's tasks may pause while its client does not
@@ -18,6 +49,7 @@ struct Turns;
 /// Waits until this thread can begin another long read, which must not wait for anything itself.
 ///
 /// Between two of them, the thread looks for new input and runs all tasks that are ready.
+/// Also waits while the client leaves too much of this connection's responses unread (CALLS-2).
 pub async fn long_read_turn() {
     let turn = WAITING.with_borrow_mut(|waiting| {
         let Some(waiting) = waiting else {
@@ -33,6 +65,15 @@ pub async fn long_read_turn() {
         Some(turn) => drop(turn.await),
         None => drop(tokio::spawn(Turns.run())),
     }
+    // Checked after the turn, because the reads before this one may have filled the connection.
+    let gate = poll_fn(|_| match GATE.get() {
+        Gate::Open => Poll::Ready(()),
+        Gate::Closed | Gate::Reached => {
+            GATE.set(Gate::Reached);
+            Poll::Pending
+        }
+    });
+    gate.await;
 }
 
 impl Turns {

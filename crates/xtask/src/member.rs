@@ -202,6 +202,13 @@ impl Drop for Member {
     fn drop(&mut self) {
         // Fails only if the process has already been waited for.
         let _ = self.kill();
+        // A member survives a panic in a handler, so the suite might not notice it.
+        let log = self.log();
+        if let Some(line) = log.lines().find(|line| line.contains("panicked at"))
+            && !std::thread::panicking()
+        {
+            panic!("{}: {line}", self.log.display());
+        }
     }
 }
 

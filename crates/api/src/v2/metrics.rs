@@ -331,6 +331,7 @@ fn limits(out: &mut Text, node: &Node) {
     ] {
         out.gauge(name, value);
     }
+    out.counter("quorate_request_panics_total", network.panics.get());
 }
 
 fn tls(out: &mut Text, node: &Node) {

@@ -22,6 +22,8 @@ use quorate_node::{MAX_RESPONSE_BYTES, Unavailable};
 
 /// Number of attempts to read a long range in pieces. After them, it is read at once under the state machine's lock.
 const LONG_RANGE_TRIES: usize = 4;
+/// Maximum length of the response to a read that does not wait for its turn.
+const SHORT_BYTES: usize = 64 << 10;
 
 /// Limits of a range that is read at once. A larger one would hold the state machine's lock, or memory, for too long.
 #[derive(Clone, Copy)]
@@ -48,11 +50,10 @@ impl Bounds {
 
     /// The limits of a range that need not wait for its turn.
     fn short(self) -> Self {
-        const BYTES: usize = 64 << 10;
         Self {
             keys: self.keys.min(64),
-            bytes: self.bytes.min(BYTES),
-            row_bytes: BYTES,
+            bytes: self.bytes.min(SHORT_BYTES),
+            row_bytes: SHORT_BYTES,
         }
     }
 }
@@ -215,16 +216,27 @@ impl Api {
             self.linearize().await?;
         }
         let header = self.header(Revision::ZERO);
-        let read = |machine: &Machine, values: &dyn Values| {
-            let store = machine.store();
-            store.permit_read_txn(requester, &txn)?;
-            if store.txn_response_bytes(&txn, MAX_RESPONSE_BYTES) > MAX_RESPONSE_BYTES {
-                return Ok(None);
-            }
-            Ok(Some((store.revision(), store.read_txn(&txn, values)?)))
+        let txn = &txn;
+        let read_within = |max_bytes| {
+            self.node
+                .read(move |machine: &Machine, values: &dyn Values| {
+                    let store = machine.store();
+                    store.permit_read_txn(requester, txn)?;
+                    if store.txn_response_bytes(txn, max_bytes) > max_bytes {
+                        return Ok(None);
+                    }
+                    Ok(Some((store.revision(), store.read_txn(txn, values)?)))
+                })
         };
-        let read = self.node.read(read).await;
-        let read = read.map_err(status::read)?;
+        let mut read = read_within(SHORT_BYTES as u64)
+            .await
+            .map_err(status::read)?;
+        if read.is_none() {
+            long_read_turn().await;
+            read = read_within(MAX_RESPONSE_BYTES)
+                .await
+                .map_err(status::read)?;
+        }
         let Some((revision, reply)) = read else {
             return Err(status::unavailable(Unavailable::AnswerTooLong));
         };

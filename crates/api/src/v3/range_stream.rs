@@ -17,6 +17,7 @@ use super::listing::{Pinned, Rows};
 use super::messages::Responses;
 use super::rows::{Frame, nested_len, put_len};
 use super::{Api, encode, status, unary};
+use quorate_net::long_read_turn;
 use quorate_node::auth::Caller;
 
 /// Number of keys in the first message. Each further one may have twice as many as the one before.
@@ -49,6 +50,7 @@ impl Api {
             .permit_read(&requester, &asked.range)
             .map(drop);
         permitted.map_err(status::refused)?;
+        long_read_turn().await;
         let header = self.header(Revision::ZERO);
         let (pinned, latest) = Pinned::new(&self.node, asked).map_err(status::refused)?;
         let (rows, found) = Rows::find(pinned).await.map_err(status::read)?;
@@ -60,6 +62,7 @@ impl Api {
                 let Some((mut rows, max)) = state else {
                     return Ok(None);
                 };
+                long_read_turn().await;
                 let mut written = BytesMut::new();
                 let read = rows.write(&mut written, max).await;
                 read.map_err(status::read)?;

@@ -191,6 +191,7 @@ impl Connection {
             held: 0,
             released: 0,
             sendable: self.sending.first_window,
+            is_being_read: false,
             body: bytes::Bytes::new(),
             end: BodyEnd::Open,
             counts: true,

@@ -178,6 +178,19 @@ impl Connection {
         self.sending.waiting + self.sending.output.len()
     }
 
+    /// Whether the client has enlarged this stream's window, which shows that it reads the data.
+    pub fn is_being_read(&self, stream: u32) -> bool {
+        let found = self.streams.get(&stream);
+        found.is_some_and(|found| found.is_being_read)
+    }
+
+    /// The oldest stream that counts in [`Self::buffered`], and its buffered bytes.
+    pub fn oldest_counted(&self) -> Option<(u32, usize)> {
+        let mut streams = self.streams.iter();
+        let (id, stream) = streams.find(|(_, stream)| stream.counts)?;
+        Some((*id, stream.body.len()))
+    }
+
     /// Whether the output is so large that no more requests should be read.
     pub fn is_congested(&self) -> bool {
         self.sending.output.len() >= OUTPUT_BYTES
@@ -263,6 +276,7 @@ impl Connection {
             return Ok(());
         };
         stream.sendable += i64::from(more);
+        stream.is_being_read = true;
         if more == 0 {
             return Err(Reason::Protocol);
         } else if stream.sendable > MAX_31_BITS.into() {

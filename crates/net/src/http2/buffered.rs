@@ -3,15 +3,21 @@
 //! The response to a write is created when the write is applied. So a write begins only when there is room for a
 //! response of the expected length, which is estimated from the previous ones.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use tokio::sync::Semaphore;
 
 use super::call::Encoded;
+use crate::turns;
 
-/// Number of unread bytes of one connection at which its other calls wait. A single response may be longer.
-pub(super) const MAX_BYTES: usize = 4 << 20;
+/// Number of unread bytes of one connection at which its long reads wait.
+pub(super) const LONG_READ_BYTES: usize = 3 << 20;
+/// Additional unread bytes at which its other calls wait, too. A single response may be longer.
+pub(super) const RESERVED_BYTES: usize = 1 << 20;
+const MAX_BYTES: usize = LONG_READ_BYTES + RESERVED_BYTES;
 const KIB: usize = 1 << 10;
 /// Expected length of the response to a connection's first write.
 const FIRST_KIB: u32 = 64;
@@ -36,8 +42,17 @@ impl Writes {
     pub(super) async fn answer(&self, answering: impl Future<Output = Encoded>) -> Encoded {
         let expected = self.expected.load(Relaxed);
         let room = self.room.acquire_many(expected).await;
-        let room = room.expect("the semaphore is never closed");
-        let response = answering.await;
+        let mut room = Some(room.expect("the semaphore is never closed"));
+        let mut answering = pin!(answering);
+        let response = poll_fn(|context| {
+            let polled = answering.as_mut().poll(context);
+            if turns::is_paused() {
+                // A txn that only reads. It must not keep writes waiting (CALLS-2).
+                room = None;
+            }
+            polled
+        });
+        let response = response.await;
         drop(room);
         let took = (response.len() / KIB).clamp(1, MAX_BYTES / KIB) as u32;
         // The expected length falls slowly after a long response.

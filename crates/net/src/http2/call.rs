@@ -13,6 +13,7 @@ use quorate_http2::{Connection, Reason};
 use super::body::BodySender;
 use super::convert;
 use super::wakers::CallWaker;
+use crate::{Counters, panics};
 
 /// Maximum number of pieces of one response that are sent before other calls are polled.
 const PIECES: usize = 16;
@@ -34,6 +35,7 @@ pub struct Continuous;
 /// A request whose response is not complete.
 pub(super) struct Call {
     work: Work,
+    is_grpc: bool,
     pub(super) waker: Arc<CallWaker>,
     /// Receives the rest of the request's body.
     pub(super) body: Option<BodySender>,
@@ -51,6 +53,9 @@ pub(super) struct Sending {
     wakes_itself: bool,
     /// See [`Continuous`].
     is_continuous: bool,
+    /// Whether the body was polled. Its first piece may exist already, so it does not wait for
+    /// room: here, nothing would count its memory.
+    has_begun: bool,
 }
 
 pub(super) type Answering = Pin<Box<dyn Future<Output = Encoded> + Send>>;
@@ -73,6 +78,7 @@ impl Encoded {
             body,
             wakes_itself: parts.extensions.get::<WakesItself>().is_some(),
             is_continuous: parts.extensions.get::<Continuous>().is_some(),
+            has_begun: false,
         };
         Self::Head(head, (!is_empty).then_some(sending))
     }
@@ -91,11 +97,13 @@ impl Encoded {
 impl Call {
     pub(super) fn new(
         answering: Answering,
+        is_grpc: bool,
         waker: Arc<CallWaker>,
         body: Option<BodySender>,
     ) -> Self {
         Self {
             work: Work::Answering(answering),
+            is_grpc,
             waker,
             body,
         }
@@ -107,7 +115,29 @@ impl Call {
     }
 
     /// Continues the response. Ready when all of it was passed to `http2`.
-    pub(super) fn poll(&mut self, http2: &mut Connection, stream: u32) -> Poll<()> {
+    pub(super) fn poll(
+        &mut self,
+        http2: &mut Connection,
+        stream: u32,
+        counters: &Counters,
+    ) -> Poll<()> {
+        let panic = match panics::catch(counters, || self.poll_work(http2, stream)) {
+            Ok(polled) => return polled,
+            Err(panic) => panic,
+        };
+        let failed = Encoded::new(panics::response(self.is_grpc), self.is_grpc, false);
+        let failed = Work::Answering(Box::pin(std::future::ready(failed)));
+        let work = std::mem::replace(&mut self.work, failed);
+        let has_begun = matches!(work, Work::Sending(_));
+        panics::drop_unwinding(work, panic);
+        if has_begun {
+            http2.reset(stream, Reason::Internal);
+            return Poll::Ready(());
+        }
+        self.poll_work(http2, stream)
+    }
+
+    fn poll_work(&mut self, http2: &mut Connection, stream: u32) -> Poll<()> {
         self.waker.reset();
         let waker = Waker::from(self.waker.clone());
         let mut context = Context::from_waker(&waker);
@@ -147,7 +177,7 @@ impl Sending {
     /// Sends pieces while there is room. Ready after the last one.
     fn poll(&mut self, http2: &mut Connection, stream: u32, context: &mut Context<'_>) -> Poll<()> {
         for _ in 0..PIECES {
-            if !http2.has_room(stream) {
+            if std::mem::replace(&mut self.has_begun, true) && !http2.has_room(stream) {
                 return Poll::Pending;
             }
             let frame = match ready!(Pin::new(&mut self.body).poll_frame(context)) {

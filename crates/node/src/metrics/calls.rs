@@ -291,7 +291,8 @@ impl Kind {
     }
 }
 
-/// A running call. If it is dropped before [`Self::end`], its client has cancelled it.
+/// A running call. If it is dropped before [`Self::end`], its client has cancelled it, or its
+/// handler has panicked.
 pub struct Call<M: Deref<Target = Metrics>> {
     pub metrics: M,
     pub method: MethodId,
@@ -351,9 +352,15 @@ impl<M: Deref<Target = Metrics>> Call<M> {
 
 impl<M: Deref<Target = Metrics>> Drop for Call<M> {
     fn drop(&mut self) {
-        if !self.ended {
-            self.handled(Code::Cancelled);
+        if self.ended {
+            return;
         }
+        let is_panic = std::thread::panicking();
+        self.handled(if is_panic {
+            Code::Internal
+        } else {
+            Code::Cancelled
+        });
     }
 }
 
@@ -383,6 +390,19 @@ mod tests {
         );
         assert_eq!(handled.iter().sum::<u64>(), 2);
         assert_eq!(counts.times.each_ref().map(Histogram::count), [1, 1]);
+    }
+
+    #[test]
+    fn a_call_that_panics_counts_as_a_server_error() {
+        let metrics = Metrics::default();
+        let put = MethodId::find("/etcdserverpb.KV/Put").expect("a method");
+        let handler = std::panic::AssertUnwindSafe(|| {
+            let _call = Call::begin(&metrics, put, None);
+            panic!("a bug");
+        });
+        assert!(std::panic::catch_unwind(handler).is_err());
+        let handled = &metrics.calls.0[put.0].handled;
+        assert_eq!(handled[Code::Internal as usize].get(), 1);
     }
 
     #[test]

@@ -1,19 +1,22 @@
 //! Responses to clients that do not read are limited, and arrive once they read.
 
 use std::pin::pin;
+use std::time::Duration;
 
 use axum::http::Request;
 use bytes::Bytes;
 use h2::RecvStream;
-use h2::client::{Builder, SendRequest};
+use h2::client::{Builder, ResponseFuture, SendRequest};
 use prost::Message;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
-    PutRequest, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest,
+    PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, WatchCreateRequest,
+    WatchRequest, request_op,
 };
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 use tonic::transport::Channel;
 
 use crate::http2::{framed, grpc};
@@ -49,9 +52,9 @@ async fn connect_narrow(member: &Member) -> (SendRequest<Bytes>, oneshot::Sender
     (sender, widen)
 }
 
-async fn put(client: &mut KvClient<Channel>, key: &'static str, len: usize) {
+async fn put(client: &mut KvClient<Channel>, key: &str, len: usize) {
     let put = PutRequest {
-        key: key.into(),
+        key: key.to_owned().into(),
         value: vec![b'v'; len].into(),
         ..PutRequest::default()
     };
@@ -137,6 +140,124 @@ fn answers_that_are_not_taken_keep_others_waiting_but_no_watch() {
         while buffered(&member).await >= VALUE_BYTES {
             tokio::task::yield_now().await;
         }
+        member.stop().await;
+    });
+}
+
+fn send(sender: &mut SendRequest<Bytes>, method: &str, message: &impl Message) -> ResponseFuture {
+    let request = grpc(&format!("/etcdserverpb.KV/{method}"));
+    let (response, mut body) = sender.send_request(request, false).expect("open");
+    body.send_data(framed(message), true).expect("open");
+    response
+}
+
+async fn receive(response: ResponseFuture) -> Vec<u8> {
+    let body = async { whole(response.await.expect("a response").into_body()).await };
+    let body = timeout(Duration::from_secs(60), body).await;
+    body.expect("the call is not blocked")
+}
+
+/// Starts `calls` reads of all keys and ignores their responses. Short calls must be answered
+/// meanwhile, and then the reads must be complete.
+fn check_unread(method: &str, calls: usize, (keys, value_bytes): (usize, usize)) {
+    block_on(async {
+        let member = Member::start().await;
+        let mut other = KvClient::new(member.channel().await);
+        for number in 0..keys {
+            put(&mut other, &format!("k{number}"), value_bytes).await;
+        }
+        let range = RangeRequest {
+            key: "k".into(),
+            range_end: "l".into(),
+            ..RangeRequest::default()
+        };
+        let txn = TxnRequest {
+            success: vec![RequestOp {
+                request: Some(request_op::Request::RequestRange(range.clone())),
+            }],
+            ..TxnRequest::default()
+        };
+        let (mut sender, widen) = connect_narrow(&member).await;
+        let start = |_| match method {
+            "Txn" => send(&mut sender, method, &txn),
+            _ => send(&mut sender, method, &range),
+        };
+        let unread: Vec<_> = (0..calls).map(start).collect();
+        while buffered(&member).await < 3 << 20 {
+            tokio::task::yield_now().await;
+        }
+
+        let put = PutRequest {
+            key: "short".into(),
+            value: "the value".into(),
+            ..PutRequest::default()
+        };
+        let get = RangeRequest {
+            key: put.key.clone(),
+            ..RangeRequest::default()
+        };
+        // Each takes a turn of the member, in which the long reads could continue.
+        for _ in 0..100 {
+            receive(send(&mut sender, "Put", &put)).await;
+        }
+        let response = receive(send(&mut sender, "Range", &get)).await;
+        let response = RangeResponse::decode(&response[5..]).expect("a response");
+        assert_eq!(response.kvs[0].value, put.value);
+        let bytes = buffered(&member).await;
+        // The limit, the piece that crosses it, and one of the oldest call.
+        let max_bytes = (3 << 20) + 2 * (value_bytes + 1_000);
+        assert!(bytes < max_bytes, "{bytes} bytes are buffered");
+
+        widen.send(()).expect("it is connected");
+        for response in unread.into_iter().take(8) {
+            assert!(receive(response).await.len() > keys * value_bytes);
+        }
+        drop(sender);
+        member.stop().await;
+    });
+}
+
+/// CALLS-2
+#[test]
+fn unread_range_streams_do_not_block_short_calls() {
+    check_unread("RangeStream", 64, (56, 128 << 10));
+    check_unread("RangeStream", 1_000, (5, 1_500_000));
+}
+
+/// CALLS-2
+#[test]
+fn unread_ranges_and_txns_do_not_block_short_calls() {
+    check_unread("Range", 64, (56, 128 << 10));
+    check_unread("Range", 400, (1, VALUE_BYTES));
+    check_unread("Txn", 400, (1, VALUE_BYTES));
+}
+
+#[test]
+fn calls_beyond_the_waiting_limit_are_refused_and_take_no_memory() {
+    block_on(async {
+        let member = Member::start().await;
+        let mut other = KvClient::new(member.channel().await);
+        put(&mut other, "large", VALUE_BYTES).await;
+        let (mut sender, _widen) = connect_narrow(&member).await;
+        let range = RangeRequest {
+            key: "large".into(),
+            ..RangeRequest::default()
+        };
+        let mut calls: Vec<_> = (0..5_000)
+            .map(|_| send(&mut sender, "Range", &range))
+            .collect();
+        // A call is refused once enough of the earlier ones are known to be long.
+        let refusal = loop {
+            let mut call = send(&mut sender, "Range", &range);
+            match timeout(Duration::from_millis(100), &mut call).await {
+                Ok(response) => break response.expect_err("no room"),
+                Err(_) => calls.push(call),
+            }
+            assert!(calls.len() < 6_000, "no call is refused");
+        };
+        assert_eq!(refusal.reason(), Some(h2::Reason::REFUSED_STREAM));
+        assert!(buffered(&member).await < 5 * VALUE_BYTES);
+        drop((calls, sender));
         member.stop().await;
     });
 }

@@ -16,6 +16,7 @@ mod member;
 mod mirror;
 mod overload;
 mod pages;
+mod panics;
 #[path = "../support/ports.rs"]
 mod ports;
 mod recorded;

@@ -87,6 +87,8 @@ impl Member {
 
     /// Keeps the directory.
     pub(crate) async fn stop_and_keep(self) {
+        let panics = self.node.metrics().network.panics.get();
+        assert_eq!(panics, 0, "a handler panicked");
         self.stop.send(()).expect("it runs");
         self.serving
             .await
