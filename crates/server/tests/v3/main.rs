@@ -9,6 +9,7 @@ mod golden;
 mod history;
 mod http2;
 mod keep_alive;
+mod large;
 mod listing;
 mod locks;
 mod maintenance;
