@@ -4,7 +4,9 @@ use bytes::Bytes;
 use quorate_log::{Disk, MemoryDisk};
 use quorate_member::DiskValues;
 use quorate_store::command::{Blob, Body, Draft, Put, RequestId};
-use quorate_store::{ClusterTime, Command, LogPosition, Requester, Revision, Store, UnixMs, mirror};
+use quorate_store::{
+    ClusterTime, Command, LogPosition, Requester, Revision, Store, UnixMs, mirror,
+};
 
 /// Applies an entry to a store with a key and to a new mirror, and then continues to use both.
 pub fn apply(entry: &Bytes) {
