@@ -252,3 +252,26 @@ impl Storage for RaftStorage {
         Ok(snapshot)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quarantined_member_keeps_a_bounded_number_of_applied_entries() {
+        let (mut storage, data) = (RaftStorage::after((0, 1), 0), Bytes::from(vec![0; 1 << 20]));
+        let limit = HELD_BYTES / data.len();
+        storage.hold();
+        for index in 1..=10 * limit as u64 {
+            let entry = Entry {
+                index,
+                term: 1,
+                data: data.clone(),
+                ..Entry::default()
+            };
+            storage.append(entry, Some(EntryAt::default()));
+            storage.trim(index, false);
+        }
+        assert_eq!(storage.entries_after(0).count(), limit);
+    }
+}

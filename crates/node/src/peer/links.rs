@@ -323,3 +323,36 @@ impl Shared {
         Ok(taken)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn queue_is_written_in_pieces_and_breaks_the_link_when_it_is_full() {
+        let (links, member) = (Links::default(), 1);
+        let shared = Arc::new(Shared {
+            member,
+            lost: AtomicU64::new(0),
+            urls: Mutex::default(),
+            queue: Mutex::default(),
+            wake: Notify::new(),
+        });
+        shared.queue().up_since = Some(Instant::now());
+        let link = Link {
+            shared: shared.clone(),
+            task: tokio::spawn(async {}),
+        };
+        links.links().insert(member, link);
+        let frame = Bytes::from(vec![0; WRITE_BYTES / 2]);
+        let send = |count| (0..count).for_each(|_| links.send(member, PING, frame.clone()));
+        let capacity = MAX_QUEUED / frame.len();
+        send(capacity);
+        for _ in 0..capacity / 2 {
+            assert_eq!(shared.take(&mut BytesMut::new()).unwrap(), 2);
+        }
+        send(100 * capacity);
+        assert_eq!(shared.queue().frames.len(), capacity + 1);
+        assert!(shared.take(&mut BytesMut::new()).is_err());
+    }
+}
