@@ -22,9 +22,19 @@ function summary(version, older) {
   return grown ? `${grown > 0 ? "+" : "−"}${size(Math.abs(grown))}` : "same size";
 }
 
-async function restore(name, version, current, onChanged) {
-  const found = await swap(name, version.value, current?.mod_revision ?? "0", current?.lease);
-  if (found) throw new Error("the key was changed meanwhile. Look at its new value first.");
+/** Creates a deleted key again, with its lease. The server leaves out a key that would never expire. */
+async function undelete(name, version, newest) {
+  const request = { key: toBase64(name), to_revision: version.revision, shown_revision: newest.revision };
+  const { is_done: isDone, keys = [] } = await call("/v3/inspect/undo", request);
+  if (!isDone) throw new Error(`nothing was written: ${keys[0]?.left_out ?? "the key was changed meanwhile"}.`);
+}
+
+async function restore(name, version, newest, current, onChanged) {
+  if (!current) {
+    await undelete(name, version, newest);
+  } else if (await swap(name, version.value, current.mod_revision, current.lease)) {
+    throw new Error("nothing was written: the key was changed meanwhile. Look at its new value first.");
+  }
   say(`Restored the value of revision ${number(version.revision)}.`);
   onChanged();
 }
@@ -66,7 +76,7 @@ export function History({ name, current, onChanged }) {
             <button aria-pressed=${String(isWhole)} onClick=${() => setWhole(true)}>Whole value</button>
           </div>
           ${canRestore && html`
-            <button class="primary" onClick=${() => attempt(() => restore(name, version, current, onChanged))}>Restore this version</button>`}
+            <button class="primary" onClick=${() => attempt(() => restore(name, version, versions[0], current, onChanged))}>Restore this version</button>`}
         </div>
         <${Version} version=${version} before=${before} isWhole=${isWhole} />
       </div>

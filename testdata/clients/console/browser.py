@@ -140,6 +140,22 @@ def test_an_older_version_and_a_deleted_key_are_restored(page):
     expect(page.get_by_text("This key does not exist now.")).to_have_count(0)
 
 
+def test_a_key_whose_lease_has_ended_is_not_restored(page):
+    lease = call("lease/grant", TTL=600)["ID"]
+    put("/old/leased", "1", lease=lease)
+    go(page, "Keys")
+    open_key(page, "/old/leased")
+    page.get_by_role("link", name="History").click()
+    call("lease/revoke", ID=lease)
+    expect(page.get_by_text("This key does not exist now.")).to_be_visible()
+    versions = page.get_by_role("list", name="Versions").get_by_role("button")
+    expect(versions).to_have_count(2)
+    versions.nth(1).click()
+    page.get_by_role("button", name="Restore this version").click()
+    expect(page.get_by_role("status").filter(has_text="nothing was written: its lease")).to_be_visible()
+    assert read("/old/leased") is None
+
+
 def test_a_value_of_any_shape_is_shown_quickly(page):
     deep, long = "[" * 5000 + "]" * 5000, json.dumps(list(range(100_000)))
     put("/shape/deep", deep)

@@ -67,7 +67,20 @@ impl Undo {
         }
         request.shown_revision = found.header.map_or(0, |header| header.revision);
         let done = context.client.write(request).await?;
+        if !done.is_done && found.restored + found.deleted > 0 {
+            let left_out = done.keys.iter().filter_map(left_out_line);
+            let reasons = Vec::from_iter(left_out).join("\n");
+            return Err(Failure::error(format!(
+                "nothing was written, because the keys can no longer be restored:\n{reasons}"
+            )));
+        }
         print.response(&done, |out| {
+            // A lease may have ended since the difference was printed.
+            if done.left_out != found.left_out {
+                let left_out = done.keys.iter().filter_map(left_out_line);
+                left_out.for_each(|line| out.line(line));
+                out.line(summary(&done, ["restored", "deleted"]));
+            }
             let revision = done.header.map_or(0, |header| header.revision);
             out.line(format_args!(
                 "done at revision {revision}; to revert this: undo --revision {revision}"
@@ -103,20 +116,30 @@ impl Undo {
         if more > 0 {
             out.line(format_args!("and {}", count(more, "more key", "more keys")));
         }
-        let mut parts = Vec::new();
-        let mut add = |number, what: &str| {
-            if number > 0 {
-                parts.push(format!("{} {what}", count(number, "key", "keys")));
-            }
-        };
-        add(found.restored, "to restore");
-        add(found.deleted, "to delete");
-        add(found.left_out, "left out");
-        if found.restored + found.deleted == 0 {
-            parts.push("nothing to undo".to_owned());
-        }
-        out.line(parts.join(", "));
+        out.line(summary(found, ["to restore", "to delete"]));
     }
+}
+
+/// The numbers of keys by what happens to them.
+fn summary(found: &UndoResponse, [restore, delete]: [&str; 2]) -> String {
+    let mut parts = Vec::new();
+    let mut add = |number, what: &str| {
+        if number > 0 {
+            parts.push(format!("{} {what}", count(number, "key", "keys")));
+        }
+    };
+    add(found.restored, restore);
+    add(found.deleted, delete);
+    add(found.left_out, "left out");
+    if found.restored + found.deleted == 0 {
+        parts.push("nothing to undo".to_owned());
+    }
+    parts.join(", ")
+}
+
+fn left_out_line(difference: &KeyDifference) -> Option<String> {
+    let (name, reason) = (key(&difference.key), &difference.left_out);
+    (!reason.is_empty()).then(|| format!("{name}: left out, {reason}"))
 }
 
 /// Asks on the terminal.
@@ -138,8 +161,8 @@ fn confirm() -> Result<(), Failure> {
 fn show(out: &mut Text, difference: &KeyDifference) {
     let (before, now) = (&difference.before, &difference.now);
     let name = key(&difference.key);
-    if !difference.left_out.is_empty() {
-        return out.line(format_args!("{name}: left out, {}", difference.left_out));
+    if let Some(line) = left_out_line(difference) {
+        return out.line(line);
     }
     let mut line = match before {
         None => format!("{name}: deleted"),

@@ -23,7 +23,11 @@ struct Session {
 
 impl Session {
     async fn start() -> Self {
-        let member = Member::start_with(|config| config.member.logins.bcrypt_cost = 4).await;
+        let member = Member::start_with(|config| {
+            config.member.logins.bcrypt_cost = 4;
+            config.member.max_txn_ops = 1 << 14;
+        })
+        .await;
         let channel = member.channel().await;
         Self { member, channel }
     }
@@ -155,6 +159,24 @@ fn ten_thousand_deleted_keys_are_restored_at_once_and_deleted_again() {
 }
 
 #[test]
+fn a_difference_of_a_hundred_pieces_is_complete() {
+    const KEYS: i64 = 100 * 2_048;
+    block_on(async {
+        let session = Session::start().await;
+        for keys in Vec::from_iter(0..KEYS).chunks(1 << 14) {
+            let puts = keys.iter().map(|key| put(&format!("k{key:05x}"), ""));
+            session.txn(puts.map(Op::RequestPut).collect()).await;
+        }
+        let mistake = session.delete("k").await;
+        for request in [of(mistake), to(mistake - 1, "k")] {
+            let found = session.undo(&request).await.expect("a difference");
+            assert_eq!((found.restored, found.keys.len()), (KEYS, 100));
+        }
+        session.member.stop().await;
+    });
+}
+
+#[test]
 fn changes_that_are_too_large_for_a_transaction_are_undone_in_parts() {
     block_on(async {
         let session = Session::start().await;
@@ -173,7 +195,8 @@ fn changes_that_are_too_large_for_a_transaction_are_undone_in_parts() {
                 range_end: range_end.into(),
                 ..of(mistake)
             };
-            session.undo_as_shown(&part).await.expect("it fits");
+            let done = session.undo_as_shown(&part).await.expect("it fits");
+            assert_eq!(done.keys.len(), 1, "a response ends after 1 MiB");
         }
         assert_eq!(session.keys().await.len(), 20);
         session.member.stop().await;

@@ -17,7 +17,7 @@ use quorate_net::long_read_turn;
 use quorate_proto::inspect::{KeyDifference, UndoRequest, UndoResponse};
 use quorate_store::command::{Compare, Op, Operand, Relation, Txn};
 use quorate_store::{Body, Key, KeyRange, Reply, Requester, Revision, Store, ValueError, Values};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::history::version;
 use super::limit;
@@ -78,7 +78,10 @@ impl Api {
             if !request.overwrite {
                 refuse_changed_again(&differences)?;
             }
-            let (header, reply) = self.propose(requester, 0, body).await?;
+            let (header, reply) = self
+                .propose(requester, 0, body)
+                .await
+                .map_err(explain_lease)?;
             match reply {
                 Reply::Txn(reply) if reply.succeeded => {}
                 Reply::Txn(_) => return Err(changed_meanwhile(&self.node.machine(), &differences)),
@@ -221,6 +224,16 @@ fn refuse_changed_again(differences: &[Difference]) -> Result<(), Status> {
             "revision {revision} has changed \"{}\" again: set `overwrite` to undo this, too",
             key.escape_ascii()
         ))),
+    }
+}
+
+/// Says that nothing was written if a lease has ended just before the transaction.
+fn explain_lease(status: Status) -> Status {
+    match status.code() {
+        Code::NotFound => Status::failed_precondition(
+            "a lease has ended meanwhile, so nothing was written: look at the difference again",
+        ),
+        _ => status,
     }
 }
 
