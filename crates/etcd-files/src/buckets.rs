@@ -72,7 +72,9 @@ pub(crate) struct LeaseRow {
 impl LeaseRow {
     /// `lease` at the cluster time `time`, rounded up to seconds.
     pub(crate) fn of(lease: &LeaseTime, time: ClusterTime) -> Self {
-        let remaining = lease.ends.map_or(0, |ends| {
+        // etcd cannot pause a lease, so it gets its full TTL.
+        let ends = lease.ends.filter(|_| !lease.is_paused());
+        let remaining = ends.map_or(0, |ends| {
             let left_ms = ends.0.saturating_sub(time.0);
             left_ms.div_ceil(1000).max(1)
         });

@@ -18,6 +18,9 @@ pub enum ExportError {
     /// The data directory cannot be read.
     #[error(transparent)]
     Open(#[from] OpenError),
+    /// The directory is a mirror that lacks keys.
+    #[error("`quorate migrate` has not copied all keys into this data directory: let it finish")]
+    Incomplete,
     /// The snapshot cannot be written.
     #[error("{}: {error}", path.display())]
     Write {
@@ -53,6 +56,9 @@ pub fn export<D: Disk>(
     apply_rest(&mut opened, &values)?;
     let machine = &mut opened.machine;
     let header = SnapshotHeader::of(machine);
+    if header.head.is_incomplete() {
+        return Err(ExportError::Incomplete);
+    }
     let revision = header.head.revision.get();
     let writer = SnapshotWriter::new((machine.store(), &values), header);
     write(&writer, path).map_err(|error| ExportError::Write {

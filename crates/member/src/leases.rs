@@ -181,6 +181,9 @@ impl LeaseClocks {
             // Otherwise this member logged the time itself, and may know a newer one.
             if lease.stage == Stage::Unlogged {
                 (lease.ends, lease.stage) = (ends, Stage::Logged);
+            } else if ends == ClusterTime::NEVER {
+                // MIRROR-3: also if the entry in flight is refused.
+                lease.ends = ends;
             }
         });
     }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_log::{CopyLocation, EntryAt};
 use quorate_store::codec::{DecodeError, Read, Write};
 use quorate_store::command::{Body, FORMAT, RequestId};
+use quorate_store::mirror::Change;
 use quorate_store::{
     ClusterTime, Command, Cursor, LeaseTime, Loader, LogPosition, Member, Outcome, Revision, Store,
     ValueAt, Values,
@@ -78,6 +79,8 @@ pub struct Notice {
     pub compacted: Revision,
     /// The store is a mirror that still lacks keys.
     pub is_incomplete: bool,
+    /// A mirror has applied revisions without all of their events.
+    pub has_history_gap: bool,
 }
 
 /// A change of a lease.
@@ -219,6 +222,17 @@ impl Machine {
             let id = command.id;
             let mut lease_events = LeaseEvent::of(&command.body, &self.store);
             let was_mirror = self.store.mirror().is_some();
+            match &command.body {
+                Body::Mirror(Change::ResumeExpiry) => {
+                    let paused = self.store.paused_leases();
+                    lease_events.extend(paused.map(|id| LeaseEvent::Renewed { id }));
+                }
+                Body::Mirror(Change::WriteV2(_)) => notice.has_history_gap = true,
+                Body::Mirror(Change::Write(_)) => {
+                    notice.has_history_gap |= self.store.is_incomplete()
+                }
+                _ => {}
+            }
             notice.expire_commands += usize::from(matches!(command.body, Body::Expire));
             let changes_members = matches!(command.body, Body::Member { .. });
             let place = LogPosition {
@@ -239,6 +253,8 @@ impl Machine {
                     true => LeaseEvent::Granted { id, ttl_s },
                     false => LeaseEvent::Ended { id },
                 }));
+                let (paused, ends) = (self.store.paused_leases(), ClusterTime::NEVER);
+                lease_events.extend(paused.map(|id| LeaseEvent::Noted { id, ends, keys: 0 }));
             }
             if outcome.result.is_ok() {
                 notice.leases.extend(lease_events);

@@ -39,6 +39,7 @@ fn the_leases_of_a_mirror_start_when_it_ends() {
     let begin = Change::Begin {
         source: 1,
         complete_at: Revision::FIRST,
+        attempt: 0,
     };
     let leases = vec![(7, 60), (8, 5)];
     assert_eq!(apply(&mut machine, begin), []);
@@ -46,7 +47,11 @@ fn the_leases_of_a_mirror_start_when_it_ends() {
     assert_eq!(machine.store().running_leases().count(), 0);
     let revision = Revision::FIRST;
     let v2 = V2Tree::default();
-    let end = Change::End { revision, v2 };
+    let end = Change::End {
+        revision,
+        v2,
+        attempt: 0,
+    };
     let started = apply(&mut machine, end.clone());
     let granted = [(7, 60), (8, 5)].map(|(id, ttl_s)| LeaseEvent::Granted { id, ttl_s });
     assert_eq!(started, granted);
@@ -55,4 +60,37 @@ fn the_leases_of_a_mirror_start_when_it_ends() {
     assert_eq!(apply(&mut machine, Change::Freeze), stopped);
     assert_eq!(apply(&mut machine, Change::Freeze), []);
     assert_eq!(apply(&mut machine, end), granted);
+}
+
+// MIRROR-3.
+#[test]
+fn the_leader_learns_that_copied_leases_are_paused_and_resumed() {
+    let mut machine = Machine::genesis([]);
+    let (revision, attempt, id) = (Revision::FIRST, 1, 7);
+    apply(
+        &mut machine,
+        Change::Begin {
+            source: 1,
+            complete_at: revision,
+            attempt,
+        },
+    );
+    apply(&mut machine, Change::Leases(vec![(id, 60)]));
+    let end = Change::End {
+        revision,
+        v2: V2Tree::default(),
+        attempt,
+    };
+    let ends = ClusterTime::NEVER;
+    let paused = [
+        LeaseEvent::Granted { id, ttl_s: 60 },
+        LeaseEvent::Noted { id, ends, keys: 0 },
+    ];
+    assert_eq!(apply(&mut machine, end.clone()), paused);
+    apply(&mut machine, Change::Freeze);
+    assert_eq!(apply(&mut machine, end), paused);
+    assert_eq!(
+        apply(&mut machine, Change::ResumeExpiry),
+        [LeaseEvent::Renewed { id }]
+    );
 }

@@ -15,6 +15,10 @@ impl Shared {
         self.follow(store);
         // Hubs learn of no changes during a quarantine.
         if !self.gate.is_shut() {
+            if applied.notice.has_history_gap {
+                // A watcher without a matching change may have missed one, so it must be cancelled.
+                self.publish_all(applied.changes_from);
+            }
             self.watch_hub.publish(changes());
             self.tree_hub.publish(changes());
             if rights != store.auth().rights_version() {

@@ -77,6 +77,15 @@ pub fn txn(request: TxnRequest, limits: Limits) -> Result<command::Txn, Refusal>
     Ok(txn)
 }
 
+/// Like [`txn`], but without limits, and a key may be written twice. The result is not a valid
+/// command: it is for transactions that etcd has already accepted.
+///
+/// # Errors
+/// [`Refusal`] for the first operation that is invalid.
+pub fn unchecked_txn(request: TxnRequest) -> Result<command::Txn, Refusal> {
+    level(request, usize::MAX)
+}
+
 /// One level of a txn: first its size, then its compares, then its operations.
 fn level(request: TxnRequest, budget: usize) -> Result<command::Txn, Refusal> {
     let TxnRequest {

@@ -11,36 +11,39 @@ mod compare;
 mod copy;
 mod cut_over;
 mod follow;
+mod limits;
 mod progress;
+mod release;
 mod source;
 mod target;
 mod users;
 mod v2;
+mod watchdog;
 
 use std::cell::Cell;
 use std::fmt::Display;
+use std::pin::pin;
 use std::time::Duration;
 
 use quorate_client::client::{Client, RequestError};
 use quorate_client::failure::Failure;
 use quorate_client::settings::Settings;
 use quorate_etcd_files::ImportError;
-use quorate_proto::mirrorpb::StatusResponse;
+use quorate_proto::mirrorpb::{ResumeExpiryRequest, StatusRequest, StatusResponse};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::mirror::Refusal;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::config::Migrate;
 use crate::util::{Done, note, print};
+use cut_over::CutOver;
+use limits::Limits;
 use source::Source;
 use target::Target;
+use watchdog::Watchdog;
 
 /// Pause after a failure.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Maximum size of the writes in a request, in bytes, unless a single revision has more.
-const BATCH_BYTES: usize = 1 << 20;
-/// Revisions by which a copy may be behind when the writes of clients are stopped.
-const MAX_BEHIND: i64 = 1_000;
 /// Beginnings of temporary errors that may have the code Unknown.
 const TEMPORARY: [&str; 7] = [
     "etcdserver: request timed out",
@@ -89,17 +92,47 @@ fn report(text: impl Display) -> Result<(), Stop> {
 }
 
 /// Repeats a step until it succeeds, or fails for a reason that does not pass.
-async fn retry<T>(step: impl AsyncFn() -> Result<T, Stop>) -> Result<T, String> {
+async fn retry<T>(
+    watchdog: &Watchdog,
+    step: impl AsyncFn() -> Result<T, Stop>,
+) -> Result<T, String> {
     loop {
         match step().await {
             Ok(done) => return Ok(done),
-            Err(Stop::Retry(why)) => note(format_args!("{}; retrying", with_our_flags(&why))),
+            Err(Stop::Retry(reason)) => {
+                let reason = with_our_flags(&reason);
+                note(format_args!("{reason}; retrying"));
+                watchdog.retry(reason);
+            }
             Err(Stop::CopyAgain) => {
-                note("etcd has compacted changes that were not copied: copying again")
+                let reason = "etcd has compacted changes that were not copied";
+                note(format_args!("{reason}: copying again"));
+                watchdog.retry(reason.to_owned());
             }
             Err(Stop::Fail(why)) => return Err(with_our_flags(&why)),
         }
         sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Like [`retry`], for a step that cleans up. Returns `None` if it fails, or after `limit`.
+async fn retry_for<T>(limit: Duration, step: impl AsyncFn() -> Result<T, Stop>) -> Option<T> {
+    let result = timeout(limit, retry(&Watchdog::new(), step)).await.ok()?;
+    result.map_err(note).ok()
+}
+
+/// Runs `work`. A cut-over fails if it makes no progress, or if `shutdown` resolves.
+async fn supervise<T>(
+    watchdog: &Watchdog,
+    command: &Migrate,
+    shutdown: impl Future<Output = ()>,
+    work: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
+    tokio::select! {
+        biased;
+        result = work => result,
+        () = shutdown, if command.cut_over => Err("the cut-over was interrupted".to_owned()),
+        reason = watchdog.stalled(command.stall_timeout()), if command.cut_over => Err(reason),
     }
 }
 
@@ -123,7 +156,7 @@ fn write_bytes(kv: &KeyValue) -> usize {
     32 + kv.key.len() + kv.value.len()
 }
 
-/// Executes the command. `--back` stops when `shutdown` resolves.
+/// Executes the command. `--back` and `--cut-over` stop when `shutdown` resolves.
 ///
 /// # Errors
 /// An error that does not pass by itself.
@@ -137,43 +170,97 @@ async fn migrate(command: &Migrate, shutdown: impl Future<Output = ()>) -> Done 
         let client = settings.resolve().await.and_then(Client::new);
         client.map_err(|failure| failure.text)
     };
-    let mut source = Source::new(connect(command.source()).await?);
-    let target = Target::new(connect(command.target()).await?);
-    source.is_etcd_2 = retry(async || v2::is_etcd_2(&source, command).await).await?;
+    let (watchdog, limits) = (Watchdog::new(), Limits::divided_by(command.divide_limits));
+    let target = Target::new(connect(command.target()).await?, &watchdog, limits);
+    if command.confirm_switch {
+        retry(&watchdog, async || confirm_switch(&target).await).await?;
+        return Ok(true);
+    }
+    let mut source = Source::new(connect(command.source()).await?, &watchdog, limits);
+    let mut shutdown = pin!(shutdown);
+    let version = retry(&watchdog, async || v2::is_etcd_2(&source, command).await);
+    let version = supervise(&watchdog, command, &mut shutdown, version).await;
+    source.is_etcd_2 = version.map_err(|reason| match command.cut_over {
+        true => format!("{reason}. Nothing was changed: repeat this command when etcd responds"),
+        false => reason,
+    })?;
     if command.abort {
-        retry(async || cut_over::abort(&source, command).await).await?;
-        return Ok(true);
-    }
-    if source.is_etcd_2 && !command.with_v2 {
+        retry(&watchdog, async || {
+            release::abort(&source, &target, command).await
+        })
+        .await?;
+    } else if source.is_etcd_2 && !command.with_v2 {
         return Err("etcd 2 has only v2 keys: use --with-v2. They cannot be copied back".into());
-    }
-    if command.back {
+    } else if command.back {
         back::run(&source, &target, command, shutdown).await?;
-        return Ok(true);
+    } else {
+        forward(&source, &target, command, shutdown).await?;
     }
-    if !source.is_etcd_2 {
-        retry(async || source.check_version().await).await?;
-    }
-    let copy_again = Cell::new(false);
-    let step = async || {
-        if v2::is_only_api(&source, command).await? {
-            return advance_v2(&source, &target, command).await;
-        }
-        let result = advance(&source, &target, command, copy_again.get()).await;
-        copy_again.set(matches!(result, Err(Stop::CopyAgain)));
-        result
-    };
-    retry(step).await?;
     Ok(true)
 }
 
-/// Copies what is missing, and follows the source until the cut-over.
-async fn advance(
+/// Copies the source, and then follows it or cuts over.
+async fn forward(
     source: &Source,
     target: &Target,
     command: &Migrate,
-    copy_again: bool,
-) -> Result<(), Stop> {
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), String> {
+    let (watchdog, stopped_by) = (&source.watchdog, &Cell::new(None));
+    let cut_over = CutOver {
+        source,
+        target,
+        command,
+        stopped_by,
+    };
+    let copy_again = Cell::new(false);
+    let step = async || {
+        if v2::is_only_api(source, command).await? {
+            return advance_v2(&cut_over).await;
+        }
+        let result = advance(&cut_over, copy_again.get()).await;
+        copy_again.set(matches!(result, Err(Stop::CopyAgain)));
+        result
+    };
+    let work = async {
+        if !source.is_etcd_2 {
+            retry(watchdog, async || source.check_version().await).await?;
+        }
+        retry(watchdog, step).await
+    };
+    match supervise(watchdog, command, shutdown, work).await {
+        Err(reason) if command.cut_over => {
+            Err(release::after_failure(source, target, command, stopped_by.get(), reason).await)
+        }
+        result => result,
+    }
+}
+
+/// `--confirm-switch`.
+async fn confirm_switch(target: &Target) -> Result<(), Stop> {
+    target.status().await?;
+    let status = target
+        .send(StatusRequest { with_leases: true }, true)
+        .await?;
+    if status.is_mirror {
+        let reason = "the new cluster refuses writes, so no client has switched: use --cut-over";
+        return Err(Stop::Fail(reason.to_owned()));
+    }
+    target.send(ResumeExpiryRequest {}, true).await?;
+    let (leases, ttls) = (status.paused_leases.len(), status.paused_ttls);
+    report(format_args!(
+        "{leases} copied leases and {ttls} copied v2 TTLs can expire now"
+    ))
+}
+
+/// Copies what is missing, and follows the source until the cut-over.
+async fn advance(cut_over: &CutOver<'_>, copy_again: bool) -> Result<(), Stop> {
+    let CutOver {
+        source,
+        target,
+        command,
+        ..
+    } = *cut_over;
     let status = target.status().await?;
     let latest = source.latest().await?;
     let compacted = source.compacted(latest.revision).await?;
@@ -196,13 +283,19 @@ async fn advance(
         copy::run(source, target, &latest, command).await?;
     }
     if command.cut_over {
-        return cut_over::run(source, target, command).await;
+        return cut_over.run().await;
     }
     follow::run(source, target, None).await
 }
 
 /// As [`advance`], for a source that has only v2 keys.
-async fn advance_v2(source: &Source, target: &Target, command: &Migrate) -> Result<(), Stop> {
+async fn advance_v2(cut_over: &CutOver<'_>) -> Result<(), Stop> {
+    let CutOver {
+        source,
+        target,
+        command,
+        ..
+    } = *cut_over;
     let status = target.status().await?;
     v2::check(source, target, command).await?;
     let (cluster_id, index) = v2::latest(source).await?;
@@ -225,7 +318,14 @@ async fn advance_v2(source: &Source, target: &Target, command: &Migrate) -> Resu
     }
     v2::synchronize(source, target, command).await?;
     match command.cut_over {
-        true => cut_over::run_v2(source, target, command).await,
+        true => {
+            CutOver {
+                command,
+                ..*cut_over
+            }
+            .run_v2()
+            .await
+        }
         false => v2::follow(source, target, command).await,
     }
 }
@@ -244,7 +344,9 @@ async fn check_alarms(source: &Source, command: &Migrate) -> Result<(), Stop> {
 fn has_ended(status: &StatusResponse, cluster_id: u64, latest: i64) -> Result<bool, Stop> {
     let copied = status.header.unwrap_or_default().revision;
     Err(Stop::Fail(if status.is_frozen {
-        "the return to etcd was interrupted: repeat it with --back --cut-over".to_owned()
+        "etcd has accepted writes again because of --abort or an interrupted return: finish a \
+         return with --back --cut-over, or migrate to a new, empty cluster"
+            .to_owned()
     } else if status.is_mirror && status.source != cluster_id {
         Refusal::OtherSource(status.source).to_string()
     } else if status.is_mirror && copied > latest {

@@ -91,10 +91,7 @@ fn write_checkpoint(
     plan: &Plan,
     journal: &mut Journal<FsDisk>,
 ) -> Result<(), Box<dyn Error>> {
-    if head
-        .mirror
-        .is_some_and(|mirror| head.revision < mirror.complete_at)
-    {
+    if head.is_incomplete() {
         return Err(
             "`quorate migrate` had not copied all keys at that moment: restore a later one".into(),
         );

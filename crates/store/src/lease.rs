@@ -32,6 +32,11 @@ pub struct LeaseTime {
 }
 
 impl LeaseTime {
+    /// Whether it was copied from another cluster and does not expire yet (MIRROR-3).
+    pub fn is_paused(&self) -> bool {
+        self.ends == Some(ClusterTime::NEVER)
+    }
+
     /// Its contribution to [`crate::Store::digest`].
     pub(crate) fn digest(&self) -> u64 {
         let ends = self.ends.map_or(0, |ends| ends.0 << 1 | 1);

@@ -149,6 +149,7 @@ impl Loader {
             change
         });
         self.store.history = timed.collect();
+        self.store.pause_copied_ttls();
         let last = self.store.history.last().map(|last| last.revision);
         assert!(last <= Some(self.store.revision), "versions were checked");
         if has(Bug::RevisionOfKeys) {

@@ -5,6 +5,9 @@
 //!
 //! MIRROR-1: a mirror's versions have the revisions, versions and leases of the source, in the same order.
 //! MIRROR-2: a batch of writes is applied only directly after the revision for which it was made, so never twice.
+//! MIRROR-3: the source may still renew a lease or a v2 TTL after the end. So its copy is paused:
+//!     it does not expire until it is renewed here, or [`Change::ResumeExpiry`] is applied.
+//! MIRROR-4: only the latest attempt ends a mirror, so a new attempt fences an `End` in flight.
 //!
 //! Source: docs/decisions/013-migrate.md.
 
@@ -32,6 +35,12 @@ pub struct Mirror {
     pub has_users: bool,
     /// Its revisions are the indexes of the source's v2 store.
     pub is_v2: bool,
+    /// The highest attempt of a [`Change::Begin`].
+    pub attempt: u64,
+    /// The last revision that was copied, including v2 nodes; zero until the end.
+    pub copied_to: Revision,
+    /// The TTLs of v2 nodes that were written up to `copied_to` are paused (MIRROR-3).
+    pub has_paused_ttls: bool,
 }
 
 impl Mirror {
@@ -41,6 +50,11 @@ impl Mirror {
         out.u64(self.ended_at.get());
         out.bool(self.is_frozen);
         out.u8(u8::from(self.has_users) | u8::from(self.is_v2) << 1);
+        if self.attempt > 0 {
+            out.u64(self.attempt);
+            out.u64(self.copied_to.get());
+            out.bool(self.has_paused_ttls);
+        }
     }
 
     pub(crate) fn decode(read: &mut Read) -> Result<Self, DecodeError> {
@@ -49,6 +63,10 @@ impl Mirror {
         let (is_frozen, flags @ 0..4) = (read.bool()?, read.u8()?) else {
             return Err(DecodeError::Bad("mirror"));
         };
+        let (attempt, copied_to, has_paused_ttls) = match read.is_empty() {
+            true => (0, Revision::ZERO, false),
+            false => (read.u64()?, decode_revision(read)?, read.bool()?),
+        };
         Ok(Self {
             source,
             complete_at,
@@ -56,6 +74,9 @@ impl Mirror {
             is_frozen,
             has_users: flags & 1 != 0,
             is_v2: flags & 2 != 0,
+            attempt,
+            copied_to,
+            has_paused_ttls,
         })
     }
 }

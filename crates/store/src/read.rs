@@ -50,6 +50,7 @@ impl Store {
     /// # Errors
     /// [`Refusal::Future`], [`Refusal::Compacted`].
     pub fn revision_asked(&self, asked: i64) -> Result<Revision, Refusal> {
+        self.check_complete()?;
         let Some(revision) = Revision::from_wire(asked) else {
             return Ok(self.revision);
         };

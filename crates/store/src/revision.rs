@@ -81,6 +81,11 @@ impl core::fmt::Display for Revision {
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct ClusterTime(pub u64);
 
+impl ClusterTime {
+    /// Never reached. As the logged end of a lease, it pauses the lease until it is renewed.
+    pub const NEVER: Self = Self(u64::MAX);
+}
+
 /// Wall-clock time, for display only.
 ///
 /// Unit: milliseconds since 1970-01-01 UTC.

@@ -60,6 +60,8 @@ pub struct Store {
     pub(crate) leases: BTreeMap<i64, Lease>,
     /// Deadlines of live v2 nodes, earliest first.
     pub(crate) deadlines: BTreeSet<(ClusterTime, Key, KeyKind)>,
+    /// Deadlines that are not in `deadlines`, because they are paused (MIRROR-3).
+    pub(crate) paused_deadlines: BTreeSet<(ClusterTime, Key, KeyKind)>,
     pub(crate) members: BTreeMap<u64, Member>,
     /// Ids of removed members.
     pub(crate) removed: BTreeSet<u64>,
@@ -90,6 +92,7 @@ impl Default for Store {
             unpurged: Revision::ZERO,
             leases: BTreeMap::new(),
             deadlines: BTreeSet::new(),
+            paused_deadlines: BTreeSet::new(),
             members: BTreeMap::new(),
             removed: BTreeSet::new(),
             alarms: BTreeMap::new(),
@@ -516,7 +519,8 @@ impl Store {
         if let Some(previous) = self.dirs.get(path).and_then(Chain::live) {
             self.digest = self.digest.wrapping_sub(digest::of_dir(path, previous));
             if let Some(due) = &previous.deadline {
-                let was_queued = self.deadlines.remove(&(due.at, path.clone(), KeyKind::Dir));
+                let due = (due.at, path.clone(), KeyKind::Dir);
+                let was_queued = self.deadlines.remove(&due) || self.paused_deadlines.remove(&due);
                 assert!(was_queued, "every deadline of a live directory is queued");
             }
         }
@@ -696,7 +700,7 @@ impl Store {
             Some(ExpiresBy::Deadline(deadline)) => {
                 let due = (deadline.at, key.clone(), KeyKind::File);
                 assert!(
-                    self.deadlines.remove(&due),
+                    self.deadlines.remove(&due) || self.paused_deadlines.remove(&due),
                     "every deadline of a live key is queued"
                 );
             }

@@ -52,6 +52,14 @@ pub struct Head {
     pub mirror: Option<Mirror>,
 }
 
+impl Head {
+    /// As [`Store::is_incomplete`].
+    pub fn is_incomplete(&self) -> bool {
+        self.mirror
+            .is_some_and(|mirror| self.revision < mirror.complete_at)
+    }
+}
+
 #[derive(Clone, Debug)]
 enum Stage {
     Head,

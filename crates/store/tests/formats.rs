@@ -373,6 +373,7 @@ fn mirror_bodies() -> Vec<(&'static str, Body)> {
     let begin = Change::Begin {
         source: 0xcdf8_1818_e3a3_5c2b,
         complete_at: revision,
+        attempt: 0,
     };
     let batch = Batch {
         after: Revision::new(2),
@@ -404,10 +405,34 @@ fn mirror_bodies() -> Vec<(&'static str, Body)> {
         ("begin a mirror", begin),
         ("write to a mirror", Change::Write(batch)),
         ("leases of a mirror", Change::Leases(vec![(7, 60), (-7, 5)])),
-        ("end a mirror", Change::End { revision, v2 }),
+        (
+            "end a mirror",
+            Change::End {
+                revision,
+                v2,
+                attempt: 0,
+            },
+        ),
         ("freeze a mirror", Change::Freeze),
         ("users of a mirror", Change::Users(auth.into())),
         ("write v2 nodes to a mirror", Change::WriteV2(v2_batch)),
+        (
+            "begin an attempt",
+            Change::Begin {
+                source: 7,
+                complete_at: revision,
+                attempt: 2,
+            },
+        ),
+        (
+            "end an attempt",
+            Change::End {
+                revision,
+                v2: V2Tree::default(),
+                attempt: 2,
+            },
+        ),
+        ("resume expiry", Change::ResumeExpiry),
     ];
     let changes = changes.into_iter();
     changes

@@ -35,7 +35,14 @@ fn a_mirror_answers_like_its_source() {
         }
         let revision = source.store.revision();
         let v2 = V2Tree::default();
-        mirror(&mut copy, Change::End { revision, v2 });
+        mirror(
+            &mut copy,
+            Change::End {
+                revision,
+                v2,
+                attempt: 0,
+            },
+        );
         assert_eq!(copy.store.mirror(), None);
     }
     assert!(gaps > 30, "only {gaps} gaps were closed");
@@ -53,6 +60,7 @@ fn every_valid_v2_batch_leaves_a_valid_tree() {
             Change::Begin {
                 source,
                 complete_at,
+                attempt: 0,
             },
         );
         for _ in 0..4 * ROUNDS {
@@ -136,9 +144,10 @@ fn catch_up(source: &World, copy: &mut World, rng: &mut Rng) -> bool {
         let begin = Change::Begin {
             source: 7,
             complete_at: store.revision(),
+            attempt: 0,
         };
-        mirror(copy, begin);
         let gone = live(&copy.store).into_iter();
+        mirror(copy, begin);
         let gone = gone.filter(|key| !kept.contains(&key[..]));
         let revision = after.next();
         let mut all: Vec<Write> = gone

@@ -125,6 +125,7 @@ impl<'a> Run<'a> {
         self.refuses_writes(ETCD, "corrupt cluster")?;
         self.clients.switch(ports(&self.clusters[QUORATE]))?;
         if let Some(key) = short_lease {
+            self.cut_over(&["--confirm-switch"])?;
             self.await_deletion(key)?;
         }
 

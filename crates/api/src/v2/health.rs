@@ -13,7 +13,7 @@ use quorate_store::{AlarmKind, KeyRange, command};
 use super::form::Form;
 use super::{NOSNIFF, json, method_not_allowed, not_found, plain};
 use quorate_node::metrics::CHECKS;
-use quorate_node::{Node, describe};
+use quorate_node::{Node, Unavailable, describe};
 
 /// Timeout of a linearizable read.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -82,6 +82,9 @@ fn local_read(node: &Node) -> Result<(), String> {
     let mut first = command::Range::all(KeyRange::point(Default::default()));
     (first.keys_only, first.limit) = (true, 1);
     let machine = node.machine();
+    if machine.store().is_incomplete() {
+        return Err(Unavailable::Incomplete.to_string());
+    }
     let read = machine.store().range(&first, &node.values());
     read.map(drop).map_err(|why| why.to_string())
 }
@@ -128,7 +131,13 @@ pub async fn probe(
         if !is_known(known) || excludes(check) {
             continue;
         }
-        let found = run(node, check).await;
+        // An incomplete copy is not ready, but a restart would not help it.
+        let is_alive = probe == "livez" && node.machine().store().is_incomplete();
+        let found = if is_alive {
+            Ok(())
+        } else {
+            run(node, check).await
+        };
         node.metrics().probed(at, found.is_ok());
         is_well &= found.is_ok();
         let written = match found {

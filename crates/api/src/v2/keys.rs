@@ -379,6 +379,9 @@ async fn get(
         let store = machine.store();
         let current = store.revision();
         let rights = by.may_read(store, params.recursive)?;
+        if store.is_incomplete() {
+            return Err(unavailable(Unavailable::Incomplete));
+        }
         // If `recursive`, everything below the path is readable. Otherwise each child is checked.
         let sees = (!params.recursive && !rights.is_root()).then(|| rights.clone());
         let at = revision_asked(store, params.revision)?;

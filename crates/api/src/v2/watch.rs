@@ -208,7 +208,7 @@ impl WatchBody {
             self.position = self.position.max(Position::start_of(first));
         }
         self.idle = false;
-        if self.position.revision <= store.oldest() {
+        if self.position.revision <= store.oldest() || store.is_incomplete() {
             // Compacted. v2 cannot report that in a stream, so the next request gets the error.
             self.done = true;
             return Ok(piece);

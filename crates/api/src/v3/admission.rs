@@ -25,8 +25,14 @@ const LEARNERS: [&str; 3] = [
 const INSPECT: &str = "/quorate.Inspect/";
 const INSPECT_ALWAYS: [&str; 4] = ["Members", "Clients", "CloseClient", "Watches"];
 
-/// Services whose calls read keys.
-const READERS: [&str; 4] = [
+/// Beginnings of the paths of calls that read keys. `Names` has a check of its own.
+const READERS: [&str; 10] = [
+    "/etcdserverpb.Maintenance/Hash",
+    "/etcdserverpb.Maintenance/Snapshot",
+    "/quorate.Inspect/History",
+    "/quorate.Inspect/Undo",
+    "/quorate.Inspect/Usage",
+    "/quorate.Inspect/Writes",
     "/etcdserverpb.KV/",
     "/etcdserverpb.Watch/",
     "/v3lockpb.Lock/",

@@ -1,9 +1,12 @@
 //! gRPC's health service. It knows only the server as a whole, which is serving unless this
-//! member's state is not trusted.
+//! member's state is not trusted, or is an incomplete copy of another cluster.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use futures_util::stream::{once, pending};
+use futures_util::stream::{once, pending, unfold};
+use quorate_node::Node;
 use quorate_proto::health::{
     HealthCheckRequest, HealthCheckResponse, HealthListResponse,
     health_check_response::ServingStatus,
@@ -14,14 +17,13 @@ use super::Api;
 use super::messages::{self, Responses};
 use super::unary::{decode, framed};
 
+/// Time between two checks of the status that a client watches.
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+
 impl Api {
     /// Executes a call of the health service.
     pub(super) fn health(&self, method: &str, message: Bytes) -> Result<Bytes, Status> {
-        let status = match self.node.admit() {
-            Ok(()) => ServingStatus::Serving,
-            Err(_) => ServingStatus::NotServing,
-        };
-        let health = response(status);
+        let health = response(serving_status(&self.node));
         if method == "List" {
             let statuses = [(String::new(), health)].into();
             return Ok(framed(&HealthListResponse { statuses }));
@@ -34,14 +36,28 @@ impl Api {
     }
 }
 
-/// Sends one response and no updates, even if this member's state is no longer trusted.
-pub(super) fn watch(request: HealthCheckRequest) -> Responses {
-    let status = match request.service.is_empty() {
-        true => ServingStatus::Serving,
-        false => ServingStatus::ServiceUnknown,
-    };
-    let first = once(async move { Ok(response(status)) });
-    messages::framed(first.chain(pending()))
+/// Sends the status, and then each change of it.
+pub(super) fn watch(node: Node, request: HealthCheckRequest) -> Responses {
+    if !request.service.is_empty() {
+        let unknown = once(async { Ok(response(ServingStatus::ServiceUnknown)) });
+        return messages::framed(unknown.chain(pending()));
+    }
+    messages::framed(unfold((node, None), |(node, sent)| async move {
+        loop {
+            let status = serving_status(&node);
+            if sent != Some(status) {
+                return Some((Ok(response(status)), (node, Some(status))));
+            }
+            tokio::time::sleep(WATCH_INTERVAL).await;
+        }
+    }))
+}
+
+fn serving_status(node: &Node) -> ServingStatus {
+    match node.admit_reader() {
+        Ok(()) => ServingStatus::Serving,
+        Err(_) => ServingStatus::NotServing,
+    }
 }
 
 fn response(status: ServingStatus) -> HealthCheckResponse {

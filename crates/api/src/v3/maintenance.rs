@@ -15,6 +15,7 @@ use super::messages::{self, Responses};
 use super::unary::{decode, framed};
 use super::{Api, encode, hash, snapshot, status};
 use crate::version;
+use quorate_node::Unavailable;
 use quorate_node::auth::Caller;
 use quorate_node::describe;
 
@@ -75,7 +76,15 @@ impl Api {
         let machine = self.node.machine();
         let size = encode::count(EMPTY_BYTES + machine.store().live_bytes());
         let alarms = machine.store().alarms().keys().map(shown);
-        let errors = no_leader.into_iter().chain(quarantine).chain(alarms);
+        let incomplete = machine
+            .store()
+            .is_incomplete()
+            .then(|| Unavailable::Incomplete.to_string());
+        let errors = no_leader
+            .into_iter()
+            .chain(quarantine)
+            .chain(incomplete)
+            .chain(alarms);
         StatusResponse {
             header: Some(encode::at(header, machine.store().revision())),
             version: version::API_VERSION.to_owned(),

@@ -14,7 +14,7 @@ use quorate_store::mirror::{
     Batch, Change, Refusal, V2Batch, V2Node, V2Tree, V2Write, Write as KeyWrite,
 };
 use quorate_store::tree::Path;
-use quorate_store::{Auth, Body, Revision};
+use quorate_store::{Auth, Body, LeaseTime, Revision};
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -46,6 +46,7 @@ impl Api {
             }
             "End" => end(decode(message)?),
             "Freeze" => Ok(Change::Freeze),
+            "ResumeExpiry" => Ok(Change::ResumeExpiry),
             "SetUsers" => Ok(users(decode(message)?)),
             _ => {
                 let StatusRequest { with_leases } = decode(message)?;
@@ -75,8 +76,13 @@ impl Api {
         let header = self.header(Revision::ZERO);
         let machine = self.node.machine();
         let mirror = machine.store().last_mirror();
-        let leases = machine.store().lease_times().take_while(|_| with_leases);
+        let leases = || machine.store().lease_times().take_while(|_| with_leases);
+        let paused = leases().filter(LeaseTime::is_paused);
         StatusResponse {
+            attempt: mirror.map_or(0, |mirror| mirror.attempt),
+            copied_to: mirror.map_or(0, |mirror| mirror.copied_to.to_wire()),
+            paused_leases: paused.map(|lease| lease.id).collect(),
+            paused_ttls: encode::count(machine.store().paused_ttls() as u64),
             header: Some(encode::at(header, machine.store().revision())),
             is_mirror: machine.store().mirror().is_some(),
             source: mirror.map_or(0, |mirror| mirror.source),
@@ -87,7 +93,7 @@ impl Api {
             is_v2: mirror.is_some_and(|mirror| mirror.is_v2),
             has_v2_nodes: machine.store().has_v2_nodes(),
             compacted: machine.store().compacted(),
-            leases: Vec::from_iter(leases.map(|lease| Lease {
+            leases: Vec::from_iter(leases().map(|lease| Lease {
                 id: lease.id,
                 ttl: lease.ttl_s,
             })),
@@ -107,6 +113,7 @@ fn begin(request: &BeginRequest) -> Result<Change, Refusal> {
     Ok(Change::Begin {
         source: request.source,
         complete_at: revision(request.complete_at)?,
+        attempt: request.attempt,
     })
 }
 
@@ -117,7 +124,11 @@ fn end(request: EndRequest) -> Result<Change, Refusal> {
         nodes: nodes.collect::<Result<_, _>>()?,
     };
     let revision = revision(request.revision)?;
-    Ok(Change::End { revision, v2 })
+    Ok(Change::End {
+        revision,
+        v2,
+        attempt: request.attempt,
+    })
 }
 
 fn write_v2(request: WriteV2Request) -> Result<Change, Refusal> {

@@ -246,7 +246,7 @@ impl Api {
             KV => self.range_stream(&caller, decode(message)?).await,
             MAINTENANCE => self.snapshot(&caller).await,
             ELECTION => Ok(self.observe(caller, decode(message)?)),
-            _ => Ok(health::watch(decode(message)?)),
+            _ => Ok(health::watch(self.node.clone(), decode(message)?)),
         }
     }
 }

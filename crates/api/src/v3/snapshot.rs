@@ -69,6 +69,9 @@ fn make(node: &Node, sender: mpsc::Sender<SnapshotResponse>) -> Result<(), Statu
     let began = Instant::now();
     let state = node.state_number();
     let (header, held) = node.hold();
+    if header.head.is_incomplete() {
+        return Err(status::unavailable(Unavailable::Incomplete));
+    }
     let revision = header.head.revision;
     let writer = SnapshotWriter::new(held, header);
     let bytes = writer.bytes();

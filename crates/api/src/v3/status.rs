@@ -113,8 +113,9 @@ fn mirror(refusal: &mirror::Refusal) -> Status {
         | R::NotMirror
         | R::OwnUsers
         | R::V2Conflict(_)
-        | R::HasV2Nodes => Code::FailedPrecondition,
-        R::OtherRevision(_) | R::Incomplete(_) | R::LeaseMissing(_) => Code::Aborted,
+        | R::OtherAttempt => Code::FailedPrecondition,
+        R::Incomplete(_) => return unavailable(Unavailable::Incomplete),
+        R::OtherRevision(_) | R::LeaseMissing(_) => Code::Aborted,
         R::Invalid(_) => Code::InvalidArgument,
     };
     Status::new(code, refusal.to_string())

@@ -1,6 +1,7 @@
 //! Collects the state of all members; [`checks`] finds what is wrong.
 
 pub(super) mod checks;
+mod migration;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -32,6 +33,7 @@ impl Doctor {
     pub(super) async fn run(self, Context { client, print }: &Context) -> Result<(), Failure> {
         let (cluster, skipped) = collect(client).await?;
         let mut findings = cluster.check();
+        findings.extend(migration::check(client).await);
         findings.extend(own_certificates(client));
         findings.retain(|finding| !self.skip.iter().any(|check| check == finding.check));
         show(*print, &findings, skipped.as_deref())?;

@@ -37,7 +37,7 @@ pub(crate) const HEALTH: &str = "grpc.health.v1.Health";
 use Kind::{BidiStream, ServerStream, Unary};
 
 /// All methods of all services, the most frequent ones first.
-pub(super) const METHODS: [(&str, &str, Kind); 70] = [
+pub(super) const METHODS: [(&str, &str, Kind); 71] = [
     (KV, "Range", Unary),
     (KV, "Put", Unary),
     (KV, "DeleteRange", Unary),
@@ -108,6 +108,7 @@ pub(super) const METHODS: [(&str, &str, Kind); 70] = [
     (MIRROR, "End", Unary),
     (MIRROR, "Freeze", Unary),
     (MIRROR, "SetUsers", Unary),
+    (MIRROR, "ResumeExpiry", Unary),
 ];
 
 /// The number of gRPC's status codes.

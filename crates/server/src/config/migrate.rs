@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args as _, Command, FromArgMatches as _, Parser};
 use quorate_client::settings::Settings;
@@ -21,14 +22,15 @@ use quorate_client::settings::Settings;
 )]
 pub struct Migrate {
     /// Client URLs of the running etcd, separated by commas.
-    #[arg(long, value_name = "URLS")]
-    from: String,
+    #[arg(long, value_name = "URLS", required_unless_present = "confirm_switch")]
+    from: Option<String>,
     /// Client URLs of the new cluster.
     #[arg(long, value_name = "URLS", default_value = "http://127.0.0.1:2379")]
     to: String,
     /// Make etcd refuse writes, compare both clusters, and let clients write to the new one.
     ///
     /// Otherwise, this command runs until you stop it. Afterwards, change the URLs of the clients.
+    /// Then use --confirm-switch.
     #[arg(long)]
     pub cut_over: bool,
     /// After the cut-over, repeat the writes of the new cluster in etcd, so that clients can return.
@@ -38,8 +40,24 @@ pub struct Migrate {
     #[arg(long)]
     pub back: bool,
     /// Let etcd accept writes again after --cut-over, also if that was interrupted. No client may have switched.
+    ///
+    /// Makes the new cluster refuse writes first, if it responds.
     #[arg(long, conflicts_with_all = ["cut_over", "back"])]
     pub abort: bool,
+    /// Confirm that no client uses etcd any more, so that copied leases and v2 TTLs can expire.
+    ///
+    /// Until then, they expire only after a client has renewed them in the new cluster, because
+    /// their holders may still renew them in etcd. Stop etcd first, unless you keep it for --back.
+    #[arg(long, conflicts_with_all = ["cut_over", "back", "abort"])]
+    pub confirm_switch: bool,
+    /// Cancel --cut-over if it makes no progress for this many seconds.
+    #[arg(long, value_name = "SECONDS", default_value_t = 20)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    stall_timeout: u32,
+    /// For tests: divide the sizes of batches and pages by this number.
+    #[arg(long, hide = true, default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    pub divide_limits: u32,
     /// Do not copy users and roles.
     #[arg(long)]
     pub without_auth: bool,
@@ -87,30 +105,56 @@ impl Migrate {
     /// How to connect to etcd.
     pub fn source(&self) -> Settings {
         let files = [&self.from_cacert, &self.from_cert, &self.from_key];
-        settings(&self.from, self.from_user.as_ref(), files)
+        self.settings(self.source_urls(), self.from_user.as_ref(), files)
     }
 
     /// How to connect to the new cluster.
     pub fn target(&self) -> Settings {
         let files = [&self.to_cacert, &self.to_cert, &self.to_key];
         let copied = self.from_user.as_ref().filter(|_| !self.without_auth);
-        settings(&self.to, self.to_user.as_ref().or(copied), files)
+        self.settings(&self.to, self.to_user.as_ref().or(copied), files)
     }
-}
 
-/// The settings of a client, whose defaults are those of `quoratectl`.
-fn settings(urls: &str, user: Option<&String>, files: [&Option<PathBuf>; 3]) -> Settings {
-    // Checksums of large databases take a while.
-    let words = ["", "--command-timeout=30s", "--endpoints", urls];
-    let mut words = Vec::from_iter(words.map(OsString::from));
-    if let Some(user) = user {
-        words.extend(["--user".into(), user.into()]);
+    /// Time without progress after which a cut-over is cancelled.
+    pub fn stall_timeout(&self) -> Duration {
+        Duration::from_secs(self.stall_timeout.into())
     }
-    for (flag, file) in ["--cacert", "--cert", "--key"].into_iter().zip(files) {
-        if let Some(file) = file {
-            words.extend([flag.into(), file.into()]);
+
+    /// A command for the same clusters with other flags, for messages. It has no credentials.
+    pub fn with_flags(&self, flags: &str) -> String {
+        let (from, to) = (self.source_urls(), &self.to);
+        let v2 = match (self.with_v2, self.without_v2) {
+            (true, _) => " --with-v2",
+            (_, true) => " --without-v2",
+            _ => "",
+        };
+        format!("`quorate migrate --from {from} --to {to}{v2} {flags}`")
+    }
+
+    fn source_urls(&self) -> &str {
+        self.from.as_deref().unwrap_or_default()
+    }
+
+    /// The settings of a client, whose defaults are those of `quoratectl`.
+    fn settings(
+        &self,
+        urls: &str,
+        user: Option<&String>,
+        files: [&Option<PathBuf>; 3],
+    ) -> Settings {
+        // Checksums of large databases take a while.
+        let timeout = format!("--command-timeout={}s", self.stall_timeout.max(30));
+        let words = ["", &timeout, "--endpoints", urls];
+        let mut words = Vec::from_iter(words.map(OsString::from));
+        if let Some(user) = user {
+            words.extend(["--user".into(), user.into()]);
         }
+        for (flag, file) in ["--cacert", "--cert", "--key"].into_iter().zip(files) {
+            if let Some(file) = file {
+                words.extend([flag.into(), file.into()]);
+            }
+        }
+        let matches = Settings::augment_args(Command::new("")).get_matches_from(words);
+        Settings::from_arg_matches(&matches).expect("flags with a value each")
     }
-    let matches = Settings::augment_args(Command::new("")).get_matches_from(words);
-    Settings::from_arg_matches(&matches).expect("flags with a value each")
 }

@@ -1,22 +1,28 @@
 //! `--back`: repeats the writes of the new cluster in etcd, at the same revisions, and lets clients return to it.
 //!
 //! The source is still etcd, and the target the new cluster. The revision of etcd says where to continue.
+//!
+//! BACK-1: a revision of etcd counts as copied only if this process has written it, or has compared
+//!     both clusters afterwards.
+//! BACK-2: all leases of etcd are renewed after the freeze, so none ends before the time that its
+//!     holder was promised by the new cluster.
 
 mod leases;
 mod replay;
 
+use std::pin::pin;
 use std::time::Duration;
 
 use quorate_client::client::{Client, RequestError};
 use quorate_proto::etcdserverpb::CompactionRequest;
-use quorate_proto::mirrorpb::{EndRequest, FreezeRequest, StatusRequest, StatusResponse};
-use quorate_store::mirror::Refusal;
+use quorate_proto::mirrorpb::{FreezeRequest, StatusRequest, StatusResponse};
 use tokio::time::{sleep, timeout};
 
 use super::progress::Progress;
+use super::release::RELEASE_TIMEOUT;
 use super::source::{COMPACTED, Source};
 use super::target::Target;
-use super::{MAX_BEHIND, Stop, alarm, compare, report, retry, v2};
+use super::{Stop, alarm, compare, report, retry, retry_for, supervise, v2};
 use crate::config::Migrate;
 use crate::util::note;
 
@@ -33,21 +39,25 @@ pub(super) async fn run(
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), String> {
     let renewer = Client::new(source.client.settings.clone()).map_err(|failure| failure.text)?;
+    let (watchdog, mut shutdown) = (&source.watchdog, pin!(shutdown));
     let work = async {
-        retry(async || check_pair(source, target).await).await?;
-        let result = tokio::select! {
-            result = retry(async || advance(source, target, command).await) => result,
-            () = shutdown, if !command.cut_over => return stop(source, target).await,
+        let check = retry(watchdog, async || check_pair(source, target).await);
+        supervise(watchdog, command, &mut shutdown, check).await?;
+        let copy = retry(watchdog, async || advance(source, target, command).await);
+        let result = match command.cut_over {
+            true => supervise(watchdog, command, shutdown, copy).await,
+            false => tokio::select! {
+                result = copy => result,
+                () = shutdown => return stop(source, target).await,
+            },
         };
-        if let Err(why) = &result {
-            note(why);
-            retry(async || cancel(source, target).await).await?;
-        }
-        result.map_err(|_| "etcd is not up to date. If you cannot remove the cause, restore it from a snapshot of the new cluster".to_owned())
+        let Err(reason) = result else { return Ok(()) };
+        note(reason);
+        Err(cancel(source, target, command).await)
     };
     tokio::select! {
         result = work => result,
-        never = leases::keep_alive(&renewer) => match never {},
+        never = leases::keep_alive(&renewer, source.limits.renewals) => match never {},
     }
 }
 
@@ -86,23 +96,45 @@ async fn stop(source: &Source, target: &Target) -> Result<(), String> {
     Ok(())
 }
 
-/// Leaves the clients with the new cluster.
-async fn cancel(source: &Source, target: &Target) -> Result<(), Stop> {
-    let status = target.status().await?;
-    if status.is_frozen {
-        target.end(EndRequest::default()).await?;
+/// Leaves the clients with the new cluster. Returns the text of the error.
+async fn cancel(source: &Source, target: &Target, command: &Migrate) -> String {
+    // The current members may be the ones that do not respond.
+    source.client.disconnect();
+    target.client.disconnect();
+    let unfreeze = async || {
+        let status = target.status().await?;
+        if status.is_frozen {
+            target.unfreeze(&status).await?;
+        }
+        Ok(status.ended_at > 0)
+    };
+    let (back, cut_over) = (
+        command.with_flags("--back"),
+        command.with_flags("--back --cut-over"),
+    );
+    if retry_for(RELEASE_TIMEOUT, unfreeze).await != Some(true) {
+        return format!("the new cluster may refuse writes: when it responds, run {cut_over}");
     }
-    if status.ended_at > 0 {
-        alarm::raise(source).await?;
-        note("the new cluster accepts writes, and etcd refuses them");
+    if retry_for(RELEASE_TIMEOUT, async || alarm::raise(source).await)
+        .await
+        .is_none()
+    {
+        return format!(
+            "the new cluster accepts writes, and etcd is not up to date: keep clients away from \
+             etcd, and run {back} when it responds"
+        );
     }
-    Ok(())
+    note("the new cluster accepts writes, and etcd refuses them");
+    "etcd is not up to date. If you cannot remove the cause, restore it from a snapshot of the new \
+     cluster"
+        .to_owned()
 }
 
 async fn advance(source: &Source, target: &Target, command: &Migrate) -> Result<(), Stop> {
     let cut_over = command.cut_over;
     let mut progress = Progress::new("copied back", source.latest().await?.revision);
-    let mut is_compared = false;
+    // The revision that etcd has reached in the last round. The first round compares all versions.
+    let mut copied = None;
     loop {
         // In this order: all that etcd has must be older than the status.
         let revision = source.latest().await?.revision;
@@ -120,30 +152,36 @@ async fn advance(source: &Source, target: &Target, command: &Migrate) -> Result<
             );
         }
         check(&status, revision, latest)?;
-        if !is_compared && alarm::is_raised(source).await? {
-            leases::revive(&source.client).await?;
+        // BACK-1
+        if let Some(copied) = copied.filter(|copied| *copied != revision) {
+            return Err(Stop::Fail(replay::own_write(revision.min(copied + 1))));
+        }
+        if copied.is_none() && alarm::is_raised(source).await? {
+            leases::revive(source).await?;
             alarm::clear(source).await?;
         }
-        leases::grant_missing(&source.client, &old_leases, &status.leases).await?;
+        leases::grant_missing(source, &old_leases, &status.leases).await?;
         replay::run(source, target, revision, &mut progress).await?;
-        leases::revoke_ended(&source.client, &old_leases, &status.leases).await?;
+        leases::revoke_ended(source, &old_leases, &status.leases).await?;
         compact(source, target, &status).await?;
         let returns = cut_over && status.is_frozen;
-        if !is_compared || returns {
+        if copied.is_none() || returns {
             compare::run(source, target, latest).await?;
             report(format_args!(
                 "the v3 keys of both clusters were equal at revision {latest}"
             ))?;
-            is_compared = true;
         }
+        copied = Some(latest);
         if returns {
             alarm::check_others(source, false).await?;
             // The replay may have granted leases that have ended.
             let old_leases = leases::list(&source.client).await?;
-            leases::revoke_ended(&source.client, &old_leases, &status.leases).await?;
-            target.begin(status.source, latest).await?;
+            leases::revoke_ended(source, &old_leases, &status.leases).await?;
+            // BACK-2
+            leases::revive(source).await?;
+            target.begin_attempt(&status, latest).await?;
             note("changes of users and roles are not copied back");
-        } else if cut_over && latest - revision <= MAX_BEHIND {
+        } else if cut_over && latest - revision <= target.limits.max_behind {
             target.send(FreezeRequest {}, true).await?;
             note("the new cluster refuses writes now");
         } else {
@@ -156,7 +194,8 @@ async fn advance(source: &Source, target: &Target, command: &Migrate) -> Result<
 fn check(status: &StatusResponse, revision: i64, latest: i64) -> Result<(), Stop> {
     let compacted = status.compacted;
     Err(Stop::Fail(if status.has_v2_nodes {
-        Refusal::HasV2Nodes.to_string()
+        "the new cluster has directories or TTLs of the v2 API, which cannot be copied back"
+            .to_owned()
     } else if revision > latest {
         replay::own_write(revision)
     } else if revision < compacted {

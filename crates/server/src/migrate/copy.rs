@@ -20,12 +20,10 @@ use tokio::task::spawn_blocking;
 use super::progress::Progress;
 use super::source::Source;
 use super::target::Target;
-use super::{BATCH_BYTES, Stop, users, write_bytes};
+use super::watchdog::Watchdog;
+use super::{Stop, users, write_bytes};
 use crate::config::Migrate;
 use crate::util::note;
-
-/// Size of the batches in flight, in bytes: the target receives some while it syncs others. A member of seven queues 9 MiB.
-const IN_FLIGHT_BYTES: u32 = 8 << 20;
 
 /// Copies what is missing up to a snapshot that is taken now. `latest` is of a read before.
 pub(super) async fn run(
@@ -44,6 +42,10 @@ pub(super) async fn run(
         users::copy(history.auth(), target).await?;
     }
     let compacted = history.compacted();
+    if compacted > latest.revision {
+        // etcd has compacted during the download, so the gap in its history ends later.
+        target.begin(latest.cluster_id, compacted).await?;
+    }
     target.compacted.set(compacted);
     let after = target.revision();
     let names = match after < compacted && after > 1 {
@@ -51,7 +53,16 @@ pub(super) async fn run(
         false => Vec::new(),
     };
     let (batches, received) = mpsc::channel(2);
-    let reading = spawn_blocking(move || read(&database, after, names, batches));
+    let writer = BatchWriter {
+        gap: after + 1,
+        missing: names.into_iter().collect(),
+        writes: Vec::new(),
+        bytes: 0,
+        max_bytes: target.limits.batch_bytes,
+        batches,
+    };
+    let watchdog = source.watchdog.clone();
+    let reading = spawn_blocking(move || read(&database, after, writer, &watchdog));
     write(source, target, received, latest.revision).await?;
     reading.await.expect("reading a snapshot does not panic")?;
     target.set_leases(source.leases(false).await?).await
@@ -64,10 +75,11 @@ async fn write(
     mut batches: mpsc::Receiver<Batch>,
     latest: i64,
 ) -> Result<(), Stop> {
-    let (mut sent, window) = (target.revision(), Semaphore::new(IN_FLIGHT_BYTES as usize));
+    let max_bytes = target.limits.in_flight_bytes;
+    let (mut sent, window) = (target.revision(), Semaphore::new(max_bytes));
     let mut progress = Progress::new("copied", sent);
     let admitted = stream::poll_fn(|context| batches.poll_recv(context)).then(async |batch| {
-        let bytes = batch.bytes.min(IN_FLIGHT_BYTES as usize) as u32;
+        let bytes = batch.bytes.min(max_bytes) as u32;
         (batch, window.acquire_many(bytes).await)
     });
     let requests = admitted.map(|(batch, permit)| {
@@ -91,32 +103,25 @@ struct Batch {
     writes: Vec<Write>,
 }
 
-/// Sends all versions after `after` in batches. `names` are the keys of the target if the source has compacted later
-/// revisions.
+/// Sends all versions after `after` in batches.
 fn read(
     database: &Database<File>,
     after: i64,
-    names: Vec<Bytes>,
-    batches: mpsc::Sender<Batch>,
+    mut writer: BatchWriter,
+    watchdog: &Watchdog,
 ) -> Result<(), ImportError> {
-    let mut missing: HashSet<Bytes> = names.into_iter().collect();
-    if !missing.is_empty() {
+    if !writer.missing.is_empty() {
         let mut history = History::new(database)?;
         let compacted = history.compacted();
         history.versions(&mut |version| {
+            watchdog.step();
             if version.kv.mod_revision <= compacted {
-                missing.remove(&version.kv.key);
+                writer.missing.remove(&version.kv.key);
             }
         })?;
     }
-    let mut writer = BatchWriter {
-        gap: after + 1,
-        missing,
-        writes: Vec::new(),
-        bytes: 0,
-        batches,
-    };
     let latest = History::new(database)?.versions(&mut |version| {
+        watchdog.step();
         if version.kv.mod_revision > after {
             writer.add(version);
         }
@@ -130,9 +135,11 @@ fn read(
 struct BatchWriter {
     /// The revision at which missing keys are deleted.
     gap: i64,
+    /// Keys of the target that the source may have deleted before its compaction.
     missing: HashSet<Bytes>,
     writes: Vec<Write>,
     bytes: usize,
+    max_bytes: usize,
     batches: mpsc::Sender<Batch>,
 }
 
@@ -143,7 +150,7 @@ impl BatchWriter {
         }
         let last = self.writes.last().and_then(|write| write.kv.as_ref());
         let last = last.map_or(kv.mod_revision, |last| last.mod_revision);
-        if last < kv.mod_revision && self.bytes >= BATCH_BYTES {
+        if last < kv.mod_revision && self.bytes >= self.max_bytes {
             self.send(last);
         }
         self.push(kv, sub);

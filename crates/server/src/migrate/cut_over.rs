@@ -3,46 +3,100 @@
 //! CUTOVER-1: clients can write to the target only after both clusters had the same checksum of all versions at the same
 //!     revision, and while the source refuses writes. For a source with only v2 keys, all nodes are compared instead.
 
-use quorate_proto::mirrorpb::{EndRequest, StatusResponse};
+use std::cell::Cell;
 
+use quorate_proto::mirrorpb::{EndRequest, StatusRequest, StatusResponse};
+
+use super::release::{self, StoppedBy};
 use super::source::Source;
 use super::target::Target;
-use super::{MAX_BEHIND, Stop, alarm, compare, follow, report, users, v2};
+use super::{Stop, alarm, compare, follow, report, users, v2};
 use crate::config::Migrate;
 use crate::util::note;
 
 const SWITCH: &str = "Switch now: change the URLs of all clients. The new cluster accepts writes";
 
-pub(super) async fn run(source: &Source, target: &Target, command: &Migrate) -> Result<(), Stop> {
-    if !command.without_auth {
-        users::copy_again(source, target).await?;
-    }
-    loop {
-        let latest = source.latest().await?.revision;
-        if latest - target.revision() <= MAX_BEHIND {
-            break;
-        }
-        follow::run(source, target, Some(latest)).await?;
-    }
-    let equal_at = without_writes(source, target, command, finish(source, target, command)).await?;
-    if command.with_v2 {
-        v2::compare_ended(source, target, command).await?;
-    }
-    report_end(equal_at)
+/// A cut-over with all its attempts. After a failure, its owner calls [`release::after_failure`].
+#[derive(Clone, Copy)]
+pub(super) struct CutOver<'a> {
+    pub(super) source: &'a Source,
+    pub(super) target: &'a Target,
+    pub(super) command: &'a Migrate,
+    /// Set before the first request that stops the writes of the source.
+    pub(super) stopped_by: &'a Cell<Option<StoppedBy>>,
 }
 
-/// For a source that has only v2 keys.
-pub(super) async fn run_v2(
-    source: &Source,
-    target: &Target,
-    command: &Migrate,
-) -> Result<(), Stop> {
-    let finish = async {
+impl CutOver<'_> {
+    pub(super) async fn run(self) -> Result<(), Stop> {
+        let Self {
+            source,
+            target,
+            command,
+            stopped_by,
+        } = self;
+        // A retry does not keep clients waiting for another snapshot.
+        if !command.without_auth && stopped_by.get().is_none() {
+            users::copy_again(source, target).await?;
+        }
+        loop {
+            let latest = source.latest().await?.revision;
+            if latest - target.revision() <= target.limits.max_behind {
+                break;
+            }
+            follow::run(source, target, Some(latest)).await?;
+        }
+        self.stop_writes().await?;
+        let equal_at = finish(source, target, command).await?;
+        if command.with_v2 {
+            v2::compare_ended(source, target, command, v2::COPY_DELAY_S).await?;
+        }
+        report_end(target, command, End::Revision(equal_at)).await
+    }
+
+    /// For a source that has only v2 keys.
+    pub(super) async fn run_v2(self) -> Result<(), Stop> {
+        let Self {
+            source,
+            target,
+            command,
+            ..
+        } = self;
+        self.stop_writes().await?;
         v2::synchronize(source, target, command).await?;
-        v2::compare_and_end(source, target, command).await
-    };
-    without_writes(source, target, command, finish).await?;
-    report_v2_end(target.revision())
+        v2::compare_and_end(source, target, command).await?;
+        report_end(target, command, End::Index(target.revision())).await
+    }
+
+    /// Begins a new attempt, and makes the source refuse writes.
+    async fn stop_writes(self) -> Result<(), Stop> {
+        let Self {
+            source,
+            target,
+            command,
+            stopped_by,
+        } = self;
+        let status = target.status().await?;
+        if !status.is_mirror {
+            return Err(Stop::Retry("an earlier cut-over has ended".to_owned()));
+        }
+        target.begin_attempt(&status, status.complete_at).await?;
+        if stopped_by.get().is_none() {
+            stopped_by.set(Some(match release::is_stopped(source, command).await? {
+                true => StoppedBy::EarlierProcess,
+                false => StoppedBy::ThisProcess,
+            }));
+        }
+        if command.with_v2 {
+            v2::read_only::begin(source).await?;
+        }
+        if !source.is_etcd_2 {
+            alarm::raise(source).await?;
+            note("etcd refuses v3 writes now, because of the alarm CORRUPT");
+        }
+        note("if this command is killed, repeat it, or let etcd accept writes again with --abort");
+        source.watchdog.step();
+        Ok(())
+    }
 }
 
 /// Repeats "Switch now" after the end, if that is still true.
@@ -68,74 +122,45 @@ pub(super) async fn confirm(
         )));
     }
     if command.with_v2 {
-        v2::compare_ended(source, target, command).await?;
+        v2::compare_ended(source, target, command, v2::USUAL_COPY_DELAY_S).await?;
     }
     match (status.is_v2, command.with_v2) {
-        (false, _) => report_end(ended_at),
-        (true, true) => report_v2_end(ended_at),
+        (false, _) => report_end(target, command, End::Revision(ended_at)).await,
+        (true, true) => report_end(target, command, End::Index(ended_at)).await,
         (true, false) => Err(Stop::Fail(
             "v2 keys were migrated: add --with-v2".to_owned(),
         )),
     }
 }
 
-/// Lets the source accept writes again.
-pub(super) async fn abort(source: &Source, command: &Migrate) -> Result<(), Stop> {
-    allow_writes(source, !command.without_v2).await?;
-    report("etcd accepts writes again")
+/// The point at which both clusters were equal.
+enum End {
+    Revision(i64),
+    /// Of a source with only v2 keys.
+    Index(i64),
 }
 
-async fn allow_writes(source: &Source, has_v2: bool) -> Result<(), Stop> {
-    if !source.is_etcd_2 {
-        alarm::clear(source).await?;
+/// Prints that the migration has ended, and what is left to do.
+async fn report_end(target: &Target, command: &Migrate, end: End) -> Result<(), Stop> {
+    let status = target
+        .send(StatusRequest { with_leases: true }, true)
+        .await?;
+    let (leases, ttls) = (status.paused_leases.len(), status.paused_ttls);
+    if leases > 0 || ttls > 0 {
+        note(format_args!(
+            "{leases} leases and {ttls} v2 TTLs do not expire until they are renewed in the new \
+             cluster. When no client uses etcd any more, run {}",
+            command.with_flags("--confirm-switch")
+        ));
     }
-    match has_v2 {
-        true => v2::read_only::end(source).await,
-        false => Ok(()),
-    }
-}
-
-/// Prints that the migration has ended.
-fn report_end(revision: i64) -> Result<(), Stop> {
-    report(format_args!(
-        "the v3 keys of both clusters were equal at revision {revision}. {SWITCH}"
-    ))
-}
-
-/// Prints that the migration of a source with only v2 keys has ended.
-fn report_v2_end(index: i64) -> Result<(), Stop> {
-    report(format_args!(
-        "the listed v2 keys of both clusters were equal at index {index}. {SWITCH}"
-    ))
-}
-
-/// Makes the source refuse writes, and runs `finish`. If that fails before the mirror has ended, the source accepts writes again.
-async fn without_writes<T>(
-    source: &Source,
-    target: &Target,
-    command: &Migrate,
-    finish: impl Future<Output = Result<T, Stop>>,
-) -> Result<T, Stop> {
-    let finished = async {
-        if command.with_v2 {
-            v2::read_only::begin(source).await?;
+    report(match end {
+        End::Revision(revision) => {
+            format!("the v3 keys of both clusters were equal at revision {revision}. {SWITCH}")
         }
-        if !source.is_etcd_2 {
-            alarm::raise(source).await?;
-            note("etcd refuses v3 writes now, because of the alarm CORRUPT");
+        End::Index(index) => {
+            format!("the listed v2 keys of both clusters were equal at index {index}. {SWITCH}")
         }
-        note(
-            "if this command is interrupted, repeat it, or let etcd accept writes again with --abort",
-        );
-        finish.await
-    };
-    match finished.await {
-        Err(Stop::Fail(why)) if target.status().await?.is_mirror => {
-            allow_writes(source, command.with_v2).await?;
-            Err(Stop::Fail(format!("{why}. etcd accepts writes again")))
-        }
-        finished => finished,
-    }
+    })
 }
 
 /// Copies the last changes, compares all versions, and lets clients write. Returns the compared revision.

@@ -13,7 +13,7 @@ use tokio::time::interval;
 use super::progress::Progress;
 use super::source::Source;
 use super::target::Target;
-use super::{BATCH_BYTES, Stop, write_bytes};
+use super::{Stop, write_bytes};
 use crate::util::note;
 
 /// Time between two looks at what a watch does not report: compactions and leases.
@@ -40,7 +40,7 @@ pub(super) async fn run(source: &Source, target: &Target, end: Option<i64>) -> R
     while end.is_none_or(|end| target.revision() < end) {
         tokio::select! {
             response = watcher.next() => {
-                let writes = take_ready(response, &mut watcher, target.revision())?;
+                let writes = take_ready(response, &mut watcher, target)?;
                 let last = writes.last().and_then(|write| write.kv.as_ref());
                 if let Some(revision) = last.map(|kv| kv.mod_revision) {
                     target.write(source, writes, revision).await?;
@@ -74,10 +74,10 @@ pub(super) async fn synchronize(
 fn take_ready(
     first: Result<WatchResponse, Failure>,
     watcher: &mut Watcher<'_>,
-    after: i64,
+    target: &Target,
 ) -> Result<Vec<Write>, Stop> {
     let (mut writes, mut bytes) = (Vec::new(), 0);
-    let mut last = (after, 0);
+    let mut last = (target.revision(), 0);
     let mut next = Some(first);
     while let Some(response) = next {
         let response = response.map_err(|failure| Stop::Fail(failure.text))?;
@@ -101,7 +101,7 @@ fn take_ready(
             let (sub, kv) = (last.1, Some(kv));
             writes.push(Write { kv, sub });
         }
-        next = match bytes < BATCH_BYTES {
+        next = match bytes < target.limits.batch_bytes {
             true => watcher.next().now_or_never(),
             false => None,
         };

@@ -17,18 +17,20 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::mirrorpb::{self, Lease};
 
 use super::Stop;
+use super::limits::Limits;
+use super::watchdog::Watchdog;
 
 /// The TTL of a lease that has expired, but is not deleted yet, in seconds.
 const EXPIRED_TTL_S: i64 = 5;
 /// The TTL of a lease that etcd does not have, in seconds: the maximum. If keys refer to it, etcd keeps them.
 const MISSING_TTL_S: i64 = 9_000_000_000;
-/// Concurrent requests for TTLs.
-const AT_ONCE: usize = 64;
 pub(super) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
 /// The running etcd.
 pub(super) struct Source {
     pub(super) client: Client,
+    pub(super) watchdog: Watchdog,
+    pub(super) limits: Limits,
     /// It has only the v2 API.
     pub(super) is_etcd_2: bool,
     /// Revisions below this one are compacted.
@@ -38,9 +40,11 @@ pub(super) struct Source {
 }
 
 impl Source {
-    pub(super) fn new(client: Client) -> Self {
+    pub(super) fn new(client: Client, watchdog: &Watchdog, limits: Limits) -> Self {
         Self {
             client,
+            watchdog: watchdog.clone(),
+            limits,
             is_etcd_2: false,
             oldest: Cell::new(1),
             ttls: RefCell::default(),
@@ -103,23 +107,8 @@ impl Source {
         }
     }
 
-    /// Downloads a snapshot to a file without a name, which is deleted when it is closed.
     pub(super) async fn snapshot(&self) -> Result<Database<File>, Stop> {
-        let directory = std::env::temp_dir();
-        let failed = |error| Stop::Fail(format!("{}: {error}", directory.display()));
-        let mut download = Download::new(tempfile::tempfile_in(&directory).map_err(failed)?);
-        let rpc = async |connection| {
-            let client = MaintenanceClient::new(connection);
-            let mut client = client.max_decoding_message_size(usize::MAX);
-            client.snapshot(SnapshotRequest {}).await
-        };
-        let mut responses = self.client.call(rpc, true).await?;
-        while let Some(response) = responses.message().await.map_err(RequestError::Status)? {
-            download.append(&response.blob).map_err(failed)?;
-        }
-        let incomplete = || Stop::Retry("the snapshot of etcd has a wrong checksum".to_owned());
-        let file = download.finish().ok_or_else(incomplete)?;
-        Ok(Database::open(file).map_err(ImportError::from)?)
+        snapshot(&self.client, &self.watchdog).await
     }
 
     /// All leases. `is_last`: reads all TTLs again, because a client may have granted an id again with another one.
@@ -150,10 +139,13 @@ impl Source {
             let ttl = self.client.request(request, true).await?.granted_ttl;
             Ok::<_, Stop>((id, ttl))
         });
-        let mut responses = stream::iter(requests).buffer_unordered(AT_ONCE);
+        let mut responses = stream::iter(requests).buffer_unordered(self.limits.ttl_requests);
         while let Some((id, ttl)) = responses.next().await.transpose()? {
             let mut ttls = self.ttls.borrow_mut();
             let known = ttls.entry(id).or_default();
+            if ttl > 0 {
+                self.watchdog.step();
+            }
             // An expired lease has none.
             *known = Some(ttl).filter(|ttl| *ttl > 0).or(*known);
         }
@@ -166,6 +158,26 @@ impl Source {
         let leases = ids.into_iter().map(|id| Lease { id, ttl: ttl(id) });
         leases.collect()
     }
+}
+
+/// Downloads a snapshot to a file without a name, which is deleted when it is closed.
+pub(super) async fn snapshot(client: &Client, watchdog: &Watchdog) -> Result<Database<File>, Stop> {
+    let directory = std::env::temp_dir();
+    let failed = |error| Stop::Fail(format!("{}: {error}", directory.display()));
+    let mut download = Download::new(tempfile::tempfile_in(&directory).map_err(failed)?);
+    let rpc = async |connection| {
+        let client = MaintenanceClient::new(connection);
+        let mut client = client.max_decoding_message_size(usize::MAX);
+        client.snapshot(SnapshotRequest {}).await
+    };
+    let mut responses = client.call(rpc, true).await?;
+    while let Some(response) = responses.message().await.map_err(RequestError::Status)? {
+        download.append(&response.blob).map_err(failed)?;
+        watchdog.step();
+    }
+    let incomplete = || Stop::Retry("the snapshot has a wrong checksum".to_owned());
+    let file = download.finish().ok_or_else(incomplete)?;
+    Ok(Database::open(file).map_err(ImportError::from)?)
 }
 
 /// Reads a key that rarely exists, at `revision`, or the latest if that is 0.

@@ -1,7 +1,7 @@
 //! The new cluster: repeats writes at their revisions.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use bytes::Bytes;
 use quorate_client::client::Client;
@@ -12,12 +12,14 @@ use quorate_proto::mirrorpb::{
     WriteRequest,
 };
 
-use super::Stop;
+use super::limits::Limits;
 use super::source::Source;
+use super::watchdog::Watchdog;
+use super::{Stop, write_bytes};
+use crate::util::note;
 
 /// Separates nothing, so that the names below the empty prefix are all keys.
 const NO_DELIMITER: &str = "\u{10ffff}\u{10ffff}";
-const NAMES: i64 = 10_000;
 
 /// The new cluster.
 pub(super) struct Target {
@@ -25,15 +27,29 @@ pub(super) struct Target {
     revision: Cell<i64>,
     /// The last compaction of the source.
     pub(super) compacted: Cell<i64>,
+    /// The attempt that this process has begun last.
+    attempt: Cell<u64>,
+    has_sent_end: Cell<bool>,
+    watchdog: Watchdog,
+    pub(super) limits: Limits,
 }
 
 impl Target {
-    pub(super) fn new(client: Client) -> Self {
+    pub(super) fn new(client: Client, watchdog: &Watchdog, limits: Limits) -> Self {
         Self {
             client,
             revision: Cell::new(0),
             compacted: Cell::new(-1),
+            attempt: Cell::new(0),
+            has_sent_end: Cell::new(false),
+            watchdog: watchdog.clone(),
+            limits,
         }
+    }
+
+    /// Whether this process has sent a request that may have let clients write.
+    pub(super) fn has_sent_end(&self) -> bool {
+        self.has_sent_end.get()
     }
 
     /// The last revision that was copied, as of the last response.
@@ -54,8 +70,34 @@ impl Target {
         let request = BeginRequest {
             source,
             complete_at,
+            attempt: 0,
         };
         self.send(request, true).await.map(drop)
+    }
+
+    /// Like [`Self::begin`], and makes the cluster refuse each earlier `End` that is in flight.
+    pub(super) async fn begin_attempt(
+        &self,
+        status: &StatusResponse,
+        complete_at: i64,
+    ) -> Result<(), Stop> {
+        let (source, attempt) = (status.source, status.attempt.saturating_add(1));
+        self.attempt.set(attempt);
+        match self
+            .send(
+                BeginRequest {
+                    source,
+                    complete_at,
+                    attempt,
+                },
+                true,
+            )
+            .await
+        {
+            // An `End` in flight may have come first. The retry reads the status again.
+            Err(Stop::Fail(reason)) => Err(Stop::Retry(reason)),
+            result => result.map(drop),
+        }
     }
 
     /// Repeats writes, up to `revision`.
@@ -77,7 +119,15 @@ impl Target {
         writes: Vec<Write>,
         revision: i64,
     ) -> Result<(), Stop> {
+        let writes = last_writes(writes);
         let kvs = writes.iter().filter_map(|write| write.kv.as_ref());
+        let bytes: usize = kvs.clone().map(write_bytes).sum();
+        if bytes > self.limits.request_bytes {
+            return Err(Stop::Fail(format!(
+                "revision {revision} of etcd changes {bytes} bytes, too many for one request: \
+                 compact etcd at a later revision, and migrate it to a new, empty cluster"
+            )));
+        }
         let leases: BTreeSet<i64> = kvs.map(|kv| kv.lease).filter(|id| *id != 0).collect();
         let request = WriteRequest {
             after,
@@ -86,7 +136,9 @@ impl Target {
             leases: source.leases_of_keys(Vec::from_iter(leases)).await?,
             writes,
         };
-        self.send(request, false).await.map(drop)
+        self.send(request, false).await?;
+        self.watchdog.copied(revision);
+        Ok(())
     }
 
     pub(super) async fn set_leases(&self, leases: Vec<Lease>) -> Result<(), Stop> {
@@ -95,10 +147,25 @@ impl Target {
 
     /// Adds the v2 nodes of the request, and lets clients write.
     pub(super) async fn end(&self, v2: EndRequest) -> Result<(), Stop> {
-        let revision = self.revision();
-        self.send(EndRequest { revision, ..v2 }, false)
-            .await
-            .map(drop)
+        let (revision, attempt) = (self.revision(), self.attempt.get());
+        self.has_sent_end.set(true);
+        self.send(
+            EndRequest {
+                revision,
+                attempt,
+                ..v2
+            },
+            false,
+        )
+        .await?;
+        self.watchdog.step();
+        Ok(())
+    }
+
+    /// Lets clients write again. `status` is that of the frozen cluster.
+    pub(super) async fn unfreeze(&self, status: &StatusResponse) -> Result<(), Stop> {
+        self.attempt.set(status.attempt);
+        self.end(EndRequest::default()).await
     }
 
     /// The names of all keys.
@@ -107,11 +174,13 @@ impl Target {
         loop {
             let request = NamesRequest {
                 delimiter: NO_DELIMITER.to_owned(),
-                limit: NAMES,
+                limit: self.limits.names,
+                allow_incomplete: true,
                 from,
                 ..NamesRequest::default()
             };
             let response = self.client.request(request, true).await?;
+            self.watchdog.step();
             names.extend(response.names);
             from = response.next;
             if from.is_empty() {
@@ -130,4 +199,31 @@ impl Target {
         self.revision.set(header.revision);
         Ok(response)
     }
+}
+
+/// Keeps the last write of a key in each revision. etcd lets some transactions write a key twice,
+/// and its reads see only the last write, too.
+fn last_writes(mut writes: Vec<Write>) -> Vec<Write> {
+    // Only a revision with several writes has one with a position above 0.
+    if writes.iter().all(|write| write.sub == 0) {
+        return writes;
+    }
+    let (mut seen, mut replaced) = (HashSet::new(), None);
+    writes.reverse();
+    writes.retain(|write| {
+        let Some(kv) = &write.kv else { return true };
+        let is_last = seen.insert((kv.mod_revision, kv.key.clone()));
+        if !is_last {
+            replaced = Some((kv.mod_revision, kv.key.clone()));
+        }
+        is_last
+    });
+    writes.reverse();
+    if let Some((revision, key)) = replaced {
+        note(format_args!(
+            "revision {revision} of etcd writes \"{}\" twice: the copy has only the last write",
+            key.escape_ascii()
+        ));
+    }
+    writes
 }

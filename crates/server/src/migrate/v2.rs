@@ -29,6 +29,11 @@ const ROOT: &str = "/v2/keys/?quorum=true";
 const LIST_PAUSE: Duration = Duration::from_millis(500);
 /// The pause is at least this many times as long as a listing took, because a listing delays the writes of etcd.
 const PAUSE_FACTOR: u32 = 4;
+/// A copied TTL ends later than the original, by the time that copying it took. This is the most,
+/// in seconds: a listing and a write that both almost time out.
+pub(super) const COPY_DELAY_S: u64 = 60;
+/// The same for a repeated cut-over, for which a wrong difference is better than a missed one.
+pub(super) const USUAL_COPY_DELAY_S: u64 = 3;
 
 pub(super) async fn is_etcd_2(source: &Source, command: &Migrate) -> Result<bool, Stop> {
     let version = match Api::as_guest(&source.client).get("/version").await {
@@ -145,6 +150,7 @@ pub(super) async fn synchronize(
             writes: tree.changes(&copy, after),
         };
         target.send(request, false).await?;
+        source.watchdog.copied(tree.index);
     }
     Ok(())
 }
@@ -159,7 +165,7 @@ pub(super) async fn compare_and_end(
     let tree = read(source, command).await?;
     if let Some(path) = tree
         .first_missing(&copy)
-        .or_else(|| copy.first_extra(&tree))
+        .or_else(|| copy.first_extra(&tree, 0..=i64::MAX, COPY_DELAY_S))
     {
         return Err(Stop::Fail(differs(path)));
     }
@@ -190,18 +196,25 @@ pub(super) async fn copy_and_end(
     target.end(request).await
 }
 
-/// Checks that the target has all v2 nodes of etcd, and no others unless it was given v3 keys.
+/// Checks that the target has all v2 nodes of etcd, and that etcd has all that were copied. Only a
+/// node with at most `delay_s` left may have expired in etcd.
 pub(super) async fn compare_ended(
     source: &Source,
     target: &Target,
     command: &Migrate,
+    delay_s: u64,
 ) -> Result<(), Stop> {
     let root = Tree::read(Api::as_guest(&source.client), false, &[]).await?;
     let paths = Vec::from_iter(root.top_directories().chain(command.v2_hidden.clone()));
     let copy = Tree::read(api(target), false, &paths).await?;
     let tree = read(source, command).await?;
-    let is_v2 = target.status().await?.is_v2;
-    let extra = copy.first_extra(&tree).filter(|_| is_v2);
+    let status = target.status().await?;
+    // v2 also lists v3 keys, which are older than the copied v2 nodes, or were written later.
+    let copied = match status.is_v2 {
+        true => 0..=i64::MAX,
+        false => status.ended_at + 1..=status.copied_to,
+    };
+    let extra = copy.first_extra(&tree, copied, delay_s);
     if let Some(path) = tree.first_missing(&copy).or(extra) {
         return Err(Stop::Fail(format!(
             "{}. The new cluster already accepts writes: unless clients have switched, correct the key there, or migrate to an empty cluster",
@@ -213,7 +226,9 @@ pub(super) async fn compare_ended(
 }
 
 async fn read(source: &Source, command: &Migrate) -> Result<Tree, Stop> {
-    Tree::read(Api::as_guest(&source.client), true, &command.v2_hidden).await
+    let tree = Tree::read(Api::as_guest(&source.client), true, &command.v2_hidden).await?;
+    source.watchdog.step();
+    Ok(tree)
 }
 
 fn api(target: &Target) -> Api<'_> {
@@ -227,7 +242,7 @@ fn api(target: &Target) -> Api<'_> {
 fn differs(path: &Bytes) -> String {
     let path = String::from_utf8_lossy(path);
     format!(
-        "the clusters differ in the v2 key {path:?}: a client has written it since the cut-over began, or it was not named then"
+        "the clusters differ in the v2 key {path:?}: a client has written or deleted it since the cut-over began, or it was not named then"
     )
 }
 

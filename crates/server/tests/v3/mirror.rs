@@ -8,6 +8,9 @@ use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::{
     LeaseTimeToLiveRequest, PutRequest, RangeRequest, RangeResponse,
 };
+use quorate_proto::health::HealthCheckRequest;
+use quorate_proto::health::health_check_response::ServingStatus;
+use quorate_proto::health::health_client::HealthClient;
 use quorate_proto::mirrorpb::mirror_client::MirrorClient;
 use quorate_proto::mirrorpb::{BeginRequest, EndRequest, Lease, Write, WriteRequest};
 use quorate_proto::mvccpb::KeyValue;
@@ -27,6 +30,7 @@ fn a_mirror_refuses_reads_until_it_is_complete_and_writes_until_it_ends() {
         let begin = BeginRequest {
             source: 1,
             complete_at: 9,
+            attempt: 0,
         };
         mirror.begin(begin).await.expect("an empty cluster");
         mirror.write(writes(1, 8)).await.expect("the first part");
@@ -38,7 +42,19 @@ fn a_mirror_refuses_reads_until_it_is_complete_and_writes_until_it_ends() {
         let v2 = v2.await.expect("no panic");
         assert!(v2.contains("keys are missing"), "{v2}");
 
+        let mut health = HealthClient::new(channel.clone());
+        let status = health
+            .check(HealthCheckRequest::default())
+            .await
+            .expect("a status");
+        assert_eq!(status.get_ref().status(), ServingStatus::NotServing);
+        let changes = health.watch(HealthCheckRequest::default()).await;
+        let mut changes = changes.expect("a stream").into_inner();
+        let mut next_status = async || changes.message().await.unwrap().unwrap().status();
+        assert_eq!(next_status().await, ServingStatus::NotServing);
+
         mirror.write(writes(8, 9)).await.expect("the last part");
+        assert_eq!(next_status().await, ServingStatus::Serving);
         let found = read(&channel).await.expect("a complete copy");
         let revisions = |kv: &KeyValue| (kv.create_revision, kv.mod_revision, kv.version, kv.lease);
         assert_eq!(revisions(&found.kvs[0]), (3, 9, 9, ID));
@@ -75,6 +91,7 @@ fn a_batch_waits_for_the_one_before_it() {
         let begin = BeginRequest {
             source: 1,
             complete_at: 9,
+            attempt: 0,
         };
         first.begin(begin).await.expect("an empty cluster");
         let (later, earlier) = tokio::join!(second.write(writes(8, 9)), async {

@@ -7,8 +7,8 @@ use alloc::vec::Vec;
 use crate::mirror::{Batch, Change, Mirror, Refusal, V2Batch, V2Tree, Write};
 use crate::store::WriteBatch;
 use crate::{
-    Action, Auth, Expiry, FileVersion, Key, KeyKind, LeaseTime, LogPosition, Revision, Store,
-    UnixMs, V2Event, tree,
+    Action, Auth, ClusterTime, Expiry, FileVersion, Key, KeyKind, LeaseTime, LogPosition, Revision,
+    Store, UnixMs, V2Event, tree,
 };
 
 impl Store {
@@ -22,17 +22,28 @@ impl Store {
             Change::Begin {
                 source,
                 complete_at,
-            } => self.begin_mirror(source, complete_at),
+                attempt,
+            } => self.begin_mirror(source, complete_at, attempt),
             Change::Write(batch) => self.repeat(batch, first),
             Change::WriteV2(batch) => self.repeat_v2(batch, first),
             Change::Leases(leases) => self.repeat_leases(leases),
-            Change::End { revision, v2 } => self.end_mirror(revision, v2, first),
+            Change::End {
+                revision,
+                v2,
+                attempt,
+            } => self.end_mirror(revision, v2, attempt, first),
             Change::Freeze => self.freeze(),
             Change::Users(auth) => self.repeat_users(*auth),
+            Change::ResumeExpiry => self.resume_expiry(),
         }
     }
 
-    fn begin_mirror(&mut self, source: u64, complete_at: Revision) -> Result<(), Refusal> {
+    fn begin_mirror(
+        &mut self,
+        source: u64,
+        complete_at: Revision,
+        attempt: u64,
+    ) -> Result<(), Refusal> {
         match self.mirror() {
             Some(before) if before.source != source => {
                 return Err(Refusal::OtherSource(before.source));
@@ -49,7 +60,11 @@ impl Store {
             is_frozen: false,
             has_users: self.mirror().is_some_and(|before| before.has_users),
             is_v2: self.mirror().is_some_and(|before| before.is_v2),
+            attempt: self.mirror.map_or(0, |before| before.attempt).max(attempt),
+            copied_to: Revision::ZERO,
+            has_paused_ttls: false,
         });
+        self.deadlines.append(&mut self.paused_deadlines);
         Ok(())
     }
 
@@ -57,35 +72,72 @@ impl Store {
         &mut self,
         revision: Revision,
         v2: V2Tree,
+        attempt: u64,
         first: &WriteBatch,
     ) -> Result<(), Refusal> {
         let mirror = self.current_mirror()?;
-        self.check_latest(revision)?;
-        if self.is_incomplete() {
-            return Err(Refusal::Incomplete(mirror.complete_at));
+        // MIRROR-4
+        if attempt != mirror.attempt {
+            return Err(Refusal::OtherAttempt);
         }
+        self.check_latest(revision)?;
+        self.check_complete()?;
         tree::import(self, v2, first)
             .map_err(|path| Refusal::V2Conflict(String::from_utf8_lossy(path.as_bytes()).into()))?;
-        // Each lease starts again with its full TTL.
-        for id in Vec::from_iter(self.leases.keys().copied()) {
-            self.set_lease_end(id, None);
+        // MIRROR-3. A cancelled return pauses nothing new: its clients have never left.
+        let pauses = attempt > 0 && !mirror.is_frozen;
+        for lease in Vec::from_iter(self.lease_times()) {
+            // Without a logged end, a lease starts again with its full TTL.
+            let ends = (pauses || lease.is_paused()).then_some(ClusterTime::NEVER);
+            self.set_lease_end(lease.id, ends);
         }
-        let ended_at = match mirror.is_frozen {
-            true => mirror.ended_at,
-            false => revision,
-        };
-        self.mirror = Some(Mirror {
-            ended_at,
+        let mut ended = Mirror {
             is_frozen: false,
             ..mirror
-        });
+        };
+        if !mirror.is_frozen {
+            ended.ended_at = revision;
+        }
+        if pauses {
+            (ended.copied_to, ended.has_paused_ttls) = (self.revision, true);
+        }
+        self.mirror = Some(ended);
+        self.pause_copied_ttls();
+        Ok(())
+    }
+
+    /// Moves the deadlines of copied v2 nodes out of the queue for expiry, if they are paused.
+    pub(crate) fn pause_copied_ttls(&mut self) {
+        let Some(mirror) = self.mirror.filter(|mirror| mirror.has_paused_ttls) else {
+            return;
+        };
+        let (files, dirs) = (&self.files, &self.dirs);
+        let written_at = |key: &Key, kind: KeyKind| match kind {
+            KeyKind::File => Some(files.get(key)?.live()?.revision),
+            KeyKind::Dir => Some(dirs.get(key)?.live()?.revision),
+        };
+        let deadlines = core::mem::take(&mut self.deadlines).into_iter();
+        let (mut copied, own): (BTreeSet<_>, _) =
+            deadlines.partition(|(_, key, kind)| written_at(key, *kind) <= Some(mirror.copied_to));
+        self.deadlines = own;
+        self.paused_deadlines.append(&mut copied);
+    }
+
+    fn resume_expiry(&mut self) -> Result<(), Refusal> {
+        if self.mirror().is_some() {
+            return Err(Refusal::ReadOnly);
+        }
+        for id in Vec::from_iter(self.paused_leases()) {
+            self.set_lease_end(id, None);
+        }
+        self.deadlines.append(&mut self.paused_deadlines);
+        if let Some(mirror) = &mut self.mirror {
+            mirror.has_paused_ttls = false;
+        }
         Ok(())
     }
 
     fn freeze(&mut self) -> Result<(), Refusal> {
-        if self.has_v2_nodes() {
-            return Err(Refusal::HasV2Nodes);
-        }
         let mirror = self.mirror.as_mut().ok_or(Refusal::NotMirror)?;
         mirror.is_frozen = mirror.ended_at > Revision::ZERO;
         Ok(())
@@ -141,6 +193,21 @@ impl Store {
             self.compacted = self.compacted.max(batch.compacted);
         }
         Ok(())
+    }
+
+    /// Writes the revision in a [`Change::Write`] to a store that is not a mirror. For imports:
+    /// etcd's log has transactions that no command can express.
+    ///
+    /// # Panics
+    /// If the batch is not the next revision, or uses a lease that does not exist.
+    pub fn import_revision(&mut self, batch: Batch, position: LogPosition) {
+        assert_eq!(
+            (batch.after, batch.revision),
+            (self.revision, self.revision.next())
+        );
+        for write in batch.writes {
+            self.repeat_write(write, UnixMs(0), position);
+        }
     }
 
     fn repeat_v2(&mut self, batch: V2Batch, first: &WriteBatch) -> Result<(), Refusal> {

@@ -138,6 +138,7 @@ impl Store {
     /// # Errors
     /// As [`Store::range`].
     pub fn read_txn(&self, txn: &Txn, values: &dyn Values) -> Result<TxnReply, ReadError> {
+        self.check_complete().map_err(Refusal::Mirror)?;
         let mut path = Path::new();
         self.choose(txn, values, &mut path)?;
         self.check_path(txn, &mut path.clone())?;

@@ -25,6 +25,8 @@ pub enum Change {
         source: u64,
         /// Before this revision, keys are missing.
         complete_at: Revision,
+        /// Raises the mirror's attempt to this number (MIRROR-4).
+        attempt: u64,
     },
     /// Repeats writes of the source.
     Write(Batch),
@@ -37,6 +39,8 @@ pub enum Change {
         revision: Revision,
         /// Written first. The source counts them apart from its revisions, so they cannot be written earlier.
         v2: V2Tree,
+        /// Must be the mirror's attempt. Attempt 0 pauses nothing, like the entries of older logs.
+        attempt: u64,
     },
     /// Refuses writes of clients again after the end. Then `Begin` completes their return to the source, or `End`
     /// cancels it.
@@ -45,6 +49,8 @@ pub enum Change {
     Users(Box<Auth>),
     /// Repeats changes of a source that has only v2 nodes, at its indexes.
     WriteV2(V2Batch),
+    /// Lets paused leases and v2 TTLs expire, because no client uses the source any more.
+    ResumeExpiry,
 }
 
 /// The difference between two states of the source's v2 store. The events in between are unknown, so they count as compacted.
@@ -135,8 +141,8 @@ impl Change {
             Self::Write(batch) => batch.check(),
             Self::WriteV2(batch) => batch.check(),
             Self::Leases(leases) => check_leases(leases),
-            Self::End { revision, v2 } => v2.check(*revision),
-            Self::Begin { .. } | Self::Freeze | Self::Users(_) => Ok(()),
+            Self::End { revision, v2, .. } => v2.check(*revision),
+            Self::Begin { .. } | Self::Freeze | Self::Users(_) | Self::ResumeExpiry => Ok(()),
         }
     }
 
@@ -164,6 +170,7 @@ impl Change {
             | Self::Leases(_)
             | Self::End { .. }
             | Self::Freeze
+            | Self::ResumeExpiry
             | Self::Users(_) => None,
         }
     }

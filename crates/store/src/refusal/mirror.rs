@@ -25,7 +25,7 @@ pub enum MirrorRefusal {
     /// The command was made for another revision than the latest, for example because it was sent twice.
     #[error("the copy is at revision {0}, not at the one before this change")]
     OtherRevision(Revision),
-    /// It cannot end yet.
+    /// It cannot be read, and cannot end yet.
     #[error("the copy is incomplete until revision {0}")]
     Incomplete(Revision),
     /// A write needs a lease that does not exist.
@@ -39,9 +39,9 @@ pub enum MirrorRefusal {
     /// A v2 node would replace or delete a v3 key.
     #[error("{0:?} of the v2 API conflicts with a v3 key: rename one, or use --without-v2")]
     V2Conflict(String),
-    /// Clients cannot return to the source.
-    #[error("the new cluster has directories or TTLs of the v2 API, which cannot be copied back")]
-    HasV2Nodes,
+    /// A later attempt has fenced this one.
+    #[error("another `quorate migrate` has cancelled this cut-over: run only one at a time")]
+    OtherAttempt,
     /// The source cannot have sent this.
     #[error("invalid {0}")]
     Invalid(&'static str),

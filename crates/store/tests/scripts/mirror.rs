@@ -1,15 +1,15 @@
 //! The commands of a script for mirrors.
 //!
 //! ```text
-//! mirror begin SOURCE complete=N
+//! mirror begin SOURCE complete=N [attempt=N]
 //! mirror write AFTER REVISION [compacted=N] [leases=ID:TTL,ID:TTL]    followed by indented lines:
 //!   REVISION.SUB KEY [VALUE] [created=N] [version=N] [lease=N]         version 0 deletes
 //! mirror leases [ID:TTL,ID:TTL]
-//! mirror end REVISION [index=N]                                       followed by indented lines:
+//! mirror end REVISION [index=N] [attempt=N]                           followed by indented lines:
 //!   PATH [VALUE] [ttl=N]                                               a directory has no value
 //! mirror v2 AFTER REVISION                                            followed by indented lines:
 //!   REVISION PATH [VALUE] [ttl=N] [created=N]                          created=0 deletes
-//! mirror freeze
+//! mirror freeze | mirror resume
 //! mirror users NAME
 //! mirrored
 //! ```
@@ -27,6 +27,7 @@ pub(crate) fn change(words: &mut Words<'_>, lines: &mut &[&str]) -> Read<Change>
         "begin" => Change::Begin {
             source: words.number()? as u64,
             complete_at: Revision::new(words.numbered("complete")? as u64),
+            attempt: words.numbered("attempt")? as u64,
         },
         "write" => {
             let compacted = words.option("compacted").map_or(Ok(-1), number)?;
@@ -42,6 +43,7 @@ pub(crate) fn change(words: &mut Words<'_>, lines: &mut &[&str]) -> Read<Change>
         "leases" => Change::Leases(leases(words.next().unwrap_or_default())?),
         "end" => Change::End {
             revision: revision(words.next()?)?,
+            attempt: words.numbered("attempt")? as u64,
             v2: V2Tree {
                 index: words.numbered("index")? as u64,
                 nodes: indented(lines, node)?,
@@ -53,6 +55,7 @@ pub(crate) fn change(words: &mut Words<'_>, lines: &mut &[&str]) -> Read<Change>
             writes: indented(lines, v2_write)?,
         }),
         "freeze" => Change::Freeze,
+        "resume" => Change::ResumeExpiry,
         "users" => {
             let users = [(words.next()?.to_owned(), User::default())];
             Change::Users(Auth::imported(false, 0, [], users).into())

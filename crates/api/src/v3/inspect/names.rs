@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use quorate_net::long_read_turn;
+use quorate_node::Unavailable;
 use quorate_proto::inspect::{NamesRequest, NamesResponse};
 use quorate_recipes::prefix_end;
 use quorate_store::{KeyRange, Requester, Store};
@@ -12,8 +13,8 @@ use tonic::Status;
 
 use super::limit;
 use super::prefixes::Groups;
-use crate::v3::Api;
 use crate::v3::unary::framed;
+use crate::v3::{Api, status};
 
 const LIMIT: usize = 100;
 /// Number of keys, including deleted ones, that are read each time the state machine is locked.
@@ -42,6 +43,9 @@ impl Api {
         while more && names.len() < wanted {
             long_read_turn().await;
             let machine = self.node.machine();
+            if machine.store().is_incomplete() && !request.allow_incomplete {
+                return Err(status::unavailable(Unavailable::Incomplete));
+            }
             more = add_names(machine.store(), &groups, &mut rest, wanted, &mut names);
         }
         Ok(framed(&NamesResponse {

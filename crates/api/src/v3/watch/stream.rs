@@ -219,7 +219,8 @@ impl WatchStream {
             progress_notify: request.progress_notify,
             quiet: true,
         };
-        if !live {
+        // An incomplete copy cancels the watcher in its first step.
+        if !live || self.api.node.admit_reader().is_err() {
             watcher.set_behind(Some(queue(&mut self.behind, &mut self.queued, id)));
         }
         if watcher.progress_notify && self.ticker.is_none() {

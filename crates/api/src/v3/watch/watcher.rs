@@ -100,7 +100,7 @@ impl Watcher {
     /// As [`Outgoing::add_events`], and [`ValueError`] if the next event's value cannot be read; then nothing was sent.
     pub(super) fn step(&mut self, reading: &mut Reading<'_>) -> Result<Step, StepError> {
         let store = reading.store;
-        if self.next < store.oldest() {
+        if self.next < store.oldest() || Some(self.next) <= store.incomplete_until() {
             return Ok(Step::Compacted);
         }
         let (present, sent) = (store.revision(), reading.sent);
@@ -225,7 +225,8 @@ impl Reading<'_> {
     pub(super) fn cancel_compacted(&mut self, watch_id: i64) {
         let mut compacted = response(self.header, watch_id);
         compacted.canceled = true;
-        compacted.compact_revision = self.store.compacted();
+        let gap_end = self.store.incomplete_until().map(Revision::to_wire);
+        compacted.compact_revision = gap_end.unwrap_or(self.store.compacted());
         self.out.add(&compacted);
     }
 }

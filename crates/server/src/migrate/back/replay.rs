@@ -64,6 +64,7 @@ pub(super) async fn run(
             }
             done += 1;
             repeat(&source.client, writes, done).await?;
+            source.watchdog.copied(done);
             progress.show(done, end);
         }
     }

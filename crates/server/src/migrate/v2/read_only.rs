@@ -24,7 +24,8 @@ fn as_root(source: &Source) -> Api<'_> {
     }
 }
 
-async fn is_ours(source: &Source) -> Result<bool, Stop> {
+/// Whether [`begin`] has changed etcd, and [`end`] has not finished since.
+pub(in super::super) async fn is_ours(source: &Source) -> Result<bool, Stop> {
     Ok(as_root(source).get(MARKER).await?.status().is_success())
 }
 

@@ -1,6 +1,7 @@
 //! Lists the v2 nodes of a cluster, and finds the differences between two listings.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -175,11 +176,21 @@ impl Tree {
         found.map(|(path, _)| path)
     }
 
-    /// The first path that only this tree has, and that cannot have expired in `source`.
-    pub(super) fn first_extra(&self, source: &Self) -> Option<&Bytes> {
-        let is_extra =
-            |path: &&Bytes| !source.nodes.contains_key(*path) && self.ttl_s(path).is_none();
-        self.nodes.keys().find(is_extra)
+    /// The first path that only this tree has, among those that were created at `indexes`. A node
+    /// whose TTL ends within `delay_s` may have expired in `source`, and does not count.
+    pub(super) fn first_extra(
+        &self,
+        source: &Self,
+        indexes: RangeInclusive<i64>,
+        delay_s: u64,
+    ) -> Option<&Bytes> {
+        let mut nodes = self.nodes.iter();
+        let extra = nodes.find(|(path, listed)| {
+            indexes.contains(&listed.created)
+                && !source.nodes.contains_key(*path)
+                && self.ttl_s(path).is_none_or(|ttl_s| ttl_s > delay_s)
+        });
+        extra.map(|(path, _)| path)
     }
 
     /// Whether this copy has a node of the source. Its index is higher if it could not be kept.
@@ -306,13 +317,18 @@ mod tests {
             tree(9, &[("/a", 3, 60)]),
         );
         assert_eq!(
-            (due.first_missing(&empty), timed.first_extra(&empty)),
+            (
+                due.first_missing(&empty),
+                timed.first_extra(&empty, 0..=9, 60)
+            ),
             (None, None)
         );
         assert!(timed.first_missing(&empty).is_some());
+        assert!(timed.first_extra(&empty, 0..=9, 59).is_some());
         let permanent = tree(9, &[("/a", 3, 0)]);
         assert!(
-            permanent.first_extra(&empty).is_some() && timed.first_missing(&permanent).is_some()
+            permanent.first_extra(&empty, 0..=9, 60).is_some()
+                && timed.first_missing(&permanent).is_some()
         );
         assert!(tree(9, &[("/a", 4, 0)]).first_missing(&permanent).is_some());
     }

@@ -16,6 +16,9 @@ const END: u8 = 4;
 const FREEZE: u8 = 5;
 const USERS: u8 = 6;
 const WRITE_V2: u8 = 7;
+const BEGIN_ATTEMPT: u8 = 8;
+const END_ATTEMPT: u8 = 9;
+const RESUME_EXPIRY: u8 = 10;
 
 /// More than a write usually takes besides its key and value, in bytes.
 const WRITE_BYTES: usize = 40;
@@ -37,8 +40,9 @@ impl Change {
             Self::Begin {
                 source,
                 complete_at,
+                attempt,
             } => {
-                out.u8(BEGIN);
+                encode_tag([BEGIN, BEGIN_ATTEMPT], *attempt, out);
                 out.u64(*source);
                 out.u64(complete_at.get());
             }
@@ -50,12 +54,17 @@ impl Change {
                 out.u8(LEASES);
                 encode_leases(leases, out);
             }
-            Self::End { revision, v2 } => {
-                out.u8(END);
+            Self::End {
+                revision,
+                v2,
+                attempt,
+            } => {
+                encode_tag([END, END_ATTEMPT], *attempt, out);
                 out.u64(revision.get());
                 v2.encode(out);
             }
             Self::Freeze => out.u8(FREEZE),
+            Self::ResumeExpiry => out.u8(RESUME_EXPIRY),
             Self::Users(auth) => {
                 out.u8(USERS);
                 auth.encode(out);
@@ -69,17 +78,20 @@ impl Change {
 
     pub(crate) fn decode(read: &mut Read) -> Result<Self, DecodeError> {
         Ok(match read.u8()? {
-            BEGIN => Self::Begin {
+            tag @ (BEGIN | BEGIN_ATTEMPT) => Self::Begin {
+                attempt: if tag == BEGIN { 0 } else { read.u64()? },
                 source: read.u64()?,
                 complete_at: decode_revision(read)?,
             },
             WRITE => Self::Write(Batch::decode(read)?),
             LEASES => Self::Leases(decode_leases(read)?),
-            END => Self::End {
+            tag @ (END | END_ATTEMPT) => Self::End {
+                attempt: if tag == END { 0 } else { read.u64()? },
                 revision: decode_revision(read)?,
                 v2: V2Tree::decode(read)?,
             },
             FREEZE => Self::Freeze,
+            RESUME_EXPIRY => Self::ResumeExpiry,
             USERS => Self::Users(Auth::decode(read)?.into()),
             WRITE_V2 => Self::WriteV2(V2Batch::decode(read)?),
             _ => return Err(DecodeError::Bad("change of a mirror")),
@@ -189,6 +201,15 @@ impl V2Node {
             value: Blob::decode(read)?,
         })
     }
+}
+
+/// Attempt 0 has a tag of its own, and no number.
+fn encode_tag([without_attempt, with_attempt]: [u8; 2], attempt: u64, out: &mut Vec<u8>) {
+    if attempt == 0 {
+        return out.u8(without_attempt);
+    }
+    out.u8(with_attempt);
+    out.u64(attempt);
 }
 
 fn encode_leases(leases: &[(i64, i64)], out: &mut Vec<u8>) {

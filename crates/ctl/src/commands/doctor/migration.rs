@@ -1,0 +1,61 @@
+//! Finds what `quorate migrate` has left unfinished.
+
+use quorate_client::client::Client;
+use quorate_proto::mirrorpb::{StatusRequest, StatusResponse};
+use tokio::time::timeout;
+
+use super::checks::Finding;
+
+/// Number of lease ids in a finding.
+const MAX_IDS: usize = 20;
+
+/// Returns no findings if the status is unavailable: other checks report the causes of that.
+pub(super) async fn check(client: &Client) -> Vec<Finding> {
+    let request = client.read(StatusRequest { with_leases: true });
+    match timeout(client.settings.dial_timeout, request).await {
+        Ok(Ok(status)) => findings(&status),
+        Ok(Err(_)) | Err(_) => Vec::new(),
+    }
+}
+
+fn findings(status: &StatusResponse) -> Vec<Finding> {
+    let finding = |problem: String, action: &str| Finding {
+        check: "migration",
+        problem,
+        action: action.to_owned(),
+    };
+    if status.is_frozen {
+        let problem = "this cluster refuses writes, because its clients are returning to etcd";
+        let action = "finish the return with `quorate migrate --back --cut-over`; after --abort, \
+                      stop this cluster";
+        return vec![finding(problem.to_owned(), action)];
+    }
+    if status.is_mirror {
+        let (copied, needed) = (
+            status.header.unwrap_or_default().revision,
+            status.complete_at,
+        );
+        let problem = format!("this copy of etcd is incomplete: revision {copied} of {needed}");
+        let action = "run `quorate migrate` until it is complete; clients must use etcd meanwhile";
+        return Vec::from_iter((copied < needed).then(|| finding(problem, action)));
+    }
+    let action = "their holders may still renew them in etcd: when no client uses etcd any more, \
+                  run `quorate migrate --to URLS --confirm-switch`";
+    let (leases, ttls) = (status.paused_leases.len(), status.paused_ttls);
+    let ids = status
+        .paused_leases
+        .iter()
+        .take(MAX_IDS)
+        .map(|id| format!("{id:016x}"));
+    let more = (leases > MAX_IDS).then(|| format!("and {} more", leases - MAX_IDS));
+    let ids = Vec::from_iter(ids.chain(more)).join(", ");
+    let problems = [
+        (leases > 0).then(|| format!("{leases} leases from etcd do not expire: {ids}")),
+        (ttls > 0).then(|| format!("{ttls} v2 TTLs from etcd do not expire")),
+    ];
+    problems
+        .into_iter()
+        .flatten()
+        .map(|problem| finding(problem, action))
+        .collect()
+}

@@ -1,0 +1,186 @@
+//! Lets etcd accept writes again, after a failed cut-over or with `--abort`.
+//!
+//! CUTOVER-2: a failed cut-over releases etcd only if the target refuses writes, and no request in
+//!     flight can change that. Otherwise its error names the commands to run.
+
+use std::time::Duration;
+
+use quorate_proto::mirrorpb::FreezeRequest;
+
+use super::source::Source;
+use super::target::Target;
+use super::{Stop, alarm, report, retry_for, v2};
+use crate::config::Migrate;
+use crate::util::note;
+
+/// Time to reach the target, which may be down.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time to let a cluster accept writes again.
+pub(super) const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The process that has made etcd refuse writes.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum StoppedBy {
+    ThisProcess,
+    /// It may have sent the request that ends the mirror.
+    EarlierProcess,
+}
+
+/// The result of an attempt to fence the target.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum TargetState {
+    /// It refuses writes, and every `End` in flight.
+    Fenced,
+    Writable,
+    /// It refuses writes because of `--back` or `--abort`.
+    Frozen,
+    Unknown,
+}
+
+/// CUTOVER-2.
+fn may_release(stopped_by: StoppedBy, has_sent_end: bool, target: TargetState) -> bool {
+    match target {
+        TargetState::Fenced => true,
+        TargetState::Writable | TargetState::Frozen => false,
+        TargetState::Unknown => stopped_by == StoppedBy::ThisProcess && !has_sent_end,
+    }
+}
+
+/// Whether a cut-over has made etcd refuse writes of either API.
+pub(super) async fn is_stopped(source: &Source, command: &Migrate) -> Result<bool, Stop> {
+    Ok(!source.is_etcd_2 && alarm::is_raised(source).await?
+        || !command.without_v2 && v2::read_only::is_ours(source).await?)
+}
+
+/// Releases etcd if that is safe. Returns `reason` with the state of both clusters and the remedy.
+pub(super) async fn after_failure(
+    source: &Source,
+    target: &Target,
+    command: &Migrate,
+    stopped_by: Option<StoppedBy>,
+    reason: String,
+) -> String {
+    // The current members may be the ones that do not respond.
+    source.client.disconnect();
+    target.client.disconnect();
+    let (repeat, abort) = (
+        command.with_flags("--cut-over"),
+        command.with_flags("--abort"),
+    );
+    let stopped_by = match stopped_by {
+        Some(stopped_by) => stopped_by,
+        None => match retry_for(FENCE_TIMEOUT, async || is_stopped(source, command).await).await {
+            Some(true) => StoppedBy::EarlierProcess,
+            Some(false) => return reason,
+            None => return format!("{reason}. If etcd refuses writes, run {repeat} or {abort}"),
+        },
+    };
+    let state = retry_for(FENCE_TIMEOUT, async || fence(source, target).await).await;
+    let state = state.unwrap_or(TargetState::Unknown);
+    let has_sent_end = target.has_sent_end();
+    if may_release(stopped_by, has_sent_end, state) {
+        let release = async || allow_writes(source, command).await;
+        return match retry_for(RELEASE_TIMEOUT, release).await {
+            Some(()) => format!("{reason}. etcd accepts writes again"),
+            None => format!("{reason}. etcd may still refuse writes: run {abort}"),
+        };
+    }
+    match state {
+        TargetState::Frozen => reason,
+        TargetState::Writable if !has_sent_end => reason,
+        TargetState::Writable => format!(
+            "{reason}. The new cluster accepts writes, so etcd still refuses them: run {repeat} \
+             before clients switch"
+        ),
+        TargetState::Fenced | TargetState::Unknown => format!(
+            "{reason}. etcd still refuses writes, because the new cluster may accept them: when \
+             it responds, run {repeat}. Or stop the new cluster for good, and run {abort}"
+        ),
+    }
+}
+
+/// Makes a mirror of `source` refuse every `End` that was sent so far.
+async fn fence(source: &Source, target: &Target) -> Result<TargetState, Stop> {
+    let status = target.status().await?;
+    if status.source != cluster_id(source).await? {
+        return Ok(TargetState::Unknown);
+    }
+    if !status.is_mirror {
+        return Ok(TargetState::Writable);
+    }
+    if status.is_frozen {
+        // `Begin` would complete a return.
+        return Ok(TargetState::Frozen);
+    }
+    target.begin_attempt(&status, status.complete_at).await?;
+    Ok(TargetState::Fenced)
+}
+
+async fn cluster_id(source: &Source) -> Result<u64, Stop> {
+    Ok(match source.is_etcd_2 {
+        true => v2::latest(source).await?.0,
+        false => source.latest().await?.cluster_id,
+    })
+}
+
+/// `--abort`: makes the target refuse writes if it responds, and then releases etcd.
+pub(super) async fn abort(source: &Source, target: &Target, command: &Migrate) -> Result<(), Stop> {
+    // An etcd that does not respond must not look like a target that does not.
+    cluster_id(source).await?;
+    match retry_for(FENCE_TIMEOUT, async || fence(source, target).await).await {
+        Some(TargetState::Fenced | TargetState::Frozen) => {}
+        Some(TargetState::Writable) => freeze_unused(target, command).await?,
+        Some(TargetState::Unknown) | None => note(
+            "warning: could not make the cluster at --to refuse writes: if the cut-over has ended, \
+             stop the new cluster, so that no client writes to both",
+        ),
+    }
+    allow_writes(source, command).await?;
+    report("etcd accepts writes again")
+}
+
+/// Makes the target refuse writes, unless it has some that etcd lacks.
+async fn freeze_unused(target: &Target, command: &Migrate) -> Result<(), Stop> {
+    let status = target.status().await?;
+    let copied_to = status.copied_to.max(status.ended_at);
+    if target.revision() == copied_to {
+        let frozen = target.send(FreezeRequest {}, true).await?;
+        if target.revision() == copied_to {
+            note("the new cluster refuses writes now");
+            return Ok(());
+        }
+        target.unfreeze(&frozen).await?;
+    }
+    Err(Stop::Fail(format!(
+        "the new cluster has writes after revision {copied_to} that etcd lacks: return with {}. \
+         To discard them, stop the new cluster and repeat --abort",
+        command.with_flags("--back --cut-over")
+    )))
+}
+
+async fn allow_writes(source: &Source, command: &Migrate) -> Result<(), Stop> {
+    if !source.is_etcd_2 {
+        alarm::clear(source).await?;
+    }
+    match command.without_v2 {
+        true => Ok(()),
+        false => v2::read_only::end(source).await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::StoppedBy::{EarlierProcess, ThisProcess};
+    use super::TargetState::{Fenced, Unknown, Writable};
+    use super::may_release;
+
+    // CUTOVER-2.
+    #[test]
+    fn etcd_is_released_only_if_no_end_can_take_effect() {
+        assert!(may_release(EarlierProcess, true, Fenced));
+        assert!(may_release(ThisProcess, false, Unknown));
+        assert!(!may_release(ThisProcess, true, Unknown));
+        assert!(!may_release(EarlierProcess, false, Unknown));
+        assert!(!may_release(ThisProcess, false, Writable));
+    }
+}
