@@ -2,13 +2,16 @@
 //!
 //! It refuses what etcd refused, and has the same revisions.
 
+mod txn;
+
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use quorate_store::command::{Draft, RequestId};
+use quorate_store::command::{Draft, Limits, Op, RequestId, Txn};
+use quorate_store::mirror::{Batch, Change};
 use quorate_store::{
-    Body, BytesError, ClusterTime, Command, FileVersion, InlineValue, KeyKind, LogPosition, Reply,
-    Requester, Revision, Store, UnixMs, Value, ValueAt, ValueError, Values,
+    AlarmKind, Body, BytesError, ClusterTime, Command, FileVersion, InlineValue, KeyKind,
+    LogPosition, Reply, Requester, Revision, Store, UnixMs, Value, ValueAt, ValueError, Values,
 };
 
 use super::database::Row;
@@ -18,6 +21,9 @@ use super::wal::Entry;
 
 /// Segments from this number on are not files: each is one command in memory.
 const IN_MEMORY: u32 = 1 << 31;
+const NO_LIMIT: Limits = Limits {
+    max_txn_ops: usize::MAX,
+};
 
 /// A store with its values.
 #[derive(Default)]
@@ -95,9 +101,46 @@ impl<'a> Replay<'a> {
         let mut salt = [0; 16];
         salt[..8].copy_from_slice(&entry.term.to_le_bytes());
         salt[8..].copy_from_slice(&index.to_le_bytes());
-        if let Some((requester, body)) = request.command(time, salt) {
-            self.apply(&requester, &body, (time, UnixMs(0)))?;
+        let Some((requester, body)) = request.command(time, salt) else {
+            return Ok(());
+        };
+        let is_full = self.store.is_raised(AlarmKind::NoSpace);
+        match &body {
+            // The store allows a revocation, so that leases expire. etcd refuses both.
+            Body::LeaseRevoke { .. } | Body::Txn(_) if self.store.is_raised(AlarmKind::Corrupt) => {
+            }
+            // Under NOSPACE, etcd refuses only puts that are not nested.
+            Body::Txn(txn) if is_full && has_own_put(txn) => {}
+            Body::Txn(txn) if is_full || txn.check(NO_LIMIT).is_err() => {
+                if self.store.permit(&requester, &body).is_ok() {
+                    self.apply_as_etcd(txn, time)?;
+                }
+            }
+            _ => drop(self.apply(&requester, &body, (time, UnixMs(0)))?),
         }
+        Ok(())
+    }
+
+    /// Applies a transaction that the store may refuse although etcd has accepted it.
+    fn apply_as_etcd(&mut self, txn: &Txn, time: ClusterTime) -> Result<(), ValueError> {
+        let writes = txn::writes(&self.store, &self.values, txn)?;
+        if writes.is_empty() {
+            return Ok(());
+        }
+        let body = Body::Mirror(Change::Write(Batch {
+            after: self.store.revision(),
+            revision: self.store.revision().next(),
+            compacted: -1,
+            leases: Vec::new(),
+            writes,
+        }));
+        // The store refers to long values by their positions in an encoded command.
+        let bytes = Draft::new(RequestId::default(), UnixMs(0), &body).stamp(time);
+        let command = Command::decode(&bytes).expect("each key is written once");
+        let Body::Mirror(Change::Write(batch)) = command.body else {
+            unreachable!("a command is decoded as it was encoded");
+        };
+        self.store.import_revision(batch, self.values.add(bytes));
         Ok(())
     }
 
@@ -142,4 +185,10 @@ impl<'a> Replay<'a> {
             },
         })
     }
+}
+
+/// Whether a branch has a put outside of nested transactions.
+fn has_own_put(txn: &Txn) -> bool {
+    let mut ops = txn.success.iter().chain(&txn.failure);
+    ops.any(|op| matches!(op, Op::Put(_)))
 }

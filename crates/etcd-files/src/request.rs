@@ -9,14 +9,10 @@ use prost::{Message, Oneof};
 use quorate_proto::convert;
 use quorate_proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use quorate_store::auth::Change;
-use quorate_store::command::Limits;
 use quorate_store::{Alarm, AlarmBy, Body, ClusterTime, KeyRange, Requester};
 
 /// The shortest lease of an etcd with the default election timeout.
 const MIN_TTL_S: i64 = 2;
-const NO_LIMIT: Limits = Limits {
-    max_txn_ops: usize::MAX,
-};
 
 /// The data of a log entry.
 #[derive(Clone, PartialEq, Message)]
@@ -172,6 +168,7 @@ impl Request {
     }
 
     /// The command on the v3 store, with its client. `None` if there is none or it can never be valid.
+    /// A transaction may be one that only etcd accepts.
     ///
     /// `time` is the cluster time of the store. `salt` must be different for each entry.
     pub(crate) fn command(self, time: ClusterTime, salt: [u8; 16]) -> Option<(Requester, Body)> {
@@ -187,7 +184,7 @@ impl Request {
         let body = match self.action? {
             Action::Put(request) => Body::Put(convert::put(request).ok()?),
             Action::DeleteRange(request) => Body::DeleteRange(convert::delete(request).ok()?),
-            Action::Txn(request) => Body::Txn(Box::new(convert::txn(request, NO_LIMIT).ok()?)),
+            Action::Txn(request) => Body::Txn(Box::new(convert::unchecked_txn(request).ok()?)),
             Action::LeaseRevoke(pb::LeaseRevokeRequest { id }) => Body::LeaseRevoke { id },
             Action::Compact(pb::CompactionRequest { revision, .. }) => {
                 return member(Body::Compact { revision });

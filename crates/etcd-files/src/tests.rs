@@ -129,6 +129,32 @@ fn a_snapshot_of_etcd_keeps_revisions_history_and_leases() {
 }
 
 #[test]
+fn a_long_history_of_one_key_survives_import_and_export() {
+    const LAST: i64 = 52_000;
+    let version = |revision| {
+        kv(
+            "a",
+            &format!("{revision:0130}"),
+            (2, revision, revision - 1),
+        )
+    };
+    let rows = (2..=LAST).map(|revision| put(revision as u64, 0, version(revision)));
+    let case = Case::new();
+    let database = case.file(&[(buckets::KEY, rows.collect())]);
+    case.import(&database, Options::default()).unwrap();
+    let directory = Identity::load(&case.disk).unwrap().unwrap().directory;
+    let path = case.parent.path().join("exported");
+    crate::export(case.disk.clone(), directory, &path).unwrap();
+    let exported = open(&path, HashCheck::Required).unwrap();
+    let mut expected = (2..=LAST).map(version);
+    let mut history = crate::History::new(&exported).unwrap();
+    history
+        .versions(&mut |found| assert_eq!(Some(found.kv), expected.next()))
+        .unwrap();
+    assert_eq!(expected.next(), None);
+}
+
+#[test]
 fn a_directory_without_its_checkpoint_is_not_taken_for_an_empty_one() {
     let case = Case::new();
     let database = open(Path::new(GOLDEN), HashCheck::Required).unwrap();

@@ -8,7 +8,7 @@ use quorate_store::{Expiry, FileVersion, InlineValue, Key, Value, ValueAt};
 use super::super::database::Row;
 
 /// Bytes of values that are buffered before they are written.
-const BUFFER_BYTES: usize = 4 << 20;
+const BUFFER_BYTES: usize = if cfg!(test) { 64 << 10 } else { 4 << 20 };
 /// More than a record takes in addition to key and value.
 const RECORD_BYTES: usize = 64;
 
@@ -83,7 +83,7 @@ impl<D: Disk> Keys<D> {
         {
             version.create = last.create;
         }
-        // Very old etcds could write a key twice in one txn; the last write counts.
+        // etcd lets some transactions write a key twice; the last write counts.
         versions.pop_if(|last| last.revision == version.revision);
         versions.push(version);
     }
