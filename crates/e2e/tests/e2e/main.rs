@@ -4,8 +4,10 @@
 
 mod chromium;
 mod doctor;
+mod etcd;
 mod fleet;
 mod large;
 mod leases;
 mod recovery;
 mod replication;
+mod undo;

@@ -1,0 +1,3 @@
+//! Tests that need Debian's etcd.
+
+mod migrate;

@@ -1,0 +1,183 @@
+//! Cut-overs in both directions: locks, failures and writes of stray clients.
+
+use quorate_testkit::{Member, Process, Signal, base64, int, wait_until};
+use serde_json::json;
+
+use super::{Pair, assert_contains, is_writable, put_leased, set_alarm};
+
+/// Waits until a new lease and a new v2 key with this TTL have expired.
+fn wait_for_expiry(member: &Member, ttl_s: i64) {
+    put_leased(member, "clock", 99, ttl_s);
+    assert_eq!(
+        member
+            .v2("PUT", "keys/clock", &format!("value=1&ttl={ttl_s}"))
+            .status,
+        201
+    );
+    wait_until("expiry", || {
+        member.get("clock").is_none() && member.get("/clock").is_none()
+    });
+}
+
+/// Returns clusters whose cut-over cannot finish, because the last writes exceed the quota.
+fn beyond_the_quota() -> Pair {
+    let pair = Pair::start(&[], &["--quota-backend-bytes=1000000"]);
+    pair.old.put("a", "1");
+    pair.copy("");
+    for key in ["b", "c", "d", "e"] {
+        pair.old.put(key, &"x".repeat(600_000));
+    }
+    pair
+}
+
+#[test]
+fn copied_leases_and_ttls_expire_only_after_a_renewal_or_the_confirmation() {
+    let mut pair = Pair::start(&["--enable-v2"], &[]);
+    // The alarm keeps the short leases in etcd, however long the cut-over takes.
+    put_leased(&pair.old, "stays", 1, 8);
+    put_leased(&pair.old, "switches", 2, 8);
+    set_alarm(&pair.old, "ACTIVATE", "CORRUPT");
+    pair.old.v2("PUT", "keys/lock", "value=1&ttl=600");
+    assert_contains(
+        &pair.migrate("--confirm-switch").success(),
+        "0 copied leases",
+    );
+    assert_contains(
+        &pair.migrate("--cut-over --with-v2").success(),
+        "--confirm-switch",
+    );
+    pair.new.call("lease/keepalive", json!({"ID": 2}));
+    wait_until("the end of the renewed lease", || {
+        pair.new.get("switches").is_none()
+    });
+    pair.new.stop();
+    pair.new.start(&[]);
+    pair.new.wait_ready();
+    wait_for_expiry(&pair.new, 2);
+    assert!(pair.new.get("stays").is_some());
+    let report = pair.new.ctl(&["doctor"]).failure();
+    assert_contains(
+        &report,
+        "1 leases from etcd do not expire: 0000000000000001",
+    );
+    assert_contains(&report, "1 v2 TTLs from etcd do not expire");
+
+    pair.migrate("--confirm-switch").success();
+    wait_until("the end of the idle lease", || {
+        pair.new.get("stays").is_none()
+    });
+    assert!(!pair.new.ctl(&["doctor"]).text.contains("migration:"));
+}
+
+#[test]
+fn after_a_return_only_etcd_renews_leases() {
+    let pair = Pair::start(&[], &[]);
+    put_leased(&pair.old, "lock", 1, 600);
+    pair.migrate("--cut-over").success();
+    pair.migrate("--back --cut-over").success();
+    assert!(int(&pair.old.call("lease/timetolive", json!({"ID": 1}))["TTL"]) > 500);
+    let renewal = pair.new.stream("lease/keepalive", r#"{"ID": 1}"#).unwrap();
+    assert_contains(&renewal.text(), "read-only");
+}
+
+// BACK-1.
+#[test]
+fn back_stops_after_a_foreign_write_at_the_same_revision() {
+    let pair = Pair::start(&[], &[]);
+    pair.old.put("a", "1");
+    pair.migrate("--cut-over").success();
+    let mut back = pair.spawn("--back", "were equal");
+    back.signal(Signal::STOP);
+    assert_eq!(pair.new.put("order", "paid"), pair.old.put("stray", "1"));
+    back.signal(Signal::CONT);
+    assert_contains(&back.wait().failure(), "a write of its own");
+    assert!(is_writable(&pair.new) && !is_writable(&pair.old));
+}
+
+#[test]
+fn a_cut_over_without_progress_releases_etcd() {
+    let pair = beyond_the_quota();
+    set_alarm(&pair.old, "ACTIVATE", "CORRUPT");
+    let error = pair.migrate("--cut-over --stall-timeout=5").failure();
+    assert_contains(&error, "no progress for 5 s");
+    assert_contains(&error, "etcd accepts writes again");
+    assert!(is_writable(&pair.old) && !is_writable(&pair.new));
+}
+
+// CUTOVER-2.
+#[test]
+fn without_the_new_cluster_etcd_is_released_only_by_the_process_that_stopped_it() {
+    let mut pair = beyond_the_quota();
+    let mut cut_over = pair.spawn("--cut-over", "etcd refuses v3 writes now");
+    pair.new.kill();
+    cut_over.signal(Signal::TERM);
+    assert_contains(&cut_over.wait().failure(), "etcd accepts writes again");
+    assert!(is_writable(&pair.old));
+
+    set_alarm(&pair.old, "ACTIVATE", "CORRUPT");
+    let error = pair.migrate("--cut-over --stall-timeout=5").failure();
+    assert_contains(&error, "etcd still refuses writes");
+    assert_contains(&error, &format!("--to {} --abort", pair.new.url()));
+    assert!(!is_writable(&pair.old));
+}
+
+#[test]
+fn a_return_without_progress_leaves_the_new_cluster_writable() {
+    let pair = Pair::start(&[], &[]);
+    put_leased(&pair.old, "lock", 1, 8);
+    set_alarm(&pair.old, "ACTIVATE", "CORRUPT");
+    pair.migrate("--cut-over").success();
+    // A single member of etcd cannot restart a lease that has expired during the alarm.
+    let ttl = || int(&pair.old.call("lease/timetolive", json!({"ID": 1}))["TTL"]);
+    wait_until("an expired lease", || ttl() < 0);
+    let mut back = Process::spawn(&mut pair.command("--back --cut-over --stall-timeout=5"));
+    assert_contains(&back.wait().failure(), "no progress");
+    assert!(is_writable(&pair.new) && !is_writable(&pair.old));
+}
+
+#[test]
+fn abort_never_leaves_both_clusters_writable() {
+    let unused = Pair::start(&[], &[]);
+    unused.old.put("a", "1");
+    unused.migrate("--cut-over").success();
+    unused.migrate("--abort").success();
+    assert!(is_writable(&unused.old) && !is_writable(&unused.new));
+
+    let used = Pair::start(&[], &[]);
+    used.migrate("--cut-over").success();
+    used.new.put("a", "1");
+    assert_contains(&used.migrate("--abort").failure(), "--back --cut-over");
+    assert!(!is_writable(&used.old) && is_writable(&used.new));
+}
+
+#[test]
+fn a_repeated_cut_over_reports_deleted_v2_keys() {
+    let pair = Pair::start(&["--enable-v2"], &[]);
+    pair.old.put("/d/v3", "1");
+    for (path, form) in [
+        ("a/key", ""),
+        ("b", ""),
+        ("d/key", ""),
+        ("d/lock", "&ttl=600"),
+    ] {
+        pair.old
+            .v2("PUT", &format!("keys/{path}"), &format!("value=1{form}"));
+    }
+    pair.migrate("--cut-over --with-v2").success();
+    pair.new.put("/d/later", "1");
+    pair.migrate("--cut-over --with-v2").success();
+    let root = format!("Basic {}", base64("root:quorate-migrate"));
+    // The error names the first difference.
+    for path in ["/d/lock", "/d/key", "/b", "/a"] {
+        let url = format!("/v2/keys{path}?recursive=true");
+        assert_eq!(
+            pair.old
+                .http("DELETE", &url, &[("Authorization", &root)], "")
+                .status,
+            200
+        );
+        let error = pair.migrate("--cut-over --with-v2").failure();
+        assert_contains(&error, &format!("differ in the v2 key {path:?}"));
+    }
+    assert!(!is_writable(&pair.old));
+}
