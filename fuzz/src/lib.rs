@@ -25,6 +25,7 @@ pub fn apply(entry: &Bytes) {
     let begin = encode(Body::Mirror(mirror::Change::Begin {
         source: 1,
         complete_at: Revision::FIRST,
+        attempt: 0,
     }));
     let values = DiskValues(MemoryDisk::default());
     // After a value that cannot be read, a member applies nothing more.
@@ -39,7 +40,12 @@ pub fn apply(entry: &Bytes) {
             continue;
         }
         let (revision, v2) = (store.revision(), mirror::V2Tree::default());
-        let end = encode(Body::Mirror(mirror::Change::End { revision, v2 }));
+        let attempt = store.mirror().map_or(0, |mirror| mirror.attempt);
+        let end = encode(Body::Mirror(mirror::Change::End {
+            revision,
+            v2,
+            attempt,
+        }));
         let revision = revision.to_wire();
         let (expire, compact) = (encode(Body::Expire), encode(Body::Compact { revision }));
         for entry in [&end, &put, &put, &expire, &compact] {

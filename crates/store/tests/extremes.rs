@@ -86,6 +86,7 @@ fn mirror_at(revision: u64) -> World {
     let begin = mirror::Change::Begin {
         source,
         complete_at,
+        attempt: 0,
     };
     let write = mirror::Change::Write(mirror::Batch {
         after: Revision::FIRST,
@@ -106,7 +107,12 @@ fn mirror_at(revision: u64) -> World {
 /// Does what a cluster will do with the state: writes, expirations, a compaction.
 fn keep_working(world: &mut World) {
     let (revision, v2) = (world.store.revision(), mirror::V2Tree::default());
-    let end = Body::Mirror(mirror::Change::End { revision, v2 });
+    let attempt = world.store.mirror().map_or(0, |mirror| mirror.attempt);
+    let end = Body::Mirror(mirror::Change::End {
+        revision,
+        v2,
+        attempt,
+    });
     let name = "new role".to_owned();
     let (range, prev_kv) = (KeyRange::from_parts("".into(), "\0".into()), false);
     let mut bodies = vec![end, put("key"), put("key"), put("key"), Body::Expire];
