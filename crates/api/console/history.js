@@ -22,18 +22,22 @@ function summary(version, older) {
   return grown ? `${grown > 0 ? "+" : "−"}${size(Math.abs(grown))}` : "same size";
 }
 
-/** Creates a deleted key again, with its lease. The server leaves out a key that would never expire. */
+/** Creates a deleted key again, with its lease, unless it would never expire. */
 async function undelete(name, version, newest) {
-  const request = { key: toBase64(name), to_revision: version.revision, shown_revision: newest.revision };
-  const { is_done: isDone, keys = [] } = await call("/v3/inspect/undo", request);
-  if (!isDone) throw new Error(`nothing was written: ${keys[0]?.left_out ?? "the key was changed meanwhile"}.`);
+  const { is_done: isDone, keys = [] } = await call("/v3/inspect/undo", {
+    key: toBase64(name),
+    to_revision: version.revision,
+    shown_revision: newest.revision,
+  });
+  const reason = keys[0]?.left_out ?? "the key was changed meanwhile";
+  if (!isDone) throw new Error(`nothing was written: ${reason}.`);
 }
 
 async function restore(name, version, newest, current, onChanged) {
   if (!current) {
     await undelete(name, version, newest);
   } else if (await swap(name, version.value, current.mod_revision, current.lease)) {
-    throw new Error("nothing was written: the key was changed meanwhile. Look at its new value first.");
+    throw new Error("the key was changed meanwhile. Look at its new value first.");
   }
   say(`Restored the value of revision ${number(version.revision)}.`);
   onChanged();

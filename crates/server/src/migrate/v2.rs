@@ -242,7 +242,8 @@ fn api(target: &Target) -> Api<'_> {
 fn differs(path: &Bytes) -> String {
     let path = String::from_utf8_lossy(path);
     format!(
-        "the clusters differ in the v2 key {path:?}: a client has written or deleted it since the cut-over began, or it was not named then"
+        "the clusters differ in the v2 key {path:?}: a client has written or deleted it since the \
+         cut-over began, or it was not named then"
     )
 }
 
