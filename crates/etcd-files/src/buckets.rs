@@ -43,6 +43,9 @@ pub(crate) const ALL: [&[u8]; 11] = [
 
 pub(crate) const AUTH_ENABLED: &[u8] = b"authEnabled";
 pub(crate) const AUTH_REVISION: &[u8] = b"authRevision";
+/// Our own key, present if v2 has enabled auth. Its value is the auth revision, so that it has no
+/// effect after etcd has changed the users.
+pub(crate) const AUTH_V2_GUESTS: &[u8] = b"authV2Guests";
 pub(crate) const CONF_STATE: &[u8] = b"confState";
 pub(crate) const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 pub(crate) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";

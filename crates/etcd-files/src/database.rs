@@ -214,12 +214,14 @@ pub(crate) fn unknown_buckets(database: &Database<File>) -> Result<BTreeSet<Stri
 }
 
 fn auth(database: &Database<File>) -> Result<Auth, ImportError> {
-    let (mut is_enabled, mut revision) = (false, 0);
+    let (mut is_enabled, mut revision, mut guests_revision) = (false, 0, None);
     for_each(database, buckets::AUTH, |key, value| {
         if key == buckets::AUTH_ENABLED {
             is_enabled = value == [1];
         } else if key == buckets::AUTH_REVISION {
             revision = number("auth", key, value)?;
+        } else if key == buckets::AUTH_V2_GUESTS {
+            guests_revision = Some(number("auth", key, value)?);
         }
         Ok(())
     })?;
@@ -232,7 +234,11 @@ fn auth(database: &Database<File>) -> Result<Auth, ImportError> {
         roles.push(users::role(value).map_err(|error| invalid("authRoles", error))?);
         Ok(())
     })?;
-    Ok(Auth::imported(is_enabled, revision, roles, users))
+    let auth = Auth::imported(is_enabled, revision, roles, users);
+    Ok(match guests_revision == Some(revision) {
+        true => auth.with_guests(),
+        false => auth,
+    })
 }
 
 fn number(bucket: &'static str, key: &[u8], value: &[u8]) -> Result<u64, ImportError> {

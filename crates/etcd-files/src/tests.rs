@@ -288,6 +288,21 @@ fn users_are_imported_unless_left_out() {
 }
 
 #[test]
+fn a_snapshot_keeps_guests_until_etcd_changes_the_users() {
+    let auth = quorate_store::Auth::imported(true, 7, [], []).with_guests();
+    for (revision, has_guests) in [(7_u64, true), (8, false)] {
+        let [mut head, ..] = super::users::items(&auth);
+        head[1].1 = revision.to_be_bytes().to_vec();
+        let keys = vec![put(2, 0, kv("k", "1", (2, 2, 1)))];
+        let case = Case::new();
+        let database = case.file(&[(buckets::AUTH, head), (buckets::KEY, keys)]);
+        case.import(&database, Options::default()).unwrap();
+        let (machine, _) = case.opened().unwrap();
+        assert_eq!(machine.store().auth().has_guests(), has_guests);
+    }
+}
+
+#[test]
 fn errors_name_the_bucket_and_the_item() {
     let good = || put(2, 0, kv("k", "1", (2, 2, 1)));
     let lease = |id: i64| {

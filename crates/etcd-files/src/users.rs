@@ -7,7 +7,7 @@ use quorate_store::Auth;
 use quorate_store::auth::{Role, User};
 
 use super::bolt::KeyValues;
-use super::buckets::{AUTH_ENABLED, AUTH_REVISION};
+use super::buckets::{AUTH_ENABLED, AUTH_REVISION, AUTH_V2_GUESTS};
 
 #[derive(Clone, PartialEq, Message)]
 struct UserRow {
@@ -35,13 +35,14 @@ pub(crate) fn items(auth: &Auth) -> [KeyValues; 3] {
         return Default::default();
     }
     let is_enabled = vec![u8::from(auth.is_enabled())];
-    let head = vec![
+    let revision = auth.revision().to_be_bytes().to_vec();
+    let mut head = vec![
         (AUTH_ENABLED.to_vec(), is_enabled),
-        (
-            AUTH_REVISION.to_vec(),
-            auth.revision().to_be_bytes().to_vec(),
-        ),
+        (AUTH_REVISION.to_vec(), revision.clone()),
     ];
+    if auth.has_guests() {
+        head.push((AUTH_V2_GUESTS.to_vec(), revision));
+    }
     let roles = auth.roles().iter().map(|(name, role)| {
         let row = RoleRow {
             name: name.clone(),

@@ -7,6 +7,7 @@
 //! USER-1: every change of users, roles or permissions increases the auth revision. A login is valid until the user's
 //! password changes, the user is deleted, or auth is disabled. Its permissions are those of the user's current roles.
 //! USER-2: the rights of a user are always the union of the permissions of all their roles.
+//! USER-3: a client without a user name has the role guest only in v2, and only if v2 has enabled auth.
 //!
 //! Source: docs/spec/v3-api.md §2.10, one-store.md M12.
 
@@ -38,7 +39,7 @@ pub enum Requester {
     Anonymous,
     /// A member itself: it may do everything.
     Member,
-    /// A v2 client without a user name while auth is enabled.
+    /// A v2 client without a user name; see [`Auth::v2_anonymous`].
     Guest,
     /// A user.
     User {
@@ -53,6 +54,8 @@ pub enum Requester {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Auth {
     enabled: bool,
+    /// Whether auth is enabled, and v2 enabled it.
+    has_guests: bool,
     /// Starts at 1; see USER-1.
     revision: u64,
     /// Logins at earlier auth revisions are invalid. Set when auth is disabled.
@@ -73,6 +76,7 @@ impl Default for Auth {
     fn default() -> Self {
         Self {
             enabled: false,
+            has_guests: false,
             revision: 1,
             since: 0,
             seen_by_tree: false,
@@ -142,6 +146,13 @@ impl Auth {
         auth
     }
 
+    /// Marks imported users as enabled through v2, if they are enabled.
+    #[must_use]
+    pub fn with_guests(mut self) -> Self {
+        self.has_guests = self.enabled;
+        self
+    }
+
     /// Takes the users and roles of another store, and ends all logins.
     pub(crate) fn replace(&mut self, other: Self) {
         *self = Self::imported(other.enabled, self.revision + 1, other.roles, other.users);
@@ -155,6 +166,22 @@ impl Auth {
     /// Whether clients must authenticate.
     pub fn is_enabled(&self) -> bool {
         self.enabled
+    }
+
+    /// Whether auth is enabled, and v2 enabled it. Otherwise `guest` is an ordinary role.
+    pub fn has_guests(&self) -> bool {
+        self.has_guests
+    }
+
+    /// The requester of a v2 request without credentials (USER-3).
+    ///
+    /// Decided when the request arrives and not when its command is applied, so that the logs of
+    /// earlier builds, which always had guests, are replayed with the same results.
+    pub fn v2_anonymous(&self) -> Requester {
+        match self.has_guests {
+            true => Requester::Guest,
+            false => Requester::Anonymous,
+        }
     }
 
     /// The auth revision: 1 in a fresh store.
@@ -192,7 +219,8 @@ impl Auth {
 
     /// The contribution to [`crate::Store::digest`].
     pub(crate) fn digest(&self) -> u64 {
-        let head = (*self != Self::default()).then(|| digest_of(&self.head_row()));
+        // Without `has_guests`: a checkpoint of an earlier build lacks it, but its log does not.
+        let head = (*self != Self::default()).then(|| digest_of(&self.head_row(false)));
         self.digest.wrapping_add(head.unwrap_or(0))
     }
 

@@ -1,8 +1,8 @@
 //! Authenticates v2 requests and checks their permissions.
 //!
 //! HTTP Basic authentication names the user of a request, or else its client certificate. Without either, the client is
-//! a guest. Permissions are checked for the path as the client sent it, and for everything below it if the request is
-//! recursive.
+//! a guest if v2 has enabled authentication, and otherwise has no rights. Permissions are checked
+//! for the path as the client sent it, and for everything below it if the request is recursive.
 //!
 //! Source: docs/spec/v2-api.md §3.4, one-store.md M12.
 
@@ -61,7 +61,15 @@ pub(super) async fn requester(
         return Ok(Requester::Anonymous);
     }
     let Some(header) = header else {
-        return Ok(of_certificate(node, credentials).unwrap_or(Requester::Guest));
+        if let Some(user) = of_certificate(node, credentials) {
+            return Ok(user);
+        }
+        if !is_local {
+            // Authentication may have been enabled again since, through the other API.
+            let caught_up = node.read_index().await;
+            caught_up.map_err(IdentifyError::Unavailable)?;
+        }
+        return Ok(node.machine().store().auth().v2_anonymous());
     };
     let (name, password) = basic(header).ok_or(IdentifyError::Token)?;
     node.authenticate(&name, &password).await

@@ -82,11 +82,7 @@ pub(super) fn begin(
         position: Position::start_of(from),
         is_stream: params.stream || as_events,
         as_events,
-        requester: match by.requester {
-            // The client becomes a guest when authentication is enabled.
-            Requester::Anonymous => Requester::Guest,
-            requester => requester,
-        },
+        requester: by.requester,
         written: by.path.to_vec(),
         checked_rights,
         is_denied: false,
@@ -193,6 +189,9 @@ impl WatchBody {
         let version = store.auth().rights_version();
         if self.checked_rights != version {
             self.checked_rights = version;
+            if matches!(self.requester, Requester::Anonymous | Requester::Guest) {
+                self.requester = store.auth().v2_anonymous();
+            }
             let recursive = self.watch.recursive;
             if access::may_read(store, &self.requester, &self.written, recursive).is_err() {
                 self.is_denied = true;

@@ -176,6 +176,7 @@ impl Auth {
         if self.enabled {
             self.since = self.revision + 1;
         }
+        self.has_guests = false;
         core::mem::replace(&mut self.enabled, false)
     }
 

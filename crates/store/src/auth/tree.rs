@@ -164,7 +164,7 @@ impl Auth {
             let guest = Role::from([(range_of("/*"), everything)]);
             self.set_role(GUEST, Some(guest));
         }
-        self.enabled = true;
+        (self.enabled, self.has_guests) = (true, true);
         Ok(!has_guest)
     }
 
@@ -366,6 +366,33 @@ mod tests {
         assert_eq!(from_wire("/a", "/b").as_deref(), Some("/a*"));
         for (start, end) in [("/a", "/c"), ("/a", "\0"), ("/a*", "")] {
             assert_eq!(from_wire(start, end), None);
+        }
+    }
+
+    #[test]
+    fn user_3_guests_exist_only_if_v2_enabled_auth() {
+        use crate::auth::{Change, Requester};
+        let root = User::new(Some("hash".into()), [ROOT.into()]);
+        let imported = |is_enabled| {
+            let (roles, users) = ([(GUEST.into(), Role::new())], [(ROOT.into(), root.clone())]);
+            Auth::imported(is_enabled, 1, roles, users)
+        };
+        assert_eq!(imported(true).v2_anonymous(), Requester::Anonymous);
+        let mut auth = imported(false);
+        for (change, expected) in [
+            (Change::Enable, Requester::Anonymous),
+            (Change::Tree(Write::Disable), Requester::Anonymous),
+            (Change::Tree(Write::Enable), Requester::Guest),
+            (Change::Enable, Requester::Guest),
+            (Change::Disable, Requester::Anonymous),
+            (Change::Enable, Requester::Anonymous),
+        ] {
+            auth.change(change.clone()).unwrap();
+            assert_eq!(auth.v2_anonymous(), expected, "{change:?}");
+            let mut rows = Vec::new();
+            auth.encode(&mut rows);
+            let decoded = Auth::decode(&mut crate::codec::Read::new(rows.into()));
+            assert_eq!(decoded.unwrap(), auth, "{change:?}");
         }
     }
 }

@@ -251,7 +251,7 @@ impl Auth {
         if *self == Self::default() {
             return;
         }
-        out(&self.head_row());
+        out(&self.head_row(self.has_guests));
         for (name, role) in &self.roles {
             out(&role_row(name, role));
         }
@@ -279,9 +279,9 @@ impl Auth {
         Ok(auth)
     }
 
-    pub(super) fn head_row(&self) -> Vec<u8> {
+    pub(super) fn head_row(&self, has_guests: bool) -> Vec<u8> {
         let mut row = Vec::from([AUTH]);
-        row.bool(self.enabled);
+        row.u8(u8::from(self.enabled) + u8::from(has_guests));
         row.u64(self.revision);
         row.u64(self.since);
         row.bool(self.seen_by_tree);
@@ -291,7 +291,12 @@ impl Auth {
     /// Reads one of its rows, in their order.
     pub(crate) fn take_row(&mut self, kind: u8, read: &mut Read) -> Result<(), DecodeError> {
         if kind == AUTH {
-            self.enabled = read.bool()?;
+            (self.enabled, self.has_guests) = match read.u8()? {
+                0 => (false, false),
+                1 => (true, false),
+                2 => (true, true),
+                _ => return Err(DecodeError::Bad("state of auth")),
+            };
             self.revision = read.u64()?;
             if self.revision > crate::Revision::MAX_LOADED.get() {
                 return Err(DecodeError::Bad("auth revision"));
