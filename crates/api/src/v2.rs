@@ -86,6 +86,10 @@ pub(crate) fn fuzz(bytes: &[u8]) {
 /// Number of bytes of an unneeded body that are discarded. A larger one closes the connection.
 const MAX_UNNEEDED_BYTES: usize = 256 << 10;
 
+/// Maximum number of roles, patterns or URLs in one list of a request. Every member processes them
+/// under the state machine's lock.
+const MAX_LIST_ITEMS: usize = 1_000;
+
 /// The paths whose requests are traced, without the part that varies.
 const TRACED: [&str; 5] = [
     "/v2/keys",
@@ -308,6 +312,17 @@ async fn read_body(node: &Node, request: &mut Request<Body>) -> Result<Vec<u8>, 
     let arriving = ArrivingBytes::new(&node.metrics().network);
     let body = keys::read_body(body, node.config().max_request_bytes, arriving).await;
     body.map_err(V2Error::bad_request)
+}
+
+/// Refuses a list that has more than [`MAX_LIST_ITEMS`].
+fn check_list<T>(list: &[T]) -> Result<(), V2Error> {
+    if list.len() <= MAX_LIST_ITEMS {
+        return Ok(());
+    }
+    Err(V2Error::bad_request(format!(
+        "a list in the request has {} items: send at most {MAX_LIST_ITEMS} at once",
+        list.len()
+    )))
 }
 
 /// Returns the header with the cluster id.

@@ -4,6 +4,10 @@
 
 use super::path::unescape;
 
+/// Maximum number of parameters of a request, and of a media type. Each is compared with the others,
+/// or with all known names.
+const MAX_PARAMETERS: usize = 100;
+
 /// Names and values in order of precedence: first those of the body, then those of the query.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Form(Vec<(Vec<u8>, Vec<u8>)>);
@@ -17,6 +21,8 @@ pub(super) enum FormError {
     Semicolon,
     #[error("http: POST too large")]
     TooLarge,
+    #[error("too many parameters: send at most {MAX_PARAMETERS}")]
+    TooManyParameters,
     #[error("mime: {0}")]
     MediaType(&'static str),
     #[error("unexpected EOF")]
@@ -61,13 +67,16 @@ impl Form {
     /// Adds the pairs in `text`. Valid pairs are added even if others are not.
     ///
     /// # Errors
-    /// The first invalid escape, or a semicolon, which takes precedence.
+    /// The first invalid escape, or a semicolon, which takes precedence; too many parameters.
     pub(super) fn add(&mut self, text: &[u8]) -> Result<(), FormError> {
         let mut wrong = None;
         for pair in text
             .split(|&byte| byte == b'&')
             .filter(|pair| !pair.is_empty())
         {
+            if self.0.len() == MAX_PARAMETERS {
+                return Err(FormError::TooManyParameters);
+            }
             if pair.contains(&b';') {
                 wrong = Some(FormError::Semicolon);
                 continue;
@@ -127,6 +136,9 @@ fn parameters(text: &str) -> Result<(), &'static str> {
                 Err("invalid media parameter")
             };
         };
+        if names.len() == MAX_PARAMETERS {
+            return Err("too many media parameters");
+        }
         if names.contains(&name) {
             return Err("duplicate parameter name");
         }
@@ -223,5 +235,25 @@ mod tests {
         ] {
             assert!(!ok(bad), "{bad}");
         }
+    }
+
+    #[test]
+    fn the_number_of_parameters_is_limited() {
+        let list = |count, separator| {
+            String::from_iter((0..count).map(|number| format!("{separator}p{number}=1")))
+        };
+        assert_eq!(form(&list(MAX_PARAMETERS, '&')).1, Ok(()));
+        assert_eq!(
+            media_type(&format!("a/b{}", list(MAX_PARAMETERS, ';'))).1,
+            Ok(())
+        );
+        let (parsed, result) = form(&list(100 * MAX_PARAMETERS, '&'));
+        assert_eq!(result, Err(FormError::TooManyParameters));
+        assert_eq!(parsed.pairs().len(), MAX_PARAMETERS);
+        let (_, result) = media_type(&format!("a/b{}", list(100 * MAX_PARAMETERS, ';')));
+        assert_eq!(
+            result,
+            Err(FormError::MediaType("too many media parameters"))
+        );
     }
 }

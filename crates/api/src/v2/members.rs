@@ -14,7 +14,9 @@ use serde_json::error::Category;
 
 use super::access::{self, Credentials};
 use super::json::encode;
-use super::{V2Error, cluster_id, json_only, json_response, method_not_allowed, plain, read_body};
+use super::{
+    V2Error, check_list, cluster_id, json_only, json_response, method_not_allowed, plain, read_body,
+};
 use crate::version::{API_VERSION, CLUSTER_VERSION};
 use quorate_net::Url;
 use quorate_node::Node;
@@ -195,6 +197,7 @@ async fn peer_urls(node: &Node, request: &mut Request<Body>) -> Result<Vec<Url>,
     }
     let body = read_body(node, request).await?;
     let texts = json_urls(&body).map_err(V2Error::bad_request)?;
+    check_list(&texts)?;
     Url::parse_all(&texts).map_err(V2Error::bad_request)
 }
 

@@ -16,7 +16,7 @@ use serde_json::{Map, Value};
 
 use super::access::{self, Credentials};
 use super::json::encode;
-use super::{V2Error, json_only, json_response, method_not_allowed, read_body};
+use super::{V2Error, check_list, json_only, json_response, method_not_allowed, read_body};
 use quorate_node::Node;
 
 type UsersResult = Result<Response<Body>, V2Error>;
@@ -147,6 +147,9 @@ async fn put_user(
         asked.grant.unwrap_or_default(),
         asked.revoke.unwrap_or_default(),
     );
+    for list in [&roles, &grant, &revoke] {
+        check_list(list)?;
+    }
     let gives_roles = !roles.is_empty();
     if gives_roles && !(grant.is_empty() && revoke.is_empty()) {
         let text = "User JSON contains both roles and grant/revoke";
@@ -234,6 +237,10 @@ async fn put_role(
     let given = paths(asked.permissions);
     let permissions = patterns(given.clone());
     let (grant, revoke) = (patterns(paths(asked.grant)), patterns(paths(asked.revoke)));
+    for patterns in [&permissions, &grant, &revoke] {
+        check_list(&patterns.read)?;
+        check_list(&patterns.write)?;
+    }
     let (none, name) = (Patterns::default(), name.to_owned());
     if grant == none && revoke == none {
         let body = role_with(&name, &given) + "\n";

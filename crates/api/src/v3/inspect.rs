@@ -3,12 +3,15 @@
 //! Everything is read when it is requested; requests of clients only update counters of their own connection. Requires
 //! the user root, except for `Names`, `Usage`, `Writes` and `History`, which require read permission for their keys, and
 //! `Undo`, which requires write permission, too.
+//!
+//! Keys may be as long as a request, so work and responses are limited in bytes as well as in items.
 
 mod backups;
 mod history;
 mod largest;
 mod members;
 mod names;
+mod pace;
 mod prefixes;
 mod undo;
 
@@ -19,6 +22,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use prost::Message;
 use quorate_net::{CONNECTION, OpenConnection};
 use quorate_node::auth::Caller;
 use quorate_node::watch::{OpenWatch, Target};
@@ -36,6 +40,8 @@ use largest::Largest;
 /// Number of items in a response, and the most that a client can request.
 const LIMIT: usize = 1_000;
 const MAX_LIMIT: usize = 10_000;
+/// A list of names, groups or watches ends once it has this many bytes.
+const MAX_LIST_BYTES: usize = 2 << 20;
 
 impl Api {
     /// Executes a call of the Inspect service.
@@ -109,9 +115,11 @@ impl Api {
             let behind = latest.get() - read.get();
             furthest.add(behind, || self::watch(watch, read, behind));
         });
+        let (mut watches, _) = furthest.into_items();
+        truncate_list(&mut watches);
         WatchesResponse {
             header: Some(self.header(latest)),
-            watches: furthest.into_items().0,
+            watches,
             count,
         }
     }
@@ -128,6 +136,17 @@ fn limit(asked: i64, default: usize) -> usize {
         Ok(limit) if limit > 0 => limit.min(MAX_LIMIT),
         _ => default,
     }
+}
+
+/// Removes the items after the first [`MAX_LIST_BYTES`]. Returns whether there were any.
+fn truncate_list(items: &mut Vec<impl Message>) -> bool {
+    let (count, mut bytes) = (items.len(), 0);
+    items.retain(|item| {
+        let has_room = bytes < MAX_LIST_BYTES;
+        bytes += item.encoded_len();
+        has_room
+    });
+    items.len() < count
 }
 
 fn client(open: &OpenConnection, watches: i64) -> Client {

@@ -78,7 +78,7 @@ fn oversized(target: &Target) -> Result<String> {
         (value(40 << 20), 400, TOO_LARGE),
         (escaped(1_572_864), 400, TOO_LARGE),
         (escaped(1_500_000), 201, ""),
-        (pairs, 200, ""),
+        (pairs, 400, "too many parameters"),
         ("=".repeat(100_000), 400, NOT_A_FORM),
         ("%zz".repeat(100_000), 400, NOT_A_FORM),
         (format!("prevValue={}", "x".repeat(1_000_000)), 412, "\"errorCode\":101"),

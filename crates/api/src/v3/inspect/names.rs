@@ -11,8 +11,9 @@ use quorate_recipes::prefix_end;
 use quorate_store::{KeyRange, Requester, Store};
 use tonic::Status;
 
-use super::limit;
+use super::pace::Pace;
 use super::prefixes::Groups;
+use super::{MAX_LIST_BYTES, limit};
 use crate::v3::unary::framed;
 use crate::v3::{Api, status};
 
@@ -27,7 +28,7 @@ impl Api {
         requester: &Requester,
         request: NamesRequest,
     ) -> Result<Bytes, Status> {
-        let groups = Groups::new(request.prefix, request.delimiter, 1);
+        let groups = Groups::new(request.prefix, request.delimiter, 1)?;
         let mut rest = groups.range();
         self.permit(requester, |_, rights| rights.may_read(&rest))
             .await?;
@@ -39,14 +40,16 @@ impl Api {
             rest.start = request.from;
         }
         let wanted = limit(request.limit, LIMIT);
-        let (mut names, mut more) = (Vec::new(), true);
-        while more && names.len() < wanted {
+        let (mut names, mut more, mut bytes) = (Vec::new(), true, 0);
+        while more && names.len() < wanted && bytes < MAX_LIST_BYTES {
             long_read_turn().await;
+            let count = names.len();
             let machine = self.node.machine();
             if machine.store().is_incomplete() && !request.allow_incomplete {
                 return Err(status::unavailable(Unavailable::Incomplete));
             }
             more = add_names(machine.store(), &groups, &mut rest, wanted, &mut names);
+            bytes += names[count..].iter().map(Bytes::len).sum::<usize>();
         }
         Ok(framed(&NamesResponse {
             header: Some(self.header(self.revision())),
@@ -59,8 +62,8 @@ impl Api {
     }
 }
 
-/// Adds the next names of `rest`, until there are `wanted`, or [`PIECE`] keys were read. Returns whether more may be
-/// left, and sets the start of `rest` to them.
+/// Adds the next names of `rest`, until there are `wanted`, or [`PIECE`] keys or one step of a [`Pace`] were
+/// read. Returns whether more may be left, and sets the start of `rest` to them.
 fn add_names(
     store: &Store,
     groups: &Groups,
@@ -68,6 +71,7 @@ fn add_names(
     wanted: usize,
     names: &mut Vec<Bytes>,
 ) -> bool {
+    let mut pace = Pace::default();
     for _ in 0..PIECE {
         if names.len() == wanted {
             break;
@@ -76,6 +80,9 @@ fn add_names(
         let Some((key, version)) = next else {
             return false;
         };
+        if !pace.admit(key) {
+            break;
+        }
         let after = [key, &b"\0"[..]].concat();
         let name = groups.name(&after);
         let name = name.expect("the range has only this prefix");

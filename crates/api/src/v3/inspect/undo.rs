@@ -21,13 +21,14 @@ use tonic::{Code, Status};
 
 use super::history::version;
 use super::limit;
+use super::pace::Pace;
 use crate::v3::unary::framed;
 use crate::v3::{Api, encode, status};
 use scope::Scope;
 
 /// Number of keys in a response.
 const LIMIT: usize = 100;
-/// A response ends once it has this many bytes of values.
+/// A response ends once it has this many bytes of keys and values.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 /// Longest transaction, in bytes. Members also send each other batches of this length under load.
 const MAX_COMMAND_BYTES: usize = 16 << 20;
@@ -59,10 +60,13 @@ impl Api {
             return Err(status::not_for_learner());
         }
         self.linearize().await?;
+        let range = scope::range(&request);
+        self.permit(requester, |_, rights| {
+            range.as_ref().is_none_or(|range| rights.may_read(range))
+        })
+        .await?;
         let scope = Scope::new(&self.node, &request)?;
-        let keys = scope.changed_keys().await?;
-        self.permit(requester, |_, rights| scope.may_read(rights, &keys))
-            .await?;
+        let keys = scope.changed_keys(requester).await?;
         let differences = self.differences(&scope, &keys).await?;
         let body = Body::Txn(Box::new(txn(&differences)));
         self.permit(requester, |store, _| store.permit(requester, &body).is_ok())
@@ -96,7 +100,9 @@ impl Api {
     async fn differences(&self, scope: &Scope, keys: &[Key]) -> Result<Vec<Difference>, Status> {
         let (mut found, mut bytes) = (Vec::new(), HEADER_BYTES);
         let mut max_bytes = self.node.common_command_bytes();
+        let mut pace = Pace::default();
         for (at, key) in keys.iter().enumerate() {
+            pace.wait(key).await;
             if at % scope::PIECE == 0 {
                 long_read_turn().await;
             }
@@ -206,6 +212,7 @@ async fn shown(
         let describe = |store: &Store, values: &dyn Values| difference.describe(store, values);
         let described = scope.read(describe).await?;
         let versions = described.before.iter().chain(&described.now);
+        bytes += described.key.len();
         bytes += versions.map(|version| version.value.len()).sum::<usize>();
         shown.push(described);
         if bytes >= MAX_RESPONSE_BYTES {

@@ -4,16 +4,16 @@ use bytes::Bytes;
 use quorate_net::long_read_turn;
 use quorate_node::Node;
 use quorate_proto::inspect::UndoRequest;
-use quorate_store::auth::Rights;
 use quorate_store::command::{Blob, DeleteRange, Op, Put, Range};
 use quorate_store::tree::View;
 use quorate_store::{
-    FileVersion, Key, KeyKind, KeyRange, Position, ReadError, Refusal, Revision, Store, ValueError,
-    Values,
+    FileVersion, Key, KeyKind, KeyRange, Position, ReadError, Refusal, Requester, Revision, Store,
+    ValueError, Values,
 };
 use tonic::Status;
 
 use super::Difference;
+use crate::v3::inspect::pace::Pace;
 use crate::v3::listing::Pinned;
 use crate::v3::status;
 
@@ -35,8 +35,7 @@ pub(super) struct Scope {
 impl Scope {
     pub(super) fn new(node: &Node, request: &UndoRequest) -> Result<Self, Status> {
         let undone = Revision::from_wire(request.revision);
-        let (key, end) = (request.key.clone(), request.range_end.clone());
-        let range = (!key.is_empty()).then(|| KeyRange::from_parts(key, end));
+        let range = range(request);
         let before = match (undone, Revision::from_wire(request.to_revision)) {
             // Nothing was written before revision 2.
             (Some(undone), None) => undone.previous().max(Revision::FIRST),
@@ -69,14 +68,6 @@ impl Scope {
         })
     }
 
-    pub(super) fn may_read(&self, rights: &Rights, keys: &[Key]) -> bool {
-        let point = |key: &Key| KeyRange::point(Bytes::copy_from_slice(key));
-        match &self.range {
-            Some(range) => rights.may_read(range),
-            None => rights.is_root() || keys.iter().all(|key| rights.may_read(&point(key))),
-        }
-    }
-
     /// Reads the state, as long as the earlier revision is not compacted.
     pub(super) async fn read<T>(
         &self,
@@ -92,22 +83,29 @@ impl Scope {
         })
     }
 
-    /// The keys that may differ from their earlier state, in order.
-    pub(super) async fn changed_keys(&self) -> Result<Vec<Key>, Status> {
+    /// The keys that may differ from their earlier state, in order. Without a range, it ends at
+    /// the first key that `requester` may not read.
+    pub(super) async fn changed_keys(&self, requester: &Requester) -> Result<Vec<Key>, Status> {
         match (self.undone, &self.range) {
-            (Some(undone), _) => self.changed_by(undone).await,
+            (Some(undone), _) => self.changed_by(undone, requester).await,
             (None, Some(range)) => self.changed_in(range.clone()).await,
             (None, None) => unreachable!("`new` refuses this"),
         }
     }
 
-    async fn changed_by(&self, undone: Revision) -> Result<Vec<Key>, Status> {
+    async fn changed_by(
+        &self,
+        undone: Revision,
+        requester: &Requester,
+    ) -> Result<Vec<Key>, Status> {
         let (mut keys, mut at) = (Vec::new(), Position::start_of(undone));
         let is_wanted = |key: &Key| self.range.as_ref().is_none_or(|range| range.contains(key));
         loop {
             let changes = self.read(|store, _| {
                 let changes = store.changes_from(at).take(PIECE);
+                let mut pace = Pace::default();
                 let changes = changes.take_while(|change| change.revision == undone);
+                let changes = changes.take_while(|change| pace.admit(&change.key));
                 Ok(Vec::from_iter(changes.cloned()))
             });
             let changes = changes.await?;
@@ -118,9 +116,22 @@ impl Scope {
             at.sub = last.sub + 1;
             let files = changes.into_iter();
             let files = files.filter(|change| change.kind == KeyKind::File);
+            let count = keys.len();
             keys.extend(files.map(|change| change.key).filter(is_wanted));
+            if self.range.is_none() {
+                self.permit_read(requester, &keys[count..])?;
+            }
             long_read_turn().await;
         }
+    }
+
+    fn permit_read(&self, requester: &Requester, keys: &[Key]) -> Result<(), Status> {
+        let machine = self.pinned.node.machine();
+        let permitted = keys.iter().try_for_each(|key| {
+            let range = KeyRange::point(Bytes::copy_from_slice(key));
+            machine.store().permit_read(requester, &range)
+        });
+        permitted.map_err(status::refused)
     }
 
     async fn changed_in(&self, mut rest: KeyRange) -> Result<Vec<Key>, Status> {
@@ -128,7 +139,9 @@ impl Scope {
         loop {
             let piece = self.read(|store, _| {
                 let (mut changed, mut last) = (Vec::new(), None);
-                for (key, before) in store.visit(&rest, self.pinned.revision).take(PIECE) {
+                let mut pace = Pace::default();
+                let piece = store.visit(&rest, self.pinned.revision).take(PIECE);
+                for (key, before) in piece.take_while(|(key, _)| pace.admit(key)) {
                     let now = store.file_at(key, self.now);
                     let written = |version: Option<&FileVersion>| version.map(|one| one.revision);
                     if written(before) != written(now) {
@@ -203,6 +216,12 @@ impl Scope {
             expires_with_directory(self.pinned.revision) && !expires_with_directory(self.now);
         is_permanent.then(|| "its directory had a TTL of API v2".to_owned())
     }
+}
+
+/// The range that a request names, if any.
+pub(super) fn range(request: &UndoRequest) -> Option<KeyRange> {
+    let (key, end) = (request.key.clone(), request.range_end.clone());
+    (!key.is_empty()).then(|| KeyRange::from_parts(key, end))
 }
 
 /// The operation that writes an earlier version again.
