@@ -2,19 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use quorate_net::{ListenUrl, Url};
+use quorate_net::Url;
 use tracing::Level;
 
 /// What a port serves, and which web pages and host names may use it.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The URLs of the port.
-    pub listen_urls: Vec<ListenUrl>,
     /// All URLs at which clients and other members reach this member.
     pub advertise_urls: Vec<Url>,
     /// Allowed origins of web pages.
     pub cors: AllowList,
-    /// Allowed host names of HTTP requests. If empty, they depend on the address of the port.
+    /// Allowed host names of HTTP requests. If empty, they depend on the address of the listener.
     pub host_whitelist: AllowList,
     /// Whether `/v2` is served.
     pub enable_v2: bool,
@@ -30,7 +28,6 @@ impl Default for Config {
     /// Serves all APIs, but only to loopback host names and to web pages of the same origin.
     fn default() -> Self {
         Self {
-            listen_urls: Vec::new(),
             advertise_urls: Vec::new(),
             cors: AllowList::Only(BTreeSet::new()),
             host_whitelist: AllowList::Only(BTreeSet::new()),

@@ -6,9 +6,9 @@
 //! CONSOLE-1: pages of other origins cannot call anything, whatever `--cors` allows: a browser adds its client
 //! certificate to their requests, too.
 //! CONSOLE-2: unless [`Console::Write`] is configured, only [`READS`] are called.
-//! CONSOLE-3: all other calls are logged before they are executed, without values and passwords.
+//! CONSOLE-3: all other calls are logged with their outcome, without values and passwords.
+//! CONSOLE-4: a request that a proxy has forwarded is not from this machine.
 
-mod audit;
 mod files;
 
 use std::net::IpAddr;
@@ -19,34 +19,11 @@ use axum::http::{HeaderValue, Method, Request, Response, StatusCode};
 use axum::response::IntoResponse;
 use quorate_net::CONNECTION;
 use quorate_net::tls::ClientCertificate;
-use quorate_node::Node;
 
+use crate::audit::{AuditEntry, Outcome, Source};
 use crate::gateway::{CallOptions, Gateway};
+use crate::origin::READS;
 use crate::{Console, origin, v2};
-
-/// Calls that change nothing. A login only creates a token.
-const READS: &[&str] = &[
-    "/v3/kv/range",
-    "/v3/watch",
-    "/v3/lease/timetolive",
-    "/v3/lease/leases",
-    "/v3/cluster/member/list",
-    "/v3/maintenance/status",
-    "/v3/maintenance/snapshot",
-    "/v3/inspect/members",
-    "/v3/inspect/clients",
-    "/v3/inspect/watches",
-    "/v3/inspect/names",
-    "/v3/inspect/usage",
-    "/v3/inspect/writes",
-    "/v3/inspect/history",
-    "/v3/auth/status",
-    "/v3/auth/authenticate",
-    "/v3/auth/user/get",
-    "/v3/auth/user/list",
-    "/v3/auth/role/get",
-    "/v3/auth/role/list",
-];
 
 /// Has the value of [`access`] in all responses, so that open pages notice when a restart has changed it.
 const ACCESS: HeaderName = HeaderName::from_static("quorate-console");
@@ -84,7 +61,6 @@ pub(crate) fn takes(console: Console, request: &Request<Body>) -> bool {
 
 /// Answers a request to one of the console's paths.
 pub(crate) async fn answer(
-    node: &Node,
     console: Console,
     gateway: &Gateway,
     mut request: Request<Body>,
@@ -94,9 +70,12 @@ pub(crate) async fn answer(
         refusal(console, client_ip(), &request),
         path.strip_prefix("/ui"),
     ) {
-        (Some((status, why)), _) => v2::plain(status, why),
+        (Some((status, reason)), Some(call)) if call.starts_with("/v3/") => {
+            refuse_call(call, status, reason)
+        }
+        (Some((status, reason)), _) => v2::plain(status, reason),
         (None, Some(call)) if call.starts_with("/v3/") => {
-            self::call(node, console, gateway, call, &mut request).await
+            self::call(console, gateway, call, &mut request).await
         }
         (None, Some(file)) if file.starts_with('/') => {
             files::respond(&file[1..], access(console), request.headers())
@@ -105,6 +84,7 @@ pub(crate) async fn answer(
         // Not permanent: without the console, `/` is not found.
         (None, None) => redirect(StatusCode::TEMPORARY_REDIRECT),
     };
+    v2::discard_unneeded(&mut request, &mut response).await;
     let access = HeaderValue::from_static(access(console));
     response.headers_mut().insert(ACCESS, access);
     for (name, value) in HEADERS {
@@ -141,9 +121,10 @@ fn refusal(
             StatusCode::NOT_FOUND,
             "the console is disabled: start this member with --console=read or --console=write\n",
         )),
-        Console::ReadLocally if !client.is_some_and(|client| client.is_loopback()) => Some((
+        Console::ReadLocally if !is_local(client, request) => Some((
             StatusCode::FORBIDDEN,
-            "only clients on this member's machine may use the console: \
+            "only clients on this member's machine may use the console, \
+             at localhost and without a proxy: \
              start the member with --console=read or --console=write to serve all clients\n",
         )),
         _ if is_foreign => Some((
@@ -154,6 +135,22 @@ fn refusal(
     }
 }
 
+/// Whether a request comes from this machine (CONSOLE-4). Any other host name than a loopback one was
+/// passed on by a proxy, or belongs to an attacker's page.
+fn is_local(client: Option<IpAddr>, request: &Request<Body>) -> bool {
+    client.is_some_and(|client| client.is_loopback())
+        && origin::is_loopback(origin::without_port(origin::host(request)))
+        && !origin::is_forwarded(request)
+}
+
+/// Logs a call that the console does not pass on, and returns its response.
+fn refuse_call(path: &str, status: StatusCode, reason: &'static str) -> Response<Body> {
+    let mut entry = AuditEntry::new(Source::ConsoleRead, "ConsoleCall");
+    entry.describe(format_args!("{path}"));
+    entry.finish(Outcome::Refused(reason.trim_end()));
+    v2::plain(status, reason)
+}
+
 /// The address of the client whose connection this task serves.
 fn client_ip() -> Option<IpAddr> {
     CONNECTION
@@ -162,7 +159,6 @@ fn client_ip() -> Option<IpAddr> {
 }
 
 async fn call(
-    node: &Node,
     console: Console,
     gateway: &Gateway,
     path: &str,
@@ -171,17 +167,17 @@ async fn call(
     let certificate = request.extensions().get::<ClientCertificate>().cloned();
     let is_read = READS.contains(&path);
     if !is_read && console != Console::Write {
-        let why =
+        let reason =
             "the console only reads: start this member with --console=write to allow changes\n";
-        return v2::plain(StatusCode::FORBIDDEN, why);
+        return refuse_call(path, StatusCode::FORBIDDEN, reason);
     }
-    let observe = match is_read {
-        true => None,
-        false => Some(audit::log(node, path, request.headers(), certificate.as_ref()).await),
+    let source = match is_read {
+        true => Source::ConsoleRead,
+        false => Source::ConsoleChange,
     };
     let options = CallOptions {
         certificate,
-        observe,
+        source,
     };
     gateway.answer(path.as_bytes(), request, &options).await
 }
@@ -241,5 +237,32 @@ mod tests {
         let link = [("sec-fetch-site", "cross-site")];
         assert_eq!(refused(file, &link), None);
         assert_eq!(refused(call, &link), Some(403));
+    }
+
+    #[test]
+    fn console_4_a_forwarded_request_is_not_local() {
+        for name in [
+            "forwarded",
+            "x-forwarded-for",
+            "x-forwarded-proto",
+            "x-real-ip",
+            "via",
+        ] {
+            let refused = |console| refused(console, "127.0.0.1", "/ui/", &[(name, "a")]);
+            assert_eq!(refused(Console::ReadLocally), Some(403), "{name}");
+            assert_eq!(refused(Console::Read), None, "{name}");
+        }
+        let client = Some(IpAddr::from([127, 0, 0, 1]));
+        for (host, version) in [
+            ("db.example", axum::http::Version::HTTP_11),
+            ("localhost", axum::http::Version::HTTP_10),
+        ] {
+            let request = Request::get("/ui/").header("host", host).version(version);
+            let request = request.header("connection", "close");
+            assert!(
+                !is_local(client, &request.body(Body::empty()).unwrap()),
+                "{host}"
+            );
+        }
     }
 }

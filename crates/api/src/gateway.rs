@@ -9,12 +9,12 @@
 mod call;
 mod decode;
 mod long;
+mod requests;
 mod scalar;
 mod scan;
 
 use std::collections::HashMap;
 use std::convert::Infallible;
-use std::fmt::Display;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -23,21 +23,18 @@ use axum::http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use axum::http::{HeaderMap, Method, Request, Response, StatusCode};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
-use http_body_util::BodyExt;
-use hyper::body::Frame;
 #[cfg(fuzzing)]
 use prost::Message;
-use prost_reflect::{
-    DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions,
-};
+use prost_reflect::{DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use crate::v3::{Api, PREFIX_BYTES, framed};
+use crate::audit::Source;
+use crate::v3::{Api, DESCRIPTOR_POOL, caller};
 use call::Replies;
-use quorate_net::body::next_frame;
 use quorate_net::tls::ClientCertificate;
-use quorate_node::Unavailable;
+use requests::Requests;
+#[cfg(fuzzing)]
 use scan::{Next, Reader};
 
 /// Path, service and method of each call.
@@ -108,14 +105,14 @@ const ROUTES: &[(&str, &str, &str)] = &[
     ("/v3/inspect/undo", "Inspect", "Undo"),
     ("/v3/inspect/backups", "Inspect", "Backups"),
 ];
-/// Maximum length of a request's JSON, as a multiple of the maximum message size. Base64 alone adds a third.
-const JSON_FACTOR: usize = 4;
 /// Limits of a range response that is converted at once, in keys and bytes. That takes about 1 ms.
 const MAX_UNSPLIT_RANGE: (usize, usize) = (512, 128 << 10);
 const METADATA: &str = "grpc-metadata-";
 
-fn method(pool: &DescriptorPool, service: &str, name: &str) -> MethodDescriptor {
-    let found = pool.services().find(|found| found.name() == service);
+fn method(service: &str, name: &str) -> MethodDescriptor {
+    let found = DESCRIPTOR_POOL
+        .services()
+        .find(|found| found.name() == service);
     let method = found.and_then(|found| found.methods().find(|method| method.name() == name));
     method.expect("a method of our own .proto files")
 }
@@ -124,11 +121,8 @@ fn method(pool: &DescriptorPool, service: &str, name: &str) -> MethodDescriptor 
 /// valid message for the services.
 #[cfg(fuzzing)]
 pub(crate) fn fuzz(pick: u8, piece: u8, text: &[u8]) {
-    static POOL: std::sync::LazyLock<DescriptorPool> = std::sync::LazyLock::new(|| {
-        DescriptorPool::decode(quorate_proto::DESCRIPTORS).expect("descriptors")
-    });
     let (_, service, name) = ROUTES[usize::from(pick) % ROUTES.len()];
-    let method = method(&POOL, service, name);
+    let method = method(service, name);
     let mut reader = Reader::default();
     let mut pieces = text.chunks(usize::from(piece).max(1));
     let mut ended = false;
@@ -149,16 +143,21 @@ pub(crate) fn fuzz(pick: u8, piece: u8, text: &[u8]) {
     }
 }
 
-/// Receives a request before it is executed.
-pub(crate) type Observer = Box<dyn Fn(&DynamicMessage) + Send + Sync>;
-
-/// What a caller within this process adds to a call. Calls to `/v3/` use the default.
-#[derive(Default)]
+/// What a caller within this process adds to a call.
 pub(crate) struct CallOptions {
     /// Identifies the user if there is no token. Ignored for `/v3/`, as in etcd.
     pub(crate) certificate: Option<ClientCertificate>,
-    /// Calls with several requests are refused if there is one.
-    pub(crate) observe: Option<Observer>,
+    pub(crate) source: Source,
+}
+
+impl Default for CallOptions {
+    /// The options of calls to `/v3/`.
+    fn default() -> Self {
+        Self {
+            certificate: None,
+            source: Source::Gateway,
+        }
+    }
 }
 
 /// The gateway in front of a member's services.
@@ -170,10 +169,8 @@ pub(crate) struct Gateway {
 impl Gateway {
     /// Serves the calls of `api` that have a path.
     pub(crate) fn new(api: Api) -> Self {
-        let pool = DescriptorPool::decode(quorate_proto::DESCRIPTORS)
-            .expect("the build wrote these descriptors");
         let routes = ROUTES.iter();
-        let routes = routes.map(|(path, service, name)| (*path, method(&pool, service, name)));
+        let routes = routes.map(|(path, service, name)| (*path, method(service, name)));
         Self {
             routes: routes.collect(),
             api: api.with_unsplit_range_limits(MAX_UNSPLIT_RANGE.0, MAX_UNSPLIT_RANGE.1),
@@ -199,9 +196,10 @@ impl Gateway {
         if *request.method() != Method::POST {
             return refused(&Status::unimplemented("Method Not Allowed"));
         }
-        let answer = match (method.is_server_streaming(), &options.observe) {
-            (true, None) => self.stream(method, request, options).await,
-            (true, Some(_)) => Err(Status::unimplemented("streams cannot be observed")),
+        let is_change = options.source == Source::ConsoleChange;
+        let answer = match (method.is_server_streaming(), is_change) {
+            (true, false) => self.stream(method, request, options).await,
+            (true, true) => Err(Status::unimplemented("streams cannot be logged")),
             (false, _) => self.unary(method, request, options).await,
         };
         answer.unwrap_or_else(|status| refused(&status))
@@ -214,11 +212,7 @@ impl Gateway {
         options: &CallOptions,
     ) -> Result<Response<Body>, Status> {
         let deadline = deadline(request.headers())?;
-        let message = self.single(method, request).await?;
-        if let Some(observe) = &options.observe {
-            let message = DynamicMessage::decode(method.input(), &message[PREFIX_BYTES..]);
-            observe(&message.expect("it was encoded just now"));
-        }
+        let message = self.single(method, request, options).await?;
         let mut replies = self
             .open(method, request.headers(), options, message.into(), deadline)
             .await?;
@@ -241,9 +235,9 @@ impl Gateway {
     ) -> Result<Response<Body>, Status> {
         let deadline = deadline(request.headers())?;
         let body = if method.is_client_streaming() {
-            Body::from_stream(self.requests(method, request).into_stream())
+            Body::from_stream(self.requests(method, request, options).into_stream())
         } else {
-            self.single(method, request).await?.into()
+            self.single(method, request, options).await?.into()
         };
         let opened = self.open(method, request.headers(), options, body, deadline);
         let opened = opened.await;
@@ -279,8 +273,7 @@ impl Gateway {
         body: Body,
         deadline: Option<Instant>,
     ) -> Result<Replies, Status> {
-        let service = method.parent_service().full_name();
-        let path = format!("/{service}/{}", method.name());
+        let path = requests::grpc_path(method);
         let mut request = Request::new(body);
         *request.method_mut() = Method::POST;
         *request.uri_mut() = path.parse().expect("a method's path is a URI");
@@ -288,105 +281,35 @@ impl Gateway {
         if let Some(certificate) = &options.certificate {
             request.extensions_mut().insert(certificate.clone());
         }
-        Replies::open(&self.api, request, deadline).await
+        let api = self.api.with_source(options.source);
+        Replies::open(&api, request, deadline).await
     }
 
-    fn requests(&self, method: &MethodDescriptor, request: &mut Request<Body>) -> Requests {
-        Requests {
-            body: std::mem::take(request.body_mut()),
-            reader: Reader::default(),
-            has_ended: false,
-            of: method.input(),
-            limit: self.api.receive_bytes().saturating_mul(JSON_FACTOR),
-        }
+    /// Takes the body of a request.
+    fn requests(
+        &self,
+        method: &MethodDescriptor,
+        request: &mut Request<Body>,
+        options: &CallOptions,
+    ) -> Requests {
+        let metadata = metadata(request.headers());
+        let header = |name: &str| metadata.get(name).map(HeaderValue::as_bytes);
+        let caller = caller(header, options.certificate.as_ref());
+        let api = self.api.with_source(options.source);
+        Requests::new(api, method, caller, std::mem::take(request.body_mut()))
     }
 
-    /// The single message of a request, framed for gRPC. As in etcd, text after the first value is ignored, but a
-    /// request that did not arrive completely is not executed.
+    /// The single message of a request, framed for gRPC.
     async fn single(
         &self,
         method: &MethodDescriptor,
         request: &mut Request<Body>,
+        options: &CallOptions,
     ) -> Result<Bytes, Status> {
-        let mut requests = self.requests(method, request);
-        let mut arriving = self.api.arriving();
-        let message = loop {
-            // An empty body is the empty message.
-            match requests.next()? {
-                Next::Value(message) => break message,
-                Next::End => break framed(&()),
-                Next::More => {}
-            }
-            let frame = next_frame(&mut requests.body).await;
-            if !arriving.grow(requests.push(frame)?) {
-                let why = Unavailable::TooManyRequests.to_string();
-                return Err(Status::resource_exhausted(why));
-            }
-        };
-        while let Some(frame) = next_frame(&mut requests.body).await {
-            frame.map_err(|error| Status::cancelled(error.to_string()))?;
-        }
-        Ok(message)
-    }
-}
-
-/// The messages in the body of a request.
-struct Requests {
-    body: Body,
-    reader: Reader,
-    has_ended: bool,
-    of: MessageDescriptor,
-    /// Maximum length of a message's JSON text, in bytes.
-    limit: usize,
-}
-
-impl Requests {
-    /// Returns the next message, framed for gRPC, if it has arrived.
-    fn next(&mut self) -> Result<Next, Status> {
-        let next = self.reader.next(self.has_ended);
-        match next.map_err(Status::invalid_argument)? {
-            Next::Value(text) => {
-                let message = decode::message(&text, self.of.clone())?;
-                Ok(Next::Value(framed(&message)))
-            }
-            other => Ok(other),
-        }
-    }
-
-    /// Adds a frame of the body, or records that the body has ended. Returns the frame's length in bytes.
-    fn push<E: Display>(
-        &mut self,
-        frame: Option<Result<Frame<Bytes>, E>>,
-    ) -> Result<usize, Status> {
-        let Some(frame) = frame else {
-            self.has_ended = true;
-            return Ok(0);
-        };
-        let frame = frame.map_err(|error| Status::cancelled(error.to_string()))?;
-        let piece = frame.into_data().unwrap_or_default();
-        self.reader.push(&piece);
-        let (len, limit) = (self.reader.len(), self.limit);
-        if len > limit {
-            let why = format!("grpc: received message larger than max ({len} vs. {limit})");
-            return Err(Status::resource_exhausted(why));
-        }
-        Ok(piece.len())
-    }
-
-    /// Returns the messages as they arrive. An invalid one ends the call with an error, after the replies to earlier
-    /// ones.
-    fn into_stream(self) -> impl Stream<Item = Result<Bytes, Status>> + Send {
-        stream::try_unfold(self, |mut requests| async move {
-            loop {
-                match requests.next()? {
-                    Next::Value(message) => return Ok(Some((message, requests))),
-                    Next::End => return Ok(None),
-                    Next::More => {}
-                }
-                let frame = requests.body.frame().await;
-                requests.push(frame)?;
-            }
-        })
+        let mut requests = self.requests(method, request, options);
+        let message = requests.single().await;
+        *request.body_mut() = requests.into_unwanted_body();
+        message
     }
 }
 

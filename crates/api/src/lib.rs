@@ -5,6 +5,7 @@
 
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
+mod audit;
 mod config;
 mod console;
 pub mod date;

@@ -4,6 +4,11 @@
 //! make the page's own host name resolve to this machine (DNS rebinding), but its requests still have that name as
 //! `Host`. Other clients send no `Origin`, so only their `Host` is checked.
 //!
+//! A listener on a public address accepts any `Host`, since it cannot know all names of its machine.
+//!
+//! ORIGIN-1: a browser changes nothing for a page of another origin, or under a host name that an
+//!     attacker could own, unless `--cors` or `--host-whitelist` allows it.
+//!
 //! The host of gRPC requests is not checked: browsers use HTTP/2 only with TLS, and gRPC clients put arbitrary names
 //! into `:authority`.
 
@@ -11,10 +16,35 @@ use std::net::IpAddr;
 
 use axum::body::Body;
 use axum::http::header::{self, HeaderMap, HeaderValue};
-use axum::http::{Request, StatusCode};
+use axum::http::{Method, Request, StatusCode, Version};
 
 use crate::{AllowList, Config};
+use quorate_net::CONNECTION;
 use quorate_net::tls::Secured;
+
+/// Calls of the gateway that change nothing. A login only creates a token.
+pub(crate) const READS: &[&str] = &[
+    "/v3/kv/range",
+    "/v3/watch",
+    "/v3/lease/timetolive",
+    "/v3/lease/leases",
+    "/v3/cluster/member/list",
+    "/v3/maintenance/status",
+    "/v3/maintenance/snapshot",
+    "/v3/inspect/members",
+    "/v3/inspect/clients",
+    "/v3/inspect/watches",
+    "/v3/inspect/names",
+    "/v3/inspect/usage",
+    "/v3/inspect/writes",
+    "/v3/inspect/history",
+    "/v3/auth/status",
+    "/v3/auth/authenticate",
+    "/v3/auth/user/get",
+    "/v3/auth/user/list",
+    "/v3/auth/role/get",
+    "/v3/auth/role/list",
+];
 
 /// Checks a request. Returns the value of `Access-Control-Allow-Origin` if `--cors` allows the page to read the
 /// response.
@@ -33,20 +63,82 @@ pub(crate) fn check(
                     add it to --host-whitelist\n";
         return Err((StatusCode::MISDIRECTED_REQUEST, text));
     }
-    let Some(origin) = request.headers().get(header::ORIGIN) else {
-        return Ok(None);
+    let headers = request.headers();
+    let is_foreign = match headers.get(header::ORIGIN) {
+        Some(_) if config.cors == AllowList::All => return Ok(Some(HeaderValue::from_static("*"))),
+        Some(origin) if config.cors.allows(origin.to_str().unwrap_or_default()) => {
+            return Ok(Some(origin.clone()));
+        }
+        Some(_) => is_foreign(request),
+        // Old browsers send forms without an `Origin`.
+        None => !only_reads(request) && is_foreign_without_origin(headers, host),
     };
-    let name = origin.to_str().unwrap_or_default();
-    if config.cors == AllowList::All {
-        return Ok(Some(HeaderValue::from_static("*")));
-    } else if config.cors.allows(name) {
-        return Ok(Some(origin.clone()));
+    if is_foreign {
+        let text = "web pages of other origins may not use this server: add the origin to --cors\n";
+        return Err((StatusCode::FORBIDDEN, text));
     }
-    if is_same_host(name, host) {
-        return Ok(None);
+    let is_from_page = PAGE_HEADERS.iter().any(|name| headers.contains_key(*name));
+    if is_from_page && !is_secured && !only_reads(request) && !is_own_host(config, host) {
+        let text = "web pages may change nothing under a host name that this member does not \
+                    know: add it to --host-whitelist, or add the page's origin to --cors\n";
+        return Err((StatusCode::FORBIDDEN, text));
     }
-    let text = "web pages of other origins may not use this server: add the origin to --cors\n";
-    Err((StatusCode::FORBIDDEN, text))
+    Ok(None)
+}
+
+/// Headers that only browsers send. A request that could change something has at least one.
+pub(crate) const PAGE_HEADERS: [&str; 3] = ["origin", "referer", "sec-fetch-site"];
+
+/// Whether a request cannot change anything. `GET /new` can, and is checked by [`may_be_link`].
+fn only_reads(request: &Request<Body>) -> bool {
+    let path = request.uri().path();
+    let call = path.strip_prefix("/ui").unwrap_or(path);
+    matches!(
+        *request.method(),
+        Method::GET | Method::HEAD | Method::OPTIONS
+    ) || READS.contains(&call.replacen("/v3beta/", "/v3/", 1).as_str())
+}
+
+fn is_foreign_without_origin(headers: &HeaderMap, host: &str) -> bool {
+    let is_own = |referer: &HeaderValue| {
+        let site = referer.to_str().unwrap_or_default().split('/').nth(2);
+        site.is_some_and(|site| site.eq_ignore_ascii_case(host))
+    };
+    is_cross_origin(headers) || !headers.get(header::REFERER).is_none_or(is_own)
+}
+
+/// Whether a page may have caused a GET request, for example with an image. Browsers report the
+/// cause only to `https` and loopback URLs, so any other request of a browser counts.
+pub(crate) fn may_be_link(headers: &HeaderMap) -> bool {
+    if let Some(site) = headers.get("sec-fetch-site") {
+        return site != "none";
+    }
+    let begins = |name, prefix: &str| {
+        let value = headers.get(name).map(HeaderValue::as_bytes);
+        value.is_some_and(|value| value.starts_with(prefix.as_bytes()))
+    };
+    headers.contains_key(header::REFERER)
+        || begins(header::USER_AGENT, "Mozilla/")
+        || begins(header::ACCEPT, "image/")
+        || begins(header::ACCEPT, "text/html")
+        // A script can replace the headers above, but cannot remove this one.
+        || headers.contains_key(header::ACCEPT_LANGUAGE)
+}
+
+/// Whether a proxy has forwarded a request. With its default settings, nginx adds no header, but it
+/// sends `Connection: close` over HTTP/1.0, which browsers do not.
+pub(crate) fn is_forwarded(request: &Request<Body>) -> bool {
+    let is_of_proxy = |name: &str| {
+        name == "via"
+            || name.contains("forwarded")
+            || name.ends_with("-ip")
+            || name.starts_with("x-envoy-")
+    };
+    let mut names = request.headers().keys();
+    let connection = request.headers().get(header::CONNECTION);
+    let is_nginx =
+        request.version() == Version::HTTP_10 && connection.is_some_and(|value| value == "close");
+    is_nginx || names.any(|name| is_of_proxy(name.as_str()))
 }
 
 /// Returns the host to which a request was sent, with its port.
@@ -57,25 +149,39 @@ pub(crate) fn host(request: &Request<Body>) -> &str {
     in_url.or_else(header).unwrap_or_default()
 }
 
-/// Whether requests to `host` are allowed. Advertised names and loopback addresses are safe, because an attacker's page
-/// cannot have them as its host.
+/// Whether the listener of this task's connection accepts requests to `host`.
 pub(crate) fn is_host_allowed(config: &Config, host: &str) -> bool {
     let AllowList::Only(names) = &config.host_whitelist else {
         return true;
     };
-    let without_port = host
-        .rsplit_once(':')
-        .filter(|(_, port)| !port.ends_with(']'));
-    let host = without_port.map_or(host, |(name, _)| name);
-    if config.host_whitelist.allows(host.trim_matches(['[', ']']))
-        || (config.advertise_urls.iter()).any(|url| url.host.eq_ignore_ascii_case(host))
-    {
-        return true;
-    }
-    match (config.listen_urls.iter()).all(|url| url.address.ip().is_loopback()) {
-        true => host.is_empty() || is_loopback(host),
-        false => names.is_empty(),
-    }
+    let name = without_port(host);
+    // Requests within this process have no connection.
+    let is_local = CONNECTION.try_with(|connection| connection.has_loopback_listener);
+    is_configured(config, name)
+        || match is_local.unwrap_or(true) {
+            true => name.is_empty() || is_loopback(name),
+            false => names.is_empty(),
+        }
+}
+
+/// Whether an attacker's page cannot have `host`: DNS rebinding needs a name that the attacker owns.
+fn is_own_host(config: &Config, host: &str) -> bool {
+    let name = without_port(host);
+    let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+    is_address || is_loopback(name) || is_configured(config, name)
+}
+
+/// Whether a host name is advertised, or listed in `--host-whitelist`.
+fn is_configured(config: &Config, name: &str) -> bool {
+    config.host_whitelist.allows(name.trim_matches(['[', ']']))
+        || (config.advertise_urls.iter()).any(|url| url.host.eq_ignore_ascii_case(name))
+}
+
+/// Removes the port from a host, if it has one.
+pub(crate) fn without_port(host: &str) -> &str {
+    let parts = host.rsplit_once(':');
+    let parts = parts.filter(|(_, port)| !port.ends_with(']'));
+    parts.map_or(host, |(name, _)| name)
 }
 
 /// Whether a host is a loopback name or address; IPv6 in brackets.

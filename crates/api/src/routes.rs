@@ -73,7 +73,7 @@ impl Routes {
         let (node, config) = (&self.node, &self.config);
         let gateway = self.gateway.as_ref();
         if let Some(gateway) = gateway.filter(|_| console::takes(config.console, &request)) {
-            return console::answer(node, config.console, gateway, request).await;
+            return console::answer(config.console, gateway, request).await;
         }
         let gateway = gateway.filter(|_| config.enable_grpc_gateway);
         let Some(span) = v2::trace(node, &request) else {
@@ -146,7 +146,7 @@ impl Handler for Routes {
             match admitted {
                 Ok(()) => {
                     let message = ready(Ok(message));
-                    routes.v3.call(method, caller, span, message).await
+                    routes.v3.call(method, &caller, span, message).await
                 }
                 Err(status) => CallResponse::Http(status.into_http()),
             }

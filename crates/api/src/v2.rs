@@ -39,6 +39,7 @@ use axum::http::header::{self, HeaderName, HeaderValue};
 use axum::http::{Method, Request, Response, StatusCode, Uri};
 use axum::response::IntoResponse;
 use bytes::Bytes;
+use hyper::body::Body as _;
 
 use crate::Config;
 use crate::gateway::{CallOptions, Gateway};
@@ -127,16 +128,25 @@ pub(crate) async fn handle_with(
     let Ok(path) = path::unescape(request.uri().path().as_bytes(), false) else {
         return bad_request();
     };
-    let response = if request.method() == Method::OPTIONS {
+    let mut response = if request.method() == Method::OPTIONS {
         Response::new(Body::empty())
     } else {
         dispatch(&node, config, gateway, &path, &mut request).await
     };
-    // A client that waits for `100 Continue` is not asked for an unneeded body.
-    if !request.headers().contains_key(header::EXPECT) {
+    discard_unneeded(&mut request, &mut response).await;
+    response
+}
+
+/// Discards the part of a request's body that its response did not need, or else announces that the
+/// connection closes.
+pub(crate) async fn discard_unneeded(request: &mut Request<Body>, response: &mut Response<Body>) {
+    if request.body().size_hint().lower() > MAX_UNNEEDED_BYTES as u64 {
+        let close = HeaderValue::from_static("close");
+        response.headers_mut().insert(header::CONNECTION, close);
+    } else if !request.headers().contains_key(header::EXPECT) {
+        // A client that waits for `100 Continue` is not asked for an unneeded body.
         discard(request.body_mut(), MAX_UNNEEDED_BYTES).await;
     }
-    response
 }
 
 async fn dispatch(

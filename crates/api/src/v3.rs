@@ -8,6 +8,7 @@
 
 mod access;
 mod admission;
+mod audit;
 mod cluster;
 mod encode;
 mod hash;
@@ -32,14 +33,16 @@ mod unary;
 mod users;
 mod watch;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use prost_reflect::DescriptorPool;
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_store::{Body, Outcome, Reply, Requester, Revision};
 use tokio::sync::Semaphore;
 use tonic::Status;
 
+use crate::audit::Source;
 use quorate_node::{Node, Unavailable};
 
 pub(crate) use maintenance::EMPTY_BYTES;
@@ -47,10 +50,17 @@ pub(crate) use service::caller;
 pub(crate) use unary::{PREFIX_BYTES, framed};
 pub(crate) use watch::CHUNK_BYTES as WATCH_CHUNK_BYTES;
 
+/// The descriptors of all services and messages.
+pub(crate) static DESCRIPTOR_POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
+    DescriptorPool::decode(quorate_proto::DESCRIPTORS).expect("the build wrote these descriptors")
+});
+
 /// Implements all v3 services.
 #[derive(Clone)]
 pub struct Api {
     node: Node,
+    /// How the calls have reached this member, for the log.
+    source: Source,
     /// Maximum request size, in bytes.
     receive_bytes: usize,
     lease_ids: Arc<lease::Ids>,

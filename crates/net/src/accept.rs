@@ -37,7 +37,7 @@ pub async fn accept<H: Handler>(
             Ok((stream, from, permit)) => {
                 let (served, scheme) = (port.clone(), listener.scheme());
                 let stopping = stopping.clone();
-                let open = Registered::new(&port, from);
+                let open = Registered::new(&port, &listener, from);
                 let connection = open.connection.clone();
                 let serve = async move |stream| {
                     served
@@ -72,11 +72,11 @@ struct Registered {
 }
 
 impl Registered {
-    fn new<H>(port: &Port<H>, from: SocketAddr) -> Self {
+    fn new<H>(port: &Port<H>, listener: &Listener, from: SocketAddr) -> Self {
         let counters = port.counters.clone();
         let connection = match port.role {
-            Role::Client => counters.connections.add(from),
-            Role::Peer | Role::Metrics => OpenConnection::new(0, from),
+            Role::Client => counters.connections.add(from, listener.is_loopback),
+            Role::Peer | Role::Metrics => OpenConnection::new(0, from, listener.is_loopback),
         };
         Self {
             connection,

@@ -1,5 +1,9 @@
 //! Limits on request bodies while they arrive: the time between two pieces, and the memory for all bodies.
+//!
+//! ARRIVING-1: a buffer grows with the bytes that have arrived, never by an announced length, and
+//!     these bytes count against [`MAX_ARRIVING_BYTES`] until the request is complete.
 
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +19,16 @@ use crate::Counters;
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum total size of all incomplete bodies, in bytes.
 pub const MAX_ARRIVING_BYTES: u64 = 256 << 20;
+/// A body of up to this many bytes is never refused: it needs less memory than its stream does, and
+/// lease keepalives must continue while long requests use up the limit.
+const ALWAYS_ACCEPTED_BYTES: u64 = 1 << 10;
+/// The sender of a longer message must be logged in before it is read, if authentication is enabled.
+pub const MAX_ANONYMOUS_BYTES: usize = 16 << 10;
+
+/// All incomplete bodies together would exceed [`MAX_ARRIVING_BYTES`].
+#[derive(Debug, thiserror::Error)]
+#[error("too many requests")]
+pub struct OverBudget;
 
 /// Why the next piece of a body was not received.
 #[derive(Debug, thiserror::Error)]
@@ -22,9 +36,25 @@ pub enum BodyError {
     /// The client paused for too long.
     #[error("the rest of the request did not arrive within {} seconds", PAUSE_TIMEOUT.as_secs())]
     TimedOut,
+    /// See [`OverBudget`].
+    #[error("{}", OverBudget)]
+    OverBudget,
     /// The connection broke, or the body is malformed.
     #[error("{0}")]
     Broken(BoxError),
+}
+
+impl BodyError {
+    /// Classifies the error of a body.
+    pub fn new(error: impl Into<BoxError>) -> Self {
+        let error = error.into();
+        let first: &(dyn Error + 'static) = &*error;
+        let mut causes = std::iter::successors(Some(first), |&cause| cause.source());
+        match causes.any(|cause| cause.is::<OverBudget>()) {
+            true => Self::OverBudget,
+            false => Self::Broken(error),
+        }
+    }
 }
 
 /// The next frame of a body, if it arrives in time; `None` at the end.
@@ -41,7 +71,7 @@ where
             Err(_) => return Some(Err(BodyError::TimedOut)),
         },
     };
-    frame.map(|frame| frame.map_err(|error| BodyError::Broken(error.into())))
+    frame.map(|frame| frame.map_err(BodyError::new))
 }
 
 /// The bytes of an incomplete body, counted until this is dropped.
@@ -59,22 +89,40 @@ impl ArrivingBytes {
         }
     }
 
-    /// Counts more bytes. Returns false if all bodies together would exceed [`MAX_ARRIVING_BYTES`].
-    pub fn grow(&mut self, bytes: usize) -> bool {
-        let bytes = bytes as u64;
-        if self.counters.arriving_bytes.get().saturating_add(bytes) > MAX_ARRIVING_BYTES {
-            self.counters.requests_refused.increment();
-            return false;
+    /// Sets the number of bytes that are buffered for the body.
+    ///
+    /// # Errors
+    /// [`OverBudget`], only if the number grows. It is then unchanged.
+    pub fn set(&mut self, bytes: usize) -> Result<(), OverBudget> {
+        let (bytes, total) = (bytes as u64, &self.counters.arriving_bytes);
+        if bytes > self.bytes {
+            let growth = bytes - self.bytes;
+            let is_over = total.get().saturating_add(growth) > MAX_ARRIVING_BYTES;
+            if is_over && bytes > ALWAYS_ACCEPTED_BYTES {
+                self.counters.requests_refused.increment();
+                return Err(OverBudget);
+            }
+            total.add(growth);
+        } else {
+            self.shrink(bytes as usize);
         }
-        self.bytes += bytes;
-        self.counters.arriving_bytes.add(bytes);
-        true
+        self.bytes = bytes;
+        Ok(())
+    }
+
+    /// Lowers the number of buffered bytes to at most `bytes`.
+    pub fn shrink(&mut self, bytes: usize) {
+        let freed = self.bytes.saturating_sub(bytes as u64);
+        if freed > 0 {
+            self.bytes -= freed;
+            self.counters.arriving_bytes.take(freed);
+        }
     }
 }
 
 impl Drop for ArrivingBytes {
     fn drop(&mut self) {
-        self.counters.arriving_bytes.take(self.bytes);
+        self.shrink(0);
     }
 }
 
@@ -86,11 +134,16 @@ mod tests {
     fn bodies_together_hold_no_more_than_the_bound() {
         let counters = Arc::<Counters>::default();
         let mut first = ArrivingBytes::new(&counters);
-        assert!(first.grow(MAX_ARRIVING_BYTES as usize - 5));
+        first.set(MAX_ARRIVING_BYTES as usize - 5_000).unwrap();
         let mut second = ArrivingBytes::new(&counters);
-        assert!(!second.grow(6));
-        assert!(second.grow(5));
-        drop(first);
-        assert_eq!(counters.arriving_bytes.get(), 5);
+        assert!(second.set(5_001).is_err());
+        assert!(second.set(100 * MAX_ARRIVING_BYTES as usize).is_err());
+        second.set(5_000).unwrap();
+        let mut small = ArrivingBytes::new(&counters);
+        small.set(ALWAYS_ACCEPTED_BYTES as usize).unwrap();
+        assert!(small.set(ALWAYS_ACCEPTED_BYTES as usize + 1).is_err());
+        second.set(4_000).unwrap();
+        drop((first, small));
+        assert_eq!(counters.arriving_bytes.get(), 4_000);
     }
 }

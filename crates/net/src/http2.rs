@@ -347,7 +347,7 @@ impl<H: Handler> Serving<H> {
         let (sender, body) = if ended {
             (None, Body::empty())
         } else {
-            let (sender, body) = body::channel();
+            let (sender, body) = body::channel(&self.port.counters);
             (Some(sender), Body::new(body))
         };
         let (port, is_grpc) = (self.port.clone(), is_grpc(head));

@@ -35,6 +35,8 @@ pub struct Listener {
     socket: Socket,
     /// One URL, or one of each scheme.
     urls: Vec<Url>,
+    /// Whether only this machine can connect.
+    pub(crate) is_loopback: bool,
 }
 
 enum Socket {
@@ -75,8 +77,11 @@ impl Listener {
             url.port = socket.local_addr()?.port();
             Socket::Tcp(socket)
         };
-        let urls = vec![url];
-        Ok(Self { socket, urls })
+        Ok(Self {
+            socket,
+            urls: vec![url],
+            is_loopback: wanted.address.ip().to_canonical().is_loopback(),
+        })
     }
 
     /// The URLs of this socket, with the port that the system chose.

@@ -41,6 +41,8 @@ pub struct OpenConnection {
     pub id: u64,
     /// A connection to a Unix socket has port 0.
     pub address: SocketAddr,
+    /// Whether its listener is on a loopback address or a Unix socket.
+    pub has_loopback_listener: bool,
     /// When it was accepted.
     pub since: SystemTime,
     /// Bytes of the protocol, without TLS.
@@ -61,10 +63,11 @@ pub struct OpenConnection {
 
 impl OpenConnection {
     /// A connection that is not among [`OpenConnections`].
-    pub(crate) fn new(id: u64, address: SocketAddr) -> Arc<Self> {
+    pub(crate) fn new(id: u64, address: SocketAddr, has_loopback_listener: bool) -> Arc<Self> {
         Arc::new(Self {
             id,
             address,
+            has_loopback_listener,
             since: SystemTime::now(),
             received_bytes: Counter::default(),
             sent_bytes: Counter::default(),
@@ -99,10 +102,14 @@ impl OpenConnection {
 
 impl OpenConnections {
     /// Adds a connection of a client. [`Self::remove`] must follow.
-    pub(crate) fn add(&self, address: SocketAddr) -> Arc<OpenConnection> {
+    pub(crate) fn add(
+        &self,
+        address: SocketAddr,
+        has_loopback_listener: bool,
+    ) -> Arc<OpenConnection> {
         let mut state = self.state();
         state.last_id += 1;
-        let connection = OpenConnection::new(state.last_id, address);
+        let connection = OpenConnection::new(state.last_id, address, has_loopback_listener);
         state.open.insert(connection.id, connection.clone());
         connection
     }

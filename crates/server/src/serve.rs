@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorate_api::{Routes, accept, v3};
 use quorate_net::limits::Role;
 use quorate_net::tls::{Tls, TlsError};
-use quorate_net::{ClientThreads, ListenError, ListenUrl, Listener, Port, Scheme};
+use quorate_net::{ClientThreads, ListenError, Listener, Port, Scheme};
 use quorate_node::{ForceError, MemberDir, Node, OpenError, Running};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -116,8 +116,8 @@ async fn serve(
     let node = running.node.clone();
     let mut ports = Ports::new(&node, config, threads);
     // Other members must reach this one before there can be a leader.
-    ports.listen(Role::Peer, &config.listen_peer_urls, peers);
-    ports.listen(Role::Metrics, &config.listen_metrics_urls, metrics);
+    ports.listen(Role::Peer, peers);
+    ports.listen(Role::Metrics, metrics);
     let halted = {
         let mut publishing = pin!(publish(config, &running));
         let mut is_published = false;
@@ -138,7 +138,7 @@ async fn serve(
                 let console = console_url(config);
                 tracing::info!(console, "ready to serve client requests");
                 clients.iter().for_each(log_client_urls);
-                ports.listen(Role::Client, &config.listen_client_urls, clients);
+                ports.listen(Role::Client, clients);
                 systemd::notify_ready();
                 ready(&node);
                 loop {
@@ -258,10 +258,9 @@ impl<'a> Ports<'a> {
         }
     }
 
-    fn listen(&mut self, role: Role, urls: &[ListenUrl], listeners: Vec<Listener>) {
+    fn listen(&mut self, role: Role, listeners: Vec<Listener>) {
         let (node, config) = (&self.node, self.config);
         let api = quorate_api::Config {
-            listen_urls: urls.to_vec(),
             advertise_urls: [
                 &config.member.advertise_client_urls[..],
                 &config.member.advertise_peer_urls,

@@ -76,7 +76,12 @@ impl Reader {
 
     fn value(&mut self) -> Next {
         let len = std::mem::take(&mut self.examined);
-        Next::Value(self.received.split_to(len).freeze())
+        let value = self.received.split_to(len).freeze();
+        if self.received.len() <= len {
+            // Otherwise an idle stream would keep the memory of its longest value.
+            self.received = BytesMut::from(&self.received[..]);
+        }
+        Next::Value(value)
     }
 }
 

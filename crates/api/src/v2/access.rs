@@ -17,6 +17,7 @@ use quorate_store::tree::Event;
 use quorate_store::{KeyRange, Requester, Store, tree};
 
 use super::{V2Error, users};
+use crate::audit::{AuditEntry, Outcome, Source};
 use quorate_net::tls::ClientCertificate;
 use quorate_node::IdentifyError;
 use quorate_node::{Node, Unavailable};
@@ -40,12 +41,36 @@ impl Credentials {
     }
 }
 
-/// Authenticates a request. `is_local` means that the request accepts stale data, so this member need not know the
-/// latest users.
+/// The outcome of a failed login in the log.
+const LOGIN_FAILED: &str = "invalid user name or password";
+
+/// Authenticates a request, and logs a failure. `is_local` means that the request accepts stale
+/// data, so this member need not know the latest users.
 ///
 /// # Errors
 /// [`IdentifyError::Token`] if the credentials are wrong.
 pub(super) async fn requester(
+    node: &Node,
+    credentials: &Credentials,
+    is_local: bool,
+) -> Result<Requester, IdentifyError> {
+    let requester = identify(node, credentials, is_local).await;
+    if let Err(IdentifyError::Token) = requester {
+        login_entry("Authenticate", credentials).finish(Outcome::Refused(LOGIN_FAILED));
+    }
+    requester
+}
+
+/// Starts a log entry with the user that the client claims to be.
+fn login_entry(call: &'static str, credentials: &Credentials) -> AuditEntry {
+    let mut entry = AuditEntry::new(Source::V2, call);
+    if let Some((name, _)) = credentials.authorization.as_deref().and_then(basic) {
+        entry.set_claimed_user(&name);
+    }
+    entry
+}
+
+async fn identify(
     node: &Node,
     credentials: &Credentials,
     is_local: bool,
@@ -107,18 +132,89 @@ pub(super) async fn root(
     node: &Node,
     credentials: Credentials,
 ) -> Result<Requester, Response<Body>> {
-    let unavailable = |why| V2Error(503, format!("etcdserver: {why}")).into_response(node);
-    let requester = match requester(node, &credentials, false).await {
-        Ok(requester) => requester,
-        Err(IdentifyError::Token) => return Err(users::insufficient()),
-        Err(IdentifyError::Unavailable(why)) => return Err(unavailable(why)),
-    };
+    let requester = requester(node, &credentials, false).await;
+    let root = check_root(node, requester).await;
+    root.map_err(|error| error.into_response(node))
+}
+
+/// Like [`root`], for a change that is logged. The caller finishes the entry with [`finish`].
+///
+/// # Errors
+/// The response for other users, which is logged.
+pub(super) async fn root_change(
+    node: &Node,
+    credentials: Credentials,
+    call: &'static str,
+    target: &str,
+) -> Result<(Requester, AuditEntry), Response<Body>> {
+    let mut entry = login_entry(call, &credentials);
+    if !target.is_empty() {
+        entry.describe(format_args!("name={target:?}"));
+    }
+    let requester = identify(node, &credentials, false).await;
+    if let Ok(requester) = &requester {
+        entry.set_requester(requester, false);
+    }
+    match check_root(node, requester).await {
+        Ok(root) => {
+            entry.set_requester(&root, true);
+            Ok((root, entry))
+        }
+        Err(error) => {
+            entry.finish(Outcome::Refused(&error.to_string()));
+            Err(error.into_response(node))
+        }
+    }
+}
+
+/// Logs the result of a change, and returns its response.
+pub(super) fn finish(
+    node: &Node,
+    entry: AuditEntry,
+    result: Result<Response<Body>, V2Error>,
+) -> Response<Body> {
+    entry.finish(match &result {
+        Ok(_) => Outcome::Done,
+        Err(V2Error(500.., text)) => Outcome::Unknown(text),
+        Err(V2Error(_, text)) => Outcome::Refused(text),
+    });
+    result.unwrap_or_else(|error| error.into_response(node))
+}
+
+/// Why a client may not act as root.
+#[derive(Debug, thiserror::Error)]
+enum RootError {
+    #[error("{LOGIN_FAILED}")]
+    Login,
+    #[error("permission denied")]
+    Denied,
+    #[error("etcdserver: {0}")]
+    Unavailable(Unavailable),
+}
+
+impl RootError {
+    fn into_response(self, node: &Node) -> Response<Body> {
+        match self {
+            Self::Login | Self::Denied => users::insufficient(),
+            Self::Unavailable(_) => V2Error(503, self.to_string()).into_response(node),
+        }
+    }
+}
+
+async fn check_root(
+    node: &Node,
+    requester: Result<Requester, IdentifyError>,
+) -> Result<Requester, RootError> {
+    let requester = requester.map_err(|error| match error {
+        IdentifyError::Token => RootError::Login,
+        IdentifyError::Unavailable(reason) => RootError::Unavailable(reason),
+    })?;
     let judged = node.permits(|store| {
         let is_root = store.auth().rights(&requester)?.is_root();
         is_root.then_some(()).ok_or(Refusal::Denied)
     });
-    let permitted = judged.await.map_err(unavailable)?;
-    permitted.map_err(|_| users::insufficient())?;
+    let permitted = judged.await.map_err(RootError::Unavailable)?;
+    permitted.map_err(|_| RootError::Denied)?;
     Ok(requester)
 }
 

@@ -13,6 +13,7 @@ use tracing::Level;
 use super::access::Credentials;
 use super::stats::raft_state;
 use super::{access, json, json_only, method_not_allowed};
+use crate::audit::Outcome;
 use quorate_net::limits::max_open_files;
 use quorate_node::Node;
 
@@ -51,19 +52,30 @@ pub(super) async fn log_level(
     if request.method() != Method::PUT {
         return method_not_allowed("PUT");
     }
-    if let Err(refused) = access::root(node, Credentials::of(request)).await {
-        return refused;
-    }
+    let root = access::root_change(node, Credentials::of(request), "SetLogLevel", "").await;
+    let mut entry = match root {
+        Ok((_, entry)) => entry,
+        Err(response) => return response,
+    };
     let body = std::mem::take(request.body_mut());
     let body = Limited::new(body, MAX_BODY_BYTES).collect().await;
-    let Some(asked) = body.ok().and_then(|body| asked(&body.to_bytes())) else {
-        return refusal("Invalid json body");
+    let name = body.ok().and_then(|body| asked(&body.to_bytes()));
+    let parsed = match name {
+        Some(name) => level(&name).ok_or_else(|| format!("Invalid log level {name}")),
+        None => Err("Invalid json body".to_owned()),
     };
-    let Some(level) = level(&asked) else {
-        return refusal(&format!("Invalid log level {asked}"));
+    let level = match parsed {
+        Ok(level) => level,
+        Err(message) => {
+            entry.finish(Outcome::Refused(&message));
+            return refusal(&message);
+        }
     };
+    entry.describe(format_args!("level={level}"));
+    // Neither the old level nor the new one may hide this line.
+    set_level(level.max(Level::INFO));
+    entry.finish(Outcome::Done);
     set_level(level);
-    tracing::info!(level = asked, "changed the log level");
     StatusCode::NO_CONTENT.into_response()
 }
 

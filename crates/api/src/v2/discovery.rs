@@ -18,7 +18,8 @@ use super::access::Credentials;
 use super::form::Form;
 use super::keys::KeysRequest;
 use super::{keys, method_not_allowed, plain};
-use crate::origin::{host, is_cross_origin, is_loopback};
+use crate::origin::{host, is_cross_origin, is_loopback, may_be_link};
+use quorate_net::body::MAX_ANONYMOUS_BYTES;
 use quorate_net::{Scheme, Url};
 use quorate_node::Node;
 use quorate_node::random;
@@ -47,11 +48,12 @@ pub(super) async fn new(node: &Node, request: &mut Request<Body>) -> Response<Bo
     if !matches!(*request.method(), Method::GET | Method::POST) {
         return method_not_allowed("GET,POST");
     }
-    if is_cross_origin(request.headers()) {
-        let text = "web pages of other sites cannot create tokens: open this URL directly\n";
+    let is_link = request.method() == Method::GET && may_be_link(request.headers());
+    if is_link || is_cross_origin(request.headers()) {
+        let text = "web pages cannot create tokens: request this URL with curl\n";
         return plain(StatusCode::FORBIDDEN, text);
     }
-    let form = keys::read_form(node, request).await;
+    let form = keys::read_form(node, request, MAX_ANONYMOUS_BYTES as u64).await;
     let size = match form
         .map_err(|wrong| format!("{wrong}\n"))
         .and_then(|form| size(&form))

@@ -9,6 +9,7 @@ use axum::body::Body;
 use axum::http::header::{self, HeaderValue};
 use axum::http::{Method, Request, Response, StatusCode};
 use bytes::Bytes;
+use hyper::body::Body as _;
 use quorate_store::auth::Rights;
 use quorate_store::command::{Blob, Body as Command};
 use quorate_store::tree::{self, Condition, Event, Op, Path, View, Write};
@@ -21,7 +22,7 @@ use super::form::{Form, FormError, media_type};
 use super::listing::{self, Listing};
 use super::params::{self, Params};
 use super::{discard, method_not_allowed, render, watch};
-use quorate_net::body::{ArrivingBytes, BodyError, next_frame};
+use quorate_net::body::{ArrivingBytes, BodyError, MAX_ANONYMOUS_BYTES, next_frame};
 use quorate_net::long_read_turn;
 use quorate_node::IdentifyError;
 use quorate_node::metrics::WriteKind;
@@ -44,14 +45,48 @@ pub(super) async fn handle(node: &Node, key: &[u8], request: &mut Request<Body>)
     ) {
         return method_not_allowed("HEAD,GET,PUT,POST,DELETE");
     }
+    let credentials = Credentials::of(request);
+    let length = request.body().size_hint().upper();
+    let may_be_long = length.is_none_or(|length| length > MAX_ANONYMOUS_BYTES as u64);
+    if may_be_long
+        && !matches!(method, Method::HEAD | Method::GET)
+        && let Err(error) = admit_long(node, &credentials, key).await
+    {
+        node.metrics().tree.received(method.as_str());
+        return failure(node, &method, &error).into_response(node);
+    }
+    let limit = node.config().max_request_bytes * ESCAPED_BYTES + FORM_SLACK_BYTES;
     let asked = KeysRequest {
         method,
         key: key.to_vec(),
-        credentials: Credentials::of(request),
+        credentials,
         event_source: EventSource::of(request.headers()),
-        form: read_form(node, request).await,
+        form: read_form(node, request, limit).await,
     };
     answer(node, asked).await.into_response(node)
+}
+
+/// Checks that the client may write `key`, before a long body is read.
+async fn admit_long(node: &Node, credentials: &Credentials, key: &[u8]) -> Result<(), Error> {
+    if !node.identities().is_enabled() {
+        return Ok(());
+    }
+    let requester = identify(node, credentials, false).await?;
+    let permitted = access::may_write(node, &requester, key, false).await;
+    let permitted = permitted.map_err(unavailable)?;
+    permitted.map_err(|_| Error::unauthorized())
+}
+
+async fn identify(
+    node: &Node,
+    credentials: &Credentials,
+    is_local: bool,
+) -> Result<Requester, Error> {
+    let requester = access::requester(node, credentials, is_local).await;
+    requester.map_err(|error| match error {
+        IdentifyError::Token => Error::unauthorized(),
+        IdentifyError::Unavailable(reason) => unavailable(reason),
+    })
 }
 
 /// A request, independent of how it was received.
@@ -122,17 +157,20 @@ pub(super) async fn answer(node: &Node, request: KeysRequest) -> KeysResponse {
     if !matches!(method, Method::GET | Method::HEAD) {
         node.report_if_slow(method.as_str(), began.elapsed());
     }
-    response.unwrap_or_else(|error| {
-        let (status, _) = error.code.status_and_message();
-        counts.failed(method.as_str(), status);
-        KeysResponse {
-            status: StatusCode::from_u16(status).expect("a constant of `Code`"),
-            kind: JSON,
-            index: error.index,
-            raft: None,
-            body: Content::Whole(error.body()),
-        }
-    })
+    response.unwrap_or_else(|error| failure(node, &method, &error))
+}
+
+/// Counts a failed request, and returns its response.
+fn failure(node: &Node, method: &Method, error: &Error) -> KeysResponse {
+    let (status, _) = error.code.status_and_message();
+    node.metrics().tree.failed(method.as_str(), status);
+    KeysResponse {
+        status: StatusCode::from_u16(status).expect("a constant of `Code`"),
+        kind: JSON,
+        index: error.index,
+        raft: None,
+        body: Content::Whole(error.body()),
+    }
 }
 
 async fn perform(node: &Node, request: KeysRequest) -> Result<KeysResponse, Error> {
@@ -140,11 +178,7 @@ async fn perform(node: &Node, request: KeysRequest) -> Result<KeysResponse, Erro
     let form = request.form.map_err(Error::invalid_form)?;
     let params = Params::parse(form, method)?;
     let is_local = matches!(*method, Method::GET | Method::HEAD) && !params.quorum;
-    let requester = access::requester(node, &request.credentials, is_local).await;
-    let requester = requester.map_err(|why| match why {
-        IdentifyError::Token => Error::unauthorized(),
-        IdentifyError::Unavailable(why) => unavailable(why),
-    })?;
+    let requester = identify(node, &request.credentials, is_local).await?;
     let by = Client {
         requester,
         path: key,
@@ -186,13 +220,16 @@ impl Client<'_> {
     }
 }
 
-/// Reads the parameters of a request from its body and its query.
-pub(super) async fn read_form(node: &Node, request: &mut Request<Body>) -> Result<Form, FormError> {
+/// Reads the parameters of a request from its body, of at most `limit` bytes, and its query.
+pub(super) async fn read_form(
+    node: &Node,
+    request: &mut Request<Body>,
+    limit: u64,
+) -> Result<Form, FormError> {
     let kind = request.headers().get(header::CONTENT_TYPE);
     let kind = BodyKind::of(request.method(), kind.map(HeaderValue::as_bytes))?;
     let mut text = Vec::new();
     if kind != BodyKind::Unread {
-        let limit = node.config().max_request_bytes * ESCAPED_BYTES + FORM_SLACK_BYTES;
         let body = std::mem::take(request.body_mut());
         text = read_body(body, limit, ArrivingBytes::new(&node.metrics().network)).await?;
     }
@@ -261,13 +298,15 @@ pub(super) async fn read_body(
         let piece = match frame {
             Ok(frame) => frame.into_data().unwrap_or_default(),
             Err(late @ BodyError::TimedOut) => return Err(FormError::Late(late.to_string())),
+            Err(BodyError::OverBudget) => return Err(FormError::TooMany),
             Err(BodyError::Broken(_)) => return Err(FormError::CutShort),
         };
         if (text.len() + piece.len()) as u64 > limit {
+            drop((text, arriving));
             discard(&mut body, MAX_DISCARDED_BYTES).await;
             return Err(FormError::TooLarge);
         }
-        if !arriving.grow(piece.len()) {
+        if arriving.set(text.len() + piece.len()).is_err() {
             return Err(FormError::TooMany);
         }
         text.extend_from_slice(&piece);

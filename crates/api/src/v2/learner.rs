@@ -12,6 +12,7 @@ use quorate_store::{Refusal, Requester, Store};
 
 use super::members::peer_members;
 use super::plain;
+use crate::audit::{AuditEntry, Outcome, Source};
 use quorate_node::{Node, member_id};
 
 /// Path of the request on a peer port. The response is that of `GET /members`, or the reason for a refusal.
@@ -39,23 +40,41 @@ pub(super) async fn add(node: &Node, headers: &HeaderMap) -> Response<Body> {
             members.any(|member| member.peer_urls == texts),
         )
     };
-    if !is_permitted {
-        let text = "the cluster was not created with this token\n";
-        return plain(StatusCode::FORBIDDEN, text);
-    }
-    if exists {
+    if is_permitted && exists {
         return peer_members(node, &Method::GET);
     }
-    let (id, change) = (Node::new_member_id(), node.addition(&urls, true));
+    let mut entry = AuditEntry::new(Source::Peer, "MemberAdd");
+    entry.set_requester(&Requester::Anonymous, is_permitted);
+    entry.describe(format_args!("peerURLs={texts:?}"));
+    let added = match is_permitted {
+        true => propose(node, &urls).await,
+        false => {
+            let reason = "the cluster was not created with this token";
+            Err((StatusCode::FORBIDDEN, reason.to_owned()))
+        }
+    };
+    entry.finish(match &added {
+        Ok(()) => Outcome::Done,
+        Err((StatusCode::SERVICE_UNAVAILABLE, reason)) => Outcome::Unknown(reason),
+        Err((_, reason)) => Outcome::Refused(reason),
+    });
+    match added {
+        Ok(()) => peer_members(node, &Method::GET),
+        Err((status, reason)) => plain(status, reason + "\n"),
+    }
+}
+
+async fn propose(node: &Node, urls: &[Url]) -> Result<(), (StatusCode, String)> {
+    let (id, change) = (Node::new_member_id(), node.addition(urls, true));
     let added = node.propose(&Requester::Anonymous, Command::Member { id, change });
     match added.await.map(|outcome| outcome.result) {
-        Ok(Ok(_)) => peer_members(node, &Method::GET),
+        Ok(Ok(_)) => Ok(()),
         Ok(Err(Refusal::Auth(_))) => {
-            let text = "users are enabled, so only root can add members\n";
-            plain(StatusCode::FORBIDDEN, text)
+            let reason = "users are enabled, so only root can add members";
+            Err((StatusCode::FORBIDDEN, reason.to_owned()))
         }
-        Ok(Err(refusal)) => plain(StatusCode::CONFLICT, format!("{refusal}\n")),
-        Err(why) => plain(StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
+        Ok(Err(refusal)) => Err((StatusCode::CONFLICT, refusal.to_string())),
+        Err(error) => Err((StatusCode::SERVICE_UNAVAILABLE, error.to_string())),
     }
 }
 

@@ -17,6 +17,7 @@ use super::json::encode;
 use super::{
     V2Error, check_list, cluster_id, json_only, json_response, method_not_allowed, plain, read_body,
 };
+use crate::audit::AuditEntry;
 use crate::version::{API_VERSION, CLUSTER_VERSION};
 use quorate_net::Url;
 use quorate_node::Node;
@@ -98,10 +99,7 @@ pub(super) async fn members(
     let answer = match (&method, name) {
         (&Method::GET, name) => get(node, name),
         (&Method::POST, _) | (&Method::PUT | &Method::DELETE, Some(_)) => {
-            match access::root(node, Credentials::of(request)).await {
-                Ok(root) => change(node, &root, name.unwrap_or_default(), request).await,
-                Err(refused) => return refused,
-            }
+            return audited_change(node, name.unwrap_or_default(), request).await;
         }
         (&Method::PUT | &Method::DELETE, None) => {
             // etcd sends no `Allow` header here.
@@ -128,12 +126,30 @@ fn get(node: &Node, name: Option<&[u8]>) -> Result<Response<Body>, V2Error> {
     Ok(json_response(node, StatusCode::OK, body))
 }
 
+/// Runs [`change`] if the client is root, and logs it.
+async fn audited_change(node: &Node, name: &[u8], request: &mut Request<Body>) -> Response<Body> {
+    let call = match *request.method() {
+        Method::POST => "MemberAdd",
+        Method::PUT => "MemberUpdate",
+        _ => "MemberRemove",
+    };
+    let (credentials, id) = (Credentials::of(request), String::from_utf8_lossy(name));
+    match access::root_change(node, credentials, call, &id).await {
+        Ok((root, mut entry)) => {
+            let result = change(node, &root, name, request, &mut entry).await;
+            access::finish(node, entry, result)
+        }
+        Err(response) => response,
+    }
+}
+
 /// Adds a member, or updates or removes the one with the id `name`. As in etcd, the errors have few details.
 async fn change(
     node: &Node,
     requester: &Requester,
     name: &[u8],
     request: &mut Request<Body>,
+    entry: &mut AuditEntry,
 ) -> Result<Response<Body>, V2Error> {
     let (id, change, added) = match *request.method() {
         Method::POST => {
@@ -155,6 +171,9 @@ async fn change(
         }
         _ => (parse_id(name)?, MemberChange::Remove, None),
     };
+    if let MemberChange::Add { peer_urls, .. } | MemberChange::Update { peer_urls } = &change {
+        entry.describe(format_args!("peerURLs={peer_urls:?}"));
+    }
     let is_removal = change == MemberChange::Remove;
     let changed = node.change_members(requester, id, change).await;
     let changed = changed.map_err(V2Error::not_changed)?;

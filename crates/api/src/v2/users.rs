@@ -17,6 +17,7 @@ use serde_json::{Map, Value};
 use super::access::{self, Credentials};
 use super::json::encode;
 use super::{V2Error, check_list, json_only, json_response, method_not_allowed, read_body};
+use crate::audit::AuditEntry;
 use quorate_node::Node;
 
 type UsersResult = Result<Response<Body>, V2Error>;
@@ -49,24 +50,44 @@ pub(super) async fn handle(
         let text = format!("{{\"enabled\":{enabled}}}\n");
         return Some(json_response(node, StatusCode::OK, text));
     }
-    let requester = match access::root(node, Credentials::of(request)).await {
-        Ok(root) => root,
-        Err(refused) => return Some(refused),
+    let credentials = Credentials::of(request);
+    if method == Method::GET {
+        return Some(match access::root(node, credentials).await {
+            Ok(_) => get(node, kind, name).unwrap_or_else(|error| error.into_response(node)),
+            Err(response) => response,
+        });
+    }
+    let call = match (kind, method == Method::PUT) {
+        ("enable", true) => "AuthEnable",
+        ("enable", false) => "AuthDisable",
+        ("users", true) => "UserPut",
+        ("users", false) => "UserDelete",
+        (_, true) => "RolePut",
+        (_, false) => "RoleDelete",
     };
-    let answer = match (kind, method) {
-        ("enable", Method::PUT) => change(node, &requester, Write::Enable)
+    let (root, mut entry) = match access::root_change(node, credentials, call, name).await {
+        Ok(permitted) => permitted,
+        Err(response) => return Some(response),
+    };
+    let result = match call {
+        "AuthEnable" => change(node, &root, Write::Enable).await.map(|_| done(node)),
+        "AuthDisable" => change(node, &root, Write::Disable)
             .await
             .map(|_| done(node)),
-        ("enable", _) => change(node, &requester, Write::Disable)
-            .await
-            .map(|_| done(node)),
-        (_, Method::GET) => get(node, kind, name),
-        ("users", Method::PUT) => put_user(node, &requester, name, request).await,
-        ("users", _) => delete_user(node, &requester, name).await,
-        (_, Method::PUT) => put_role(node, &requester, name, request).await,
-        _ => delete_role(node, &requester, name).await,
+        "UserPut" => put_user(node, &root, name, request, &mut entry).await,
+        "UserDelete" => delete_user(node, &root, name).await,
+        "RolePut" => put_role(node, &root, name, request, &mut entry).await,
+        _ => delete_role(node, &root, name).await,
     };
-    Some(answer.unwrap_or_else(|refused| refused.into_response(node)))
+    Some(access::finish(node, entry, result))
+}
+
+/// Checks the length of a list in a request, and adds it to the log entry.
+fn accept_list(entry: &mut AuditEntry, field: &str, list: &[String]) -> Result<(), V2Error> {
+    if !list.is_empty() {
+        entry.describe(format_args!("{field}={list:?}"));
+    }
+    check_list(list)
 }
 
 /// Response for a client without the necessary permission. As in etcd, it has no cluster id.
@@ -135,6 +156,7 @@ async fn put_user(
     requester: &Requester,
     name: &str,
     request: &mut Request<Body>,
+    entry: &mut AuditEntry,
 ) -> UsersResult {
     let asked: UserRequest = body(node, request).await?;
     if asked.user.unwrap_or_default() != name {
@@ -147,8 +169,8 @@ async fn put_user(
         asked.grant.unwrap_or_default(),
         asked.revoke.unwrap_or_default(),
     );
-    for list in [&roles, &grant, &revoke] {
-        check_list(list)?;
+    for (field, list) in [("roles", &roles), ("grant", &grant), ("revoke", &revoke)] {
+        accept_list(entry, field, list)?;
     }
     let gives_roles = !roles.is_empty();
     if gives_roles && !(grant.is_empty() && revoke.is_empty()) {
@@ -158,6 +180,7 @@ async fn put_user(
     let password = match asked.password.filter(|password| !password.is_empty()) {
         None => None,
         Some(password) => {
+            entry.describe(format_args!("sets_password=true"));
             let hash = node.identities().passwords.hash(name, &password);
             Some(hash.await.map_err(V2Error::bad_request)?)
         }
@@ -223,6 +246,7 @@ async fn put_role(
     requester: &Requester,
     name: &str,
     request: &mut Request<Body>,
+    entry: &mut AuditEntry,
 ) -> UsersResult {
     let asked: RoleRequest = body(node, request).await?;
     if asked.role.unwrap_or_default() != name {
@@ -237,9 +261,13 @@ async fn put_role(
     let given = paths(asked.permissions);
     let permissions = patterns(given.clone());
     let (grant, revoke) = (patterns(paths(asked.grant)), patterns(paths(asked.revoke)));
-    for patterns in [&permissions, &grant, &revoke] {
-        check_list(&patterns.read)?;
-        check_list(&patterns.write)?;
+    for (field, patterns) in [
+        ("permissions", &permissions),
+        ("grant", &grant),
+        ("revoke", &revoke),
+    ] {
+        accept_list(entry, &format!("{field}.read"), &patterns.read)?;
+        accept_list(entry, &format!("{field}.write"), &patterns.write)?;
     }
     let (none, name) = (Patterns::default(), name.to_owned());
     if grant == none && revoke == none {

@@ -17,7 +17,7 @@ use super::access::Credentials;
 use super::keys::{self, BodyKind, Content, KeysRequest};
 use super::{below, path};
 use crate::Config;
-use crate::origin::is_host_allowed;
+use crate::origin::{PAGE_HEADERS, is_host_allowed};
 use quorate_net::Parsed;
 use quorate_net::plain::MAX_BYTES;
 use quorate_net::tls::ClientCertificate;
@@ -140,7 +140,7 @@ impl<'a> Head<'a> {
                 || is("transfer-encoding")
                 || is("expect")
                 || is("upgrade")
-                || is("origin")
+                || PAGE_HEADERS.into_iter().any(is)
                 || (is("connection") && !value.eq_ignore_ascii_case(b"keep-alive"))
             {
                 return None;

@@ -99,7 +99,6 @@ impl Api {
             let why = format!("this member has no client {id}: list its clients again");
             return Err(Status::not_found(why));
         }
-        tracing::info!(client = id, "closed the connection of a client on request");
         Ok(CloseClientResponse {
             header: Some(self.header(self.revision())),
         })

@@ -93,6 +93,7 @@ impl Api {
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Status> {
         let requester = self.requester(caller).await?;
+        self.permit(&requester, |_, _| true).await?;
         self.refuse_in_mirror()?;
         let LeaseTimeToLiveRequest { id, keys } = request;
         if keys {
@@ -127,12 +128,12 @@ impl Api {
     async fn leases(&self, caller: &Caller) -> Result<LeaseLeasesResponse, Status> {
         let requester = self.requester(caller).await?;
         self.refuse_in_mirror()?;
-        let leases = self.node.leases_by_end();
         self.permit(&requester, |store, rights| {
             let mut all = store.leases().values();
             all.all(|lease| rights.may_read_lease(lease))
         })
         .await?;
+        let leases = self.node.leases_by_end();
         Ok(LeaseLeasesResponse {
             header: Some(self.header(self.revision())),
             leases: leases.into_iter().map(|id| LeaseStatus { id }).collect(),

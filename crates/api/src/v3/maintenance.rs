@@ -14,6 +14,7 @@ use tonic::Status;
 use super::messages::{self, Responses};
 use super::unary::{decode, framed};
 use super::{Api, encode, hash, snapshot, status};
+use crate::audit::Outcome;
 use crate::version;
 use quorate_node::Unavailable;
 use quorate_node::auth::Caller;
@@ -144,8 +145,12 @@ impl Api {
 
     /// Sends a snapshot of the store.
     pub(super) async fn snapshot(&self, caller: &Caller) -> Result<Responses, Status> {
-        self.permit_root(caller).await?;
-        Ok(messages::framed(snapshot::stream(self)?))
+        let entry = self.begin_audit("Snapshot", caller).await;
+        if let Err(status) = self.permit_root(caller).await {
+            entry.finish(Outcome::Refused(status.message()));
+            return Err(status);
+        }
+        Ok(messages::framed(snapshot::stream(self, entry)?))
     }
 
     async fn move_leader(&self, target: u64) -> Result<(), Status> {

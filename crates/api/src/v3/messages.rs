@@ -18,7 +18,9 @@ use hyper::body::{Body as HttpBody, Frame};
 use prost::Message;
 use tonic::{Code, Status};
 
+use super::status;
 use super::unary::{self, PREFIX_BYTES};
+use quorate_net::body::{ArrivingBytes, BodyError, MAX_ANONYMOUS_BYTES};
 use quorate_node::metrics::{Call, MethodId, Metrics};
 
 /// The framed responses of a call.
@@ -60,6 +62,9 @@ pub(super) fn respond(
     unary::grpc(Body::new(StreamBody::new(frames)))
 }
 
+/// Refuses a long message unless its sender is logged in.
+pub(super) type AdmitLong = Box<dyn Fn() -> Result<(), Status> + Send + Sync>;
+
 /// The requests of a streaming call.
 pub(super) struct Messages<Q> {
     body: Body,
@@ -67,17 +72,26 @@ pub(super) struct Messages<Q> {
     received: BytesMut,
     /// Maximum message size, in bytes.
     limit: usize,
+    arriving: ArrivingBytes,
+    admit_long: AdmitLong,
     metrics: Arc<Metrics>,
     method: MethodId,
     of: PhantomData<fn() -> Q>,
 }
 
 impl<Q: Message + Default> Messages<Q> {
-    pub(super) fn new(body: Body, limit: usize, call: &Call<Arc<Metrics>>) -> Self {
+    pub(super) fn new(
+        body: Body,
+        limit: usize,
+        call: &Call<Arc<Metrics>>,
+        admit_long: AdmitLong,
+    ) -> Self {
         Self {
             body,
             received: BytesMut::new(),
             limit,
+            arriving: ArrivingBytes::new(&call.metrics.network),
+            admit_long,
             metrics: call.metrics.clone(),
             method: call.method,
             of: PhantomData,
@@ -99,13 +113,16 @@ impl<Q: Message + Default> Messages<Q> {
             match ready!(Pin::new(&mut self.body).poll_frame(context)) {
                 Some(Ok(frame)) => {
                     let data = frame.into_data().unwrap_or_default();
+                    let bytes = self.received.len() + data.len();
+                    if let Err(status) = unary::count(&mut self.arriving, bytes) {
+                        return Poll::Ready(Some(Err(status)));
+                    }
                     self.received.extend_from_slice(&data);
                 }
                 Some(Err(error)) => {
                     // The gateway reports errors in its client's JSON as a status.
-                    let status = Status::try_from_error(error.into()).unwrap_or_else(|error| {
-                        Status::cancelled(format!("the request was interrupted: {error}"))
-                    });
+                    let status = Status::try_from_error(error.into())
+                        .unwrap_or_else(|error| status::broken(&BodyError::new(error)));
                     return Poll::Ready(Some(Err(status)));
                 }
                 None if self.received.is_empty() => return Poll::Ready(None),
@@ -125,15 +142,20 @@ impl<Q: Message + Default> Messages<Q> {
         }
         let (compressed, len) = unary::prefix(&self.received);
         unary::check(compressed, len, self.limit)?;
+        let is_long = len > MAX_ANONYMOUS_BYTES;
+        if is_long {
+            (self.admit_long)()?;
+        }
         let whole = PREFIX_BYTES + len;
         if self.received.len() < whole {
             return Ok(None);
         }
         let message = self.received.split_to(whole).freeze();
-        if self.received.is_empty() {
+        if is_long || self.received.is_empty() {
             // Otherwise an idle stream would keep the memory of its largest message.
-            self.received = BytesMut::new();
+            self.received = BytesMut::from(&self.received[..]);
         }
+        self.arriving.shrink(self.received.len());
         self.metrics.received(self.method, len);
         unary::decode(message.slice(PREFIX_BYTES..)).map(Some)
     }
@@ -163,7 +185,7 @@ mod tests {
         let body = Body::from_stream(tokio_stream::iter(pieces));
         let method = MethodId::find("/etcdserverpb.Watch/Watch").expect("a method");
         let call = Call::begin(Arc::default(), method, None);
-        let mut messages = Messages::<WatchRequest>::new(body, 100, &call);
+        let mut messages = Messages::<WatchRequest>::new(body, 100, &call, Box::new(|| Ok(())));
         let mut context = Context::from_waker(std::task::Waker::noop());
         let mut all = Vec::new();
         loop {

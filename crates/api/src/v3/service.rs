@@ -12,6 +12,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{HeaderValue, Request, Response};
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use hyper::body::Body as HttpBody;
 use quorate_net::body::ArrivingBytes;
 use quorate_net::tls::ClientCertificate;
@@ -23,6 +24,7 @@ use tower::Service;
 use super::messages::{self, Messages, Responses};
 use super::unary::{self, PREFIX_BYTES, UnaryResponse, decode};
 use super::{Api, admission, health, kv, lease, limits, mirror, snapshot, status};
+use crate::audit::Source;
 use quorate_node::Node;
 use quorate_node::auth::Caller;
 use quorate_node::metrics::{
@@ -38,6 +40,7 @@ impl Api {
             receive_bytes: limits::receive_bytes(node.config()),
             lease_ids: Arc::new(lease::Ids::new(node.member_id())),
             node,
+            source: Source::Grpc,
             hashes: Arc::default(),
             progress_interval,
             whole: kv::Bounds::DEFAULT,
@@ -53,6 +56,14 @@ impl Api {
     pub fn with_unsplit_range_limits(mut self, keys: usize, bytes: usize) -> Self {
         (self.whole.keys, self.whole.bytes) = (keys, bytes);
         self
+    }
+
+    /// The same API for calls from another source.
+    pub(crate) fn with_source(&self, source: Source) -> Self {
+        Self {
+            source,
+            ..self.clone()
+        }
     }
 
     /// Maximum request size, in bytes.
@@ -93,12 +104,27 @@ impl Api {
             // Boxed to keep the future of the frequent calls small.
             return Box::pin(self.stream(method, caller, span, request.map(Body::new))).await;
         }
-        let network = &self.node.metrics().network;
-        let request = unary::receive(request.into_body(), self.limit(method), network);
-        match self.call(method, caller, span, request).await {
+        let request = self.receive(method, &caller, request.into_body());
+        match self.call(method, &caller, span, request).await {
             CallResponse::Message(message) => unary::respond(message),
             CallResponse::Http(response) => response,
         }
+    }
+
+    /// Receives the body of a call that has one message.
+    fn receive<'a, B>(
+        &'a self,
+        method: MethodId,
+        caller: &'a Caller,
+        body: B,
+    ) -> impl Future<Output = Result<Bytes, Status>>
+    where
+        B: HttpBody<Data = Bytes> + Unpin,
+        B::Error: Into<axum::BoxError>,
+    {
+        let network = &self.node.metrics().network;
+        let admit_long = move || self.admit_long(method, caller).boxed();
+        unary::receive(body, self.limit(method), network, admit_long)
     }
 
     /// Checks whether the call is allowed now, by its method and headers.
@@ -127,7 +153,7 @@ impl Api {
     pub(crate) async fn call(
         &self,
         method: MethodId,
-        caller: Caller,
+        caller: &Caller,
         span: Option<RequestSpan>,
         request: impl Future<Output = Result<Bytes, Status>>,
     ) -> CallResponse {
@@ -138,9 +164,9 @@ impl Api {
             Ok(message) => {
                 metrics.received_bytes.add(message.len() as u64);
                 match &call.span {
-                    None => self.execute(method, &caller, message).await,
+                    None => self.execute(method, caller, message).await,
                     // Boxed to keep the future of calls that are not traced small.
-                    Some(span) => Box::pin(span.run(self.execute(method, &caller, message))).await,
+                    Some(span) => Box::pin(span.run(self.execute(method, caller, message))).await,
                 }
             }
             Err(status) => Err(status),
@@ -178,6 +204,20 @@ impl Api {
         caller: &Caller,
         message: Bytes,
     ) -> Result<UnaryResponse, Status> {
+        match self.is_audited(method) {
+            // Boxed to keep the future of the frequent calls small.
+            true => Box::pin(self.execute_audited(method, caller, message)).await,
+            false => self.dispatch(method, caller, message).await,
+        }
+    }
+
+    /// Passes a unary call to the module of its service.
+    pub(super) async fn dispatch(
+        &self,
+        method: MethodId,
+        caller: &Caller,
+        message: Bytes,
+    ) -> Result<UnaryResponse, Status> {
         let (service, name, _) = method.get();
         // Boxed to keep the future of the frequent calls small.
         let answer: Pin<Box<dyn Future<Output = Result<Bytes, Status>> + Send>> = match service {
@@ -207,11 +247,11 @@ impl Api {
         let body = request.into_body();
         let responses = match method.get() {
             (WATCH, ..) => {
-                let requests = Messages::new(body, self.receive_bytes, &call);
+                let requests = self.messages(&caller, body, &call);
                 return self.watch(call, caller, requests, over).await;
             }
             (LEASE, ..) => {
-                let requests = Messages::new(body, self.receive_bytes, &call);
+                let requests = self.messages(&caller, body, &call);
                 Ok(self.keep_alives(caller, requests))
             }
             (service, ..) => self.responses(service, caller, body, &call).await,
@@ -231,6 +271,18 @@ impl Api {
         }
     }
 
+    /// Returns the requests of a call that has several.
+    fn messages<Q: prost::Message + Default>(
+        &self,
+        caller: &Caller,
+        body: Body,
+        call: &Call<Arc<Metrics>>,
+    ) -> Messages<Q> {
+        let (api, caller) = (self.clone(), caller.clone());
+        let admit_long = Box::new(move || api.check_login(&caller));
+        Messages::new(body, self.receive_bytes, call, admit_long)
+    }
+
     /// Starts a server-streaming call. Each service has at most one method of this kind.
     async fn responses(
         &self,
@@ -239,7 +291,7 @@ impl Api {
         body: Body,
         call: &Call<Arc<Metrics>>,
     ) -> Result<Responses, Status> {
-        let received = unary::receive(body, self.receive_bytes, &call.metrics.network).await?;
+        let received = self.receive(call.method, &caller, body).await?;
         let message = unary::message(received, self.receive_bytes)?;
         call.metrics.received(call.method, message.len());
         match service {

@@ -20,6 +20,7 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
 use super::{Api, status};
+use crate::audit::{AuditEntry, Outcome};
 use crate::version;
 use quorate_node::{Node, Unavailable};
 
@@ -36,22 +37,32 @@ const LEAST_BYTES_A_SECOND: u64 = 4 << 20;
 /// Maximum number of concurrent snapshots: each uses a thread, and 32 bytes for each version of a key.
 pub(super) const MAX_SNAPSHOTS: usize = 16;
 
-/// Starts a snapshot and returns its responses.
+/// Starts a snapshot and returns its responses. `entry` is logged when it ends.
 ///
 /// # Errors
 /// If [`MAX_SNAPSHOTS`] are in progress.
 pub(super) fn stream(
     api: &Api,
+    mut entry: AuditEntry,
 ) -> Result<impl Stream<Item = Result<SnapshotResponse, Status>> + Send + 'static, Status> {
-    let place = api.snapshots.clone().try_acquire_owned();
-    let place = place.map_err(|_| status::unavailable(Unavailable::TooManyRequests))?;
+    let Ok(permit) = api.snapshots.clone().try_acquire_owned() else {
+        let status = status::unavailable(Unavailable::TooManyRequests);
+        entry.finish(Outcome::Refused(status.message()));
+        return Err(status);
+    };
     let (sender, mut responses) = mpsc::channel(WAITING);
     let (end, ended) = oneshot::channel();
     let node = api.node.clone();
     tokio::task::spawn_blocking(move || {
+        let result = make(&node, sender, &mut entry);
+        entry.finish(match &result {
+            Ok(()) => Outcome::Done,
+            // The client may have received a part of the keys.
+            Err(status) => Outcome::Unknown(status.message()),
+        });
         // This fails only if the client has disconnected.
-        let _ = end.send(make(&node, sender));
-        drop(place);
+        let _ = end.send(result);
+        drop(permit);
     });
     let responses = stream::poll_fn(move |context| responses.poll_recv(context)).map(Ok);
     // The client must get an error if the file is incomplete.
@@ -65,7 +76,11 @@ pub(super) fn stream(
     Ok(responses.chain(end))
 }
 
-fn make(node: &Node, sender: mpsc::Sender<SnapshotResponse>) -> Result<(), Status> {
+fn make(
+    node: &Node,
+    sender: mpsc::Sender<SnapshotResponse>,
+    entry: &mut AuditEntry,
+) -> Result<(), Status> {
     let began = Instant::now();
     let state = node.state_number();
     let (header, held) = node.hold();
@@ -75,6 +90,7 @@ fn make(node: &Node, sender: mpsc::Sender<SnapshotResponse>) -> Result<(), Statu
     let revision = header.head.revision;
     let writer = SnapshotWriter::new(held, header);
     let bytes = writer.bytes();
+    entry.describe(format_args!("revision={revision} bytes={bytes}"));
     let allowed = LEAST_LIMIT + Duration::from_secs(bytes / LEAST_BYTES_A_SECOND);
     let blobs = Blobs {
         sender,
@@ -92,17 +108,13 @@ fn make(node: &Node, sender: mpsc::Sender<SnapshotResponse>) -> Result<(), Statu
         Ok(()) => {
             let took = began.elapsed();
             node.metrics().snapshots.record(took);
-            let took_ms = took.as_millis() as u64;
-            tracing::info!(bytes, took_ms, revision = revision.get(), "sent a snapshot");
+            entry.describe(format_args!("took_ms={}", took.as_millis()));
             Ok(())
         }
         Err(WriteError::Value(error)) => Err(status::value(error)),
-        Err(WriteError::Io(error)) => {
-            tracing::warn!(%error, "aborted a snapshot");
-            Err(Status::aborted(format!(
-                "the snapshot was aborted: {error}"
-            )))
-        }
+        Err(WriteError::Io(error)) => Err(Status::aborted(format!(
+            "the snapshot was aborted: {error}"
+        ))),
     }
 }
 

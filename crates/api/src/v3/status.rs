@@ -153,6 +153,7 @@ pub(super) fn not_for_learner() -> Status {
 pub(super) fn broken(why: &BodyError) -> Status {
     match why {
         BodyError::TimedOut => Status::cancelled(why.to_string()),
+        BodyError::OverBudget => unavailable(Unavailable::TooManyRequests),
         BodyError::Broken(error) => {
             Status::cancelled(format!("the request was interrupted: {error}"))
         }

@@ -11,6 +11,7 @@ use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, HeaderValue, Response};
 use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Body as HttpBody;
 use prost::Message;
@@ -19,31 +20,57 @@ use tonic::Status;
 use super::listing::Listing;
 use super::{limits, status};
 use quorate_net::Counters;
-use quorate_net::body::{ArrivingBytes, next_frame};
-use quorate_node::Unavailable;
+use quorate_net::body::{ArrivingBytes, BodyError, MAX_ANONYMOUS_BYTES, next_frame};
 
 /// Length of a message's prefix: one byte for the compression flag, four for the length.
 pub(crate) const PREFIX_BYTES: usize = 5;
 
-/// Receives the body of a request, which contains one message of at most `limit` bytes.
+/// Receives the body of a request, which contains one message of at most `limit` bytes. Calls
+/// `admit_long` as soon as the message is known to exceed [`MAX_ANONYMOUS_BYTES`].
 ///
 /// # Errors
-/// Go's gRPC errors for a message that is too large or compressed.
-pub(super) async fn receive<B>(
+/// Go's gRPC errors for a message that is too large or compressed; that of `admit_long`.
+pub(super) async fn receive<'a, B>(
     mut body: B,
     limit: usize,
     counters: &Arc<Counters>,
+    admit_long: impl FnOnce() -> BoxFuture<'a, Result<(), Status>>,
 ) -> Result<Bytes, Status>
 where
     B: HttpBody<Data = Bytes> + Unpin,
     B::Error: Into<axum::BoxError>,
 {
-    let received = next(&mut body).await?.unwrap_or_default();
+    let mut received = next(&mut body).await?.unwrap_or_default();
+    while received.len() < PREFIX_BYTES {
+        let Some(piece) = next(&mut body).await? else {
+            return Ok(received);
+        };
+        received = [received, piece].concat().into();
+    }
+    let (compressed, len) = prefix(&received);
+    check(compressed, len, limit)?;
     // The first piece is nearly always the whole request.
-    if body.is_end_stream() && received.len() >= PREFIX_BYTES {
+    if len <= MAX_ANONYMOUS_BYTES && body.is_end_stream() {
         return Ok(received);
     }
-    gather(received, body, limit, ArrivingBytes::new(counters)).await
+    let mut arriving = ArrivingBytes::new(counters);
+    count(&mut arriving, received.len())?;
+    if len > MAX_ANONYMOUS_BYTES {
+        admit_long().await?;
+    }
+    if body.is_end_stream() {
+        return Ok(received);
+    }
+    gather(received.into(), body, PREFIX_BYTES + len, arriving).await
+}
+
+/// Sets the number of bytes that are buffered for a request.
+///
+/// # Errors
+/// If too many bytes of requests are arriving.
+pub(super) fn count(arriving: &mut ArrivingBytes, bytes: usize) -> Result<(), Status> {
+    let counted = arriving.set(bytes);
+    counted.map_err(|_| status::broken(&BodyError::OverBudget))
 }
 
 /// Returns the message in a received body.
@@ -71,34 +98,30 @@ pub(super) fn decode<Q: Message + Default>(message: Bytes) -> Result<Q, Status> 
     Q::decode(message).map_err(|error| limits::undecodable(&error))
 }
 
-/// Receives the rest of a request that arrives in pieces.
+/// Receives the rest of a request whose prefix announces a total of `announced` bytes.
 async fn gather<B>(
-    first: Bytes,
+    mut received: Vec<u8>,
     mut body: B,
-    limit: usize,
+    announced: usize,
     mut arriving: ArrivingBytes,
 ) -> Result<Bytes, Status>
 where
     B: HttpBody<Data = Bytes> + Unpin,
     B::Error: Into<axum::BoxError>,
 {
-    let mut received = BytesMut::from(first);
-    while let Some(piece) = next(&mut body).await? {
-        if !arriving.grow(piece.len()) {
-            return Err(status::unavailable(Unavailable::TooManyRequests));
+    while received.len() <= announced
+        && let Some(piece) = next(&mut body).await?
+    {
+        let len = received.len() + piece.len();
+        count(&mut arriving, len)?;
+        if len > received.capacity() {
+            // ARRIVING-1: the announced length only limits the doubling.
+            let capacity = (2 * len).min(announced).max(len);
+            received.reserve_exact(capacity - received.len());
         }
         received.extend_from_slice(&piece);
-        if received.len() >= PREFIX_BYTES {
-            let (compressed, len) = prefix(&received);
-            check(compressed, len, limit)?;
-            let Some(left) = (PREFIX_BYTES + len).checked_sub(received.len()) else {
-                break;
-            };
-            // Allocate the exact size once. Memory that is never written takes no physical pages.
-            received.reserve(left);
-        }
     }
-    Ok(received.freeze())
+    Ok(received.into())
 }
 
 async fn next<B>(body: &mut B) -> Result<Option<Bytes>, Status>
@@ -211,7 +234,9 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .build()
             .expect("a runtime");
-        let received = runtime.block_on(receive(body, limit, &Arc::default()))?;
+        let received = runtime.block_on(receive(body, limit, &Arc::default(), || {
+            Box::pin(ready(Ok(())))
+        }))?;
         decode(message(received, limit)?)
     }
 

@@ -10,4 +10,5 @@ mod large;
 mod leases;
 mod recovery;
 mod replication;
+mod security;
 mod undo;

@@ -75,7 +75,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
         if self.gathered.len() < HEAD + length {
-            self.gathered.reserve(HEAD + length - self.gathered.len());
+            // ARRIVING-1: the buffer grows as the bytes arrive.
             return Ok(None);
         }
         let frame = Bytes::copy_from_slice(&self.gathered[HEAD..HEAD + length]);
@@ -130,5 +130,13 @@ mod tests {
         let mut endless = bytes.clone();
         endless[3] = 0xff;
         assert!(read(&endless).await.is_err(), "a length of gigabytes");
+    }
+
+    #[tokio::test]
+    async fn an_announced_length_reserves_no_memory() {
+        let head = [(MAX_BYTES as u32).to_le_bytes(), [0; 4]].concat();
+        let mut frames = Frames::new(&head[..]);
+        assert!(frames.next().await.is_err(), "the frame is incomplete");
+        assert!(frames.gathered.capacity() <= 4 * READ_BYTES);
     }
 }

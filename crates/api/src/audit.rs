@@ -1,0 +1,247 @@
+//! Logs security events: failed logins, changes of users, roles and members, snapshots, and changes
+//! in the console. All APIs use the same fields.
+//!
+//! AUDIT-1: an event has one line of bounded length, with user, address and outcome, also if the
+//!     client disconnects before the outcome is known. It never has a value or a password.
+//! AUDIT-2: only refusals are rate-limited ([`limiter`]), and the number of omitted ones is logged.
+
+mod limiter;
+
+use std::fmt::{self, Write as _};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use quorate_net::CONNECTION;
+use quorate_store::Requester;
+
+use limiter::{Decision, Limiter, WINDOW};
+
+/// Maximum length of a name, a key or an error in a line, in bytes.
+const MAX_FIELD_BYTES: usize = 256;
+/// Maximum length of the description of a request, in bytes.
+const MAX_REQUEST_BYTES: usize = 1 << 10;
+
+/// Shared by all members of a process, like the log.
+static LIMITER: Mutex<Limiter> = Mutex::new(Limiter::new());
+
+/// How a request reached this member.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Source {
+    Grpc,
+    Gateway,
+    /// A call of the console that changes nothing.
+    ConsoleRead,
+    /// Any other call of the console. All of them are logged.
+    ConsoleChange,
+    V2,
+    Peer,
+}
+
+/// The result of a request.
+#[derive(Clone, Copy)]
+pub(crate) enum Outcome<'a> {
+    Done,
+    /// The comparison of a transaction failed, so its other branch was executed.
+    ComparisonFailed,
+    /// The request had no effect.
+    Refused(&'a str),
+    /// The request may have taken effect, completely or in part.
+    Unknown(&'a str),
+}
+
+/// An event whose outcome is not known yet. Dropping it logs an unknown outcome.
+pub(crate) struct AuditEntry {
+    source: Source,
+    call: &'static str,
+    user: String,
+    /// Whether the client is logged in, or authentication is disabled. Otherwise, its request cannot
+    /// take effect.
+    is_authenticated: bool,
+    address: Option<SocketAddr>,
+    common_name: Option<Arc<str>>,
+    request: String,
+    is_finished: bool,
+}
+
+impl AuditEntry {
+    /// Starts an event of an unknown user on this task's connection.
+    pub(crate) fn new(source: Source, call: &'static str) -> Self {
+        let connection = CONNECTION.try_with(Arc::clone).ok();
+        let address = connection.as_ref().map(|connection| connection.address);
+        Self {
+            source,
+            call,
+            user: "unknown".to_owned(),
+            is_authenticated: false,
+            address: address.map(|from| SocketAddr::new(from.ip().to_canonical(), from.port())),
+            common_name: connection.and_then(|connection| connection.common_name.get().cloned()),
+            request: String::new(),
+            is_finished: false,
+        }
+    }
+
+    /// Sets the user. `is_authenticated` is false if the store refuses all of this user's requests.
+    pub(crate) fn set_requester(&mut self, requester: &Requester, is_authenticated: bool) {
+        self.set_claimed_user(match requester {
+            Requester::User { name, .. } => name,
+            Requester::Anonymous | Requester::Guest | Requester::Member => "anonymous",
+        });
+        self.is_authenticated = is_authenticated;
+    }
+
+    /// Sets the name under which the client has tried to log in.
+    pub(crate) fn set_claimed_user(&mut self, name: &str) {
+        self.user = excerpt(format_args!("{name}"), MAX_FIELD_BYTES);
+    }
+
+    /// Adds a part to the description of the request, as far as there is room.
+    pub(crate) fn describe(&mut self, part: fmt::Arguments<'_>) {
+        if self.is_full() {
+            return;
+        }
+        if !self.request.is_empty() {
+            self.request.push(' ');
+        }
+        self.request += &excerpt(part, MAX_FIELD_BYTES);
+        if self.is_full() {
+            self.request += " ...";
+        }
+    }
+
+    /// Whether the description of the request takes no more parts.
+    pub(crate) fn is_full(&self) -> bool {
+        self.request.len() >= MAX_REQUEST_BYTES
+    }
+
+    /// Logs the event.
+    pub(crate) fn finish(mut self, outcome: Outcome<'_>) {
+        self.log(outcome);
+    }
+
+    /// Logs nothing: the request has turned out not to be an event.
+    pub(crate) fn discard(mut self) {
+        self.is_finished = true;
+    }
+
+    fn log(&mut self, outcome: Outcome<'_>) {
+        self.is_finished = true;
+        match outcome {
+            Outcome::Done => self.write(format_args!("ok"), true),
+            Outcome::ComparisonFailed => {
+                self.write(format_args!("ok: the comparison failed"), true)
+            }
+            Outcome::Unknown(reason) if self.is_authenticated => {
+                self.write(format_args!("unknown: {reason}"), false);
+            }
+            Outcome::Refused(reason) | Outcome::Unknown(reason) => {
+                if self.admit_refusal() {
+                    self.write(format_args!("refused: {reason}"), false);
+                }
+            }
+        }
+    }
+
+    fn write(&self, outcome: fmt::Arguments<'_>, is_done: bool) {
+        let api = match self.source {
+            Source::Grpc => "grpc",
+            Source::Gateway => "gateway",
+            Source::ConsoleRead | Source::ConsoleChange => "console",
+            Source::V2 => "v2",
+            Source::Peer => "peer",
+        };
+        let name = self.common_name.as_ref();
+        let common_name = name.map(|name| excerpt(format_args!("{name}"), MAX_FIELD_BYTES));
+        let address = self.address.map(|address| address.to_string());
+        macro_rules! log_line {
+            ($level:ident, $message:literal) => {
+                tracing::$level!(
+                    user = self.user,
+                    remote_addr = address.as_deref().unwrap_or("unknown"),
+                    common_name,
+                    api,
+                    call = self.call,
+                    request = self.request,
+                    outcome = excerpt(outcome, MAX_FIELD_BYTES),
+                    $message
+                )
+            };
+        }
+        match (is_done, self.source) {
+            (true, Source::ConsoleChange) => log_line!(info, "change by the console"),
+            (true, _) => log_line!(info, "security event"),
+            (false, _) => log_line!(warn, "security event"),
+        }
+    }
+
+    /// Whether a refusal is logged (AUDIT-2).
+    fn admit_refusal(&self) -> bool {
+        let key = (self.address.map(|from| from.ip()), self.source, self.call);
+        let decision = limiter().admit(key, Instant::now());
+        if decision == Decision::OmitFirst
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            runtime.spawn(async {
+                tokio::time::sleep(WINDOW).await;
+                let count = limiter().take_omitted();
+                tracing::warn!(count, "too many refused requests: some were not logged");
+            });
+        }
+        decision == Decision::Log
+    }
+}
+
+impl Drop for AuditEntry {
+    fn drop(&mut self) {
+        if !self.is_finished {
+            self.log(Outcome::Unknown("the request was cancelled"));
+        }
+    }
+}
+
+fn limiter() -> MutexGuard<'static, Limiter> {
+    LIMITER.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Formats the first `max_bytes` of a text, and marks a cut. Formatting stops there.
+fn excerpt(text: fmt::Arguments<'_>, max_bytes: usize) -> String {
+    struct Bounded(String, usize);
+    impl fmt::Write for Bounded {
+        fn write_str(&mut self, part: &str) -> fmt::Result {
+            let end = part.floor_char_boundary(self.1 - self.0.len());
+            self.0 += &part[..end];
+            (end == part.len()).then_some(()).ok_or(fmt::Error)
+        }
+    }
+    let mut bounded = Bounded(String::new(), max_bytes);
+    if bounded.write_fmt(text).is_err() {
+        bounded.0 += "...";
+    }
+    bounded.0
+}
+
+#[cfg(test)]
+impl AuditEntry {
+    /// The description of the request.
+    pub(crate) fn request(&self) -> &str {
+        &self.request
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn audit_1_names_and_descriptions_are_bounded() {
+        let long = "\u{20ac}".repeat(100 * MAX_FIELD_BYTES);
+        let mut entry = AuditEntry::new(Source::Grpc, "UserAdd");
+        entry.set_claimed_user(&long);
+        assert_eq!(entry.user, "\u{20ac}".repeat(MAX_FIELD_BYTES / 3) + "...");
+        for _ in 0..MAX_REQUEST_BYTES {
+            entry.describe(format_args!("name={long}"));
+        }
+        assert!(entry.request.len() < MAX_REQUEST_BYTES + 2 * MAX_FIELD_BYTES);
+        assert!(entry.request.ends_with(" ..."));
+    }
+}

@@ -1,0 +1,155 @@
+//! Reads the JSON messages in the body of a request.
+//!
+//! Buffered text counts as arriving bytes (ARRIVING-1), and the sender of a long message must be
+//! logged in before it is read.
+
+use axum::body::Body;
+use bytes::Bytes;
+use futures_util::{Stream, stream};
+use http_body_util::BodyExt;
+use hyper::body::{Body as _, Frame};
+use prost_reflect::{MessageDescriptor, MethodDescriptor};
+use quorate_net::body::{ArrivingBytes, BodyError, MAX_ANONYMOUS_BYTES, OverBudget, next_frame};
+use quorate_node::auth::Caller;
+use quorate_node::metrics::MethodId;
+use tonic::Status;
+
+use super::decode;
+use super::scan::{Next, Reader};
+use crate::v3::{Api, framed};
+
+/// Maximum length of a request's JSON, as a multiple of the maximum message size. Base64 alone adds
+/// a third.
+const JSON_FACTOR: usize = 4;
+
+/// The messages in the body of a request.
+pub(super) struct Requests {
+    api: Api,
+    method: MethodId,
+    caller: Caller,
+    body: Body,
+    reader: Reader,
+    arriving: ArrivingBytes,
+    has_ended: bool,
+    /// Whether the caller may send long messages; `None` until there is one.
+    is_admitted: Option<bool>,
+    input: MessageDescriptor,
+}
+
+impl Requests {
+    pub(super) fn new(api: Api, method: &MethodDescriptor, caller: Caller, body: Body) -> Self {
+        Self {
+            arriving: api.arriving(),
+            api,
+            method: MethodId::find(&grpc_path(method)).expect("every route has a method"),
+            caller,
+            body,
+            reader: Reader::default(),
+            has_ended: false,
+            is_admitted: None,
+            input: method.input(),
+        }
+    }
+
+    /// Returns the only message, framed for gRPC. As in etcd, text after the first value is ignored,
+    /// but a request that did not arrive completely is not executed.
+    pub(super) async fn single(&mut self) -> Result<Bytes, Status> {
+        let announced = self.body.size_hint().lower();
+        self.admit(usize::try_from(announced).unwrap_or(usize::MAX))
+            .await?;
+        let message = loop {
+            // An empty body is the empty message.
+            match self.next()? {
+                Next::Value(message) => break message,
+                Next::End => break framed(&()),
+                Next::More => {}
+            }
+            let frame = next_frame(&mut self.body).await;
+            self.push(frame).await?;
+        };
+        while let Some(frame) = next_frame(&mut self.body).await {
+            frame.map_err(broken)?;
+        }
+        Ok(message)
+    }
+
+    /// Returns the rest of the body if its sender was refused, so that it can be discarded.
+    pub(super) fn into_unwanted_body(self) -> Body {
+        match self.is_admitted {
+            Some(false) => self.body,
+            Some(true) | None => Body::empty(),
+        }
+    }
+
+    /// Returns the messages as they arrive. An invalid one ends the call with an error, after the
+    /// replies to earlier ones.
+    pub(super) fn into_stream(self) -> impl Stream<Item = Result<Bytes, Status>> + Send {
+        stream::try_unfold(self, |mut requests| async move {
+            loop {
+                let next = requests.next()?;
+                requests.arriving.shrink(requests.reader.len());
+                match next {
+                    Next::Value(message) => return Ok(Some((message, requests))),
+                    Next::End => return Ok(None),
+                    Next::More => {}
+                }
+                let frame = requests.body.frame().await;
+                let frame = frame.map(|frame| frame.map_err(BodyError::new));
+                requests.push(frame).await?;
+            }
+        })
+    }
+
+    /// Returns the next message, framed for gRPC, if it has arrived.
+    fn next(&mut self) -> Result<Next, Status> {
+        let next = self.reader.next(self.has_ended);
+        match next.map_err(Status::invalid_argument)? {
+            Next::Value(text) => {
+                let message = decode::message(&text, self.input.clone())?;
+                Ok(Next::Value(framed(&message)))
+            }
+            other => Ok(other),
+        }
+    }
+
+    /// Adds a frame of the body, or records that the body has ended.
+    async fn push(&mut self, frame: Option<Result<Frame<Bytes>, BodyError>>) -> Result<(), Status> {
+        let Some(frame) = frame else {
+            self.has_ended = true;
+            return Ok(());
+        };
+        let piece = frame.map_err(broken)?.into_data().unwrap_or_default();
+        let len = self.reader.len() + piece.len();
+        let limit = self.api.receive_bytes().saturating_mul(JSON_FACTOR);
+        if len > limit {
+            let reason = format!("grpc: received message larger than max ({len} vs. {limit})");
+            return Err(Status::resource_exhausted(reason));
+        }
+        let counted = self.arriving.set(len);
+        counted.map_err(|OverBudget| broken(BodyError::OverBudget))?;
+        self.reader.push(&piece);
+        self.admit(len).await
+    }
+
+    /// Checks the caller when the first message turns out to be long.
+    async fn admit(&mut self, bytes: usize) -> Result<(), Status> {
+        if bytes <= MAX_ANONYMOUS_BYTES || self.is_admitted == Some(true) {
+            return Ok(());
+        }
+        let admitted = self.api.admit_long(self.method, &self.caller).await;
+        self.is_admitted = Some(admitted.is_ok());
+        admitted
+    }
+}
+
+/// The path of a method in gRPC.
+pub(super) fn grpc_path(method: &MethodDescriptor) -> String {
+    format!("/{}/{}", method.parent_service().full_name(), method.name())
+}
+
+fn broken(error: BodyError) -> Status {
+    match error {
+        BodyError::OverBudget => Status::resource_exhausted(error.to_string()),
+        BodyError::TimedOut | BodyError::Broken(_) => Status::cancelled(error.to_string()),
+    }
+}

@@ -1,0 +1,228 @@
+//! Selects the v3 calls that are security events, and describes their requests for
+//! [`crate::audit`].
+
+use bytes::Bytes;
+use prost::Message as _;
+use prost_reflect::{DynamicMessage, Value};
+use quorate_node::auth::Caller;
+use quorate_node::metrics::{AUTH, CLUSTER, INSPECT, KV, MAINTENANCE, MIRROR, MethodId};
+use quorate_proto::etcdserverpb::{AuthenticateRequest, TxnResponse};
+use tonic::{Code, Status};
+
+use super::unary::{PREFIX_BYTES, UnaryResponse};
+use super::{Api, DESCRIPTOR_POOL};
+use crate::audit::{AuditEntry, Outcome, Source};
+
+/// The fields that are logged. None of them can contain a value or a password.
+const LOGGED: &[&str] = &[
+    "ID",
+    "TTL",
+    "action",
+    "alarm",
+    "id",
+    "isLearner",
+    "is_enabled",
+    "key",
+    "lease",
+    "memberID",
+    "name",
+    "peerURLs",
+    "permType",
+    "range_end",
+    "revision",
+    "role",
+    "targetID",
+    "to_revision",
+    "user",
+];
+
+impl Api {
+    /// Whether a call is logged. A login is logged only if it fails.
+    pub(super) fn is_audited(&self, method: MethodId) -> bool {
+        let (service, name, _) = method.get();
+        self.source == Source::ConsoleChange
+            || match service {
+                KV => false,
+                AUTH => !matches!(
+                    name,
+                    "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList"
+                ),
+                CLUSTER => name != "MemberList",
+                MAINTENANCE => matches!(name, "Snapshot" | "MoveLeader"),
+                INSPECT => name == "CloseClient",
+                MIRROR => name == "SetUsers",
+                _ => false,
+            }
+    }
+
+    /// Executes a unary call, and logs it with its outcome.
+    pub(super) async fn execute_audited(
+        &self,
+        method: MethodId,
+        caller: &Caller,
+        message: Bytes,
+    ) -> Result<UnaryResponse, Status> {
+        let (_, name, _) = method.get();
+        if name == "Authenticate" {
+            let request = AuthenticateRequest::decode(message.clone()).unwrap_or_default();
+            let mut entry = AuditEntry::new(self.source, name);
+            entry.set_claimed_user(&request.name);
+            let response = self.dispatch(method, caller, message).await;
+            match &response {
+                Ok(_) => entry.discard(),
+                Err(status) => entry.finish(outcome(status)),
+            }
+            return response;
+        }
+        let mut entry = self.begin_audit(name, caller).await;
+        if let Some(request) = decode(method, message.clone()) {
+            describe(&mut entry, "", &request);
+        }
+        let response = self.dispatch(method, caller, message).await;
+        entry.finish(match &response {
+            Ok(response) if name == "Txn" && has_failed(response) => Outcome::ComparisonFailed,
+            Ok(_) => Outcome::Done,
+            Err(status) => outcome(status),
+        });
+        response
+    }
+
+    /// Starts the entry of a call. The user is found now, because the call may end the login.
+    pub(super) async fn begin_audit(&self, call: &'static str, caller: &Caller) -> AuditEntry {
+        let mut entry = AuditEntry::new(self.source, call);
+        // Another member may have processed the login just now. The call itself reports an error.
+        if !self.identify(&mut entry, caller) && self.requester(caller).await.is_ok() {
+            self.identify(&mut entry, caller);
+        }
+        entry
+    }
+
+    /// Logs a call that was refused before its message was read.
+    pub(super) fn audit_unread(&self, method: MethodId, caller: &Caller, status: &Status) {
+        if self.is_audited(method) {
+            let mut entry = AuditEntry::new(self.source, method.get().1);
+            self.identify(&mut entry, caller);
+            entry.finish(Outcome::Refused(status.message()));
+        }
+    }
+
+    /// Sets the user of an entry from this member's state. Returns false for an unknown token.
+    fn identify(&self, entry: &mut AuditEntry, caller: &Caller) -> bool {
+        let machine = self.node.machine();
+        let auth = machine.store().auth();
+        let Some(requester) = self.node.identities().of(caller, auth) else {
+            return false;
+        };
+        entry.set_requester(&requester, auth.rights(&requester).is_ok());
+        true
+    }
+}
+
+/// The outcome of a call that has failed.
+pub(super) fn outcome(status: &Status) -> Outcome<'_> {
+    match status.code() {
+        Code::Unavailable => Outcome::Unknown(status.message()),
+        _ => Outcome::Refused(status.message()),
+    }
+}
+
+/// Whether the response to a transaction reports that its comparison failed.
+fn has_failed(response: &UnaryResponse) -> bool {
+    let UnaryResponse::Whole(message) = response else {
+        return false;
+    };
+    TxnResponse::decode(message.slice(PREFIX_BYTES..)).is_ok_and(|txn| !txn.succeeded)
+}
+
+fn decode(method: MethodId, message: Bytes) -> Option<DynamicMessage> {
+    let (service, name, _) = method.get();
+    let service = DESCRIPTOR_POOL.get_service_by_name(service)?;
+    let method = service.methods().find(|method| method.name() == name)?;
+    DynamicMessage::decode(method.input(), message).ok()
+}
+
+/// Adds the fields of a request that are [`LOGGED`], with their paths.
+fn describe(entry: &mut AuditEntry, path: &str, message: &DynamicMessage) {
+    for (field, value) in message.fields() {
+        let path = format!("{path}{}", field.name());
+        let values = match value {
+            Value::List(values) => &values[..],
+            value => std::slice::from_ref(value),
+        };
+        for value in values {
+            match value {
+                _ if entry.is_full() => return,
+                // What a transaction compares is not changed by it.
+                Value::Message(_) if field.name() == "compare" => {}
+                Value::Message(inner) => describe(entry, &format!("{path}."), inner),
+                _ if !LOGGED.contains(&field.name()) => {}
+                Value::Bytes(bytes) => {
+                    entry.describe(format_args!("{path}={}", bytes.escape_ascii()))
+                }
+                Value::String(string) => entry.describe(format_args!("{path}={string:?}")),
+                Value::I64(number) => entry.describe(format_args!("{path}={number}")),
+                Value::U64(number) => entry.describe(format_args!("{path}={number}")),
+                Value::Bool(flag) => entry.describe(format_args!("{path}={flag}")),
+                Value::EnumNumber(number) => {
+                    let kind = field.kind();
+                    let variant = kind.as_enum().and_then(|all| all.get_value(*number));
+                    let name = variant.as_ref().map_or("invalid", |variant| variant.name());
+                    entry.describe(format_args!("{path}={name}"));
+                }
+                other => entry.describe(format_args!("{path}={other:?}")),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+    use quorate_proto::etcdserverpb::{
+        AuthUserAddRequest, Compare, PutRequest, RequestOp, TxnRequest, request_op::Request,
+    };
+
+    use super::*;
+
+    fn logged(name: &str, message: &impl Message) -> String {
+        let name = format!("etcdserverpb.{name}");
+        let descriptor = DESCRIPTOR_POOL
+            .get_message_by_name(&name)
+            .expect("a message");
+        let message = DynamicMessage::decode(descriptor, &*message.encode_to_vec());
+        let mut entry = AuditEntry::new(Source::ConsoleChange, "Test");
+        describe(&mut entry, "", &message.expect("the same message"));
+        entry.request().to_owned()
+    }
+
+    #[test]
+    fn console_3_logs_keys_but_no_values() {
+        let put = PutRequest {
+            key: "/a b\n\u{202e}".into(),
+            value: "secret".into(),
+            lease: 7,
+            ..PutRequest::default()
+        };
+        let escaped = "key=/a b\\n\\xe2\\x80\\xae lease=7";
+        assert_eq!(logged("PutRequest", &put), escaped);
+        let txn = TxnRequest {
+            compare: vec![Compare {
+                key: "/other".into(),
+                ..Compare::default()
+            }],
+            success: vec![RequestOp {
+                request: Some(Request::RequestPut(put)),
+            }],
+            ..TxnRequest::default()
+        };
+        let expected = "success.request_put.key=/a b\\n\\xe2\\x80\\xae success.request_put.lease=7";
+        assert_eq!(logged("TxnRequest", &txn), expected);
+        let user = AuthUserAddRequest {
+            name: "alice".into(),
+            password: "secret".into(),
+            hashed_password: "secret".into(),
+            ..AuthUserAddRequest::default()
+        };
+        assert_eq!(logged("AuthUserAddRequest", &user), "name=\"alice\"");
+    }
+}
