@@ -21,13 +21,17 @@ struct Level {
     pages: Vec<PageLayout>,
     open: PageLayout,
     open_bytes: u64,
+    /// A branch takes at least two elements, however long their keys are. Otherwise the levels of a
+    /// tree would never get smaller.
+    is_branch: bool,
 }
 
 impl Level {
     fn add(&mut self, key_bytes: usize, value_bytes: usize) {
         let bytes = (ELEMENT_BYTES + key_bytes + value_bytes) as u64;
         let is_full = self.open_bytes + bytes > PAGE_BYTES as u64;
-        if self.open.elements > 0 && (is_full || self.open.elements == MAX_ELEMENTS) {
+        let min_elements = 1 + u32::from(self.is_branch);
+        if self.open.elements >= min_elements && (is_full || self.open.elements == MAX_ELEMENTS) {
             self.close();
         }
         if self.open.elements == 0 {
@@ -77,7 +81,10 @@ impl BucketSizes {
     fn finish(self) -> Tree {
         let mut levels = vec![self.0.finish()];
         while let Some(below) = levels.last().filter(|level| level.len() > 1) {
-            let mut level = Level::default();
+            let mut level = Level {
+                is_branch: true,
+                ..Level::default()
+            };
             for page in below {
                 level.add(page.key_bytes as usize, 0);
             }

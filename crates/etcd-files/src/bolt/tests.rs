@@ -81,6 +81,16 @@ fn a_tree_has_as_many_levels_as_it_needs() {
     assert_eq!(read(&database).unwrap(), [(b"deep".to_vec(), items)]);
 }
 
+/// The names of users and roles are keys.
+#[test]
+fn keys_may_be_longer_than_a_page() {
+    for key_bytes in [2_100, 5_000, 400_000] {
+        let items: KeyValues = (0..9).map(|n| (vec![n; key_bytes], vec![1])).collect();
+        let database = Database::open(written(&[(b"long", items.clone())])).unwrap();
+        assert!(read(&database).unwrap() == [(b"long".to_vec(), items)]);
+    }
+}
+
 #[test]
 fn a_file_of_etcd_is_read() {
     let bytes = include_bytes!("../../testdata/etcd-3.4.23.snapshot");
