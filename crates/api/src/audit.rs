@@ -55,8 +55,8 @@ pub(crate) struct AuditEntry {
     source: Source,
     call: &'static str,
     user: String,
-    /// Whether the client is logged in, or authentication is disabled. Otherwise, its request cannot
-    /// take effect.
+    /// Whether the client is logged in, or authentication is disabled. Otherwise, its request
+    /// cannot take effect.
     is_authenticated: bool,
     address: Option<SocketAddr>,
     common_name: Option<Arc<str>>,

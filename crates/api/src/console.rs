@@ -135,8 +135,8 @@ fn refusal(
     }
 }
 
-/// Whether a request comes from this machine (CONSOLE-4). Any other host name than a loopback one was
-/// passed on by a proxy, or belongs to an attacker's page.
+/// Whether a request comes from this machine (CONSOLE-4). Any other host name than a loopback one
+/// was passed on by a proxy, or belongs to an attacker's page.
 fn is_local(client: Option<IpAddr>, request: &Request<Body>) -> bool {
     client.is_some_and(|client| client.is_loopback())
         && origin::is_loopback(origin::without_port(origin::host(request)))

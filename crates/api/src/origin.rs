@@ -4,7 +4,8 @@
 //! make the page's own host name resolve to this machine (DNS rebinding), but its requests still have that name as
 //! `Host`. Other clients send no `Origin`, so only their `Host` is checked.
 //!
-//! A listener on a public address accepts any `Host`, since it cannot know all names of its machine.
+//! A listener on a public address accepts any `Host`, since it cannot know all names of its
+//! machine.
 //!
 //! ORIGIN-1: a browser changes nothing for a page of another origin, or under a host name that an
 //!     attacker could own, unless `--cors` or `--host-whitelist` allows it.
@@ -164,7 +165,8 @@ pub(crate) fn is_host_allowed(config: &Config, host: &str) -> bool {
         }
 }
 
-/// Whether an attacker's page cannot have `host`: DNS rebinding needs a name that the attacker owns.
+/// Whether an attacker's page cannot have `host`: DNS rebinding needs a name that the attacker
+/// owns.
 fn is_own_host(config: &Config, host: &str) -> bool {
     let name = without_port(host);
     let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();

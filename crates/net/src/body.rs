@@ -22,7 +22,8 @@ pub const MAX_ARRIVING_BYTES: u64 = 256 << 20;
 /// A body of up to this many bytes is never refused: it needs less memory than its stream does, and
 /// lease keepalives must continue while long requests use up the limit.
 const ALWAYS_ACCEPTED_BYTES: u64 = 1 << 10;
-/// The sender of a longer message must be logged in before it is read, if authentication is enabled.
+/// The sender of a longer message must be logged in before it is read, if authentication is
+/// enabled.
 pub const MAX_ANONYMOUS_BYTES: usize = 16 << 10;
 
 /// All incomplete bodies together would exceed [`MAX_ARRIVING_BYTES`].

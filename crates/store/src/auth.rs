@@ -7,7 +7,8 @@
 //! USER-1: every change of users, roles or permissions increases the auth revision. A login is valid until the user's
 //! password changes, the user is deleted, or auth is disabled. Its permissions are those of the user's current roles.
 //! USER-2: the rights of a user are always the union of the permissions of all their roles.
-//! USER-3: a client without a user name has the role guest only in v2, and only if v2 has enabled auth.
+//! USER-3: a client without a user name has the role guest only in v2, and only if v2 has enabled
+//! auth.
 //!
 //! Source: docs/spec/v3-api.md §2.10, one-store.md M12.
 

@@ -51,8 +51,8 @@ impl Requests {
         }
     }
 
-    /// Returns the only message, framed for gRPC. As in etcd, text after the first value is ignored,
-    /// but a request that did not arrive completely is not executed.
+    /// Returns the only message, framed for gRPC. As in etcd, text after the first value is
+    /// ignored, but a request that did not arrive completely is not executed.
     pub(super) async fn single(&mut self) -> Result<Bytes, Status> {
         let announced = self.body.size_hint().lower();
         self.admit(usize::try_from(announced).unwrap_or(usize::MAX))

@@ -4,8 +4,8 @@
 
 use super::path::unescape;
 
-/// Maximum number of parameters of a request, and of a media type. Each is compared with the others,
-/// or with all known names.
+/// Maximum number of parameters of a request, and of a media type. Each is compared with the
+/// others, or with all known names.
 const MAX_PARAMETERS: usize = 100;
 
 /// Names and values in order of precedence: first those of the body, then those of the query.

@@ -70,6 +70,8 @@ impl Api {
             let response = self.dispatch(method, caller, message).await;
             match &response {
                 Ok(_) => entry.discard(),
+                // Authentication is disabled. Clients with a password try to log in anyway.
+                Err(status) if status.code() == Code::FailedPrecondition => entry.discard(),
                 Err(status) => entry.finish(outcome(status)),
             }
             return response;

@@ -4,7 +4,8 @@
 //! the user root, except for `Names`, `Usage`, `Writes` and `History`, which require read permission for their keys, and
 //! `Undo`, which requires write permission, too.
 //!
-//! Keys may be as long as a request, so work and responses are limited in bytes as well as in items.
+//! Keys may be as long as a request, so work and responses are limited in bytes as well as in
+//! items.
 
 mod backups;
 mod history;

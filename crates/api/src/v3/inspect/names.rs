@@ -62,8 +62,8 @@ impl Api {
     }
 }
 
-/// Adds the next names of `rest`, until there are `wanted`, or [`PIECE`] keys or one step of a [`Pace`] were
-/// read. Returns whether more may be left, and sets the start of `rest` to them.
+/// Adds the next names of `rest`, until there are `wanted`, or [`PIECE`] keys or one step of a
+/// [`Pace`] were read. Returns whether more may be left, and sets the start of `rest` to them.
 fn add_names(
     store: &Store,
     groups: &Groups,
