@@ -9,6 +9,7 @@
 //! LOGLINE-1: each line is written whole, with one write to each output.
 //! LOGLINE-2: an output that fails or blocks loses lines; it never blocks or stops the server. Once it accepts lines
 //!           again, a line there gives the number of lost ones.
+//! LOGLINE-3: no line has the user information or the query of a URL, whichever code logs it.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::{self, Write as _};
@@ -268,8 +269,9 @@ impl Fields {
     }
 
     fn push_text(&mut self, field: &Field, text: &str) {
+        let text = quorate_net::redact(text);
         if field.name() == "message" {
-            text.clone_into(&mut self.message);
+            self.message = text.into_owned();
         } else {
             self.push(field, &serde_json::Value::from(text));
         }
@@ -378,6 +380,16 @@ mod tests {
             ",\"msg\":\"ready \\u0001\",\"data-dir\":\"a\\\"b\\n\",\"count\":3,\"ok\":true,\
              \"ratio\":0.5,\"list\":\"[\\\"x\\\"]\"}\n"
         );
+    }
+
+    #[test]
+    fn logline_3_secrets_in_urls_are_masked() {
+        let [line, _] = log_with(&Config::default(), |_| {
+            let url = "https://user:hunter2@host/path?signature=hunter2";
+            tracing::warn!(target: "reqwest", url, list = ?[url], "cannot reach {url}");
+        });
+        assert_eq!(line.matches("https://***@host/path?***").count(), 3);
+        assert!(!line.contains("hunter2"), "{line}");
     }
 
     #[test]

@@ -86,7 +86,11 @@ pub fn print(line: impl Display) -> Done {
 
 /// Prints a line to standard error; failures are ignored.
 pub fn note(text: impl Display) {
-    let _ = writeln!(io::stderr(), "quorate: {text}");
+    let _ = writeln!(
+        io::stderr(),
+        "quorate: {}",
+        quorate_net::redact(&text.to_string())
+    );
 }
 
 /// Checks every record of a data directory.

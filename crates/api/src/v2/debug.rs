@@ -21,12 +21,12 @@ use quorate_node::Node;
 const MAX_BODY_BYTES: usize = 4 << 10;
 
 /// `/debug/vars`: the variables of Go's `expvar`, without the memory statistics. While authentication is enabled,
-/// only root sees the command line.
+/// only root sees the command line. Passwords in it are masked.
 pub(super) async fn vars(node: &Node, credentials: Credentials) -> Response<Body> {
     let root = access::root(node, credentials).await;
     let arguments = root.into_iter().flat_map(|_| std::env::args_os());
     let arguments = arguments.map(|argument| argument.to_string_lossy().into_owned());
-    let arguments = json::encode(Vec::from_iter(arguments));
+    let arguments = json::encode(quorate_net::redact_arguments(arguments));
     let status = node.status();
     let state = raft_state(node, status.leader);
     let out = format!(

@@ -1,6 +1,7 @@
 //! Lists and verifies the backups for clients, which need neither the credentials of the repository nor its key.
 
 use quorate_backup::{BackupError, Location, Point};
+use quorate_net::redact;
 use quorate_node::Node;
 use quorate_proto::inspect::{BackupCopy, BackupPeriod, BackupsRequest, BackupsResponse};
 use tokio::sync::Semaphore;
@@ -28,9 +29,10 @@ impl Api {
         });
         let response = answered.await;
         let response = response.map_err(|_| Status::internal("the backup's thread panicked"))?;
+        let failed = |error: BackupError| Status::failed_precondition(redact(&error.to_string()));
         Ok(BackupsResponse {
             header: Some(self.header(self.revision())),
-            ..response.map_err(|error| Status::failed_precondition(error.to_string()))?
+            ..response.map_err(failed)?
         })
     }
 }
