@@ -35,6 +35,7 @@ mod repair;
 mod report;
 mod slow;
 mod space;
+mod spool;
 mod tasks;
 mod throttle;
 pub mod trace;
@@ -72,6 +73,7 @@ pub use long_reads::LongRead;
 pub use open::{ForceError, MemberDir, OpenError, Plan, Running};
 pub use quarantine::describe;
 pub use random::random;
+pub use spool::Spool;
 pub use values::Waits;
 
 /// Maximum number of waiting requests; further requests are refused.

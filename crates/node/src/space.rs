@@ -18,6 +18,8 @@ use super::{Node, Unavailable};
 
 /// How long a refused write waits for its alarm. A member proposes at most one alarm per second.
 const ALARM_TIMEOUT: Duration = Duration::from_secs(3);
+/// A write that exceeds the quota waits this long for compacted versions to be purged.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Available space, and the writes that were refused since [`Space::take`].
 #[derive(Debug)]
@@ -113,6 +115,10 @@ impl Node {
         }
         // Another member may have told a client that there is space again.
         self.read_index().await?;
+        if check(self.machine().store()) == (true, false, false) {
+            // Compacted versions count until they are purged, which a walk of the state delays.
+            let _ = timeout(PURGE_TIMEOUT, self.purged()).await;
+        }
         let mut has_alarm = space.has_alarm.subscribe();
         let (is_over, is_raised, is_short) = check(self.machine().store());
         if !is_over && !is_raised && !is_short {

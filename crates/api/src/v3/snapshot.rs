@@ -1,13 +1,15 @@
 //! The Snapshot call: streams a file in etcd's format while it is generated.
 //!
-//! A blocking thread writes the file to the stream. This uses no disk space, and memory only for the index. The more
-//! requests the member answers, the longer the thread sleeps between its steps (`node::hold`). Nothing is purged during
-//! a snapshot, so it is aborted if the client reads nothing for a minute, or if it takes longer than its size allows
+//! A blocking thread writes the file to the stream, and needs memory only for the index. The more
+//! requests the member answers, the longer the thread sleeps between its steps (`node::hold`). A
+//! slow client does not delay purging (`node::spool`). It still occupies a thread, so the snapshot
+//! is aborted if the client reads nothing for a minute, or takes longer than the size allows
 //! (docs/decisions/005-snapshots.md).
 //!
 //! Source: docs/spec/v3-api.md §2.12.
 
 use std::io::{self, Write};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
@@ -15,14 +17,13 @@ use futures_util::{Stream, StreamExt, stream};
 use quorate_etcd_files::{SnapshotWriter, WriteError};
 use quorate_proto::etcdserverpb::SnapshotResponse;
 use sha2::{Digest, Sha256};
-use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
 use super::{Api, status};
 use crate::audit::{AuditEntry, Outcome};
 use crate::version;
-use quorate_node::{Node, Unavailable};
+use quorate_node::{Node, Spool, Unavailable};
 
 /// Size of a blob, in bytes. Twice etcd's, so that the file of an empty store fits in one blob, as it does in etcd.
 const BLOB_BYTES: usize = 64 << 10;
@@ -50,11 +51,12 @@ pub(super) fn stream(
         entry.finish(Outcome::Refused(status.message()));
         return Err(status);
     };
-    let (sender, mut responses) = mpsc::channel(WAITING);
+    let (sender, mut blobs) = mpsc::channel(WAITING);
     let (end, ended) = oneshot::channel();
-    let node = api.node.clone();
+    let (node, file_bytes) = (api.node.clone(), Arc::new(OnceLock::<u64>::new()));
+    let size = file_bytes.clone();
     tokio::task::spawn_blocking(move || {
-        let result = make(&node, sender, &mut entry);
+        let result = make(&node, sender, &size, &mut entry);
         entry.finish(match &result {
             Ok(()) => Outcome::Done,
             // The client may have received a part of the keys.
@@ -64,7 +66,19 @@ pub(super) fn stream(
         let _ = end.send(result);
         drop(permit);
     });
-    let responses = stream::poll_fn(move |context| responses.poll_recv(context)).map(Ok);
+    let mut sent_bytes = 0;
+    let responses = stream::poll_fn(move |context| blobs.poll_recv(context)).map(move |blob| {
+        sent_bytes += blob.len() as u64;
+        let file_bytes = file_bytes.get().expect("it is set before the first blob");
+        Ok(SnapshotResponse {
+            // As in etcd.
+            header: None,
+            // The last blob, the hash, is not part of the file.
+            remaining_bytes: file_bytes.saturating_sub(sent_bytes),
+            blob,
+            version: version::CLUSTER_VERSION.to_owned(),
+        })
+    });
     // The client must get an error if the file is incomplete.
     let end = stream::once(ended).filter_map(|ended| async {
         match ended {
@@ -76,9 +90,11 @@ pub(super) fn stream(
     Ok(responses.chain(end))
 }
 
+/// Sets `size` to that of the file, and sends its blobs.
 fn make(
     node: &Node,
-    sender: mpsc::Sender<SnapshotResponse>,
+    sender: mpsc::Sender<Bytes>,
+    size: &OnceLock<u64>,
     entry: &mut AuditEntry,
 ) -> Result<(), Status> {
     let began = Instant::now();
@@ -89,22 +105,25 @@ fn make(
     }
     let revision = header.head.revision;
     let writer = SnapshotWriter::new(held, header);
-    let bytes = writer.bytes();
+    let bytes = *size.get_or_init(|| writer.bytes());
     entry.describe(format_args!("revision={revision} bytes={bytes}"));
     let allowed = LEAST_LIMIT + Duration::from_secs(bytes / LEAST_BYTES_A_SECOND);
-    let blobs = Blobs {
-        sender,
-        left: bytes,
+    let mut spool = Spool::new(node, sender);
+    spool.limit_time(STALL_LIMIT, began + allowed);
+    let written = writer.write(Blobs {
+        spool,
         hash: Sha256::new(),
         gathered: BytesMut::new(),
-        deadline: began + allowed,
-    };
-    let sent = writer.write(blobs).and_then(|blobs| Ok(blobs.finish()?));
-    match sent {
-        // The file may be a mix of two states.
-        Ok(()) if node.admit().is_err() || node.state_number() != state => Err(Status::aborted(
+    });
+    // Purging resumes.
+    drop(writer);
+    // The file may be a mix of two states.
+    if node.admit().is_err() || node.state_number() != state {
+        return Err(Status::aborted(
             "the snapshot was aborted: this member's state is being replaced",
-        )),
+        ));
+    }
+    match written.and_then(|blobs| Ok(blobs.finish()?)) {
         Ok(()) => {
             let took = began.elapsed();
             node.metrics().snapshots.record(took);
@@ -118,43 +137,23 @@ fn make(
     }
 }
 
-/// Splits a file into responses.
+/// Splits a file into blobs.
 struct Blobs {
-    sender: mpsc::Sender<SnapshotResponse>,
-    /// Bytes of the file not sent yet.
-    left: u64,
+    spool: Spool,
     hash: Sha256,
     gathered: BytesMut,
-    deadline: Instant,
 }
 
 impl Blobs {
-    /// Sends the last response: the SHA-256 of the file.
-    fn finish(mut self) -> io::Result<()> {
-        let hash = std::mem::take(&mut self.hash).finalize();
-        self.send(Bytes::copy_from_slice(&hash))
+    /// Sends the last blob: the SHA-256 of the file.
+    fn finish(self) -> io::Result<()> {
+        self.spool
+            .finish(Bytes::copy_from_slice(&self.hash.finalize()))
     }
 
-    fn send(&mut self, blob: Bytes) -> io::Result<()> {
-        let response = SnapshotResponse {
-            // As in etcd.
-            header: None,
-            remaining_bytes: self.left,
-            blob,
-            version: version::CLUSTER_VERSION.to_owned(),
-        };
-        let left = self.deadline.saturating_duration_since(Instant::now());
-        let sent = self.sender.send_timeout(response, left.min(STALL_LIMIT));
-        match Handle::current().block_on(sent) {
-            Ok(()) => Ok(()),
-            Err(mpsc::error::SendTimeoutError::Closed(_)) => {
-                Err(io::Error::other("the client has disconnected"))
-            }
-            Err(mpsc::error::SendTimeoutError::Timeout(_)) => {
-                let why = "the client took too long, and nothing can be purged meanwhile";
-                Err(io::Error::other(why))
-            }
-        }
+    fn send_file(&mut self, blob: Bytes) -> io::Result<()> {
+        self.hash.update(&blob);
+        self.spool.send(blob)
     }
 }
 
@@ -174,13 +173,5 @@ impl Write for Blobs {
         }
         let blob = std::mem::take(&mut self.gathered);
         self.send_file(blob.freeze())
-    }
-}
-
-impl Blobs {
-    fn send_file(&mut self, blob: Bytes) -> io::Result<()> {
-        self.hash.update(&blob);
-        self.left -= blob.len() as u64;
-        self.send(blob)
     }
 }

@@ -19,8 +19,8 @@ use super::connect::{LinkError, connect};
 use super::hello::STATE;
 use super::wire::{self, Frames};
 use super::{Connected, PeerInput};
-use crate::Node;
 use crate::throttle::RequestThrottle;
+use crate::{Node, Spool};
 
 /// Size of a chunk in bytes (approximate).
 const CHUNK_BYTES: usize = 512 << 10;
@@ -91,7 +91,7 @@ async fn send_to(node: &Node, member: u64) -> Result<u64, TransferError> {
     let (read, mut write) = tokio::io::split(connected?.0);
     let (sender, mut chunks) = mpsc::channel::<Bytes>(WAITING);
     let walking = node.clone();
-    let walk = tokio::task::spawn_blocking(move || walk(&walking, member, &sender));
+    let walk = tokio::task::spawn_blocking(move || walk(&walking, member, sender));
     let mut bytes = 0;
     let mut out = BytesMut::new();
     while let Some(chunk) = chunks.recv().await {
@@ -114,18 +114,15 @@ async fn send_to(node: &Node, member: u64) -> Result<u64, TransferError> {
     }
 }
 
-fn walk(node: &Node, member: u64, sender: &mpsc::Sender<Bytes>) -> Result<(), TransferError> {
+fn walk(node: &Node, member: u64, sender: mpsc::Sender<Bytes>) -> Result<(), TransferError> {
     let (mut sending, guard) = node.begin_state();
-    let give = |chunk: Vec<u8>| {
-        let sent = sender.blocking_send(chunk.into());
-        sent.map_err(|_| TransferError::Stopped)
-    };
+    let mut spool = Spool::new(node, sender);
     tracing::info!(
         peer = format!("{member:x}"),
         index = sending.index(),
         "sending the state to a member"
     );
-    give(sending.head())?;
+    spool.send(sending.head().into())?;
     let throttle = RequestThrottle::new(node);
     let most = (MOST_VERSIONS, CHUNK_BYTES);
     let (mut chunk, mut bytes, mut reported) = (Vec::new(), 0, Instant::now());
@@ -143,7 +140,7 @@ fn walk(node: &Node, member: u64, sender: &mpsc::Sender<Bytes>) -> Result<(), Tr
         }
         if chunk.len() >= CHUNK_BYTES {
             bytes += chunk.len();
-            give(std::mem::take(&mut chunk))?;
+            spool.send(std::mem::take(&mut chunk).into())?;
         }
         throttle.pause(node);
         if reported.elapsed() > PROGRESS_INTERVAL {
@@ -152,7 +149,8 @@ fn walk(node: &Node, member: u64, sender: &mpsc::Sender<Bytes>) -> Result<(), Tr
         }
     }
     chunk.extend_from_slice(&sending.end());
-    give(chunk)
+    drop(guard);
+    Ok(spool.finish(chunk.into())?)
 }
 
 /// Receives a state from a member.

@@ -1,0 +1,231 @@
+//! Keeps a slow receiver of the whole state from blocking purging.
+//!
+//! A snapshot, a full copy for the backup and a state transfer walk over the state, and nothing is
+//! purged until the walk ends. Normally, the walk proceeds at the pace of its receiver and needs no
+//! disk space. Once a compaction waits to be purged, the walk runs ahead, and its output waits for
+//! the receiver in a temporary file in the data directory.
+//!
+//! Source: docs/decisions/005-snapshots.md.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::mpsc::Sender;
+use tokio::time::timeout;
+
+use crate::Node;
+
+/// While the receiver is busy, the member's state is checked at this interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The same after the walk, when only disk space and time limits matter.
+const IDLE_INTERVAL: Duration = Duration::from_millis(200);
+/// Disk space that is left to the log. The file stops growing at twice as much.
+const MIN_FREE_BYTES: u64 = 128 << 20;
+/// Without disk space for the file, a receiver may delay purging for this long in total.
+const MAX_PURGE_DELAY: Duration = Duration::from_secs(60);
+
+/// Passes the output of a walk to a channel, in order. Its methods block.
+pub struct Spool {
+    node: Node,
+    sender: Sender<Bytes>,
+    /// For timers. Those of the member panic once it has stopped, which a walk can outlast.
+    runtime: Runtime,
+    queue: FileQueue,
+    /// For how long the receiver has delayed purging.
+    purge_delay: Duration,
+    /// The longest wait for the receiver, and when it must have received everything.
+    time_limits: Option<(Duration, Instant)>,
+}
+
+/// What to do with a chunk while the receiver is busy.
+#[derive(Debug, Eq, PartialEq)]
+enum Action {
+    Wait,
+    WriteToFile,
+    Abort,
+}
+
+/// Chunks in a file without a name, which disappears when it is closed.
+#[derive(Default)]
+struct FileQueue {
+    file: Option<File>,
+    /// Offset, length and checksum of each chunk.
+    chunks: VecDeque<(u64, usize, u32)>,
+    bytes: u64,
+}
+
+impl Spool {
+    /// Must be used and dropped on a thread that may block.
+    pub fn new(node: &Node, sender: Sender<Bytes>) -> Self {
+        let runtime = Builder::new_current_thread().enable_time().build();
+        Self {
+            node: node.clone(),
+            sender,
+            runtime: runtime.expect("a runtime without I/O needs no resources"),
+            queue: FileQueue::default(),
+            purge_delay: Duration::ZERO,
+            time_limits: None,
+        }
+    }
+
+    /// Fails if the receiver accepts nothing for `stall`, or is not done at `deadline`.
+    pub fn limit_time(&mut self, stall: Duration, deadline: Instant) {
+        self.time_limits = Some((stall, deadline));
+    }
+
+    /// Sends a chunk, or queues it.
+    ///
+    /// # Errors
+    /// If the receiver is gone or too slow, or the file cannot be used.
+    pub fn send(&mut self, chunk: Bytes) -> io::Result<()> {
+        let mut progress = Instant::now();
+        loop {
+            let began = Instant::now();
+            // A walk that is already running ahead does not wait.
+            let wait = POLL_INTERVAL * u32::from(self.queue.chunks.is_empty());
+            if self.is_receiver_ready(wait, progress)? {
+                match self.queue.pop()? {
+                    Some(earlier) => self.deliver(earlier)?,
+                    None => return self.deliver(chunk),
+                }
+                progress = Instant::now();
+                continue;
+            }
+            let is_purge_due = !*self.node.0.is_purged.borrow();
+            match decide(
+                is_purge_due,
+                self.free_bytes(),
+                self.queue.bytes,
+                self.purge_delay,
+            ) {
+                Action::WriteToFile => return self.queue.push(&self.node, &chunk),
+                Action::Abort => return Err(no_space()),
+                Action::Wait => std::thread::sleep(POLL_INTERVAL - wait),
+            }
+            if is_purge_due {
+                self.purge_delay += began.elapsed();
+            }
+        }
+    }
+
+    /// Sends the queued chunks, and then the last one. End the walk first.
+    ///
+    /// # Errors
+    /// As [`Self::send`].
+    pub fn finish(mut self, last: Bytes) -> io::Result<()> {
+        let mut last = Some(last);
+        while let Some(chunk) = self.queue.pop()?.or_else(|| last.take()) {
+            let progress = Instant::now();
+            while !self.is_receiver_ready(IDLE_INTERVAL, progress)? {
+                if self.queue.bytes > 0 && self.free_bytes() < MIN_FREE_BYTES {
+                    return Err(no_space());
+                }
+            }
+            self.deliver(chunk)?;
+        }
+        Ok(())
+    }
+
+    /// `progress` is when the receiver last accepted a chunk.
+    fn is_receiver_ready(&self, wait: Duration, progress: Instant) -> io::Result<bool> {
+        if self.sender.is_closed() || self.sender.capacity() > 0 {
+            return Ok(true);
+        }
+        let is_late = |(stall, deadline)| progress.elapsed() > stall || Instant::now() > deadline;
+        if self.time_limits.is_some_and(is_late) {
+            return Err(io::Error::other("the receiver took too long"));
+        }
+        // This is the only sender, so the capacity remains after the permit is dropped.
+        let ready = async { timeout(wait, self.sender.reserve()).await.is_ok() };
+        Ok(!wait.is_zero() && self.runtime.block_on(ready))
+    }
+
+    fn deliver(&self, chunk: Bytes) -> io::Result<()> {
+        let sent = self.sender.try_send(chunk);
+        sent.map_err(|_| io::Error::other("the receiver has disconnected"))
+    }
+
+    fn free_bytes(&self) -> u64 {
+        match self.node.disk_reserve() {
+            Some(reserve) if reserve.is_short => 0,
+            Some(_) | None => self.node.free_bytes().unwrap_or(u64::MAX),
+        }
+    }
+}
+
+fn decide(is_purge_due: bool, free_bytes: u64, file_bytes: u64, purge_delay: Duration) -> Action {
+    if file_bytes > 0 && free_bytes < MIN_FREE_BYTES {
+        Action::Abort
+    } else if !is_purge_due {
+        Action::Wait
+    } else if free_bytes >= 2 * MIN_FREE_BYTES {
+        Action::WriteToFile
+    } else if purge_delay < MAX_PURGE_DELAY {
+        Action::Wait
+    } else {
+        Action::Abort
+    }
+}
+
+fn no_space() -> io::Error {
+    io::Error::other(
+        "the receiver is slow, and the disk of the data directory has no space to buffer the \
+         state for it: free some space",
+    )
+}
+
+impl FileQueue {
+    fn push(&mut self, node: &Node, chunk: &[u8]) -> io::Result<()> {
+        let file = match &mut self.file {
+            Some(file) => file,
+            none => none.insert(tempfile::tempfile_in(&node.config().data_dir)?),
+        };
+        file.write_all_at(chunk, self.bytes)?;
+        let checksum = crc_fast::crc32_iscsi(chunk);
+        self.chunks.push_back((self.bytes, chunk.len(), checksum));
+        self.bytes += chunk.len() as u64;
+        Ok(())
+    }
+
+    fn pop(&mut self) -> io::Result<Option<Bytes>> {
+        let Some((file, (offset, length, checksum))) =
+            self.file.as_ref().zip(self.chunks.pop_front())
+        else {
+            return Ok(None);
+        };
+        let mut chunk = vec![0; length];
+        file.read_exact_at(&mut chunk, offset)?;
+        if crc_fast::crc32_iscsi(&chunk) != checksum {
+            return Err(io::Error::other(
+                "a temporary file is corrupt: check the disk",
+            ));
+        }
+        if self.chunks.is_empty() {
+            self.bytes = 0;
+            file.set_len(0)?;
+        }
+        Ok(Some(chunk.into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_is_used_only_for_a_purge_and_never_fills_the_disk() {
+        let (plenty, little, soon) = (100 * MIN_FREE_BYTES, MIN_FREE_BYTES, Duration::ZERO);
+        let late = 100 * MAX_PURGE_DELAY;
+        assert_eq!(decide(false, plenty, 0, late), Action::Wait);
+        assert_eq!(decide(true, plenty, 1, late), Action::WriteToFile);
+        assert_eq!(decide(true, little, 1, soon), Action::Wait);
+        assert_eq!(decide(true, little, 1, late), Action::Abort);
+        assert_eq!(decide(true, little / 100, 0, soon), Action::Wait);
+        assert_eq!(decide(false, little / 100, 1, soon), Action::Abort);
+    }
+}
