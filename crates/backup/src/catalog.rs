@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use quorate_member::Machine;
-use quorate_store::UnixMs;
+use quorate_store::{ClusterTime, UnixMs};
 
 use crate::repository::{FULL, LOG, PARTS, name};
 use crate::target::rfc3339;
@@ -158,7 +158,8 @@ impl Repository {
         Ok(Catalog { copies, log })
     }
 
-    /// Lists only the newest full copy, unless parts of it are missing, and the end of the log, at least from that copy on.
+    /// Lists only the newest full copy, unless it is incomplete or has another key, and the end of
+    /// the log, at least from that copy on.
     ///
     /// # Errors
     /// [`BackupError::Store`].
@@ -173,18 +174,32 @@ impl Repository {
             // The copy was uploaded before the entries that lead to it.
             log = self.log_from(0)?;
         }
-        let copies = Vec::from_iter(copy.filter(is_whole));
+        let mut copies = Vec::from_iter(copy.filter(is_whole));
+        if let Some(copy) = copies.first()
+            && if_readable(self.digest_of(copy))?.is_none()
+        {
+            copies.clear();
+        }
         Ok(Catalog { copies, log })
     }
 
     /// Deletes the objects that only moments before `oldest` need (BACKUP-5), and the parts of abandoned copies.
     ///
+    /// Ages are measured in cluster time, which never runs faster than real time (BACKUP-6).
+    ///
     /// # Errors
     /// [`BackupError::Store`]. The next call deletes the rest.
-    pub fn expire(&self, oldest: UnixMs) -> Result<(), BackupError> {
+    pub fn expire(&self, oldest: ClusterTime) -> Result<(), BackupError> {
         let Catalog { copies, log } = self.catalog()?;
-        let older = copies.iter().take_while(|copy| copy.point.time <= oldest);
-        let (expired, kept) = copies.split_at(older.count().saturating_sub(1));
+        let mut base = 0;
+        for (position, copy) in copies.iter().enumerate().skip(1) {
+            match if_readable(self.cluster_time_of(copy))? {
+                Some(time) if time <= oldest => base = position,
+                Some(_) => break,
+                None => {}
+            }
+        }
+        let (expired, kept) = copies.split_at(base);
         let (Some(first), Some(last)) = (kept.first(), kept.last()) else {
             return Ok(());
         };
@@ -197,7 +212,8 @@ impl Repository {
             *of < id(last) && kept.iter().all(|copy| id(copy) != *of)
         });
         self.delete(parts.iter().map(|numbers| name(PARTS, numbers)))?;
-        let log = log
+        // The leader continues after the last chunk, even if a copy is newer.
+        let log = log[..log.len().saturating_sub(1)]
             .iter()
             .filter(|chunk| chunk.end.index < first.point.index);
         self.delete(log.map(LogChunk::name))
@@ -218,5 +234,13 @@ impl Repository {
             end: Point::new(index, revision, time),
         };
         Ok(self.list(LOG, index)?.into_iter().map(chunk).collect())
+    }
+}
+
+/// `None` if the object is corrupt or has another key.
+fn if_readable<T>(result: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
+    match result {
+        Err(BackupError::Corrupt(..) | BackupError::Key(_)) => Ok(None),
+        result => result.map(Some),
     }
 }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_log::{CopiedValue, EntryAt};
 use quorate_member::Machine;
 use quorate_member::transfer::Receiving;
+use quorate_store::ClusterTime;
 use quorate_store::codec::{DecodeError, Read, Write as _};
 
 use crate::{BackupError, FullCopy, OBJECT_BYTES, Point, Repository};
@@ -17,6 +18,7 @@ pub struct CopyUpload<'a> {
     copy: FullCopy,
     digest: u64,
     part: Vec<u8>,
+    pub(crate) part_bytes: usize,
 }
 
 impl<'a> CopyUpload<'a> {
@@ -32,6 +34,7 @@ impl<'a> CopyUpload<'a> {
             },
             digest,
             part: Vec::new(),
+            part_bytes: OBJECT_BYTES,
         }
     }
 
@@ -40,7 +43,7 @@ impl<'a> CopyUpload<'a> {
     /// # Errors
     /// [`BackupError::Store`].
     pub fn add(&mut self, frame: &[u8]) -> Result<(), BackupError> {
-        if self.part.len() + frame.len() > OBJECT_BYTES {
+        if self.part.len() + frame.len() > self.part_bytes && !self.part.is_empty() {
             self.flush()?;
         }
         self.part.bytes(frame);
@@ -63,7 +66,7 @@ impl<'a> CopyUpload<'a> {
     }
 
     fn flush(&mut self) -> Result<(), BackupError> {
-        let part = std::mem::replace(&mut self.part, Vec::with_capacity(OBJECT_BYTES));
+        let part = std::mem::replace(&mut self.part, Vec::with_capacity(self.part_bytes));
         let name = self.copy.part_name(self.copy.parts);
         self.copy.parts += 1;
         self.copy.bytes += part.len() as u64;
@@ -83,6 +86,13 @@ impl Repository {
     pub(crate) fn digest_of(&self, copy: &FullCopy) -> Result<u64, BackupError> {
         let digest = Read::new(self.get(&copy.name())?).u64();
         digest.map_err(|why| BackupError::corrupt(&copy.name(), why))
+    }
+
+    /// The cluster time of the last entry in a copy.
+    pub(crate) fn cluster_time_of(&self, copy: &FullCopy) -> Result<ClusterTime, BackupError> {
+        let head = Read::new(self.get(&copy.part_name(0))?).bytes();
+        let time = head.and_then(|head| Receiving::begin(head)?.time());
+        time.map_err(|error| BackupError::corrupt(&copy.name(), error))
     }
 
     /// As [`Self::load_copy`], but discards each value after checking it, so that it needs no disk space.

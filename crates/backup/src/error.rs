@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use quorate_log::LogError;
 
 use crate::RecoveryTarget;
+use crate::secrets::without_secrets;
 
 /// Why a backup cannot be written or restored.
 #[derive(Debug, thiserror::Error)]
@@ -16,8 +17,27 @@ pub enum BackupError {
     )]
     Url,
     /// An environment variable is invalid.
-    #[error("the variable {0} must be {1}")]
-    Variable(String, &'static str),
+    #[error("cannot use the variable {0}: {1}")]
+    Variable(String, String),
+    /// The store refuses conditional writes, with this error.
+    #[error(
+        "the object store refuses conditional writes: set AWS_CONDITIONAL_PUT=disabled on all \
+         members ({})", with_cause(.0)
+    )]
+    NoConditionalWrites(object_store::Error),
+    /// Another cluster has written this object to claim an empty location.
+    #[error(
+        "another cluster is claiming this location: set --backup-to to an empty location, or \
+         delete the object {0} if that cluster no longer runs"
+    )]
+    Contested(String),
+    /// BACKUP-7.
+    #[error(
+        "the key file {} {}, and a restore needs the key that it had when this server started: put \
+         that key back, or restart all members with the new key and an empty location for \
+         --backup-to", .0.display(), .1
+    )]
+    KeyChanged(PathBuf, String),
     /// The key file or a directory cannot be used.
     #[error("{}: {}", .0.display(), .1)]
     File(PathBuf, std::io::Error),
@@ -64,10 +84,15 @@ fn with_cause(error: &dyn std::error::Error) -> String {
         Some(cause) if !text.contains(&cause) => format!("{text}: {cause}"),
         _ => text,
     };
+    let text = without_secrets(&text);
     let hints = [
         (
             "certificate",
             "; install CA certificates, or name a file with them in SSL_CERT_FILE",
+        ),
+        (
+            "x-amz-checksum",
+            "; if the store supports no checksums, set AWS_CHECKSUM_ALGORITHM=disabled",
         ),
         (
             "scheme is not allowed",

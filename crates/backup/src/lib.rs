@@ -9,6 +9,8 @@
 //!     means its end, because an idle cluster uploads nothing.
 //! BACKUP-4: only one cluster writes to a repository.
 //! BACKUP-5: expiry keeps everything that is needed to restore a moment within the retention period.
+//! BACKUP-6: no decision rests on a single reading of a wall clock.
+//! BACKUP-7: a process encrypts all objects with the same key.
 //!
 //! Format: docs/formats/backup.md. Source: docs/decisions/014-backups.md.
 
@@ -18,16 +20,21 @@ mod envelope;
 mod error;
 mod log;
 mod owner;
+mod provider;
 mod repository;
 mod restore;
+mod search;
+mod secrets;
 mod target;
+mod timeline;
 mod verify;
 
 pub use catalog::{Catalog, FullCopy, LogChunk, Point};
 pub use copy::CopyUpload;
+pub use envelope::KeyFile;
 pub use error::BackupError;
 pub use log::LogEntries;
-pub use owner::Owner;
+pub use owner::{ConditionalWrites, Owner};
 pub use repository::{Location, Repository};
 pub use restore::{Restored, restore};
 pub use target::RecoveryTarget;

@@ -2,13 +2,33 @@
 //!
 //! Clusters with the same settings have the same cluster id, so a cluster is recognized by the random ids of its data
 //! directories instead.
+//!
+//! The first write of the owner is conditional. In a store without conditional writes, a cluster
+//! first writes a claim and then lists all claims. Of two clusters that do so at the same time, at
+//! least one sees the other's claim, and only one that sees none may write the owner.
 
 use aws_lc_rs::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
+use object_store::Error;
 
+use crate::provider::Provider;
+use crate::repository::name;
 use crate::{BackupError, Repository};
 
 const NAME: &str = "owner";
 const CONFLICT: &str = "conflict";
+const PROBE: &str = "probe";
+const CLAIMS: &str = "claims";
+
+/// What a store does with a write that must not replace an object.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum ConditionalWrites {
+    /// It keeps the object.
+    Supported,
+    /// It replaces the object.
+    Ignored,
+    /// The operator has turned such writes off.
+    Disabled,
+}
 
 /// Hashes of the directory ids of a cluster's members. The ids themselves are secret.
 #[derive(Debug, Eq, PartialEq)]
@@ -21,20 +41,57 @@ impl Owner {
         let hashes = Vec::from_iter(ids.filter(|id| *id != 0).flat_map(hash));
         (!hashes.is_empty()).then_some(Self(hashes))
     }
+
+    fn shares_member(&self, hashes: &[u8]) -> bool {
+        let is_own = |hash| self.0.chunks(SHA256_OUTPUT_LEN).any(|own| own == hash);
+        hashes.chunks(SHA256_OUTPUT_LEN).any(is_own)
+    }
+
+    /// A number for the name of its claim.
+    fn number(&self) -> u64 {
+        let hash = digest(&SHA256, &self.0);
+        let bytes = hash.as_ref().first_chunk().expect("a hash has 32 bytes");
+        u64::from_le_bytes(*bytes) >> 1
+    }
 }
 
 impl Repository {
-    /// Claims a repository without an owner, or updates the members of its owner.
+    /// Finds out whether conditional writes work. Only stores that imitate S3 may lack them.
     ///
     /// # Errors
-    /// [`BackupError::OtherCluster`] if the owner has no member in common with `own`; [`BackupError::Key`];
-    /// [`BackupError::Store`].
-    pub fn claim(&self, Owner(own): &Owner) -> Result<(), BackupError> {
+    /// [`BackupError::NoConditionalWrites`], [`BackupError::Store`].
+    pub fn probe(&self) -> Result<ConditionalWrites, BackupError> {
+        if self.provider != Some(Provider::S3) {
+            return Ok(ConditionalWrites::Supported);
+        }
+        match self.put_if_absent(PROBE, Vec::new()) {
+            Ok(false) => return Ok(ConditionalWrites::Supported),
+            Ok(true) => {}
+            Err(Error::NotImplemented { .. }) => return Ok(ConditionalWrites::Disabled),
+            // If this fails too, the condition was not the cause.
+            Err(_) => self.put(PROBE, Vec::new())?,
+        }
+        match self.put_if_absent(PROBE, Vec::new()) {
+            Ok(false) => Ok(ConditionalWrites::Supported),
+            Ok(true) => Ok(ConditionalWrites::Ignored),
+            Err(error) => Err(BackupError::NoConditionalWrites(error)),
+        }
+    }
+
+    /// Claims a repository without an owner, or updates the members of its owner. `writes` is the
+    /// result of [`Self::probe`].
+    ///
+    /// # Errors
+    /// [`BackupError::OtherCluster`] if the owner has no member in common with `own`;
+    /// [`BackupError::Contested`]; [`BackupError::Key`]; [`BackupError::Store`].
+    pub fn claim(&self, own: &Owner, writes: ConditionalWrites) -> Result<(), BackupError> {
         let found = match self.find(NAME) {
             Ok(Some(found)) => found,
-            Ok(None) => self
-                .put_if_absent(NAME, own.clone())
-                .and_then(|()| self.get(NAME))?,
+            Ok(None) if writes == ConditionalWrites::Supported => {
+                self.put_if_absent(NAME, own.0.clone())?;
+                self.get(NAME)?
+            }
+            Ok(None) => self.claim_by_listing(own).and_then(|()| self.get(NAME))?,
             Err(BackupError::Corrupt(..)) => {
                 return Err(BackupError::corrupt(
                     NAME,
@@ -43,13 +100,40 @@ impl Repository {
             }
             Err(error) => return Err(error),
         };
-        let is_own = |hash| own.chunks(SHA256_OUTPUT_LEN).any(|own| own == hash);
-        if !found.chunks(SHA256_OUTPUT_LEN).any(is_own) {
+        if !own.shares_member(&found) {
             return Err(BackupError::OtherCluster);
         }
-        if found != own {
-            self.put(NAME, own.clone())?;
+        if found != own.0 {
+            self.put(NAME, own.0.clone())?;
         }
+        Ok(())
+    }
+
+    /// Writes the owner unless there is one, without a conditional write.
+    fn claim_by_listing(&self, own: &Owner) -> Result<(), BackupError> {
+        let claim = name(CLAIMS, &[own.number()]);
+        self.put(&claim, own.0.clone())?;
+        let withdraw = || self.delete(std::iter::once(claim.clone()));
+        for [number] in self.list(CLAIMS, 0)? {
+            let other = name(CLAIMS, &[number]);
+            match self.find(&other) {
+                Ok(None) => continue,
+                Ok(Some(hashes)) if own.shares_member(&hashes) => continue,
+                Ok(Some(_)) | Err(BackupError::Key(_) | BackupError::Corrupt(..)) => {}
+                Err(error) => return Err(error),
+            }
+            // The cluster with the lowest number keeps its claim, so a later attempt of it wins.
+            if number < own.number() {
+                withdraw()?;
+            }
+            return Err(BackupError::Contested(other));
+        }
+        // Another cluster may have finished, and withdrawn its claim.
+        if self.find(NAME)?.is_none() {
+            self.put(NAME, own.0.clone())?;
+        }
+        // Claims no longer matter once there is an owner.
+        let _ = withdraw();
         Ok(())
     }
 

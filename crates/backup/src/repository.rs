@@ -1,23 +1,21 @@
-//! Reads, writes, lists and deletes the objects at one location. The only module that calls an object store.
+//! Reads, writes, lists and deletes the objects at one location.
+//! No other module sends requests.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use object_store::aws::AmazonS3Builder;
-use object_store::azure::MicrosoftAzureBuilder;
-use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{Error, ObjectStore, ObjectStoreExt as _, PutMode, PutPayload, RetryConfig};
+use object_store::{Error, ObjectStore, ObjectStoreExt as _, PutMode, PutPayload};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::BackupError;
-use crate::envelope::Envelope;
+use crate::envelope::{Envelope, KeyFile};
+use crate::provider::Provider;
 
 /// The folders.
 pub(crate) const FULL: &str = "full";
@@ -25,15 +23,15 @@ pub(crate) const LOG: &str = "log";
 pub(crate) const PARTS: &str = "parts";
 
 /// Number of objects that are downloaded at the same time.
-const DOWNLOADS: usize = 8;
+pub(crate) const DOWNLOADS: usize = 8;
 
 /// Where backups are, and how they are encrypted.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Location {
     /// A directory, or `s3://`, `gs://` or `az://` with a bucket and a path. Credentials are in the environment.
     pub url: String,
-    /// A file with a secret of at least 32 bytes. `None`: no encryption.
-    pub key_file: Option<PathBuf>,
+    /// `None`: no encryption.
+    pub key_file: Option<KeyFile>,
 }
 
 /// The objects at a [`Location`].
@@ -41,6 +39,8 @@ pub struct Repository {
     store: Box<dyn ObjectStore>,
     envelope: Envelope,
     runtime: Runtime,
+    /// `None` for a directory.
+    pub(crate) provider: Option<Provider>,
 }
 
 impl Location {
@@ -49,18 +49,33 @@ impl Location {
     /// # Errors
     /// [`BackupError::Url`], [`BackupError::Variable`], [`BackupError::File`], [`BackupError::Key`].
     pub fn check(&self) -> Result<(), BackupError> {
-        check_variables(self.parse()?.0)?;
+        if let (Some(provider), bucket, _) = self.parse()?
+            && let Err(error @ BackupError::Variable(..)) = provider.client(bucket)
+        {
+            return Err(error);
+        }
         self.envelope().map(drop)
+    }
+
+    /// As [`KeyFile::check_unchanged`], if there is a key.
+    ///
+    /// # Errors
+    /// [`BackupError::KeyChanged`].
+    pub fn check_key(&self) -> Result<(), BackupError> {
+        self.key_file
+            .as_ref()
+            .map_or(Ok(()), KeyFile::check_unchanged)
     }
 
     /// Prepares requests. A directory must exist.
     ///
     /// # Errors
-    /// As [`Self::check`]; [`BackupError::Store`] for invalid variables of the object store.
+    /// As [`Self::check`]; [`BackupError::Store`] if a variable is missing.
     pub fn open(&self) -> Result<Repository, BackupError> {
         let runtime = Builder::new_current_thread().enable_all().build();
         Ok(Repository {
             store: self.store()?,
+            provider: self.parse()?.0,
             envelope: self.envelope()?,
             runtime: runtime.map_err(|error| BackupError::File((&self.url).into(), error))?,
         })
@@ -71,7 +86,7 @@ impl Location {
     /// # Errors
     /// As [`Self::open`].
     pub fn create(&self) -> Result<Repository, BackupError> {
-        if let ("file", _, directory) = self.parse()? {
+        if let (None, _, directory) = self.parse()? {
             for name in [FULL, LOG, PARTS] {
                 let path = PathBuf::from(directory).join(name);
                 let created = DirBuilder::new().recursive(true).mode(0o700).create(&path);
@@ -81,8 +96,8 @@ impl Location {
         self.open()
     }
 
-    /// Returns the scheme, the bucket and the path.
-    fn parse(&self) -> Result<(&str, &str, &str), BackupError> {
+    /// Returns the kind of object store, the bucket and the path.
+    fn parse(&self) -> Result<(Option<Provider>, &str, &str), BackupError> {
         let Some((scheme, rest)) = self.url.split_once("://") else {
             let is_mistyped = self
                 .url
@@ -90,53 +105,34 @@ impl Location {
                 .next()
                 .is_some_and(|first| first.contains(':'));
             return (!is_mistyped)
-                .then_some(("file", "", &self.url[..]))
+                .then_some((None, "", &self.url[..]))
                 .ok_or(BackupError::Url);
         };
         let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
         let is_name = |char: char| char.is_ascii_alphanumeric() || "-_.".contains(char);
         let is_plain = !bucket.is_empty() && bucket.chars().all(is_name) && !path.contains('?');
         match scheme {
-            "file" if rest.starts_with('/') => Ok((scheme, "", rest)),
-            "s3" | "gs" | "az" if is_plain => Ok((scheme, bucket, path)),
+            "file" if rest.starts_with('/') => Ok((None, "", rest)),
+            "s3" if is_plain => Ok((Some(Provider::S3), bucket, path)),
+            "gs" if is_plain => Ok((Some(Provider::Google), bucket, path)),
+            "az" if is_plain => Ok((Some(Provider::Azure), bucket, path)),
             _ => Err(BackupError::Url),
         }
     }
 
     fn envelope(&self) -> Result<Envelope, BackupError> {
-        let path = self.key_file.as_deref();
-        path.map_or(Ok(Envelope::default()), Envelope::with_key_file)
+        let file = self.key_file.as_ref();
+        file.map_or(Ok(Envelope::default()), Envelope::with_key_file)
     }
 
     fn store(&self) -> Result<Box<dyn ObjectStore>, BackupError> {
-        // By default, a failure is reported only after ten retries or three minutes.
-        let retry = RetryConfig {
-            max_retries: 3,
-            retry_timeout: Duration::from_secs(10),
-            ..RetryConfig::default()
-        };
-        let (scheme, bucket, path) = self.parse()?;
-        check_variables(scheme)?;
-        let store: Box<dyn ObjectStore> = match scheme {
-            "s3" => {
-                let builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
-                Box::new(builder.with_retry(retry).build()?)
-            }
-            "gs" => {
-                let builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket);
-                Box::new(builder.with_retry(retry).build()?)
-            }
-            "az" => {
-                let builder = MicrosoftAzureBuilder::from_env().with_container_name(bucket);
-                Box::new(builder.with_retry(retry).build()?)
-            }
-            _ => {
-                std::fs::read_dir(path).map_err(|error| BackupError::File(path.into(), error))?;
-                let directory = LocalFileSystem::new_with_prefix(path)?;
-                return Ok(Box::new(directory.with_fsync(true)));
-            }
-        };
-        Ok(Box::new(PrefixStore::new(store, path)))
+        let (provider, bucket, path) = self.parse()?;
+        if let Some(provider) = provider {
+            return Ok(Box::new(PrefixStore::new(provider.client(bucket)?, path)));
+        }
+        std::fs::read_dir(path).map_err(|error| BackupError::File(path.into(), error))?;
+        let directory = LocalFileSystem::new_with_prefix(path)?;
+        Ok(Box::new(directory.with_fsync(true)))
     }
 }
 
@@ -146,11 +142,11 @@ impl Repository {
         Ok(self.put_with(name, content, PutMode::Overwrite)?)
     }
 
-    /// As [`Self::put`], but does nothing if the object exists.
-    pub(crate) fn put_if_absent(&self, name: &str, content: Vec<u8>) -> Result<(), BackupError> {
+    /// As [`Self::put`], but does nothing if the object exists. Returns whether it was written.
+    pub(crate) fn put_if_absent(&self, name: &str, content: Vec<u8>) -> Result<bool, Error> {
         match self.put_with(name, content, PutMode::Create) {
-            Err(Error::AlreadyExists { .. }) => Ok(()),
-            put => Ok(put?),
+            Err(Error::AlreadyExists { .. }) => Ok(false),
+            put => put.map(|()| true),
         }
     }
 
@@ -220,28 +216,6 @@ impl Repository {
         }
         Ok(())
     }
-}
-
-/// Checks the syntax of the variables for an object store.
-fn check_variables(scheme: &str) -> Result<(), BackupError> {
-    let prefix = match scheme {
-        "s3" => "AWS_",
-        "az" => "AZURE_",
-        _ => return Ok(()),
-    };
-    for (name, value) in std::env::vars_os() {
-        let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
-        let is_endpoint = name.ends_with("ENDPOINT") || name.contains("_ENDPOINT_URL");
-        let is_url = value.starts_with("http://") || value.starts_with("https://");
-        let expected = match value.parse::<bool>() {
-            _ if !name.starts_with(prefix) => continue,
-            Err(_) if is_endpoint && !is_url => "an http:// or https:// URL",
-            _ if value.contains(char::is_control) => "one line of printable characters",
-            _ => continue,
-        };
-        return Err(BackupError::Variable(name.into(), expected));
-    }
-    Ok(())
 }
 
 /// The name of an object. Names sort by their first number.

@@ -3,17 +3,22 @@
 //! If the log has a gap, the keys of that moment are taken from the history in the next full copy, unless it was compacted.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_log::{CopiedValue, Disk, EntryAt, Journal, LogError};
 use quorate_member::{Committed, DiskValues, Machine, Purged};
-use quorate_store::{Command, Head, LeaseTime, Revision, Store};
+use quorate_store::{Command, Head, LeaseTime, Revision, Store, UnixMs};
 
 use crate::copy::check_digest;
+use crate::search::{self, Boundary};
+use crate::timeline::{TOLERANCE_MS, majority_cut};
 use crate::{BackupError, Catalog, FullCopy, LogChunk, LogEntries, RecoveryTarget, Repository};
 
 /// TTL of a lease that is known only from the keys that were attached to it, in seconds.
 const UNKNOWN_TTL_S: i64 = 60;
+/// Number of compacted changes that are purged in one step.
+const PURGE_CHANGES: usize = if cfg!(test) { 2 } else { 100_000 };
 
 /// A restored state, whose long values are in the journal.
 #[derive(Debug)]
@@ -36,18 +41,31 @@ pub fn restore<D: Disk>(
     target: RecoveryTarget,
     journal: &mut Journal<D>,
 ) -> Result<Restored, BackupError> {
-    let is_before = |copy: &FullCopy| match target {
-        RecoveryTarget::Latest => true,
-        RecoveryTarget::Revision(revision) => copy.point.revision < revision,
-        RecoveryTarget::Time(time) => copy.point.time <= time,
+    let boundary = match target {
+        RecoveryTarget::Time(time) => search::locate(repository, catalog, time)?,
+        RecoveryTarget::Latest | RecoveryTarget::Revision(_) => Boundary {
+            reached: u64::MAX,
+            next: u64::MAX,
+            jump: None,
+        },
     };
+    let is_before = |FullCopy { point, .. }: &FullCopy| match target {
+        RecoveryTarget::Latest => true,
+        RecoveryTarget::Revision(revision) => point.revision < revision,
+        // Only for a copy in a gap of the log does its own time count.
+        RecoveryTarget::Time(time) => {
+            point.index <= boundary.reached || (point.index < boundary.next && point.time <= time)
+        }
+    };
+    let last_before = catalog.copies.iter().rposition(is_before);
     let (before, after) = catalog
         .copies
-        .split_at(catalog.copies.partition_point(is_before));
+        .split_at(last_before.map_or(0, |last| last + 1));
     let mut recovery = Recovery {
         repository,
         catalog,
         target,
+        boundary,
         journal,
     };
     let mut errors = Vec::new();
@@ -75,16 +93,30 @@ pub fn restore<D: Disk>(
                 .iter()
                 .map(|error| format!("used another full copy, because {error}"));
             restored.notes.extend(notes);
+            let (jump, revision) = (recovery.boundary.jump, restored.head.revision);
+            restored
+                .notes
+                .extend(jump.map(|jump| clock_warning(jump, revision)));
             Ok(restored)
         }
         Err(last) => Err(errors.into_iter().next().unwrap_or(last)),
     }
 }
 
+fn clock_warning(jump: Duration, revision: Revision) -> String {
+    format!(
+        "around that time, a clock of the cluster jumped by {}, or the cluster was down for that \
+         long. Revision {revision} fits its timestamps best: check the restored keys, and if they \
+         are wrong, pass a revision to --at",
+        humantime::format_duration(jump)
+    )
+}
+
 struct Recovery<'a, D> {
     repository: &'a Repository,
     catalog: &'a Catalog,
     target: RecoveryTarget,
+    boundary: Boundary,
     journal: &'a mut Journal<D>,
 }
 
@@ -109,6 +141,16 @@ impl<D: Disk> Recovery<'_, D> {
 
     /// Replays the log after an earlier state.
     fn roll_forward(&mut self, mut machine: Machine) -> Result<Restored, BackupError> {
+        if let RecoveryTarget::Time(time) = self.target
+            && machine.applied().0 > self.boundary.reached
+        {
+            // BACKUP-6: the copy was chosen by its own time, so its history must agree.
+            let store = machine.store();
+            let newest = store.changes(store.oldest()).last();
+            if newest.is_some_and(|change| change.wall.0 > time.0.saturating_add(TOLERANCE_MS)) {
+                return self.take_from_history(machine);
+            }
+        }
         let chunks = self.catalog.log_after(machine.applied().0);
         let contents = self.repository.get_all(chunks.iter().map(LogChunk::name));
         for (chunk, content) in chunks.iter().zip(contents) {
@@ -116,7 +158,7 @@ impl<D: Disk> Recovery<'_, D> {
             if let Some(revision) = self.replay(&mut machine, chunk, entries)? {
                 return Ok(Restored::at(machine, revision));
             }
-            while machine.purge(100_000) == Purged::Part {}
+            while machine.purge(PURGE_CHANGES) == Purged::Part {}
         }
         let is_at_end = machine.applied().0 == self.catalog.last_index();
         if !is_at_end || matches!(self.target, RecoveryTarget::Revision(_)) {
@@ -142,14 +184,12 @@ impl<D: Disk> Recovery<'_, D> {
         let entries = self.store(chunk.first, entries)?;
         let values = DiskValues(self.journal.disk().clone());
         for entry in entries.into_iter().filter(|entry| entry.index > applied) {
+            if entry.index >= self.boundary.next {
+                return Ok(Some(machine.store().revision()));
+            }
             // An empty entry has no command, and `apply` reports an invalid one.
-            if let Ok(command) = Command::decode(&entry.data) {
-                if matches!(self.target, RecoveryTarget::Time(time) if command.wall > time) {
-                    return Ok(Some(machine.store().revision()));
-                }
-                if command.time < machine.time() {
-                    return Err(BackupError::corrupt(&name, "its cluster time decreases"));
-                }
+            if Command::decode(&entry.data).is_ok_and(|command| command.time < machine.time()) {
+                return Err(BackupError::corrupt(&name, "its cluster time decreases"));
             }
             let applied = machine.apply(&[entry], &values);
             applied.map_err(|why| BackupError::corrupt(&name, why))?;
@@ -189,31 +229,42 @@ impl<D: Disk> Recovery<'_, D> {
     /// Takes the keys from the history in a later copy.
     fn roll_back(&mut self, copy: &FullCopy) -> Result<Restored, BackupError> {
         let machine = self.load(copy)?;
+        self.take_from_history(machine)
+    }
+
+    fn take_from_history(&mut self, machine: Machine) -> Result<Restored, BackupError> {
         let revision = self.find_in_history(machine.store())?;
+        let copied = machine.store().revision();
         let mut restored = Restored::at(machine, revision);
         restored.notes.push(format!(
-            "the keys are from the history in the full copy of {}; users and leases are those of that copy",
-            copy.point
+            "the keys are from the history in the full copy of revision {copied}; users and leases \
+             are those of that copy"
         ));
         Ok(restored)
     }
 
     /// The revision of the target in a store that has reached it.
-    fn find_in_history(&self, store: &Store) -> Result<Revision, BackupError> {
+    fn find_in_history(&mut self, store: &Store) -> Result<Revision, BackupError> {
         let revision = match self.target {
             RecoveryTarget::Latest => Some(store.revision()),
             RecoveryTarget::Revision(revision) => Some(Revision::new(revision)),
-            RecoveryTarget::Time(time) => {
-                let changes = store.changes(store.oldest());
-                let last = changes.take_while(|change| change.wall <= time).last();
-                // Imported changes have no time.
-                last.filter(|change| change.wall.0 > 0)
-                    .map(|change| change.revision)
-            }
+            RecoveryTarget::Time(time) => self.revision_at(store, time),
         };
         let kept = store.oldest().max(Revision::FIRST)..=store.revision();
         let revision = revision.filter(|revision| kept.contains(revision));
         revision.ok_or(BackupError::NotCovered(self.target))
+    }
+
+    /// The last revision up to a time, by the history of a store.
+    fn revision_at(&mut self, store: &Store, time: UnixMs) -> Option<Revision> {
+        let changes = store.changes(store.oldest());
+        let mut writes = Vec::from_iter(changes.map(|change| (change.revision, change.wall)));
+        writes.dedup_by_key(|(revision, _)| *revision);
+        let cut = majority_cut(&Vec::from_iter(writes.iter().map(|(_, wall)| *wall)), time);
+        self.boundary.jump = self.boundary.jump.max(cut.jump);
+        let (revision, wall) = writes[..cut.position].last()?;
+        // Imported changes have no time.
+        (wall.0 > 0).then_some(*revision)
     }
 }
 

@@ -12,7 +12,8 @@ pub enum RecoveryTarget {
     Latest,
     /// Directly after the write with this revision.
     Revision(u64),
-    /// Before the first write that was requested after this time, by the clock of the member that received it.
+    /// Before the first write that was requested after this time, by the clock of the member that
+    /// received it, unless that clock was evidently wrong.
     Time(UnixMs),
 }
 

@@ -12,6 +12,9 @@ use tempfile::TempDir;
 use super::RecoveryTarget::{Latest, Revision, Time};
 use super::*;
 
+mod clocks;
+mod limits;
+
 /// A member that writes backups. Revision `n` writes `value(n)` to the key `k`, at the time `10 * n`.
 struct Source {
     directory: TempDir,
@@ -19,6 +22,8 @@ struct Source {
     machine: Machine,
     log: Commands,
     uploaded: u64,
+    /// What the wall clock shows at time 0.
+    clock: u64,
 }
 
 /// Commands by their index, each in a segment of its own.
@@ -40,7 +45,7 @@ fn open(directory: &TempDir, key: Option<&str>) -> Repository {
     let url = directory.path().display().to_string();
     Location {
         url,
-        key_file: key.map(|_| path),
+        key_file: key.map(|_| KeyFile::new(path)),
     }
     .create()
     .unwrap()
@@ -68,6 +73,7 @@ impl Source {
             machine: Machine::genesis([]),
             log: Commands(vec![Bytes::new(); 2]),
             uploaded: 1,
+            clock: 0,
         }
     }
 
@@ -93,12 +99,13 @@ impl Source {
     fn now(&self) -> Point {
         Point::of(
             &self.machine,
-            UnixMs(10 * self.machine.store().revision().get()),
+            UnixMs(self.clock + 10 * self.machine.store().revision().get()),
         )
     }
 
     fn apply(&mut self, body: &Body, time: u64) {
-        let data = Draft::new(RequestId::default(), UnixMs(time), body).stamp(ClusterTime(time));
+        let wall = UnixMs(self.clock + time);
+        let data = Draft::new(RequestId::default(), wall, body).stamp(ClusterTime(time));
         let (index, term) = (self.log.0.len() as u64, 1);
         let place = EntryAt {
             segment: index as u32,
@@ -304,10 +311,10 @@ fn backup_5_expiry_keeps_the_copy_before_the_period() {
         source.repository.put(&name, Vec::new()).unwrap();
     }
     let counts = || ["full", "parts", "log"].map(|folder| source.count(folder));
-    source.repository.expire(UnixMs(249)).unwrap();
+    source.repository.expire(ClusterTime(249)).unwrap();
     assert_eq!(counts(), [2, 3, 4]);
     assert_eq!(source.revision_at(Time(UnixMs(249))), Some(24));
-    source.repository.expire(UnixMs(u64::MAX)).unwrap();
+    source.repository.expire(ClusterTime(u64::MAX)).unwrap();
     assert_eq!(counts(), [1, 2, 2]);
     assert_eq!(source.revision_at(Latest), Some(30));
 }
@@ -318,7 +325,10 @@ fn backup_4_the_owner_must_have_a_member_in_common() {
     let claim = |ids: &[u128]| {
         source
             .repository
-            .claim(&Owner::new(ids.iter().copied()).unwrap())
+            .claim(
+                &Owner::new(ids.iter().copied()).unwrap(),
+                ConditionalWrites::Supported,
+            )
             .ok()
     };
     assert_eq!(claim(&[0, 1, 2]), Some(()));
@@ -380,7 +390,7 @@ fn a_url_has_a_known_scheme_and_no_credentials() {
 #[test]
 fn a_backup_of_format_1_is_restored() {
     let url = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/format-1").to_owned();
-    let key_file = Some(format!("{url}/key").into());
+    let key_file = Some(KeyFile::new(format!("{url}/key").into()));
     let repository = Location { url, key_file }.open().unwrap();
     assert_eq!(
         restore_checked(&repository, Latest)
@@ -390,4 +400,70 @@ fn a_backup_of_format_1_is_restored() {
             .get(),
         30
     );
+}
+
+#[test]
+fn expiry_keeps_the_end_of_a_log_that_is_behind_the_copy() {
+    let mut source = Source::new();
+    source.write_up_to(3, 0);
+    source.upload();
+    source.write_up_to(5, 0);
+    source.copy(0).finish(&|| {}).unwrap();
+    source.repository.expire(ClusterTime(0)).unwrap();
+    assert_eq!(source.repository.newest().unwrap().log.len(), 1);
+}
+
+#[test]
+fn backup_7_a_replaced_key_file_is_reported_and_not_used() {
+    let source = Source::filled();
+    let path = source.directory.path().join("key");
+    let location = Location {
+        url: source.directory.path().display().to_string(),
+        key_file: Some(KeyFile::new(path.clone())),
+    };
+    location.check().unwrap();
+    fs::write(&path, "b".repeat(32)).unwrap();
+    let error = location.clone().check_key().unwrap_err();
+    assert!(error.to_string().contains("has changed"), "{error}");
+    restore_checked(&location.open().unwrap(), Latest).unwrap();
+    fs::remove_file(&path).unwrap();
+    location.check_key().unwrap_err();
+    fs::write(&path, "a".repeat(32) + "\n").unwrap();
+    location.check_key().unwrap();
+}
+
+#[test]
+fn a_copy_with_another_key_does_not_count() {
+    let source = Source::filled();
+    let other = open(&source.directory, Some("b"));
+    assert_eq!(other.newest().unwrap().copies, []);
+}
+
+#[test]
+fn backup_4_one_of_several_racing_clusters_wins_without_conditional_writes() {
+    for round in 0..20 {
+        let (directory, start) = (TempDir::new().unwrap(), std::sync::Barrier::new(3));
+        let url = directory.path().display().to_string();
+        let wins = |id: u128| {
+            let (url, key_file) = (url.clone(), None);
+            let repository = Location { url, key_file }.create().unwrap();
+            let owner = Owner::new([3 * round + id].into_iter()).unwrap();
+            start.wait();
+            loop {
+                match repository.claim(&owner, ConditionalWrites::Disabled) {
+                    Ok(()) => return true,
+                    Err(BackupError::OtherCluster) => return false,
+                    Err(BackupError::Contested(_)) => {
+                        std::thread::sleep(std::time::Duration::from_millis(10));
+                    }
+                    Err(error) => panic!("{error}"),
+                }
+            }
+        };
+        let results = std::thread::scope(|scope| {
+            let threads = [1, 2, 3].map(|id| scope.spawn(move || wins(id)));
+            threads.map(|thread| thread.join().unwrap())
+        });
+        assert_eq!(results.iter().filter(|wins| **wins).count(), 1);
+    }
 }

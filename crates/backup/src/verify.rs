@@ -44,7 +44,7 @@ pub fn verify<D: Disk>(
     }
     // Objects may have expired in the meantime.
     let oldest = repository.copies()?.first().map(|copy| copy.point);
-    errors.retain(|(point, _)| oldest.is_none_or(|oldest| oldest.time <= point.time));
+    errors.retain(|(point, _)| oldest.is_none_or(|oldest| oldest.index <= point.index));
     let mut problems = Vec::from_iter(errors.iter().map(|(_, error)| error.to_string()));
     let revision = revision.unwrap_or_else(|error| {
         problems.push(format!("the trial restore has failed: {error}"));

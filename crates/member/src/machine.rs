@@ -354,7 +354,7 @@ impl Machine {
     }
 }
 
-fn decode_meta(meta: &[u8]) -> Result<(u8, ClusterTime), DecodeError> {
+pub(crate) fn decode_meta(meta: &[u8]) -> Result<(u8, ClusterTime), DecodeError> {
     let mut read = Read::new(Bytes::copy_from_slice(meta));
     let format = read.u8()?;
     if format > FORMAT {

@@ -13,12 +13,13 @@ use quorate_planted::{Bug, has};
 use quorate_store::codec::{DecodeError, Read, Write};
 use quorate_store::command::Blob;
 use quorate_store::{
-    FileVersion, Key, Loader, Value, ValueAt, ValueError, Values, file_row, file_versions,
+    ClusterTime, FileVersion, Key, Loader, Value, ValueAt, ValueError, Values, file_row,
+    file_versions,
 };
 
 use crate::Halt;
 use crate::checkpoint::Walk;
-use crate::machine::Machine;
+use crate::machine::{Machine, decode_meta};
 
 const FORMAT: u8 = 1;
 const VALUE: u8 = 1;
@@ -178,6 +179,14 @@ impl Receiving {
     /// Index and term of the last entry in the state.
     pub fn applied(&self) -> (u64, u64) {
         (self.index, self.term)
+    }
+
+    /// The cluster time of that entry.
+    ///
+    /// # Errors
+    /// [`DecodeError`].
+    pub fn time(&self) -> Result<ClusterTime, DecodeError> {
+        decode_meta(&self.meta).map(|(_, time)| time)
     }
 
     /// Whether the end was received.

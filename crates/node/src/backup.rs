@@ -7,17 +7,19 @@
 
 mod backlog;
 mod full;
+mod schedule;
 mod upload;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate_backup::{BackupError, Location, Verified};
 use quorate_log::{Identity, Journal, LogError};
+use quorate_net::redact;
 use quorate_proto::inspect::BackupStatus;
-use quorate_store::{UnixMs, ValueError};
+use quorate_store::ValueError;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
@@ -36,12 +38,16 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 const STALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// A lasting failure is logged at this interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// The time of the last upload is corrected if the wall clock has since jumped by more than this.
+const CLOCK_TOLERANCE_MS: u64 = 1_000;
 
 /// The backup state of a member.
 #[derive(Default)]
 pub(crate) struct Backups {
     backlog: Mutex<Backlog>,
     progress: Mutex<Progress>,
+    /// The warning about a store that ignores conditional writes.
+    store_warning: OnceLock<()>,
 }
 
 #[derive(Default)]
@@ -49,8 +55,10 @@ struct Progress {
     status: BackupStatus,
     /// When the upload in progress began.
     busy_since: Option<Instant>,
-    /// Later writes may not be restorable from full copies up to this time.
-    damaged_at: UnixMs,
+    /// `status.complete_at` by the monotonic clock.
+    complete_at: Option<Instant>,
+    /// Later writes may not be restorable from full copies up to this log index.
+    damaged_index: u64,
 }
 
 /// The thread that uploads the log.
@@ -68,6 +76,8 @@ enum UploadError {
     Value(#[from] ValueError),
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
+    #[error("cannot take a full copy: {0}")]
+    Spool(#[from] std::io::Error),
     #[error("backups have stopped until the next start: see the panic in the log")]
     Panicked,
     #[error("entries were removed from the log before they were uploaded")]
@@ -83,11 +93,6 @@ impl Backups {
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Makes the leader take a new full copy.
-    fn note_damage(&self) {
-        self.progress().damaged_at = wall_clock();
     }
 }
 
@@ -147,7 +152,13 @@ fn run(node: &Node, config: &BackupConfig, runtime: &Handle, stopping: &Receiver
                 Ok(uploader)
             });
         node.0.backups.progress().busy_since = None;
-        let error = uploaded.as_ref().err().or(copier.error());
+        // Uploads continue with the old key, so that putting it back is enough.
+        let key_error = config.location.check_key().err().map(UploadError::from);
+        let error = uploaded
+            .as_ref()
+            .err()
+            .or(key_error.as_ref())
+            .or(copier.error());
         report(node, error, &mut logged);
         uploader = uploaded.ok();
     }
@@ -163,7 +174,8 @@ fn upload_rest(uploader: Option<Uploader<'_>>) {
 
 /// `logged` is when the current failure was last logged.
 fn report(node: &Node, error: Option<&UploadError>, logged: &mut Option<Instant>) {
-    node.0.backups.progress().status.error = error.map(ToString::to_string).unwrap_or_default();
+    let text = error.map(|error| redact(&error.to_string()).into_owned());
+    node.0.backups.progress().status.error = text.unwrap_or_default();
     match error {
         Some(error) if logged.is_none_or(|at| at.elapsed() > LOG_INTERVAL) => {
             tracing::error!(%error, "cannot write the backup");
@@ -184,6 +196,15 @@ impl Node {
             is_encrypted: location.key_file.is_some(),
             ..progress.status.clone()
         };
+        if let Some(complete_at) = progress.complete_at {
+            // BACKUP-6: ages stay correct if the clock was wrong at the last upload.
+            let time = wall_clock()
+                .0
+                .saturating_sub(complete_at.elapsed().as_millis() as u64);
+            if time.abs_diff(status.complete_at) > CLOCK_TOLERANCE_MS {
+                status.complete_at = time;
+            }
+        }
         let busy = progress
             .busy_since
             .map_or(Duration::ZERO, |since| since.elapsed());
@@ -198,6 +219,7 @@ impl Node {
     /// # Errors
     /// As [`quorate_backup::verify`], and those of the directory.
     pub fn verify_backup(&self, location: &Location) -> Result<Verified, BackupError> {
+        location.check_key()?;
         let directory = tempfile::tempdir();
         let directory =
             directory.map_err(|error| BackupError::File(std::env::temp_dir(), error))?;
@@ -207,9 +229,15 @@ impl Node {
         let (mut journal, _) = Journal::open(disk, identity.directory, config, None)?;
         let verified = quorate_backup::verify(&location.open()?, &mut journal)?;
         if !verified.problems.is_empty() {
-            self.0.backups.note_damage();
+            self.note_backup_damage();
         }
         Ok(verified)
+    }
+
+    /// Makes the leader take a new full copy.
+    fn note_backup_damage(&self) {
+        let index = self.machine().applied().0;
+        self.0.backups.progress().damaged_index = index;
     }
 
     fn writes_backups(&self) -> bool {

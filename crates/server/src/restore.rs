@@ -30,6 +30,8 @@ pub fn run(command: &RestoreBackup) -> Done {
     }
     if let RecoveryTarget::Time(time) = command.at
         && UNIX_EPOCH + Duration::from_millis(time.0) > SystemTime::now()
+        // This machine's clock may be behind.
+        && catalog.periods().iter().all(|(_, end)| end.time < time)
     {
         return Err(format!("{} is in the future: check the time zone", command.at).into());
     }

@@ -2,6 +2,7 @@
 //!
 //! The modules below `etcd` also need Debian's etcd 3.4.23 in `PATH`, and `chromium` its Chromium.
 
+mod backup;
 mod chromium;
 mod doctor;
 mod etcd;

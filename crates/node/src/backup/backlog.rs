@@ -6,7 +6,7 @@ use quorate_member::Committed;
 use quorate_store::ValueAt;
 
 /// Number of entries, at 24 bytes each. If the backup is further behind, its log gets a gap.
-const MAX_ENTRIES: usize = 1 << 20;
+const MAX_ENTRIES: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
 
 /// Term and location of consecutive entries.
 #[derive(Debug, Default)]
@@ -75,8 +75,9 @@ mod tests {
         add(&mut backlog, (2..4).chain(7..10));
         assert_eq!(terms(&backlog, 8), [8, 9]);
         assert!(terms(&backlog, 3).is_empty() && terms(&backlog, 11).is_empty());
-        add(&mut backlog, (10..).take(MAX_ENTRIES));
-        assert!(terms(&backlog, 9).is_empty());
-        assert_eq!(terms(&backlog, 10).len(), MAX_ENTRIES);
+        add(&mut backlog, (10..).take(100 * MAX_ENTRIES));
+        let first = 10 + 99 * MAX_ENTRIES as u64;
+        assert!(terms(&backlog, first - 1).is_empty());
+        assert_eq!(terms(&backlog, first).len(), MAX_ENTRIES);
     }
 }

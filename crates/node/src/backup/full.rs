@@ -1,30 +1,39 @@
 //! Takes full copies on a thread of their own, and deletes expired backups after each.
 
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Instant;
+use tokio::sync::mpsc;
 
-use quorate_backup::{CopyUpload, Point, Repository};
+use bytes::Bytes;
+use quorate_backup::{BackupError, CopyUpload, Point, Repository};
 use quorate_member::transfer::Sending;
-use quorate_store::UnixMs;
+use quorate_store::{Body, ClusterTime, Requester};
 use tokio::runtime::Handle;
 
 use super::UploadError;
+use super::schedule::Schedule;
 use crate::config::BackupConfig;
+use crate::peer::StateReadGuard;
 use crate::throttle::RequestThrottle;
-use crate::{Node, wall_clock};
+use crate::{Node, Spool, wall_clock};
 
 /// Most versions and bytes that are read under one lock of the state machine.
 const FRAME_LIMITS: (usize, usize) = (512, 512 << 10);
+/// Number of frames that wait in memory for their upload.
+const QUEUED_FRAMES: usize = 4;
 /// A failed copy is retried after this multiple of the time that it took, so that failures cost little CPU.
 const BACKOFF_FACTOR: u32 = 3;
+
+/// The index of a copy and when it began, or an error and when to retry.
+type CopyResult = Result<(u64, Instant), (UploadError, Instant)>;
 
 /// Decides when to take a full copy.
 pub(super) struct Copier<'a> {
     node: &'a Node,
     config: &'a BackupConfig,
     runtime: &'a Handle,
-    /// An error comes with the time of the retry.
-    running: Option<JoinHandle<Result<(), (UploadError, Instant)>>>,
+    schedule: Schedule,
+    running: Option<JoinHandle<CopyResult>>,
     failed: Option<(UploadError, Instant)>,
 }
 
@@ -34,6 +43,7 @@ impl<'a> Copier<'a> {
             node,
             config,
             runtime,
+            schedule: Schedule::default(),
             running: None,
             failed: None,
         }
@@ -49,14 +59,18 @@ impl<'a> Copier<'a> {
         let Some(thread) = self.running.take_if(|thread| thread.is_finished()) else {
             return false;
         };
-        self.failed = thread.join().expect("a full copy does not panic").err();
+        let result = thread.join().expect("a full copy does not panic");
+        if let Ok((index, began)) = result {
+            self.schedule.copied(index, began);
+        }
+        self.failed = result.err();
         true
     }
 
     /// Starts a copy if the `newest` usable one is missing or too old.
     pub(super) fn maybe_start(&mut self, newest: Option<Point>) {
-        let age = |copy: Point| Duration::from_millis(wall_clock().0.abs_diff(copy.time.0));
-        if newest.is_some_and(|copy| age(copy) < self.config.interval) {
+        let (now, interval) = ((Instant::now(), wall_clock()), self.config.interval);
+        if newest.is_some_and(|copy| !self.schedule.is_due(copy, interval, now)) {
             self.failed = None;
             return;
         }
@@ -73,20 +87,24 @@ impl<'a> Copier<'a> {
             (self.node.clone(), self.config.clone(), self.runtime.clone());
         self.running = Some(std::thread::spawn(move || {
             let copied = copy_and_expire(&node, &config, &runtime);
+            let copied = copied.map(|index| (index, began));
             copied.map_err(|error| (error, Instant::now() + began.elapsed() * BACKOFF_FACTOR))
         }));
     }
 }
 
+/// Returns the index of the copy.
 fn copy_and_expire(
     node: &Node,
     config: &BackupConfig,
     runtime: &Handle,
-) -> Result<(), UploadError> {
+) -> Result<u64, UploadError> {
     let (began, repository) = (Instant::now(), config.location.create()?);
+    // Even in an idle cluster, each copy gets an index of its own, and the current cluster time.
+    runtime.block_on(node.propose(&Requester::Member, Body::Tick))?;
+    let time = node.machine().time();
     let throttle = RequestThrottle::new(node);
-    let pause = || throttle.pause(node);
-    let copy = upload_state(node, &repository, runtime, &pause)?.finish(&pause)?;
+    let copy = upload_state(node, &repository, runtime)?.finish(&|| throttle.pause(node))?;
     tracing::info!(
         revision = copy.point.revision,
         bytes = copy.bytes,
@@ -94,28 +112,53 @@ fn copy_and_expire(
         "backed up a full copy, and verified it by a trial restore"
     );
     if let Some(retention) = config.retention {
-        let oldest = wall_clock().0.saturating_sub(retention.as_millis() as u64);
-        if let Err(error) = repository.expire(UnixMs(oldest)) {
+        let oldest = time.0.saturating_sub(retention.as_millis() as u64);
+        if let Err(error) = repository.expire(ClusterTime(oldest)) {
             tracing::warn!(%error, "could not delete expired backups");
         }
     }
-    Ok(())
+    Ok(copy.point.index)
 }
 
+/// Reads the state on another thread, which a slow store must not hold up.
 fn upload_state<'a>(
     node: &Node,
     repository: &'a Repository,
     runtime: &Handle,
-    pause: &dyn Fn(),
 ) -> Result<CopyUpload<'a>, UploadError> {
     let mut machine = node.0.machine_mut();
-    let (guard, mut sending) = (node.guard_state(), Sending::begin(&mut machine));
+    let (guard, sending) = (node.guard_state(), Sending::begin(&mut machine));
     let (point, digest) = (Point::of(&machine, wall_clock()), machine.store().digest());
     drop(machine);
     let mut upload = CopyUpload::new(repository, point, digest);
-    upload.add(&sending.head())?;
-    let (mut frame, mut more) = (Vec::new(), true);
+    let (sender, frames) = mpsc::channel(QUEUED_FRAMES);
+    std::thread::scope(|scope| {
+        let reader = scope.spawn(|| read_state(guard, sending, sender, runtime));
+        upload_frames(frames, &mut upload)?;
+        reader.join().expect("reading the state does not panic")
+    })?;
+    Ok(upload)
+}
+
+fn upload_frames(
+    mut frames: mpsc::Receiver<Bytes>,
+    upload: &mut CopyUpload<'_>,
+) -> Result<(), BackupError> {
+    std::iter::from_fn(|| frames.blocking_recv()).try_for_each(|frame| upload.add(&frame))
+}
+
+fn read_state(
+    guard: StateReadGuard,
+    mut sending: Sending,
+    sender: mpsc::Sender<Bytes>,
+    runtime: &Handle,
+) -> Result<(), UploadError> {
+    let node = &guard.node;
+    let (mut spool, throttle) = (Spool::new(node, sender), RequestThrottle::new(node));
+    spool.send(sending.head().into())?;
+    let mut more = true;
     while more {
+        let mut frame = Vec::new();
         more = runtime.block_on(node.read(|machine, values| {
             // This runs again if a value was not in memory.
             frame.clear();
@@ -124,9 +167,9 @@ fn upload_state<'a>(
         if guard.is_over() || !node.writes_backups() {
             return Err(UploadError::NotLeader);
         }
-        upload.add(&frame)?;
-        pause();
+        spool.send(frame.into())?;
+        throttle.pause(node);
     }
-    upload.add(&sending.end())?;
-    Ok(upload)
+    drop(guard);
+    Ok(spool.finish(sending.end().into())?)
 }

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use quorate_backup::{
-    BackupError, Catalog, Location, LogChunk, LogEntries, OBJECT_BYTES, Owner, Point, Repository,
+    BackupError, Catalog, ConditionalWrites, Location, LogChunk, LogEntries, OBJECT_BYTES, Owner,
+    Point, Repository,
 };
 use quorate_store::Value;
 use tokio::runtime::Handle;
@@ -16,12 +17,13 @@ use crate::{Node, wall_clock};
 const CHECK_FACTOR: u32 = 200;
 const CHECK_INTERVAL: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(600));
 /// Number of entries that are read under one lock.
-const READ_ENTRIES: usize = 256;
+const READ_ENTRIES: usize = 32;
 
 /// Uploads the log during one term of this member. After an error, a new one must resume.
 pub(super) struct Uploader<'a> {
     node: &'a Node,
     repository: Repository,
+    conditional_writes: ConditionalWrites,
     runtime: &'a Handle,
     /// The end of the uploaded log.
     end: Point,
@@ -38,9 +40,20 @@ impl<'a> Uploader<'a> {
         location: &Location,
         runtime: &'a Handle,
     ) -> Result<Self, UploadError> {
+        let repository = location.create()?;
+        let conditional_writes = repository.probe()?;
+        if conditional_writes == ConditionalWrites::Ignored
+            && node.0.backups.store_warning.set(()).is_ok()
+        {
+            tracing::warn!(
+                "the object store ignores conditional writes, so the backup does without them: \
+                 set AWS_CONDITIONAL_PUT=disabled on all members"
+            );
+        }
         let mut uploader = Self {
             node,
-            repository: location.create()?,
+            repository,
+            conditional_writes,
             runtime,
             end: Point::default(),
             known: BTreeSet::new(),
@@ -52,8 +65,8 @@ impl<'a> Uploader<'a> {
 
     /// The full copy from which the uploaded log can be restored.
     pub(super) fn copy(&self) -> Option<Point> {
-        let damaged_at = self.node.0.backups.progress().damaged_at;
-        self.copy.filter(|copy| copy.time > damaged_at)
+        let damaged_index = self.node.0.backups.progress().damaged_index;
+        self.copy.filter(|copy| copy.index > damaged_index)
     }
 
     /// Finds out from the repository where to continue. Detects deleted objects, and other writers.
@@ -61,15 +74,17 @@ impl<'a> Uploader<'a> {
         let began = Instant::now();
         let members = self.node.machine().members().into_iter();
         let owner = Owner::new(members.map(|member| member.storage.directory));
-        self.repository
-            .claim(&owner.ok_or(UploadError::NotLeader)?)?;
+        self.repository.claim(
+            &owner.ok_or(UploadError::NotLeader)?,
+            self.conditional_writes,
+        )?;
         let catalog = self.repository.newest()?;
         // Afterwards, this member has applied everything that other leaders had uploaded.
         self.runtime.block_on(self.node.read_index())?;
         let now = Point::of(&self.node.machine(), wall_clock());
         let end = self.find_end(&catalog, now.index);
         if let Err(BackupError::OtherCluster) = end {
-            self.node.0.backups.note_damage();
+            self.node.note_backup_damage();
             self.repository.note_conflict(catalog.last_index())?;
         }
         // A new log includes the current entry, so that the next leader has one to compare.
@@ -112,7 +127,7 @@ impl<'a> Uploader<'a> {
             after_revision,
             "cannot continue the log of the backup: taking a full copy"
         );
-        self.node.0.backups.note_damage();
+        self.node.note_backup_damage();
         Ok(None)
     }
 
@@ -136,6 +151,7 @@ impl<'a> Uploader<'a> {
         let machine = self.node.machine();
         let (now, digest) = (Point::of(&machine, wall_clock()), machine.store().digest());
         drop(machine);
+        let began = Instant::now();
         self.node.admit()?;
         while self.end.index < now.index {
             let (entries, index) = self.read(now.index)?;
@@ -149,8 +165,11 @@ impl<'a> Uploader<'a> {
             self.known.insert(LogChunk { first, end });
             self.end = end;
         }
-        let (copy, end) = self.copy().map(|copy| (copy, now)).unwrap_or_default();
-        let status = &mut self.node.0.backups.progress().status;
+        let copy = self.copy();
+        let mut progress = self.node.0.backups.progress();
+        progress.complete_at = copy.map(|_| began);
+        let (copy, end) = copy.map(|copy| (copy, now)).unwrap_or_default();
+        let status = &mut progress.status;
         (status.revision, status.complete_at) = (end.revision, end.time.0);
         status.copied_at = copy.time.0;
         Ok(())

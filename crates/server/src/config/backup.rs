@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chrono::DateTime;
 use clap::Parser;
-use quorate_backup::{Location, RecoveryTarget};
+use quorate_backup::{KeyFile, Location, RecoveryTarget};
 use quorate_node::config::BackupConfig;
 use quorate_proto::duration;
 use quorate_store::UnixMs;
@@ -52,7 +52,7 @@ impl RestoreBackup {
     pub fn location(&self) -> Location {
         Location {
             url: self.from.clone(),
-            key_file: self.backup_key_file.clone(),
+            key_file: self.backup_key_file.clone().map(KeyFile::new),
         }
     }
 }
@@ -83,7 +83,7 @@ pub(super) fn read(settings: &mut Settings) -> Result<Option<BackupConfig>, Sett
     if interval < Duration::from_secs(1) {
         return invalid("--backup-interval must be at least 1s");
     }
-    let key_file = settings.optional("backup-key-file");
+    let key_file = settings.optional("backup-key-file").map(KeyFile::new);
     Ok(Some(BackupConfig {
         location: Location { url, key_file },
         interval,

@@ -1,0 +1,205 @@
+//! Configures the client of an object store from environment variables.
+
+use std::time::Duration;
+
+use object_store::aws::{AmazonS3Builder, Checksum};
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::{ClientOptions, Error, ObjectStore, RetryConfig};
+
+use crate::BackupError;
+use crate::secrets::{environment, without_secrets};
+
+/// Time limit of a request. The library's 30 s are too short for parallel downloads on a slow link.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
+/// Time limit for the head of a response, including the upload, and for each piece of its body.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A kind of object store.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Provider {
+    S3,
+    Google,
+    Azure,
+}
+
+/// Name and value of environment variables.
+type Variables = [(String, String)];
+
+impl Provider {
+    /// Creates a client. Sends no request.
+    pub(crate) fn client(self, bucket: &str) -> Result<Box<dyn ObjectStore>, BackupError> {
+        let mut variables = environment();
+        variables.retain(|(name, _)| self.reads(name));
+        self.client_with(bucket, variables)
+    }
+
+    fn reads(self, name: &str) -> bool {
+        match self {
+            Self::S3 => name.starts_with("AWS_"),
+            Self::Google => name.starts_with("GOOGLE_") || name == "SERVICE_ACCOUNT",
+            Self::Azure => name.starts_with("AZURE_") || name == "IDENTITY_ENDPOINT",
+        }
+    }
+
+    fn client_with(
+        self,
+        bucket: &str,
+        mut variables: Vec<(String, String)>,
+    ) -> Result<Box<dyn ObjectStore>, BackupError> {
+        for (name, value) in &mut variables {
+            let invalid = |reason: &str| BackupError::Variable(name.clone(), reason.to_owned());
+            *value = normalize(name, value).map_err(invalid)?;
+        }
+        variables.retain(|(_, value)| !value.is_empty());
+        self.build(bucket, &variables).map_err(|error| {
+            // The library does not name the variable: find one without which the error is gone.
+            let (text, mut names) = (error.to_string(), variables.iter().map(|(name, _)| name));
+            let cause = names.find(|name| {
+                let mut others = variables.clone();
+                others.retain(|(other, _)| other != *name);
+                let error = self.build(bucket, &others).err();
+                error.is_none_or(|error| error.to_string() != text)
+            });
+            match cause {
+                Some(name) => BackupError::Variable(name.clone(), without_secrets(&text)),
+                None => error.into(),
+            }
+        })
+    }
+
+    fn build(self, bucket: &str, variables: &Variables) -> Result<Box<dyn ObjectStore>, Error> {
+        // By default, a failure is reported only after ten retries or three minutes.
+        let retry = RetryConfig {
+            max_retries: 3,
+            retry_timeout: Duration::from_secs(10),
+            ..RetryConfig::default()
+        };
+        let options = ClientOptions::new()
+            .with_timeout(REQUEST_TIMEOUT)
+            .with_read_timeout(READ_TIMEOUT);
+        Ok(match self {
+            Self::S3 => {
+                let mut builder = AmazonS3Builder::new().with_client_options(options);
+                let mut variables = variables.to_vec();
+                let no_checksum = |(name, value): &mut (String, String)| {
+                    name == "AWS_CHECKSUM_ALGORITHM" && value == "disabled"
+                };
+                // Buckets with Object Lock refuse objects without a checksum.
+                if variables.extract_if(.., no_checksum).count() == 0 {
+                    builder = builder.with_checksum_algorithm(Checksum::SHA256);
+                }
+                let builder = configure(builder, &variables, AmazonS3Builder::with_config);
+                Box::new(builder.with_bucket_name(bucket).with_retry(retry).build()?)
+            }
+            Self::Google => {
+                let builder = GoogleCloudStorageBuilder::new().with_client_options(options);
+                let builder = configure(builder, variables, GoogleCloudStorageBuilder::with_config);
+                Box::new(builder.with_bucket_name(bucket).with_retry(retry).build()?)
+            }
+            Self::Azure => {
+                let builder = MicrosoftAzureBuilder::new().with_client_options(options);
+                let set = |builder: MicrosoftAzureBuilder, key: AzureConfigKey, value| {
+                    builder.with_config(key, value)
+                };
+                let builder = configure(builder, variables, set).with_container_name(bucket);
+                Box::new(builder.with_retry(retry).build()?)
+            }
+        })
+    }
+}
+
+/// Passes the variables that the library knows to one of its builders.
+fn configure<B, K: std::str::FromStr>(
+    mut builder: B,
+    variables: &Variables,
+    set: impl Fn(B, K, String) -> B,
+) -> B {
+    for (name, value) in variables {
+        if let Ok(key) = name.to_ascii_lowercase().parse() {
+            builder = set(builder, key, value.clone());
+        }
+    }
+    builder
+}
+
+/// Refuses values that the library accepts, but cannot put into a request.
+fn normalize(name: &str, value: &str) -> Result<String, &'static str> {
+    let is_url = name.ends_with("ENDPOINT") || name.contains("_ENDPOINT_URL");
+    let is_name = |char: char| char.is_ascii_alphanumeric() || "-_.".contains(char);
+    let is_token = name.ends_with("_KEY_ID") || name.ends_with("_TOKEN");
+    // Google's service account key is a JSON document.
+    if name != "GOOGLE_SERVICE_ACCOUNT_KEY" && value.contains(char::is_control) {
+        Err("it must be one line of printable characters")
+    } else if value.contains(char::REPLACEMENT_CHARACTER) {
+        Err("it must be UTF-8")
+    } else if is_url && name != "AZURE_USE_FABRIC_ENDPOINT" {
+        endpoint(value).ok_or("it must be an http:// or https:// URL without a query")
+    } else if (name.ends_with("_REGION") || name.ends_with("_ACCOUNT_NAME"))
+        && !value.chars().all(is_name)
+    {
+        Err("it must consist of letters, digits and hyphens")
+    } else if is_token && !value.bytes().all(|byte| byte.is_ascii_graphic()) {
+        Err("it must consist of ASCII characters other than spaces")
+    } else {
+        Ok(value.to_owned())
+    }
+}
+
+/// Removes the user and password of a URL: the library never sends them, but prints them in errors.
+fn endpoint(text: &str) -> Option<String> {
+    let (scheme, rest) = text.split_once("://")?;
+    let address = rest.rsplit_once('@').map_or(rest, |(_, address)| address);
+    let text = format!("{scheme}://{address}");
+    // The library parses it with both crates.
+    let is_valid = matches!(scheme, "http" | "https")
+        && !address.contains(['?', '#'])
+        && text.parse::<http::Uri>().is_ok()
+        && url::Url::parse(&text).is_ok();
+    is_valid.then_some(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn variables(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
+        Vec::from_iter(
+            pairs
+                .iter()
+                .map(|&(name, value)| (name.into(), value.into())),
+        )
+    }
+
+    #[test]
+    fn a_malformed_variable_is_named() {
+        for (name, value) in [
+            ("AWS_ENDPOINT", ""),
+            ("AWS_ENDPOINT", "host:9000"),
+            ("AWS_ENDPOINT", "http://"),
+            ("AWS_ENDPOINT", "http://a b"),
+            ("AWS_ENDPOINT", "http://user:hunter22@host:port"),
+            ("AWS_ENDPOINT_URL_S3", "http://host/?signature=hunter22"),
+            ("AWS_REGION", "us east"),
+            ("AWS_SESSION_TOKEN", "hunter22\r"),
+            ("AWS_ACCESS_KEY_ID", "without-its-secret"),
+            ("AWS_ALLOW_HTTP", "perhaps"),
+            ("AWS_CONDITIONAL_PUT", "off"),
+            ("AWS_CHECKSUM_ALGORITHM", "md4"),
+            ("AWS_TIMEOUT", "long"),
+        ] {
+            let variables = variables(&[("AWS_DEFAULT_REGION", "r"), (name, value)]);
+            let error = Provider::S3.client_with("b", variables).unwrap_err();
+            let error = error.to_string();
+            assert!(error.contains(&format!("variable {name}:")), "{error}");
+            assert!(!error.contains("hunter22"), "{error}");
+        }
+        let valid = variables(&[
+            ("AWS_ENDPOINT", "https://user:p/w@[::1]:9000/path"),
+            ("AWS_CHECKSUM_ALGORITHM", "disabled"),
+            ("AWS_CONDITIONAL_PUT", "disabled"),
+            ("AWS_SESSION_TOKEN", ""),
+        ]);
+        Provider::S3.client_with("b", valid).unwrap();
+    }
+}

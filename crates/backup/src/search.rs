@@ -1,0 +1,127 @@
+//! Finds the first log entry after a wall-clock time, and downloads as few chunks as possible.
+//!
+//! The names of chunks only suggest where to look. [`crate::timeline`] decides.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_store::{Command, UnixMs};
+
+use crate::timeline::{self, Reading};
+use crate::{BackupError, Catalog, LogChunk, LogEntries, Repository};
+
+/// Number of chunks that are read on each side of a candidate.
+pub(crate) const SEARCH_CHUNKS: usize = 16;
+
+/// Where a time is in the log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Boundary {
+    /// The log shows that all entries up to this index are not after the time; 0 if it shows none.
+    pub(crate) reached: u64,
+    /// Index of the first known entry after the time; `u64::MAX` if there is none.
+    pub(crate) next: u64,
+    /// The size of a clock jump that makes the result doubtful.
+    pub(crate) jump: Option<Duration>,
+}
+
+struct Search<'a> {
+    repository: &'a Repository,
+    log: &'a [LogChunk],
+    /// The readings of the downloaded chunks, by position in `log`. `None`: it is corrupt.
+    chunks: BTreeMap<usize, Option<Vec<Reading>>>,
+}
+
+/// Locates `time`. A corrupt chunk counts as a gap.
+pub(crate) fn locate(
+    repository: &Repository,
+    catalog: &Catalog,
+    time: UnixMs,
+) -> Result<Boundary, BackupError> {
+    let (log, chunks) = (&catalog.log[..], BTreeMap::new());
+    let mut search = Search {
+        repository,
+        log,
+        chunks,
+    };
+    let first_later = log.iter().position(|chunk| chunk.end.time > time);
+    let last_earlier = log.iter().rposition(|chunk| chunk.end.time <= time);
+    for candidate in first_later.into_iter().chain(last_earlier) {
+        search.read_around(candidate)?;
+    }
+    let boundary = search.bisect(time)?;
+    if boundary.jump.is_none() {
+        return Ok(boundary);
+    }
+    // The ends of the log may show that the clock has returned from its jump.
+    search.read_around(0)?;
+    search.read_around(log.len())?;
+    search.bisect(time)
+}
+
+impl Search<'_> {
+    /// Reads chunks until none is left between the readings before and after the time.
+    fn bisect(&mut self, time: UnixMs) -> Result<Boundary, BackupError> {
+        loop {
+            let readings = self.chunks.values().flatten().flatten();
+            let mut readings = Vec::from_iter(readings.copied());
+            // Chunks of different leaders may overlap.
+            readings.sort_by_key(|reading| reading.index);
+            readings.dedup_by_key(|reading| reading.index);
+            let cut = timeline::cut(&readings, time);
+            let (before, after) = readings.split_at(cut.position);
+            let last = before.last().map_or(0, |reading| reading.index);
+            let next = after.first().map_or(u64::MAX, |reading| reading.index);
+            let unread = Vec::from_iter((0..self.log.len()).filter(|position| {
+                let chunk = &self.log[*position];
+                last < chunk.end.index && chunk.first < next && !self.chunks.contains_key(position)
+            }));
+            match unread.get(unread.len() / 2) {
+                Some(middle) => self.read_around(*middle)?,
+                None => {
+                    let (reached, jump) = (self.end_of_log_from(last).min(next - 1), cut.jump);
+                    return Ok(Boundary {
+                        reached,
+                        next,
+                        jump,
+                    });
+                }
+            }
+        }
+    }
+
+    /// The last index that intact chunks reach from `index` without a gap.
+    fn end_of_log_from(&self, mut index: u64) -> u64 {
+        for (position, _) in self.chunks.iter().filter(|(_, intact)| intact.is_some()) {
+            let chunk = &self.log[*position];
+            if chunk.first <= index + 1 {
+                index = index.max(chunk.end.index);
+            }
+        }
+        index
+    }
+
+    fn read_around(&mut self, center: usize) -> Result<(), BackupError> {
+        let end = self.log.len().min(center + SEARCH_CHUNKS + 1);
+        let mut positions = Vec::from_iter(center.saturating_sub(SEARCH_CHUNKS)..end);
+        positions.retain(|position| !self.chunks.contains_key(position));
+        let names = positions.iter().map(|position| self.log[*position].name());
+        for (position, content) in positions.iter().zip(self.repository.get_all(names)) {
+            let chunk = &self.log[*position];
+            let readings = match content.and_then(|content| LogEntries::decode(chunk, content)) {
+                Err(BackupError::Corrupt(..)) => None,
+                entries => Some(readings(chunk, entries?)),
+            };
+            self.chunks.insert(*position, readings);
+        }
+        Ok(())
+    }
+}
+
+fn readings(chunk: &LogChunk, entries: LogEntries) -> Vec<Reading> {
+    let entries = (chunk.first.max(1)..).zip(entries.entries);
+    Vec::from_iter(entries.filter_map(|(index, (_, data))| {
+        // The first entry of a leader is empty.
+        let Command { wall, time, .. } = Command::decode(&data).ok()?;
+        Some(Reading { index, wall, time })
+    }))
+}

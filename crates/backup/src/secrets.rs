@@ -1,0 +1,58 @@
+//! Keeps the credentials of object stores out of error messages.
+
+/// Shorter secrets are not searched for in messages, because they would match ordinary words.
+const MIN_SECRET_BYTES: usize = 8;
+
+/// Name and value of all environment variables.
+pub(crate) fn environment() -> Vec<(String, String)> {
+    let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
+    let variables = std::env::vars_os();
+    Vec::from_iter(variables.map(|(name, value)| (text(name), text(value))))
+}
+
+/// Removes credentials from a message of the library, which may include the store's response.
+pub(crate) fn without_secrets(message: &str) -> String {
+    remove_secrets(message, &environment())
+}
+
+fn remove_secrets(message: &str, variables: &[(String, String)]) -> String {
+    // The other elements of an error document repeat the request, with its session token.
+    let mut message = match message.split_once("<Error") {
+        Some((before, document)) => {
+            let before = before.split("<?xml").next().unwrap_or_default();
+            let element = |name: &str| {
+                let (_, rest) = document.split_once(&format!("<{name}>"))?;
+                rest.split('<').next()
+            };
+            let elements = Vec::from_iter(["Code", "Message"].into_iter().filter_map(element));
+            format!("{before}{}", elements.join(": "))
+        }
+        None => message.to_owned(),
+    };
+    for (name, value) in variables {
+        let is_secret = ["AWS_", "AZURE_", "GOOGLE_"]
+            .iter()
+            .any(|start| name.starts_with(start))
+            && ["_KEY", "_KEY_BASE64", "_SECRET", "_TOKEN"]
+                .iter()
+                .any(|end| name.ends_with(end));
+        if is_secret && value.len() >= MIN_SECRET_BYTES {
+            message = message.replace(value, "***");
+        }
+    }
+    message
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_lose_credentials_and_echoed_requests() {
+        let variables = [("AWS_SESSION_TOKEN".into(), "hunter22".into())];
+        let message = "400: <?xml?><Error><Code>ExpiredToken</Code><Message>hunter22 is old\
+                       </Message><Token-0>from the role</Token-0></Error>";
+        let cleaned = remove_secrets(message, &variables);
+        assert_eq!(cleaned, "400: ExpiredToken: *** is old");
+    }
+}

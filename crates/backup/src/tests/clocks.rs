@@ -1,0 +1,89 @@
+//! BACKUP-6.
+
+use super::*;
+
+const HOUR: u64 = 3_600_000;
+
+/// Has the revisions up to 60, with a chunk for each, and copies of 2, 20 and 40. The wall clock
+/// shows `HOUR` at time 0, but `clock` while the `wrong` revisions are written.
+fn with_wrong_clock(wrong: &std::ops::Range<u64>, clock: u64) -> Source {
+    let mut source = Source::new();
+    for revision in 2..=60 {
+        source.clock = if wrong.contains(&revision) {
+            clock
+        } else {
+            HOUR
+        };
+        source.write_up_to(revision, 0);
+        source.upload();
+        if [2, 20, 40].contains(&revision) {
+            source.copy(0).finish(&|| {}).unwrap();
+        }
+    }
+    source
+}
+
+fn time_of(revision: u64) -> RecoveryTarget {
+    Time(UnixMs(HOUR + 10 * revision + 5))
+}
+
+fn warns(restored: &Restored) -> bool {
+    restored.notes.iter().any(|note| note.contains("jumped by"))
+}
+
+#[test]
+fn a_restore_by_time_corrects_a_clock_that_was_wrong() {
+    for clock in [0, 2 * HOUR] {
+        for wrong in [3..4, 20..21, 5..55] {
+            let source = with_wrong_clock(&wrong, clock);
+            for revision in [2, 4, 19, 20, 30, 57, 60] {
+                let restored = source.restore(time_of(revision)).unwrap();
+                assert_eq!(restored.head.revision.get(), revision, "{wrong:?} {clock}");
+                let is_contradicted = match clock {
+                    0 => revision + 1 < wrong.end,
+                    _ => revision >= wrong.start,
+                };
+                assert_eq!(warns(&restored), is_contradicted, "{wrong:?} {revision}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_restore_from_history_outvotes_a_wrong_clock() {
+    // With the clock behind, the last copy seems to be older than the target.
+    for (wrong, clock) in [(5..6, 2 * HOUR), (0..0, 0)] {
+        let mut source = with_wrong_clock(&wrong, clock);
+        source.clock = HOUR + 10_000;
+        source.write_up_to(61, 0);
+        source.clock = clock;
+        source.copy(0).finish(&|| {}).unwrap();
+        let log = source.catalog().log;
+        source
+            .repository
+            .delete(log.iter().map(LogChunk::name))
+            .unwrap();
+        let restored = source.restore(time_of(50)).unwrap();
+        assert_eq!(restored.head.revision.get(), 50);
+        assert_eq!(warns(&restored), !wrong.is_empty());
+    }
+}
+
+#[test]
+fn retention_ignores_the_wall_clock() {
+    for clock in [0, 2 * HOUR] {
+        let source = with_wrong_clock(&(15..45), clock);
+        source.repository.expire(ClusterTime(399)).unwrap();
+        let copies = source.catalog().copies;
+        let revisions = copies.iter().map(|copy| copy.point.revision);
+        assert_eq!(Vec::from_iter(revisions), [20, 40]);
+    }
+}
+
+#[test]
+fn verification_reports_corrupt_objects_from_a_clock_that_was_behind() {
+    let source = with_wrong_clock(&(5..15), 0);
+    source.truncate(&source.catalog().log[8].name());
+    let verified = verify(&source.repository, &mut journal()).unwrap();
+    assert_eq!(verified.problems.len(), 1);
+}
