@@ -124,7 +124,8 @@ impl Repository {
             }
             // The cluster with the lowest number keeps its claim, so a later attempt of it wins.
             if number < own.number() {
-                withdraw()?;
+                // If this fails, the next attempt repeats it.
+                let _ = withdraw();
             }
             return Err(BackupError::Contested(other));
         }

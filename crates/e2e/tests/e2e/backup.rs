@@ -2,6 +2,11 @@
 
 mod s3;
 
+use std::io::{self, Read as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
 use quorate_testkit::{
     Member, Process, base64, bytes, cluster, int, program, run, wait_for, wait_until,
 };
@@ -146,6 +151,57 @@ fn a_stalled_snapshot_client_does_not_block_purging() {
     restored.start(&[]);
     restored.wait_ready();
     assert!(restored.get("9") == Some(value));
+}
+
+/// Forwards connections to a port, and returns its URL. After 1 MB, a connection sets `is_stalled`,
+/// and waits until it is unset.
+fn stalling_proxy(port: u16, is_stalled: Arc<AtomicBool>) -> io::Result<String> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let url = format!("http://{}", listener.local_addr()?);
+    let forward = move |mut client: TcpStream| {
+        let mut server = TcpStream::connect(("127.0.0.1", port))?;
+        let (mut from, mut to) = (server.try_clone()?, client.try_clone()?);
+        std::thread::spawn(move || (io::copy(&mut from, &mut to), to.shutdown(Shutdown::Both)));
+        if io::copy(&mut (&client).take(1_000_000), &mut server)? == 1_000_000 {
+            is_stalled.store(true, Relaxed);
+            wait_until("the end of the stall", || !is_stalled.load(Relaxed));
+        }
+        io::copy(&mut client, &mut server)
+    };
+    std::thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let forward = forward.clone();
+            std::thread::spawn(move || forward(client));
+        }
+    });
+    Ok(url)
+}
+
+#[test]
+fn a_stalled_state_transfer_does_not_block_purging() {
+    let ([mut source], store) = (cluster(&[]), S3::start(Bucket::default()));
+    fill(&source);
+    start(&mut source, &store, &[], &[]);
+    wait_for_backup(&source);
+    // A restored member has no log from which another one could catch up.
+    let (leader, [mut learner]) = (restore(&store, &[]), Member::group());
+    let is_stalled = Arc::new(AtomicBool::new(false));
+    let url = stalling_proxy(learner.peer.number, is_stalled.clone()).unwrap();
+    let request = json!({"peerURLs": [url], "isLearner": true});
+    leader.call("cluster/member/add", request);
+    learner.start(&[
+        "--name=learner",
+        "--initial-cluster-state=existing",
+        &format!("--initial-advertise-peer-urls={url}"),
+        &format!("--initial-cluster={},learner={url}", leader.initial_cluster),
+    ]);
+    wait_until("a stalled transfer", || is_stalled.load(Relaxed));
+    purge_all(&leader);
+    is_stalled.store(false, Relaxed);
+    wait_until("the state", || leader.log().contains("sent the state"));
+    // It did not take a timeout and a second attempt.
+    let log = leader.log();
+    assert!(!log.contains("neither read nor sent"), "{log}");
 }
 
 #[test]

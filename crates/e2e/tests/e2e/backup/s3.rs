@@ -97,10 +97,13 @@ impl Bucket {
                 200
             }
             Some("POST") => {
-                let names = String::from_utf8_lossy(&body);
-                self.objects
-                    .retain(|name, _| !names.contains(&format!(">{name}<")));
-                return (200, b"<DeleteResult></DeleteResult>".into());
+                let mut result = String::from("<DeleteResult>");
+                for element in String::from_utf8_lossy(&body).split("<Key>").skip(1) {
+                    let name = element.split('<').next().unwrap_or_default();
+                    self.objects.remove(name);
+                    result += &format!("<Deleted><Key>{name}</Key></Deleted>");
+                }
+                return (200, (result + "</DeleteResult>").into());
             }
             _ if query.contains("list-type") => return (200, self.list(query).into()),
             _ => match self.objects.get(&name) {
