@@ -45,7 +45,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Request, Response, Status};
 use tonic_prost::ProstCodec;
 
-use crate::failure::{Failure, status_text};
+use crate::failure::{Failure, is_response_too_large, status_text};
 use crate::note;
 use crate::settings::Settings;
 
@@ -54,9 +54,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Go's gRPC servers close connections that send keepalive pings more often.
 const MIN_KEEPALIVE: Duration = Duration::from_secs(10);
 /// Errors that mean that the server did not execute the request. It may succeed on another member or later.
-const NOT_EXECUTED: [&str; 4] = [
-    "etcdserver: no leader",
-    "etcdserver: leader changed",
+const NOT_EXECUTED: [&str; 2] = ["etcdserver: no leader", "etcdserver: leader changed"];
+/// Errors after which the request, which was not executed either, needs a new token.
+const TOKEN_REFUSED: [&str; 2] = [
     "etcdserver: invalid auth token",
     "etcdserver: revision of auth store is old",
 ];
@@ -208,7 +208,8 @@ impl Client {
     /// The error text says whether the request may have been executed.
     pub async fn write<R: Unary>(&self, request: R) -> Result<R::Response, Failure> {
         self.request(request, false).await.map_err(|error| {
-            let is_unknown = matches!(&error, RequestError::Status(s) if may_be_executed(s));
+            let is_unknown = matches!(&error, RequestError::Status(status)
+                if may_be_executed(status) || is_response_too_large(status));
             let mut failure = Failure::from(error);
             if is_unknown {
                 let warning = "; the write may have been executed: check before you repeat it";
@@ -227,8 +228,25 @@ impl Client {
         request: R,
         is_repeatable: bool,
     ) -> Result<R::Response, RequestError> {
-        let rpc = async |connection| unary(connection, request.clone()).await;
+        self.check_length(&request)?;
+        let limit = self.settings.receive_limit();
+        let rpc = async |connection| unary(connection, request.clone(), limit).await;
         self.call(rpc, is_repeatable).await
+    }
+
+    /// Checks a request against `--max-request-bytes`.
+    ///
+    /// # Errors
+    /// If it is longer.
+    pub fn check_length(&self, request: &impl Unary) -> Result<(), RequestError> {
+        let limit = self.settings.max_request_bytes;
+        if limit == 0 || request.encoded_len() <= limit {
+            return Ok(());
+        }
+        Err(RequestError::Status(Status::out_of_range(format!(
+            "trying to send message larger than max ({} vs. {limit}): raise --max-request-bytes",
+            request.encoded_len()
+        ))))
     }
 
     /// Calls any gRPC method, including streaming ones. Retries after any failure only if `is_repeatable`.
@@ -249,7 +267,7 @@ impl Client {
                 Err(_) => Status::deadline_exceeded("context deadline exceeded"),
             };
             let fails_over = self.fail_over(&status);
-            let can_retry = is_not_executed(&status) || is_repeatable && fails_over;
+            let can_retry = fails_over && (is_repeatable || is_not_executed(&status));
             if !can_retry || Instant::now() + RETRY_PAUSE >= deadline {
                 return Err(RequestError::Status(status));
             }
@@ -260,6 +278,10 @@ impl Client {
 
     /// Selects the next endpoint if another member may be able to respond, and returns whether it did so.
     pub fn fail_over(&self, status: &Status) -> bool {
+        // Without a password, a new connection would send the same token again.
+        if !self.settings.auth_jwt_token.is_empty() && TOKEN_REFUSED.contains(&status.message()) {
+            return false;
+        }
         let fails_over = may_be_executed(status) || is_not_executed(status);
         if fails_over {
             self.disconnect();
@@ -414,6 +436,12 @@ impl Client {
     }
 
     async fn log_in(&self, channel: Channel) -> Result<Token, Status> {
+        if !self.settings.auth_jwt_token.is_empty() {
+            let token = self.settings.auth_jwt_token.parse();
+            let token =
+                token.map_err(|_| Status::invalid_argument("--auth-jwt-token is not ASCII"))?;
+            return Ok(Token(Some(token)));
+        }
         let (name, password) = (self.settings.user.clone(), self.settings.password.clone());
         if name.is_empty() {
             return Ok(Token(None));
@@ -459,7 +487,7 @@ fn parse(endpoint: &str, tls_by_default: bool) -> Result<Url, UrlError> {
 
 /// Whether the server says that it has not executed the request.
 fn is_not_executed(status: &Status) -> bool {
-    NOT_EXECUTED.contains(&status.message())
+    NOT_EXECUTED.contains(&status.message()) || TOKEN_REFUSED.contains(&status.message())
 }
 
 /// Whether a failed request may have been executed.
@@ -516,12 +544,13 @@ fn explain(error: io::Error) -> io::Error {
     }
 }
 
-/// Sends one request. Responses may have any size, because the caller chose the request.
+/// Sends one request. `limit` is the maximum length of the response, in bytes.
 async fn unary<R: Unary>(
     connection: Connection,
     request: R,
+    limit: usize,
 ) -> Result<Response<R::Response>, Status> {
-    let mut grpc = Grpc::new(connection).max_decoding_message_size(usize::MAX);
+    let mut grpc = Grpc::new(connection).max_decoding_message_size(limit);
     let ready = grpc.ready().await;
     ready.map_err(|error| Status::unknown(format!("the connection is not ready: {error}")))?;
     let path = PathAndQuery::from_static(R::PATH);

@@ -60,6 +60,12 @@ impl Failure {
         Self { text, ..self }
     }
 
+    /// Whether [`Self::connection`] has created it, as for a refused login.
+    #[must_use]
+    pub fn is_connection(&self) -> bool {
+        self.code == 2
+    }
+
     /// Prints the message and returns the exit code.
     #[must_use]
     pub fn report(&self) -> ExitCode {
@@ -95,10 +101,22 @@ impl From<std::io::Error> for Failure {
     }
 }
 
+/// The start of tonic's error for a message above the receive limit. It has no code of its own.
+const RESPONSE_TOO_LARGE: &str = "Error, decoded message length too large: ";
+
+/// Whether the response exceeds `--max-recv-bytes`. The server has executed the request.
+#[must_use]
+pub fn is_response_too_large(status: &Status) -> bool {
+    status.code() == Code::OutOfRange && status.message().starts_with(RESPONSE_TOO_LARGE)
+}
+
 /// The text of a status. Statuses that are not etcd's get their code appended.
 pub fn status_text(status: &Status) -> String {
     let text = status.message();
-    if text.starts_with("etcdserver: ") || status.code() == Code::DeadlineExceeded {
+    if is_response_too_large(status) {
+        let sizes = text.strip_prefix(RESPONSE_TOO_LARGE).unwrap_or(text);
+        format!("received message larger than max: raise --max-recv-bytes ({sizes})")
+    } else if text.starts_with("etcdserver: ") || status.code() == Code::DeadlineExceeded {
         text.to_owned()
     } else {
         format!("{text} ({:?})", status.code())

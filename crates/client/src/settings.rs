@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::builder::BoolishValueParser;
+use clap::builder::{BoolishValueParser, OsStringValueParser, TypedValueParser};
 use clap::{Arg, ArgAction, Command};
 use quorate_proto::duration;
 
@@ -46,6 +46,20 @@ pub struct Settings {
     /// Timeout for the ping.
     #[arg(long, value_parser = duration::parse, default_value = "6s")]
     pub keepalive_timeout: Duration,
+    /// Refuse to send a request of more bytes; 0 for the limit of the server.
+    #[arg(long, default_value_t = 0, value_name = "BYTES")]
+    pub max_request_bytes: usize,
+    /// Refuse to receive a message of more bytes; 0 for no limit.
+    #[arg(long, default_value_t = 0, value_name = "BYTES")]
+    pub max_recv_bytes: usize,
+    /// A token that the cluster has issued, instead of --user and --password.
+    #[arg(
+        long,
+        default_value = "",
+        hide_default_value = true,
+        value_name = "TOKEN"
+    )]
+    pub auth_jwt_token: String,
     /// The user, as NAME or NAME:PASSWORD. Prompts for a missing password.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub user: String,
@@ -53,13 +67,13 @@ pub struct Settings {
     #[arg(long, default_value = "", hide_default_value = true)]
     pub password: String,
     /// A file of trusted CA certificates; enables TLS.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = any_path())]
     pub cacert: Option<PathBuf>,
     /// The client certificate.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = any_path())]
     pub cert: Option<PathBuf>,
     /// The key of --cert.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = any_path())]
     pub key: Option<PathBuf>,
     /// Connect without TLS to endpoints without a scheme.
     #[arg(long, default_value = "true", action = ArgAction::SetTrue)]
@@ -72,17 +86,35 @@ pub struct Settings {
     pub debug: bool,
 }
 
+/// Also accepts an empty path, for which [`Settings::resolve`] has etcdctl's error.
+fn any_path() -> impl TypedValueParser<Value = PathBuf> {
+    OsStringValueParser::new().map(PathBuf::from)
+}
+
 impl Settings {
     /// Looks up the endpoints, splits NAME:PASSWORD, and prompts for a missing password.
     ///
     /// # Errors
-    /// If there are no SRV records, or the password cannot be read.
+    /// If a file name is empty, there are no SRV records, or the password cannot be read.
     pub async fn resolve(mut self) -> Result<Self, Failure> {
+        for (flag, file) in [
+            ("cert", &self.cert),
+            ("key", &self.key),
+            ("cacert", &self.cacert),
+        ] {
+            if file
+                .as_ref()
+                .is_some_and(|path| path.as_os_str().is_empty())
+            {
+                let text = format!("empty string is passed to --{flag} option");
+                return Err(Failure::arguments(text));
+            }
+        }
         if let Some(domain) = &self.discovery_srv {
             let (cluster, insecure) = (&self.discovery_srv_name, self.insecure_discovery);
             self.endpoints = discovery::endpoints(domain, cluster, insecure).await?;
         }
-        if !self.user.is_empty() && self.password.is_empty() {
+        if !self.user.is_empty() && self.password.is_empty() && self.auth_jwt_token.is_empty() {
             match self.user.split_once(':') {
                 Some((name, password)) => {
                     (self.user, self.password) = (name.to_owned(), password.to_owned());
@@ -91,6 +123,15 @@ impl Settings {
             }
         }
         Ok(self)
+    }
+
+    /// The length limit of a received message, in bytes.
+    #[must_use]
+    pub fn receive_limit(&self) -> usize {
+        match self.max_recv_bytes {
+            0 => usize::MAX,
+            limit => limit,
+        }
     }
 }
 
@@ -141,12 +182,16 @@ pub fn with_global_flags(command: Command) -> Command {
     with_go_booleans(command.mut_args(|arg| arg.global(true)))
 }
 
-/// Accepts switches such as `--prefix=false`, like Go.
+/// Accepts switches such as `--prefix=false`, and values such as `--rev -1`, like Go.
 #[must_use]
 pub fn with_go_booleans(command: Command) -> Command {
     let switch = |arg: Arg| {
         if !matches!(arg.get_action(), ArgAction::SetTrue) {
-            return arg;
+            let has_one_value = arg.get_action().takes_values() && arg.get_num_args().is_none();
+            return match has_one_value && !arg.is_positional() {
+                true => arg.allow_hyphen_values(true),
+                false => arg,
+            };
         }
         let is_on = arg.get_default_values().iter().any(|value| value == "true");
         arg.action(ArgAction::Set)

@@ -105,7 +105,7 @@ impl<'a> Watcher<'a> {
     }
 
     async fn open(&mut self) -> Result<(), Failure> {
-        let watches = &self.watches;
+        let (watches, limit) = (&self.watches, self.client.settings.receive_limit());
         let rpc = async |connection| {
             let (sender, requests) = mpsc::unbounded_channel();
             for request in watches.values() {
@@ -117,7 +117,7 @@ impl<'a> Watcher<'a> {
             let yes = MetadataValue::from_static("true");
             requests.metadata_mut().insert("hasleader", yes);
             let client = WatchClient::new(connection);
-            let mut client = client.max_decoding_message_size(usize::MAX);
+            let mut client = client.max_decoding_message_size(limit);
             let responses = client.watch(requests).await?;
             Ok(responses.map(|responses| (sender, responses)))
         };

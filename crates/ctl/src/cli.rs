@@ -12,6 +12,7 @@ use quorate_client::failure::Failure;
 use quorate_client::settings::{flags_from_variables, with_global_flags};
 
 use crate::commands::{self, Context, Globals};
+use crate::extra_arguments;
 use crate::print::{Format, Printer};
 
 /// A command line client for Quorate, and for etcd 3.
@@ -27,19 +28,26 @@ pub(crate) struct Cli {
     globals: Globals,
     #[command(subcommand)]
     command: commands::Command,
+    /// The error for arguments that the command does not take.
+    #[arg(skip)]
+    failure: Option<Failure>,
 }
 
 impl Cli {
     pub(crate) async fn run(self) -> Result<(), Failure> {
+        if let Some(failure) = self.failure {
+            return Err(failure);
+        }
         let Globals {
             settings,
             write_out,
             hex,
         } = self.globals;
-        let print = Printer::new(Format::parse(&write_out)?, hex);
-        if let Some(done) = self.command.run_locally(&print, command) {
+        let simple = Printer::new(Format::Simple, hex);
+        if let Some(done) = self.command.run_locally(&simple, command) {
             return done;
         }
+        let print = Printer::new(Format::parse(&write_out)?, hex);
         let client = Client::new(settings.resolve().await?)?;
         self.command.run(&Context { client, print }).await
     }
@@ -54,7 +62,11 @@ pub(crate) fn parse(mut line: Vec<OsString>) -> Result<Cli, clap::Error> {
         line.splice(1..1, flags);
     }
     let line = flags_after_command(&command, line);
-    Cli::from_arg_matches(&command.try_get_matches_from(line)?)
+    let matches = extra_arguments::accept(command, "").try_get_matches_from(&line)?;
+    Ok(Cli {
+        failure: extra_arguments::check(&matches, &line).err(),
+        ..Cli::from_arg_matches(&matches)?
+    })
 }
 
 /// The command line definition, with the name that this process was called by.

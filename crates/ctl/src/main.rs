@@ -11,6 +11,7 @@
 
 mod cli;
 mod commands;
+mod extra_arguments;
 mod message;
 mod metrics;
 mod print;

@@ -26,11 +26,18 @@ fn reflected<M: Name>(message: &M) -> DynamicMessage {
 /// `{"header":{"revision":2},"count":1}`
 pub(crate) fn json(message: &impl Name) -> String {
     let mut out = String::new();
-    object(&mut out, &reflected(message));
+    object(&mut out, &reflected(message), false);
     out
 }
 
-fn object(out: &mut String, message: &DynamicMessage) {
+/// As [`json`], for `--hex`: the responses of `member` commands have ids as strings in hex.
+pub(crate) fn hex_json<M: Name>(message: &M) -> String {
+    let mut out = String::new();
+    object(&mut out, &reflected(message), M::NAME.starts_with("Member"));
+    out
+}
+
+fn object(out: &mut String, message: &DynamicMessage, hex: bool) {
     out.push('{');
     let is_set = |field: &FieldDescriptor| message.has_field(field);
     for (index, field) in message.descriptor().fields().filter(is_set).enumerate() {
@@ -38,30 +45,30 @@ fn object(out: &mut String, message: &DynamicMessage) {
             out.push(',');
         }
         let value = message.get_field(&field);
-        match field.containing_oneof() {
-            // Go adds the name of the oneof's wrapper type.
-            Some(oneof) => {
-                let (wrapper, name) = (camel(oneof.name()), camel(field.name()));
-                let _ = write!(out, r#""{wrapper}":{{"{name}":"#);
-                item(out, &value);
-                out.push('}');
-            }
-            None => {
-                let _ = write!(out, r#""{}":"#, field.name());
-                item(out, &value);
-            }
+        // Go wraps a variant in an object that has the name of the oneof.
+        let oneof = field.containing_oneof();
+        if let Some(oneof) = &oneof {
+            let _ = write!(out, r#""{}":{{"#, camel(oneof.name()));
+        }
+        let _ = write!(out, r#""{}":"#, field.name());
+        match hex_id(&field, &value).filter(|_| hex) {
+            Some(id) => out.push_str(&string(&id)),
+            None => item(out, &value, hex),
+        }
+        if oneof.is_some() {
+            out.push('}');
         }
     }
     out.push('}');
 }
 
-fn item(out: &mut String, value: &Value) {
+fn item(out: &mut String, value: &Value, hex: bool) {
     match value {
-        Value::Message(message) => object(out, message),
+        Value::Message(message) => object(out, message, hex),
         Value::List(items) => {
             for (index, value) in items.iter().enumerate() {
                 out.push(if index == 0 { '[' } else { ',' });
-                item(out, value);
+                item(out, value, hex);
             }
             out.push(']');
         }
@@ -79,8 +86,9 @@ pub(crate) fn base64(bytes: &[u8]) -> String {
 /// A JSON string as Go writes it: safe for HTML.
 pub(crate) fn string(text: &str) -> String {
     let mut out = serde_json::Value::from(text).to_string();
-    for (plain, escaped) in [('<', "\\u003c"), ('>', "\\u003e"), ('&', "\\u0026")] {
-        out = out.replace(plain, escaped);
+    for unsafe_in_html in ['<', '>', '&', '\u{2028}', '\u{2029}'] {
+        let escaped = format!("\\u{:04x}", u32::from(unsafe_in_html));
+        out = out.replace(unsafe_in_html, &escaped);
     }
     out
 }
@@ -96,44 +104,88 @@ fn number(value: &Value) -> String {
     }
 }
 
-/// `"Revision" : 2`, a line per field, including zeros. Fields of a previous key start with `Prev`.
-pub(crate) fn fields(message: &impl Name) -> String {
-    let mut out = String::new();
-    lines(&mut out, &reflected(message), "");
-    out
-}
-
-fn lines(out: &mut String, message: &DynamicMessage, prefix: &str) {
-    let mut fields: Vec<_> = message.descriptor().fields().collect();
-    // In an event, the previous key comes first.
-    fields.sort_by_key(|field| field.name() == "kv");
-    for field in fields {
-        let value = message.get_field(&field);
-        let is_previous = field.name().starts_with("prev_");
-        let prefix = if is_previous { "Prev" } else { prefix };
-        let name = format!("{prefix}{}", label(field.name()));
-        match &*value {
-            Value::List(items) => items
-                .iter()
-                .for_each(|item| line(out, &field, &name, item, prefix)),
-            Value::Message(_) if !message.has_field(&field) => {}
-            value => line(out, &field, &name, value, prefix),
-        }
+/// The value in hex, if the field is the id of a cluster, a member or a lease.
+fn hex_id(field: &FieldDescriptor, value: &Value) -> Option<String> {
+    match (field.name(), value) {
+        ("cluster_id" | "member_id" | "memberID" | "ID", Value::U64(id)) => Some(format!("{id:x}")),
+        ("lease" | "ID", Value::I64(id)) => Some(lease_hex(*id)),
+        _ => None,
     }
 }
 
-fn line(out: &mut String, field: &FieldDescriptor, name: &str, value: &Value, prefix: &str) {
-    let text = match (value, field.kind()) {
-        (Value::Message(message), _) => return lines(out, message, prefix),
-        (Value::EnumNumber(number), Kind::Enum(kind)) => {
-            let value = kind.get_value(*number);
-            value.map_or(number.to_string(), |value| value.name().to_owned())
+/// A lease id in 16 characters. A negative one has a sign, so that `lease revoke` can parse it.
+pub(crate) fn lease_hex(id: i64) -> String {
+    match id < 0 {
+        true => format!("-{:015x}", id.unsigned_abs()),
+        false => format!("{id:016x}"),
+    }
+}
+
+/// `"Revision" : 2`, a line per field, including zeros. Fields of a previous key start with `Prev`.
+/// `hex` selects the format of ids.
+pub(crate) fn fields(message: &impl Name, hex: bool) -> String {
+    let out = String::new();
+    let mut lines = FieldLines { out, hex };
+    lines.message(&reflected(message), "");
+    lines.out
+}
+
+struct FieldLines {
+    out: String,
+    hex: bool,
+}
+
+impl FieldLines {
+    fn message(&mut self, message: &DynamicMessage, prefix: &str) {
+        let descriptor = message.descriptor();
+        let mut fields: Vec<_> = descriptor.fields().collect();
+        // In an event, the previous key comes first.
+        fields.sort_by_key(|field| field.name() == "kv");
+        for field in fields {
+            let is_previous = field.name().starts_with("prev_");
+            let prefix = if is_previous { "Prev" } else { prefix };
+            let is_set = message.has_field(&field);
+            match (descriptor.name(), field.name(), &*message.get_field(&field)) {
+                ("ResponseHeader", "revision", _) | ("LeaseGrantResponse", "error", _)
+                    if !is_set => {}
+                (_, name, Value::Message(_)) if !is_set && name != "header" => {}
+                (_, "roles", Value::List(roles)) => {
+                    let roles = roles.iter().filter_map(Value::as_str);
+                    let roles = roles.map(|role| format!(" {}", quoted(role.as_bytes())));
+                    let _ = writeln!(self.out, "\"Roles\" :{}", String::from_iter(roles));
+                }
+                (_, _, Value::List(items)) => {
+                    items
+                        .iter()
+                        .for_each(|item| self.value(&field, item, prefix));
+                }
+                (_, _, value) => self.value(&field, value, prefix),
+            }
         }
-        (Value::Bytes(bytes), _) => quoted(bytes),
-        (Value::String(text), _) => quoted(text.as_bytes()),
-        (other, _) => number(other),
-    };
-    let _ = writeln!(out, "\"{name}\" : {text}");
+        if matches!(descriptor.name(), "Member" | "AlarmMember") {
+            self.out.push('\n');
+        }
+    }
+
+    fn value(&mut self, field: &FieldDescriptor, value: &Value, prefix: &str) {
+        let text = match (value, field.kind()) {
+            (Value::Message(message), _) => return self.message(message, prefix),
+            (Value::EnumNumber(number), Kind::Enum(kind)) => {
+                let value = kind.get_value(*number);
+                value.map_or(number.to_string(), |value| value.name().to_owned())
+            }
+            (Value::Bytes(bytes), _) => quoted(bytes),
+            (Value::String(text), _) => quoted(text.as_bytes()),
+            (other, _) => {
+                let id = hex_id(field, other).filter(|_| self.hex);
+                id.unwrap_or_else(|| number(other))
+            }
+        };
+        // etcdctl has a second space only here.
+        let space = if field.name() == "permType" { " " } else { "" };
+        let name = label(field.name());
+        let _ = writeln!(self.out, "\"{prefix}{name}\" : {space}{text}");
+    }
 }
 
 /// A field's name in lines of fields.
@@ -144,6 +196,7 @@ fn label(name: &str) -> String {
         "peerURLs" => "PeerURL".into(),
         "clientURLs" => "ClientURL".into(),
         "keys" => "Key".into(),
+        "alarm" => "AlarmType".into(),
         other => camel(other),
     }
 }
@@ -172,8 +225,9 @@ pub(crate) fn quoted(bytes: &[u8]) -> String {
                 '\r' => write!(out, "\\r"),
                 '\t' => write!(out, "\\t"),
                 '\0'..='\x1f' | '\x7f' => write!(out, "\\x{:02x}", u32::from(character)),
-                '\u{80}'..='\u{9f}' => write!(out, "\\u{:04x}", u32::from(character)),
-                _ => write!(out, "{character}"),
+                _ if is_printable(character) => write!(out, "{character}"),
+                '\0'..='\u{ffff}' => write!(out, "\\u{:04x}", u32::from(character)),
+                _ => write!(out, "\\U{:08x}", u32::from(character)),
             };
         }
         for byte in chunk.invalid() {
@@ -181,4 +235,10 @@ pub(crate) fn quoted(bytes: &[u8]) -> String {
         }
     }
     out + "\""
+}
+
+/// Whether it is a letter, a mark, a number, punctuation, a symbol or the ASCII space.
+fn is_printable(character: char) -> bool {
+    // Rust escapes the same categories as Go, but also a mark at the start of a string.
+    character.is_ascii() || format!("a{character}").escape_debug().count() == 2
 }

@@ -1,11 +1,13 @@
 //! Prints responses in the selected format.
 
-use std::fmt::{Display, Write as _};
+use std::fmt::Display;
 use std::io::Write as _;
+use std::time::Duration;
 
 use clap::ValueEnum;
 use prost::Name;
 use quorate_proto::mvccpb::KeyValue;
+use unicode_width::UnicodeWidthStr as _;
 
 use quorate_client::failure::Failure;
 
@@ -54,11 +56,17 @@ impl Printer {
                 simple(&mut text);
                 self.bytes(&text.bytes)
             }
+            Format::Json if self.hex => self.line(message::hex_json(response)),
             Format::Json => self.line(message::json(response)),
-            Format::Fields => self.bytes(message::fields(response).as_bytes()),
+            Format::Fields => self.bytes(self.fields(response).as_bytes()),
             Format::Protobuf => self.bytes(&response.encode_to_vec()),
             Format::Table => Err(self.unsupported()),
         }
+    }
+
+    /// A message in the format `fields`.
+    pub(crate) fn fields(&self, message: &impl Name) -> String {
+        message::fields(message, self.hex)
     }
 
     /// Prints items as a table, or in the simple format separated by commas. `row` returns headings and cells.
@@ -119,6 +127,12 @@ impl Text {
         self.bytes.extend(format!("{line}\n").bytes());
     }
 
+    /// A line that contains keys, which need not be UTF-8.
+    pub(crate) fn byte_line(&mut self, parts: &[&[u8]]) {
+        self.bytes.extend(parts.concat());
+        self.bytes.push(b'\n');
+    }
+
     /// A key or a value on its own line, verbatim or in hex.
     pub(crate) fn raw(&mut self, raw: &[u8]) {
         match self.hex {
@@ -150,39 +164,46 @@ pub(crate) fn columns<T: Default>(
             .into_iter()
             .chain(items.iter().map(cells)),
     );
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
+    let width = |column: usize| rows.iter().map(|row| row[column].width()).max();
     let widths = Vec::from_iter((0..rows[0].len()).map(|column| width(column).unwrap_or(0)));
     let line = |row: &Vec<String>| {
         let cells = row.iter().zip(&widths);
-        let cells = cells.map(|(cell, width)| format!("{cell:width$}  "));
+        let cells = cells.map(|(cell, width)| pad(cell, 0, *width) + "  ");
         format!("{}\n", cells.collect::<String>().trim_end())
     };
     rows.iter().map(line).collect()
 }
 
-/// A table with borders and right-aligned cells.
+/// A table with borders, centred headings and right-aligned cells.
 fn table(heading: &[&str], rows: &[Vec<String>]) -> String {
     let width = |column: usize| {
-        let cells = rows.iter().map(|row| row[column].chars().count());
+        let cells = rows.iter().map(|row| row[column].trim().width());
         cells.chain([heading[column].len()]).max().unwrap_or(0)
     };
     let widths: Vec<_> = (0..heading.len()).map(width).collect();
-    let rule: String = widths
-        .iter()
-        .map(|width| format!("+{:-<1$}", "", width + 2))
-        .collect();
-    let mut out = format!("{rule}+\n");
-    for (name, width) in heading.iter().zip(&widths) {
-        let _ = write!(out, "| {name:^width$} ");
+    let rule = |left, middle, right| {
+        let parts = Vec::from_iter(widths.iter().map(|width| "─".repeat(width + 2)));
+        format!("{left}{}{right}\n", parts.join(middle))
+    };
+    let line = |cells: Vec<String>| format!("│ {} │\n", cells.join(" │ "));
+    let names = heading.iter().zip(&widths);
+    let names = names.map(|(name, width)| pad(name, (width - name.len()) / 2, *width));
+    let mut out = rule('┌', "┬", '┐') + &line(names.collect());
+    if !rows.is_empty() {
+        out += &rule('├', "┼", '┤');
     }
-    let _ = write!(out, "|\n{rule}+\n");
     for row in rows {
-        for (cell, width) in row.iter().zip(&widths) {
-            let _ = write!(out, "| {cell:>width$} ");
-        }
-        out.push_str("|\n");
+        let cells = row.iter().map(|cell| cell.trim()).zip(&widths);
+        let cells = cells.map(|(cell, width)| pad(cell, width - cell.width(), *width));
+        out += &line(cells.collect());
     }
-    out + &rule + "+\n"
+    out + &rule('└', "┴", '┘')
+}
+
+/// Fills a cell to `width` terminal columns, with `indent` of the spaces before it.
+// `format!` panics for widths above 65,535, and keys can be longer.
+fn pad(cell: &str, indent: usize, width: usize) -> String {
+    " ".repeat(indent) + cell + &" ".repeat(width - indent - cell.width())
 }
 
 /// A key on one line: unprintable characters are escaped.
@@ -203,4 +224,71 @@ pub(crate) fn size(bytes: u64) -> String {
     let value = (value * 10.0 + 0.5).floor() / 10.0;
     let digits = usize::from(value < 10.0 && bytes >= 10);
     format!("{value:.digits$} {}", unit.expect("a u64 is below 19 EB"))
+}
+
+/// `850µs`, `1.5ms`, `2m3.25s`: a duration as Go formats it.
+pub(crate) fn duration(time: Duration) -> String {
+    let decimal = |nanos: u128, digits: u32| {
+        let (unit, width) = (10_u128.pow(digits), digits as usize);
+        let text = format!("{}.{:0width$}", nanos / unit, nanos % unit);
+        text.trim_end_matches('0').trim_end_matches('.').to_owned()
+    };
+    let (nanos, minutes) = (time.as_nanos(), time.as_secs() / 60);
+    let seconds = decimal(nanos % 60_000_000_000, 9);
+    match nanos {
+        1..1_000 => format!("{nanos}ns"),
+        1_000..1_000_000 => decimal(nanos, 3) + "µs",
+        1_000_000..1_000_000_000 => decimal(nanos, 6) + "ms",
+        _ if minutes == 0 => seconds + "s",
+        _ if minutes < 60 => format!("{minutes}m{seconds}s"),
+        _ => format!("{}h{}m{seconds}s", minutes / 60, minutes % 60),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_are_formatted_as_in_go() {
+        for (nanos, text) in [
+            (0, "0s"),
+            (999, "999ns"),
+            (850_000, "850µs"),
+            (10_050_000, "10.05ms"),
+            (10_000_000_000, "10s"),
+            (123_250_000_000, "2m3.25s"),
+            (3_600_000_000_000, "1h0m0s"),
+        ] {
+            assert_eq!(duration(Duration::from_nanos(nanos)), text);
+        }
+    }
+
+    #[test]
+    fn table_aligns_wide_characters_and_trims_cells() {
+        let rows = [vec!["世界a".to_owned(), "b ".to_owned()]];
+        let expected = "\
+┌───────┬─────┐
+│ NAME  │ IDS │
+├───────┼─────┤
+│ 世界a │   b │
+└───────┴─────┘
+";
+        assert_eq!(table(&["NAME", "IDS"], &rows), expected);
+        assert_eq!(table(&["ID"], &[]), "┌────┐\n│ ID │\n└────┘\n");
+    }
+
+    #[test]
+    fn cells_may_be_as_long_as_any_key() {
+        let key = "k".repeat(7 << 20);
+        let row = |key: &String| vec![("NAME", key.clone()), ("KEYS", "1".to_owned())];
+        assert!(columns(std::slice::from_ref(&key), row).ends_with("k  1\n"));
+        assert!(table(&["NAME"], &[vec![key]]).contains("k │\n"));
+    }
+
+    #[test]
+    fn unprintable_characters_are_escaped_as_in_go() {
+        let text = "\u{a0}\u{200b}e\u{301}'\u{e0001}😀";
+        assert_eq!(key(text.as_bytes()), "\\u00a0\\u200be\u{301}'\\U000e0001😀");
+    }
 }

@@ -3,6 +3,10 @@
 //! The scripts in `testdata/clients/etcdctl/{v2,v3,cluster}` were recorded from etcd and etcdctl 3.4.23. Each runs on a
 //! new server, those of `cluster` (v3) on three members. Scripts for features that only `quoratectl` has are in `ours`, and in
 //! `ours/cluster` for three members.
+//!
+//! `quoratectl` follows etcdctl 3.7.1. Where the releases differ, a command has the comment
+//! `# Only etcdctl 3.4.` or `# Only etcdctl 3.7.`. The latter, and the scripts in `v3.7`, were
+//! recorded from etcdctl 3.7.1 with Quorate as the server.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -12,7 +16,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::golden::{Script, Shell, print_difference};
+use crate::golden::{Script, Shell, Step, print_difference};
 use crate::member::{Member, three};
 use crate::normalise::Normaliser;
 use crate::rust_checks::build_clients;
@@ -22,12 +26,35 @@ const SCRIPTS: &str = "testdata/clients/etcdctl";
 /// Scripts that run in parallel.
 const AT_ONCE: usize = 4;
 
-/// Record the outputs of the etcdctl scripts from a real etcd 3.4.23, in place.
+/// The release of etcdctl whose output is expected.
+#[derive(Clone, Copy, PartialEq, clap::ValueEnum)]
+enum Release {
+    #[value(name = "3.4")]
+    V3_4,
+    #[value(name = "3.7")]
+    V3_7,
+}
+
+impl Release {
+    /// Whether the step's comments leave it to another release.
+    fn skips(self, step: &Step) -> bool {
+        let other = match self {
+            Self::V3_4 => "# Only etcdctl 3.7.",
+            Self::V3_7 => "# Only etcdctl 3.4.",
+        };
+        step.remarks.iter().any(|remark| remark.starts_with(other))
+    }
+}
+
+/// Record the outputs of the etcdctl scripts from the etcdctl in `PATH`, in place.
 #[derive(clap::Args)]
 pub(crate) struct Record {
     /// The server to record from.
     #[arg(long, default_value = "/usr/bin/etcd")]
     server: PathBuf,
+    /// The release of etcdctl. With 3.7, steps that 3.4 runs, too, are only compared.
+    #[arg(long, default_value = "3.4")]
+    release: Release,
     /// Record only scripts whose path contains this.
     #[arg(default_value = "")]
     only: String,
@@ -36,13 +63,21 @@ pub(crate) struct Record {
 impl Record {
     pub(crate) fn run(self) -> Result<ExitCode> {
         let search = std::env::var("PATH")?;
-        let mut paths = scripts(&["v2", "v3", "cluster"])?;
+        let mut paths = scripts(&match self.release {
+            Release::V3_4 => ["v2", "v3", "cluster"],
+            Release::V3_7 => ["v3.7", "v3", "cluster"],
+        })?;
         paths.retain(|path| path.to_string_lossy().contains(&self.only));
         for path in paths {
             let mut script = read(&path)?;
-            let outputs = play(&path, &script, &self.server, &search)?;
+            let outputs = play(&path, &script, &self.server, &search, self.release)?;
+            let is_own = self.release == Release::V3_4 || name(&path).starts_with("v3.7/");
             for (step, output) in script.steps.iter_mut().zip(outputs) {
-                step.expected = output;
+                if is_own || Release::V3_4.skips(step) {
+                    step.expected = output;
+                } else if step.expected != output {
+                    print_difference(&name(&path), step, &output);
+                }
             }
             fs::write(&path, script.render())?;
             println!("recorded {}", name(&path));
@@ -54,7 +89,7 @@ impl Record {
 pub(crate) fn suite(server: &Path) -> Result<String> {
     tools::ensure_etcdctl()?;
     let scripts = scripts(&["v2", "v3", "cluster"])?;
-    replay(&scripts, server, &std::env::var("PATH")?)
+    replay(&scripts, server, &std::env::var("PATH")?, Release::V3_4)
 }
 
 /// Replays the v3 scripts with `quoratectl` under the name `etcdctl`.
@@ -71,8 +106,8 @@ pub(crate) fn ours(server: &Path) -> Result<String> {
     doctor_on_etcd(&dir)?;
     doctor_without_quorum(server, &dir)?;
     separate_clusters(server, &dir)?;
-    let scripts = scripts(&["v3", "cluster", "ours", "ours/cluster"])?;
-    replay(&scripts, server, &search)
+    let scripts = scripts(&["v3", "v3.7", "cluster", "ours", "ours/cluster"])?;
+    replay(&scripts, server, &search, Release::V3_7)
 }
 
 /// `doctor` checks what an etcd reports, and names the other checks.
@@ -136,10 +171,11 @@ fn separate_clusters(server: &Path, dir: &Path) -> Result<()> {
 }
 
 /// Runs scripts with the first `etcdctl` in `search`.
-fn replay(scripts: &[PathBuf], server: &Path, search: &str) -> Result<String> {
+fn replay(scripts: &[PathBuf], server: &Path, search: &str, release: Release) -> Result<String> {
     let play = |path: &PathBuf| -> Result<_> {
-        let script = read(path)?;
-        let outputs = play(path, &script, server, search)?;
+        let mut script = read(path)?;
+        script.steps.retain(|step| !release.skips(step));
+        let outputs = play(path, &script, server, search, release)?;
         // Some hundred megabytes each. Directories of failed scripts are kept.
         fs::remove_dir_all(directory(path)?)?;
         Ok((path.clone(), script, outputs))
@@ -170,7 +206,7 @@ fn replay(scripts: &[PathBuf], server: &Path, search: &str) -> Result<String> {
         differences += bad;
     }
     if differences > 0 {
-        bail!("{differences} of {commands} commands differ from etcd 3.4.23");
+        bail!("{differences} of {commands} commands differ from their recordings");
     }
     Ok(format!("{} scripts, {commands} commands", scripts.len()))
 }
@@ -194,7 +230,13 @@ fn directory(path: &Path) -> Result<PathBuf> {
 }
 
 /// Runs the script on one or three new members, and returns each command's normalised output.
-fn play(path: &Path, script: &Script, server: &Path, search: &str) -> Result<Vec<String>> {
+fn play(
+    path: &Path,
+    script: &Script,
+    server: &Path,
+    search: &str,
+    release: Release,
+) -> Result<Vec<String>> {
     let is_in = |kind| path.parent().is_some_and(|dir| dir.ends_with(kind));
     let (dir, is_v2) = (directory(path)?, is_in("v2"));
     let members = match is_in("cluster") {
@@ -228,7 +270,10 @@ fn play(path: &Path, script: &Script, server: &Path, search: &str) -> Result<Vec
     let mut normaliser = Normaliser::new(is_v2.then(index).transpose()?);
     let steps = script.steps.iter();
     steps
-        .map(|step| shell.run(&step.command, &mut normaliser))
+        .map(|step| match release.skips(step) {
+            true => Ok(step.expected.clone()),
+            false => shell.run(&step.command, &mut normaliser),
+        })
         .collect()
 }
 

@@ -49,7 +49,8 @@ pub(crate) struct Script {
 
 /// A command and its expected output.
 pub(crate) struct Step {
-    remarks: Vec<String>,
+    /// The comments before it.
+    pub(crate) remarks: Vec<String>,
     pub(crate) command: String,
     pub(crate) expected: String,
 }

@@ -28,7 +28,7 @@ const RULES: &[(&str, &str)] = &[
         r"\b[A-Z][a-z]{2}, \d\d [A-Z][a-z]{2} \d{4} \d\d:\d\d:\d\d GMT\b",
         "<time>",
     ),
-    (r"(took = )[\d.]+[nµm]?s", "${1}<duration>"),
+    (r"(took (?:= )?)[\d.]+[nµm]?s", "${1}<duration>"),
     (r#"("took":")[\d.]+[nµm]?s"#, "${1}<duration>"),
     (r"\b3\.\d+\.\d+\b", "<version>"),
     (r"\b\d+(\.\d+)? [kMG]?B\b", "<size>"),

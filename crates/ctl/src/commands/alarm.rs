@@ -18,6 +18,8 @@ impl Alarm {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let mut response = list(&context.client).await?;
         if matches!(self, Self::Disarm) {
+            // The result combines several responses, so it has no header.
+            response.header = None;
             for alarm in std::mem::take(&mut response.alarms) {
                 let request = AlarmRequest {
                     action: AlarmAction::Deactivate.into(),
@@ -31,7 +33,10 @@ impl Alarm {
         context.print.response(&response, |out| {
             for alarm in &response.alarms {
                 let (member, alarm) = (alarm.member_id, alarm.alarm().as_str_name());
-                out.line(format_args!("memberID:{member} alarm:{alarm} "));
+                match member {
+                    0 => out.line(format_args!("alarm:{alarm}")),
+                    _ => out.line(format_args!("memberID:{member}  alarm:{alarm}")),
+                }
             }
         })
     }

@@ -1,6 +1,8 @@
 //! Measures a cluster under a defined load.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +15,7 @@ use quorate_proto::etcdserverpb::{
 use tokio::time::{Instant, sleep_until};
 
 use super::defrag::defragment;
+use super::work::Signals;
 use super::{Context, prefix_end};
 use crate::metrics::Metrics;
 use crate::progress::Progress;
@@ -81,6 +84,7 @@ impl Check {
                     random_key_bytes: 256,
                     value: vec![0; 1024].into(),
                 };
+                load.check_empty(&context.client, "'").await?;
                 let outcome = load.run(context).await?;
                 load.clean_up(context, &options).await?;
                 outcome.check(context, rate)
@@ -97,11 +101,23 @@ impl Check {
                     random_key_bytes: 512,
                     value: vec![0; 512].into(),
                 };
-                let before = resident_bytes(context).await?;
+                load.check_empty(&context.client, "").await?;
+                let before = resident_bytes(context, "before").await?;
+                context.print.line(format_args!(
+                    "Start data scale check for work load [{writes} key-value pairs, 1024 bytes \
+                     per key-value, {clients} concurrent clients]."
+                ))?;
                 let outcome = load.run(context).await?;
-                let used = (resident_bytes(context).await? - before) / 1024.0 / 1024.0;
+                let after = resident_bytes(context, "after").await;
                 load.clean_up(context, &options).await?;
-                outcome.check_errors(context)?;
+                let used = (after? - before) / 1024.0 / 1024.0;
+                outcome.print_errors(context)?;
+                if !outcome.errors.is_empty() {
+                    return Err(Failure::exit(1));
+                }
+                if outcome.latencies.len() < writes {
+                    return Err(Failure::interrupted("interrupted; the keys are deleted"));
+                }
                 let text = format!("PASS: Approximate system memory used : {used:.2} MB.");
                 context.print.line(text)
             }
@@ -129,8 +145,8 @@ impl Options {
 }
 
 impl Load {
+    /// Writes until it is done or a signal arrives.
     async fn run(&self, context: &Context) -> Result<Outcome, Failure> {
-        self.check_empty(&context.client).await?;
         let settings = &context.client.settings;
         let clients = (0..self.clients).map(|_| Client::new(settings.clone()));
         let clients = clients.collect::<Result<Vec<_>, _>>()?;
@@ -151,11 +167,19 @@ impl Load {
                 progress.borrow_mut().update(text);
             }
         });
-        join_all(writers).await;
+        let (mut writers, mut signals) = (pin!(join_all(writers)), Signals::new()?);
+        tokio::select! {
+            _ = &mut writers => {}
+            _ = signals.next() => {
+                // Wait for the writes in flight, so that the cleanup deletes them, too.
+                next.set(self.writes);
+                writers.await;
+            }
+        }
         Ok(Outcome {
             took: started.elapsed(),
-            latencies: latencies.into_inner(),
-            errors: errors.into_inner(),
+            latencies: latencies.take(),
+            errors: errors.take(),
         })
     }
 
@@ -169,7 +193,8 @@ impl Load {
         }
     }
 
-    async fn check_empty(&self, client: &Client) -> Result<(), Failure> {
+    /// `quote` surrounds the command in the error, which differs between etcdctl's two checks.
+    async fn check_empty(&self, client: &Client, quote: &str) -> Result<(), Failure> {
         let prefix = &self.prefix;
         let request = RangeRequest {
             key: prefix.clone().into(),
@@ -180,8 +205,8 @@ impl Load {
         if client.read(request).await?.kvs.is_empty() {
             return Ok(());
         }
-        let text =
-            format!("prefix {prefix:?} has keys. Delete with etcdctl del --prefix {prefix} first.");
+        let command = format!("{quote}etcdctl del --prefix {prefix}{quote}");
+        let text = format!("prefix {prefix:?} has keys. Delete with {command} first");
         Err(Failure::input(text))
     }
 
@@ -193,16 +218,22 @@ impl Load {
         };
         // `read` may repeat the request, which is safe for a delete.
         let deleted = context.client.read(request).await?;
+        let print = context.print;
         if options.auto_compact {
+            let revision = deleted.header.map_or(0, |header| header.revision);
+            print.line(format_args!("Compacting with revision {revision}"))?;
             let request = CompactionRequest {
-                revision: deleted.header.map_or(0, |header| header.revision),
+                revision,
                 physical: true,
             };
             context.client.write(request).await?;
+            print.line(format_args!("Compacted with revision {revision}"))?;
         }
         if options.auto_defrag {
             for endpoint in &context.client.settings.endpoints {
+                print.line(format_args!("Defragmenting {endpoint:?}"))?;
                 defragment(context, endpoint).await?;
+                print.line(format_args!("Defragmented {endpoint:?}"))?;
             }
         }
         Ok(())
@@ -210,44 +241,46 @@ impl Load {
 }
 
 impl Outcome {
-    fn check_errors(&self, context: &Context) -> Result<(), Failure> {
-        let Some(first) = self.errors.first() else {
-            return Ok(());
-        };
-        let count = self.errors.len();
-        let text = format!("FAIL: {count} writes failed; the first error: {first}");
-        context.print.line(text)?;
-        Err(Failure::exit(1))
+    /// Prints how often each error has occurred.
+    fn print_errors(&self, Context { print, .. }: &Context) -> Result<(), Failure> {
+        let mut counts = BTreeMap::<&str, usize>::new();
+        for error in &self.errors {
+            *counts.entry(error).or_default() += 1;
+        }
+        if !counts.is_empty() {
+            print.line("FAIL: too many errors")?;
+        }
+        let mut counts = counts.iter();
+        counts.try_for_each(|(error, count)| print.line(format!("FAIL: ERROR({error}) -> {count}")))
     }
 
     /// Prints throughput and latencies, and whether they are sufficient for `rate` writes per second.
     fn check(&self, context: &Context, rate: usize) -> Result<(), Failure> {
-        self.check_errors(context)?;
+        self.print_errors(context)?;
         let seconds = self.latencies.iter().map(Duration::as_secs_f64);
         let count = self.latencies.len().max(1) as f64;
         let mean = seconds.clone().sum::<f64>() / count;
         let stddev = (seconds.clone().map(|s| (s - mean).powi(2)).sum::<f64>() / count).sqrt();
         let slowest = seconds.fold(0.0, f64::max);
-        let writes = (count / self.took.as_secs_f64()).round();
+        let throughput = self.latencies.len() as f64 / self.took.as_secs_f64();
+        let writes = throughput.floor() + 1.0;
         let results = [
-            (
-                writes >= 0.9 * rate as f64,
-                format!("Throughput is {writes} writes/s"),
-            ),
-            (
-                slowest <= MAX_LATENCY_S,
-                format!("Slowest request took {slowest:.6}s"),
-            ),
-            (stddev <= MAX_STDDEV_S, format!("Stddev is {stddev:.6}s")),
+            match throughput > 0.9 * rate as f64 {
+                true => format!("PASS: Throughput is {writes} writes/s"),
+                false => format!("FAIL: Throughput too low: {writes} writes/s"),
+            },
+            match slowest <= MAX_LATENCY_S {
+                true => format!("PASS: Slowest request took {slowest:.6}s"),
+                false => format!("Slowest request took too long: {slowest:.6}s"),
+            },
+            match stddev <= MAX_STDDEV_S {
+                true => format!("PASS: Stddev is {stddev:.6}s"),
+                false => format!("Stddev too high: {stddev:.6}s"),
+            },
         ];
-        let word = |passes| if passes { "PASS" } else { "FAIL" };
-        for (passes, text) in &results {
-            context
-                .print
-                .line(format_args!("{}: {text}", word(*passes)))?;
-        }
-        let passes = results.iter().all(|(passes, _)| *passes);
-        context.print.line(word(passes))?;
+        context.print.line(results.join("\n"))?;
+        let passes = self.errors.is_empty() && results.iter().all(|line| line.starts_with("PASS"));
+        context.print.line(if passes { "PASS" } else { "FAIL" })?;
         if passes {
             Ok(())
         } else {
@@ -256,10 +289,16 @@ impl Outcome {
     }
 }
 
-/// Resident memory of the first endpoint's process, from its metrics.
-async fn resident_bytes(context: &Context) -> Result<f64, Failure> {
+/// Resident memory of the first endpoint's process, from its metrics. `time` is for the error.
+async fn resident_bytes(context: &Context, time: &str) -> Result<f64, Failure> {
     const NAME: &str = "process_resident_memory_bytes";
-    let metrics = Metrics::parse(&context.client.get("/metrics").await?);
-    let bytes = metrics.total(NAME);
-    bytes.ok_or_else(|| Failure::error(format!("the server's /metrics has no {NAME}")))
+    let result = context.client.get("/metrics").await.and_then(|text| {
+        let bytes = Metrics::parse(&text).total(NAME);
+        bytes.ok_or_else(|| Failure::error(format!("the server's /metrics has no {NAME}")))
+    });
+    if result.is_err() {
+        let line = format!("FAIL: Could not read {NAME} {time} the put operations.");
+        context.print.line(line)?;
+    }
+    result
 }

@@ -1,9 +1,12 @@
+use std::time::Instant;
+
 use quorate_client::failure::Failure;
 use quorate_client::note;
 use quorate_proto::etcdserverpb::DefragmentRequest;
 
 use super::Context;
 use super::endpoint::Targets;
+use crate::print::duration;
 use crate::progress::Progress;
 
 /// Release unused disk space. Quorate does so automatically.
@@ -18,16 +21,19 @@ impl Defrag {
         let mut failed = false;
         for endpoint in self.which.endpoints(&context.client).await? {
             let progress = Progress::new(&format!("defragmenting {endpoint}"));
+            let started = Instant::now();
             let done = defragment(context, &endpoint).await;
+            let took = duration(started.elapsed());
             drop(progress);
-            let member = format!("etcd member[{endpoint}]");
+            let member = format!("etcd member[{endpoint}]. took {took}");
             match done {
                 Ok(()) => context
                     .print
                     .line(format!("Finished defragmenting {member}"))?,
+                Err(failure) if failure.is_connection() => return Err(failure),
                 Err(failure) => {
                     failed = true;
-                    note!("Failed to defragment {member} ({})", failure.text);
+                    note!("Failed to defragment {member}. ({})", failure.text);
                 }
             }
         }

@@ -1,8 +1,15 @@
+use std::time::Duration;
+
 use quorate_client::failure::Failure;
+use quorate_client::note;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse};
 
 use super::{Context, Keys};
+use crate::message::quoted;
 use crate::print::Text;
+
+/// Time for the user to interrupt `del KEY END`, which may be meant as a list of two keys.
+const RANGE_DELAY: Duration = Duration::from_secs(2);
 
 /// Delete a key, or a range of keys.
 #[derive(clap::Args)]
@@ -12,7 +19,7 @@ pub(crate) struct Del {
     /// Print deleted keys.
     #[arg(long)]
     prev_kv: bool,
-    /// For compatibility with etcdctl: a second key is always the end of a range.
+    /// Delete the range between two keys at once, without a warning and a delay of 2 seconds.
     #[arg(long)]
     range: bool,
 }
@@ -24,8 +31,24 @@ impl Del {
         print.response(&response, |out| simple(out, &response))
     }
 
+    /// Warns and blocks for [`RANGE_DELAY`] if the range lacks `--range`.
     pub(super) fn request(&self) -> Result<DeleteRangeRequest, Failure> {
+        if self.keys.keys.len() > 2 {
+            return Err(Failure::arguments(
+                "del command needs one argument as key and an optional argument as range_end",
+            ));
+        }
         let (key, range_end) = self.keys.range("del")?;
+        if self.keys.keys.len() == 2 && !self.range {
+            note!(
+                "Warning: Keys between {} and {} will be deleted. Please interrupt the command \
+                 within next 2 seconds to cancel. You can provide `--range` flag to avoid the \
+                 delay.",
+                quoted(&key),
+                quoted(&range_end)
+            );
+            std::thread::sleep(RANGE_DELAY);
+        }
         Ok(DeleteRangeRequest {
             key,
             range_end,

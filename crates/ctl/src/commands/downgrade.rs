@@ -29,6 +29,9 @@ impl Downgrade {
             Self::Cancel => (DowngradeAction::Cancel, "cancel", Some(String::new())),
         };
         let version = required(version, "TARGET_VERSION not provided")?;
+        if version.is_empty() && action != DowngradeAction::Cancel {
+            return Err(Failure::arguments("target version not provided"));
+        }
         let action = action.into();
         let response = context
             .client

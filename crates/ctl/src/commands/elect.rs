@@ -4,7 +4,8 @@ use quorate_client::failure::Failure;
 use quorate_client::prefix_end;
 use quorate_client::session::execute;
 use quorate_client::watcher::Watcher;
-use quorate_proto::etcdserverpb::{RangeResponse, WatchCreateRequest};
+use quorate_proto::etcdserverpb::{RangeResponse, ResponseHeader, WatchCreateRequest};
+use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::mvccpb::event::EventType;
 use quorate_recipes::{Contender, LeaderStatus, leader};
 
@@ -35,7 +36,13 @@ impl Elect {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let text = match (&self.name, &self.proposal) {
             (None, _) => "elect takes one election name argument and an optional proposal argument",
-            (Some(name), None) if self.listen => return observe(context, &bytes(name)).await,
+            (Some(name), None) if self.listen => {
+                let (name, mut signals) = (bytes(name), work::Signals::new()?);
+                return tokio::select! {
+                    result = observe(context, &name) => result,
+                    _ = signals.next() => Ok(()),
+                };
+            }
             (_, Some(_)) if self.listen => "proposal given but -l is set",
             (_, None) => "no proposal argument but -l not set",
             (Some(name), Some(proposal)) => {
@@ -56,7 +63,8 @@ async fn observe(context: &Context, name: &[u8]) -> Result<(), Failure> {
         let has_leader = matches!(leader, LeaderStatus::Leader { .. });
         match leader {
             LeaderStatus::Leader { row, from } => {
-                get::show(context, &row.key).await?;
+                let current = get::read(context, &row.key).await?;
+                show(context, current.header, current.kvs.into_iter().next())?;
                 (request.key, request.start_revision) = (row.key, from);
             }
             LeaderStatus::NoLeader { prefix, from } => {
@@ -75,14 +83,28 @@ async fn observe(context: &Context, name: &[u8]) -> Result<(), Failure> {
                 if has_changed {
                     break;
                 }
-                let value = RangeResponse {
-                    header: response.header,
-                    kvs: event.kv.into_iter().collect(),
-                    ..RangeResponse::default()
-                };
-                let print = context.print;
-                print.response(&value, |out| get::simple(out, &value))?;
+                show(context, response.header, event.kv)?;
             }
         }
     }
+}
+
+/// Prints the leader's key and value like `get`, but without a count.
+fn show(
+    context: &Context,
+    header: Option<ResponseHeader>,
+    leader: Option<KeyValue>,
+) -> Result<(), Failure> {
+    // The leader may have resigned before its key was read.
+    let Some(leader) = leader else {
+        return Ok(());
+    };
+    let response = RangeResponse {
+        header,
+        kvs: vec![leader],
+        ..RangeResponse::default()
+    };
+    context
+        .print
+        .response(&response, |out| get::simple(out, &response))
 }

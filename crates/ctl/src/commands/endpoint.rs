@@ -1,5 +1,5 @@
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures_util::future::join_all;
 use quorate_client::client::Client;
@@ -11,8 +11,8 @@ use quorate_proto::etcdserverpb::{
 };
 
 use super::{Context, alarm, member::members};
-use crate::message::{fields, json, quoted, string};
-use crate::print::{Format, Printer, size};
+use crate::message::{json, quoted, string};
+use crate::print::{Format, Printer, duration, size};
 
 /// Check the members.
 #[derive(clap::Subcommand)]
@@ -44,7 +44,12 @@ impl Targets {
         if !self.cluster {
             return Ok(client.settings.endpoints.clone());
         }
-        let members = members(client, false).await?.members.into_iter();
+        let response = members(client, false).await.map_err(|mut failure| {
+            let action = "failed to fetch endpoints from etcd cluster member list: ";
+            failure.text.insert_str(0, action);
+            failure
+        });
+        let members = response?.members.into_iter();
         Ok(members.flat_map(|member| member.client_ur_ls).collect())
     }
 }
@@ -71,6 +76,7 @@ fn show<T: Default>(
     fields: impl Fn(&T) -> String,
 ) -> Result<(), Failure> {
     match print.format {
+        Format::Json if results.is_empty() => print.line("null"),
         Format::Json => {
             let items: Vec<_> = results.iter().map(json).collect();
             print.line(format_args!("[{}]", items.join(",")))
@@ -100,7 +106,7 @@ async fn health(Context { client, print }: &Context, which: Targets) -> Result<(
         let checked = check(client, &endpoint).await;
         Health {
             endpoint,
-            took: go_duration(started.elapsed()),
+            took: duration(started.elapsed()),
             cluster: *checked.as_ref().unwrap_or(&0),
             error: checked.map_or_else(|failure| failure.text, |_| String::new()),
         }
@@ -188,53 +194,44 @@ async fn check(client: &Client, endpoint: &str) -> Result<u64, Failure> {
         Err(failure) => return Err(failure),
     };
     let alarms = alarm::list(&member).await;
-    let alarms = alarms.map(|response| response.alarms).unwrap_or_default();
+    let alarms = alarms
+        .map_err(|_| Failure::error("Unable to fetch the alarm list"))?
+        .alarms;
     if alarms.is_empty() {
         return Ok(cluster);
     }
-    let names: Vec<_> = alarms
+    let names = alarms
         .iter()
-        .map(|alarm| alarm.alarm().as_str_name())
-        .collect();
-    let text = format!("Active Alarm(s): {}", names.join(", "));
+        .map(|alarm| format!("{} ", alarm.alarm().as_str_name()));
+    let text = format!("Active Alarm(s): {}", String::from_iter(names));
     Err(Failure::error(text))
 }
 
-/// Formats a duration as Go does.
-fn go_duration(time: Duration) -> String {
-    if time >= Duration::from_secs(1) {
-        format!("{}s", time.as_secs_f64())
-    } else if time >= Duration::from_millis(1) {
-        format!("{}ms", time.as_nanos() as f64 / 1e6)
-    } else {
-        format!("{}µs", time.as_nanos() as f64 / 1e3)
-    }
-}
-
-/// Sends a request to each endpoint, and prints the responses with `show`. Reports endpoints without a response.
+/// Sends a request to each endpoint, and prints the responses with `show`. Reports endpoints without a response,
+/// and returns the last of their errors.
 async fn each<R: Unary>(
     client: &Client,
     which: Targets,
     request: R,
     what: &str,
     show: impl FnOnce(&[(String, R::Response)]) -> Result<(), Failure>,
-) -> Result<(), Failure> {
-    let mut responses = Vec::new();
-    let endpoints = which.endpoints(client).await?;
-    let count = endpoints.len();
-    for endpoint in endpoints {
+) -> Result<Option<Failure>, Failure> {
+    let (mut responses, mut last_failure) = (Vec::new(), None);
+    for endpoint in which.endpoints(client).await? {
         match client.member(&endpoint)?.read(request.clone()).await {
             Ok(response) => responses.push((endpoint, response)),
-            Err(Failure { text, .. }) => {
-                note!("Failed to get the {what} of endpoint {endpoint} ({text})");
+            Err(failure) if failure.is_connection() => return Err(failure),
+            Err(failure) => {
+                note!(
+                    "Failed to get the {what} of endpoint {endpoint} ({})",
+                    failure.text
+                );
+                last_failure = Some(failure);
             }
         }
     }
     show(&responses)?;
-    match responses.len() == count {
-        true => Ok(()),
-        false => Err(Failure::exit(1)),
-    }
+    Ok(last_failure)
 }
 
 async fn status(Context { client, print }: &Context, which: Targets) -> Result<(), Failure> {
@@ -243,49 +240,68 @@ async fn status(Context { client, print }: &Context, which: Targets) -> Result<(
         format!(r#"{{"Endpoint":{endpoint},"Status":{status}}}"#)
     };
     let show = |responses: &[(String, StatusResponse)]| {
-        show(*print, responses, status_row, json, status_fields)?;
+        show(*print, responses, status_row, json, |result| {
+            status_fields(*print, result)
+        })?;
         let clusters = responses.iter().map(|(endpoint, status)| {
             let header = status.header.unwrap_or_default();
             (endpoint, header.cluster_id)
         });
         check_same_cluster(clusters)
     };
-    each(client, which, StatusRequest {}, "status", show).await
+    let failure = each(client, which, StatusRequest {}, "status", show).await?;
+    failure.map_or(Ok(()), |_| Err(Failure::exit(1)))
 }
 
 fn status_row((endpoint, status): &(String, StatusResponse)) -> Vec<(&'static str, String)> {
     let id = status.header.map_or(0, |header| header.member_id);
+    let percent_in_use = status
+        .db_size_in_use
+        .saturating_mul(100)
+        .checked_div(status.db_size);
+    let percent_unused = 100_i64.saturating_sub(percent_in_use.unwrap_or(100));
+    let downgrade = status.downgrade_info.clone().unwrap_or_default();
     vec![
         ("ENDPOINT", endpoint.clone()),
         ("ID", format!("{id:x}")),
         ("VERSION", status.version.clone()),
+        ("STORAGE VERSION", status.storage_version.clone()),
         ("DB SIZE", size(status.db_size.unsigned_abs())),
+        ("IN USE", size(status.db_size_in_use.unsigned_abs())),
+        ("PERCENTAGE NOT IN USE", format!("{percent_unused}%")),
+        ("QUOTA", size(status.db_size_quota.unsigned_abs())),
         ("IS LEADER", (status.leader == id).to_string()),
         ("IS LEARNER", status.is_learner.to_string()),
         ("RAFT TERM", status.raft_term.to_string()),
         ("RAFT INDEX", status.raft_index.to_string()),
         ("RAFT APPLIED INDEX", status.raft_applied_index.to_string()),
         ("ERRORS", status.errors.join(", ")),
+        ("DOWNGRADE TARGET VERSION", downgrade.target_version),
+        ("DOWNGRADE ENABLED", downgrade.enabled.to_string()),
     ]
 }
 
-fn status_fields((endpoint, status): &(String, StatusResponse)) -> String {
-    let header = fields(&status.header.unwrap_or_default());
-    let errors: Vec<_> = status
-        .errors
-        .iter()
-        .map(|error| quoted(error.as_bytes()))
-        .collect();
+fn status_fields(print: Printer, (endpoint, status): &(String, StatusResponse)) -> String {
+    let header = print.fields(&status.header.unwrap_or_default());
+    let downgrade = status.downgrade_info.clone().unwrap_or_default();
     let lines = [
         ("Version", quoted(status.version.as_bytes())),
+        ("StorageVersion", quoted(status.storage_version.as_bytes())),
         ("DBSize", status.db_size.to_string()),
+        ("DBSizeInUse", status.db_size_in_use.to_string()),
+        ("DBSizeQuota", status.db_size_quota.to_string()),
         ("Leader", status.leader.to_string()),
         ("IsLearner", status.is_learner.to_string()),
         ("RaftIndex", status.raft_index.to_string()),
         ("RaftTerm", status.raft_term.to_string()),
         ("RaftAppliedIndex", status.raft_applied_index.to_string()),
-        ("Errors", format!("[{}]", errors.join(" "))),
+        ("Errors", format!("[{}]", status.errors.join(" "))),
         ("Endpoint", quoted(endpoint.as_bytes())),
+        (
+            "DowngradeTargetVersion",
+            quoted(downgrade.target_version.as_bytes()),
+        ),
+        ("DowngradeEnabled", downgrade.enabled.to_string()),
     ];
     let lines = lines.map(|(name, value)| format!("\"{name}\" : {value}\n"));
     header + &lines.concat()
@@ -297,18 +313,26 @@ async fn hash(
     revision: i64,
 ) -> Result<(), Failure> {
     let row = |(endpoint, response): &(String, HashKvResponse)| {
-        let hash = response.hash.to_string();
-        vec![("ENDPOINT", endpoint.clone()), ("HASH", hash)]
+        vec![
+            ("ENDPOINT", endpoint.clone()),
+            ("HASH", response.hash.to_string()),
+            ("HASH REVISION", response.hash_revision.to_string()),
+        ]
     };
     let json = |(endpoint, response): &(String, HashKvResponse)| {
         let (endpoint, response) = (string(endpoint), json(response));
         format!(r#"{{"Endpoint":{endpoint},"HashKV":{response}}}"#)
     };
     let fields = |(endpoint, response): &(String, HashKvResponse)| {
-        let header = fields(&response.header.unwrap_or_default());
+        let header = print.fields(&response.header.unwrap_or_default());
         let (endpoint, hash) = (quoted(endpoint.as_bytes()), response.hash);
-        format!("{header}\"Endpoint\" : {endpoint}\n\"Hash\" : {hash}\n")
+        let revision = response.hash_revision;
+        format!(
+            "{header}\"Endpoint\" : {endpoint}\n\"Hash\" : {hash}\n\
+             \"HashRevision\" : {revision}\n"
+        )
     };
     let show = |responses: &[_]| show(*print, responses, row, json, fields);
-    each(client, which, HashKvRequest { revision }, "hash", show).await
+    let failure = each(client, which, HashKvRequest { revision }, "hash", show).await?;
+    failure.map_or(Ok(()), Err)
 }

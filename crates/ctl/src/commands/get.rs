@@ -22,10 +22,10 @@ pub(crate) struct Get {
     #[arg(long, default_value = "", hide_default_value = true)]
     sort_by: String,
     /// The maximum; 0 for all.
-    #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
+    #[arg(long, default_value_t = 0)]
     limit: i64,
     /// Read at this revision; 0 for the latest.
-    #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
+    #[arg(long, default_value_t = 0)]
     rev: i64,
     /// Print only keys.
     #[arg(long)]
@@ -48,7 +48,7 @@ pub(crate) struct Get {
     /// Leave out keys last changed after this revision.
     #[arg(long, default_value_t = 0)]
     max_mod_rev: i64,
-    /// Print while receiving: for results that exceed the memory.
+    /// Receive the result in pieces. The simple format prints each at once, in bounded memory.
     #[arg(long)]
     stream: bool,
 }
@@ -72,20 +72,37 @@ impl Get {
         if !self.stream {
             return show(&client.read(request).await?);
         }
+        client.check_length(&request)?;
         let rpc = async |connection| {
-            let client = KvClient::new(connection);
-            let mut client = client.max_decoding_message_size(usize::MAX);
-            client.range_stream(request.clone()).await
+            let kv = KvClient::new(connection);
+            let mut kv = kv.max_decoding_message_size(client.settings.receive_limit());
+            kv.range_stream(request.clone()).await
         };
         let mut responses = client.call(rpc, true).await?;
+        // The other formats start with the header, which arrives last.
+        let is_incremental = print.format == Format::Simple && !self.count_only;
+        let mut merged = RangeResponse::default();
         while let Some(response) = responses.message().await? {
-            show(&response.range_response.unwrap_or_default())?;
+            let piece = response.range_response.unwrap_or_default();
+            if is_incremental {
+                show(&piece)?;
+                continue;
+            }
+            merged.header = piece.header.or(merged.header);
+            merged.kvs.extend(piece.kvs);
+            merged.more |= piece.more;
+            merged.count = merged.count.max(piece.count);
         }
-        Ok(())
+        show(&merged)
     }
 
     pub(super) fn request(&self) -> Result<RangeRequest, Failure> {
         let (key, range_end) = self.keys.range("get")?;
+        if self.keys_only && self.count_only {
+            return Err(Failure::arguments(
+                "`--keys-only` and `--count-only` cannot be set at the same time, choose one",
+            ));
+        }
         let serializable = is_serializable(&self.consistency)?;
         let unknown = |what, value| Failure::feature(format!("bad sort {what} {value}"));
         let sort_order = match &self.order.to_uppercase()[..] {
@@ -102,22 +119,35 @@ impl Get {
             "VERSION" => SortTarget::Version,
             _ => return Err(unknown("target", &self.sort_by)),
         };
+        let (min_create_revision, max_create_revision) =
+            bounds("Create", self.min_create_rev, self.max_create_rev)?;
+        let (min_mod_revision, max_mod_revision) =
+            bounds("Mod", self.min_mod_rev, self.max_mod_rev)?;
         Ok(RangeRequest {
             key,
             range_end,
             limit: self.limit,
-            revision: self.rev,
+            revision: self.rev.max(0),
             sort_order: sort_order.into(),
             sort_target: sort_target.into(),
             serializable,
             keys_only: self.keys_only,
             count_only: self.count_only,
-            min_mod_revision: self.min_mod_rev,
-            max_mod_revision: self.max_mod_rev,
-            min_create_revision: self.min_create_rev,
-            max_create_revision: self.max_create_rev,
+            min_mod_revision,
+            max_mod_revision,
+            min_create_revision,
+            max_create_revision,
         })
     }
+}
+
+/// Checks the bounds of a revision filter. A negative one is no bound, like 0.
+fn bounds(name: &str, min: i64, max: i64) -> Result<(i64, i64), Failure> {
+    if max > 0 && min > max {
+        let text = format!("getMin{name}Rev(={min}) > getMax{name}Rev(={max})");
+        return Err(Failure::feature(text));
+    }
+    Ok((min.max(0), max.max(0)))
 }
 
 /// Prints keys and values on separate lines.
@@ -125,13 +155,18 @@ pub(super) fn simple(out: &mut Text, response: &RangeResponse) {
     response.kvs.iter().for_each(|pair| out.pair(pair));
 }
 
-/// Reads and prints one key.
-pub(crate) async fn show(context: &Context, key: &Bytes) -> Result<(), Failure> {
+/// Reads one key.
+pub(super) async fn read(context: &Context, key: &Bytes) -> Result<RangeResponse, Failure> {
     let request = RangeRequest {
         key: key.clone(),
         ..RangeRequest::default()
     };
-    let response = context.client.read(request).await?;
+    context.client.read(request).await
+}
+
+/// Reads and prints one key.
+pub(crate) async fn show(context: &Context, key: &Bytes) -> Result<(), Failure> {
+    let response = read(context, key).await?;
     let print = context.print;
     print.response(&response, |out| simple(out, &response))
 }

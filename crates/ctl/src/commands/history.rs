@@ -140,4 +140,13 @@ mod tests {
         let longest = vec![b'x'; MAX_COMPARED + 1];
         assert_eq!(changes(b"", &longest), ["  (too long to compare, 66 kB)"]);
     }
+
+    #[test]
+    fn values_a_hundredfold_beyond_the_limits_are_summarised() {
+        let many_lines = "a\n".repeat(100 * MAX_LINES);
+        let summary = changes(b"", many_lines.as_bytes());
+        assert_eq!(summary, ["  (4000 lines differ, 8.0 kB)"]);
+        let summary = changes(b"a", &vec![b'x'; 100 * MAX_COMPARED]);
+        assert_eq!(summary, ["  (too long to compare, 6.6 MB)"]);
+    }
 }

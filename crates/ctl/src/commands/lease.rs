@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb::{
 };
 
 use super::{Context, lease_id, number, required};
-use crate::message::{base64, fields, json};
+use crate::message::{base64, json, lease_hex};
 use crate::print::Format;
 
 /// Create, renew and revoke leases. Keys attached to a lease are deleted with it.
@@ -55,9 +55,10 @@ impl Lease {
             }
             Self::Revoke { id } => {
                 let id = parse(id, "lease revoke command needs 1 argument")?;
-                let text = format!("lease {id:016x} revoked");
-                let revoked = context.write(LeaseRevokeRequest { id }, &text).await;
-                revoked.map_err(|failure| failure.context("failed to revoke lease"))
+                let text = format!("lease {} revoked", lease_hex(id));
+                let response = context.client.write(LeaseRevokeRequest { id }).await;
+                let response = response.map_err(|error| error.context("failed to revoke lease"))?;
+                context.print.response(&response, |out| out.line(text))
             }
             Self::Timetolive { id, keys } => {
                 let id = parse(id, "lease timetolive command needs lease ID as argument")?;
@@ -75,18 +76,14 @@ impl Lease {
 async fn grant(Context { client, print }: &Context, ttl: i64) -> Result<(), Failure> {
     let lease = client.write(LeaseGrantRequest { ttl, id: 0 }).await;
     let lease = lease.map_err(|failure| failure.context("failed to grant lease"))?;
-    let (id, ttl) = (lease.id, lease.ttl);
+    let (id, hex, ttl) = (lease.id, lease_hex(lease.id), lease.ttl);
     match print.format {
         Format::Json => {
             let rest = format!(r#""ID":{id},"TTL":{ttl},"Error":"""#);
             print.line(flat_json(lease.header, &rest))
         }
-        Format::Fields => {
-            let header = fields(&lease.header.unwrap_or_default());
-            print.line(format_args!("{header}\"ID\" : {id}\n\"TTL\" : {ttl}"))
-        }
         _ => print.response(&lease, |out| {
-            out.line(format_args!("lease {id:016x} granted with TTL({ttl}s)"));
+            out.line(format_args!("lease {hex} granted with TTL({ttl}s)"));
         }),
     }
 }
@@ -95,7 +92,7 @@ async fn time_to_live(
     Context { client, print }: &Context,
     request: LeaseTimeToLiveRequest,
 ) -> Result<(), Failure> {
-    let lease = client.read(request).await?;
+    let lease = client.read(request).await.map_err(bad_connection)?;
     let (id, ttl, granted) = (lease.id, lease.ttl, lease.granted_ttl);
     if print.format == Format::Json {
         let keys: Vec<_> = lease.keys.iter().map(|key| base64(key)).collect();
@@ -106,22 +103,23 @@ async fn time_to_live(
         let rest = format!(r#""id":{id},"ttl":{ttl},"granted-ttl":{granted},"keys":{keys}"#);
         return print.line(flat_json(lease.header, &rest));
     }
+    let hex = lease_hex(id);
     print.response(&lease, |out| {
         if granted == 0 && ttl == -1 {
-            return out.line(format_args!("lease {id:016x} already expired"));
+            return out.line(format_args!("lease {hex} already expired"));
         }
-        let mut line = format!("lease {id:016x} granted with TTL({granted}s), remaining({ttl}s)");
-        if request.keys {
-            let keys = lease.keys.iter().map(|key| String::from_utf8_lossy(key));
-            let keys = keys.collect::<Vec<_>>().join(" ");
-            line += &format!(", attached keys([{keys}])");
+        let line = format!("lease {hex} granted with TTL({granted}s), remaining({ttl}s)");
+        if !request.keys {
+            return out.line(line);
         }
-        out.line(line);
+        let keys = lease.keys.join(&b' ');
+        out.byte_line(&[line.as_bytes(), b", attached keys([", &keys, b"])"]);
     })
 }
 
 async fn list(Context { client, print }: &Context) -> Result<(), Failure> {
-    let response = client.read(LeaseLeasesRequest {}).await?;
+    let response = client.read(LeaseLeasesRequest {}).await;
+    let response = response.map_err(bad_connection)?;
     let ids = response.leases.iter().map(|lease| lease.id);
     if print.format == Format::Json {
         let ids: Vec<_> = ids.map(|id| format!(r#"{{"id":{id}}}"#)).collect();
@@ -130,18 +128,20 @@ async fn list(Context { client, print }: &Context) -> Result<(), Failure> {
     }
     print.response(&response, |out| {
         out.line(format_args!("found {} leases", ids.len()));
-        ids.for_each(|id| out.line(format_args!("{id:016x}")));
+        ids.for_each(|id| out.line(lease_hex(id)));
     })
 }
 
 async fn renew(Context { client, print }: &Context, id: i64, once: bool) -> Result<(), Failure> {
+    let hex = lease_hex(id);
     loop {
-        let renewed = keep_alive(client, id).await?;
+        let renewed = keep_alive(client, id).await.map_err(bad_connection)?;
         let ttl = renewed.ttl;
         if ttl <= 0 {
             return match once {
                 true => Err(Failure::connection("etcdserver: requested lease not found")),
-                false => print.line(format_args!("lease {id:016x} expired or revoked.")),
+                false if print.format != Format::Simple => Ok(()),
+                false => print.line(format_args!("lease {hex} expired or revoked.")),
             };
         }
         match print.format {
@@ -150,7 +150,7 @@ async fn renew(Context { client, print }: &Context, id: i64, once: bool) -> Resu
                 print.line(flat_json(renewed.header, &rest))?;
             }
             _ => print.response(&renewed, |out| {
-                out.line(format_args!("lease {id:016x} keepalived with TTL({ttl})"));
+                out.line(format_args!("lease {hex} keepalived with TTL({ttl})"));
             })?,
         }
         if once {
@@ -158,6 +158,11 @@ async fn renew(Context { client, print }: &Context, id: i64, once: bool) -> Resu
         }
         tokio::time::sleep(Duration::from_secs(ttl.unsigned_abs()) / 3).await;
     }
+}
+
+/// etcdctl exits with 2 after any error of `timetolive`, `list` and `keep-alive`.
+fn bad_connection(failure: Failure) -> Failure {
+    Failure::connection(failure.text)
 }
 
 /// JSON with the header's fields at the top level, as etcdctl prints leases.

@@ -2,8 +2,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::client::Client;
-use quorate_client::failure::Failure;
+use prost::Message as _;
+use quorate_client::client::{Client, RequestError};
+use quorate_client::failure::{Failure, is_response_too_large};
 use quorate_client::settings::Settings;
 use quorate_client::watcher::Watcher;
 use quorate_proto::etcdserverpb::request_op::Request;
@@ -14,10 +15,11 @@ use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::mvccpb::event::EventType;
 use tokio::time::{Instant, interval_at};
 
+use super::watch::COMPACTED;
 use super::{Context, open_range, required};
 use crate::progress::Progress;
 
-/// Keys per read.
+/// Maximum keys per read.
 const PAGE_KEYS: i64 = 1000;
 /// Bytes per write, well below the server's limit.
 const MAX_BATCH_BYTES: usize = 1 << 20;
@@ -40,11 +42,11 @@ pub(crate) struct MakeMirror {
     /// Remove the prefix at the destination.
     #[arg(long)]
     no_dest_prefix: bool,
-    /// Copy nothing, and start with the changes at this revision.
+    /// Copy nothing, and start with the changes at this revision, if it is above 1.
     #[arg(long, default_value_t = 0)]
     rev: i64,
-    /// Maximum writes per transaction at the destination.
-    #[arg(long, default_value_t = 128, value_parser = clap::value_parser!(u32).range(1..))]
+    /// Maximum writes per transaction at the destination; 0 for no limit.
+    #[arg(long, default_value_t = 128)]
     max_txn_ops: u32,
     /// Like --user, there.
     #[arg(long, default_value = "", hide_default_value = true)]
@@ -85,7 +87,7 @@ impl MakeMirror {
         let rev = self.rev;
         let mut mirror = self.mirror(&client.settings).await?;
         let start_revision = match rev {
-            0 => mirror.copy(client, &key, &range_end).await? + 1,
+            ..=1 => mirror.copy(client, &key, &range_end).await? + 1,
             revision => revision,
         };
         let mut watcher = Watcher::new(client);
@@ -105,9 +107,9 @@ impl MakeMirror {
                 }
             };
             if response.canceled {
-                return Err(Failure::interrupted(match response.compact_revision {
-                    0 => &response.cancel_reason,
-                    _ => "the history was compacted before it was copied: start the mirror again",
+                return Err(Failure::error(match response.compact_revision {
+                    0 => response.cancel_reason,
+                    _ => format!("{COMPACTED}; start the mirror again, without --rev"),
                 }));
             }
             let mut revision = 0;
@@ -129,7 +131,10 @@ impl MakeMirror {
             self.destination,
             "make-mirror takes one destination argument",
         )?;
-        let new_prefix = match (self.dest_prefix, self.no_dest_prefix) {
+        let new_prefix = match (
+            self.dest_prefix.filter(|text| !text.is_empty()),
+            self.no_dest_prefix,
+        ) {
             (Some(_), true) => {
                 let text = "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one";
                 return Err(Failure::arguments(text));
@@ -141,6 +146,7 @@ impl MakeMirror {
         let settings = Settings {
             endpoints: destination.split(',').map(str::to_owned).collect(),
             discovery_srv: None,
+            auth_jwt_token: String::new(),
             user: self.dest_user,
             password: self.dest_password,
             cacert: self.dest_cacert,
@@ -162,6 +168,13 @@ impl MakeMirror {
     }
 }
 
+/// Whether a page with fewer keys may succeed: large values can exceed the command timeout, the
+/// server's limit for a response, or `--max-recv-bytes`.
+fn may_be_too_large(error: &RequestError) -> bool {
+    matches!(error, RequestError::Status(status)
+        if error.is_temporary() || is_response_too_large(status))
+}
+
 impl Mirror {
     /// Copies all keys at one revision, and returns it.
     async fn copy(
@@ -177,7 +190,17 @@ impl Mirror {
             ..RangeRequest::default()
         };
         loop {
-            let page = source.read(request.clone()).await?;
+            let page = match source.request(request.clone(), true).await {
+                Ok(page) => page,
+                Err(error) if request.limit > 1 && may_be_too_large(&error) => {
+                    request.limit = (request.limit / 10).max(1);
+                    continue;
+                }
+                Err(error) => return Err(error.into()),
+            };
+            if page.encoded_len() < MAX_BATCH_BYTES / 2 {
+                request.limit = PAGE_KEYS.min(request.limit * 2);
+            }
             if request.revision == 0 {
                 request.revision = page.header.map_or(0, |header| header.revision);
             }

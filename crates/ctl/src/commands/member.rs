@@ -6,7 +6,10 @@ use quorate_proto::etcdserverpb::{
 };
 
 use super::{Context, is_serializable, member_id, required};
+use crate::message::quoted;
 use crate::print::Format;
+
+const NO_MEMBER: &str = "member ID is not provided";
 
 /// List, add and remove members.
 #[derive(clap::Subcommand)]
@@ -24,13 +27,13 @@ pub(crate) enum Member {
     },
     /// Remove a member permanently.
     Remove {
-        /// The member id, in hex.
-        id: Option<String>,
+        /// The member's name, or its id in hex.
+        member: Option<String>,
     },
     /// Change a member's peer URLs.
     Update {
-        /// The member id, in hex.
-        id: Option<String>,
+        /// The member's name, or its id in hex.
+        member: Option<String>,
         /// Its new URLs, separated by commas.
         #[arg(long, value_delimiter = ',')]
         peer_urls: Vec<String>,
@@ -43,8 +46,8 @@ pub(crate) enum Member {
     },
     /// Promote a learner.
     Promote {
-        /// The member id, in hex.
-        id: Option<String>,
+        /// The member's name, or its id in hex.
+        member: Option<String>,
     },
 }
 
@@ -66,20 +69,21 @@ impl Member {
                 add(context, &name, request).await
             }
             Self::List { consistency } => list(context, is_serializable(&consistency)?).await,
-            Self::Remove { id } => {
-                let id = parse(id)?;
+            Self::Remove { member } => {
+                let id = find(client, &required(member, NO_MEMBER)?, parse).await?;
                 let response = client.write(MemberRemoveRequest { id }).await?;
                 let text = summary(id, "removed from", response.header);
                 print.response(&response, |out| out.line(text))
             }
-            Self::Update { id, peer_urls } => {
-                let (id, peer_ur_ls) = (parse(id)?, check_urls(peer_urls)?);
+            Self::Update { member, peer_urls } => {
+                let (member, peer_ur_ls) = (required(member, NO_MEMBER)?, check_urls(peer_urls)?);
+                let id = find(client, &member, parse).await?;
                 let response = client.write(MemberUpdateRequest { id, peer_ur_ls }).await?;
                 let text = summary(id, "updated in", response.header);
                 print.response(&response, |out| out.line(text))
             }
-            Self::Promote { id } => {
-                let id = parse(id)?;
+            Self::Promote { member } => {
+                let id = find(client, &required(member, NO_MEMBER)?, parse).await?;
                 let response = client.write(MemberPromoteRequest { id }).await?;
                 let text = summary(id, "promoted in", response.header);
                 print.response(&response, |out| out.line(text))
@@ -88,16 +92,55 @@ impl Member {
     }
 }
 
-fn parse(id: Option<String>) -> Result<u64, Failure> {
-    let id = required(id, "member ID is not provided")?;
-    member_id(&id).map_err(|Failure { text, .. }| {
+/// Returns the id of the member with this name or id. `parse` has the command's error for a bad id.
+pub(super) async fn find(
+    client: &Client,
+    argument: &str,
+    parse: fn(&str) -> Result<u64, Failure>,
+) -> Result<u64, Failure> {
+    let members = members(client, false).await?.members;
+    let members = members.iter().map(|member| (member.id, &member.name[..]));
+    select(&Vec::from_iter(members), argument, parse(argument))
+}
+
+/// Selects from the ids and names of the members. `id` is the argument parsed as an id.
+///
+/// Names such as `db1` are valid hex, too. A member with that id wins, as in etcdctl.
+fn select(
+    members: &[(u64, &str)],
+    argument: &str,
+    id: Result<u64, Failure>,
+) -> Result<u64, Failure> {
+    if matches!(&id, Ok(id) if members.iter().any(|(member, _)| member == id)) {
+        return id;
+    }
+    // A member that has never started has an empty name.
+    let named = members
+        .iter()
+        .filter(|(_, name)| *name == argument && !name.is_empty());
+    match Vec::from_iter(named.map(|(id, _)| *id))[..] {
+        // The server reports an unknown id.
+        [] => id.map_err(|mut failure| {
+            failure.text += "; no member has this name either: see `member list`";
+            failure
+        }),
+        [id] => Ok(id),
+        ref ids => {
+            let ids = Vec::from_iter(ids.iter().map(|id| format!("{id:x}"))).join(", ");
+            let text = format!("several members are named {argument:?}: use one of the IDs {ids}");
+            Err(Failure::arguments(text))
+        }
+    }
+}
+
+fn parse(id: &str) -> Result<u64, Failure> {
+    member_id(id).map_err(|Failure { text, .. }| {
         Failure::arguments(format!("bad member ID arg ({text}), expecting ID in Hex"))
     })
 }
 
-fn check_urls(mut peer_urls: Vec<String>) -> Result<Vec<String>, Failure> {
-    peer_urls.retain(|url| !url.is_empty());
-    if peer_urls.is_empty() {
+fn check_urls(peer_urls: Vec<String>) -> Result<Vec<String>, Failure> {
+    if peer_urls.iter().all(String::is_empty) {
         return Err(Failure::arguments("member peer urls not provided"));
     }
     // The server checks the rest.
@@ -127,13 +170,24 @@ async fn add(context: &Context, name: &str, request: MemberAddRequest) -> Result
         let name = if member.id == id { name } else { &member.name };
         urls.extend(member.peer_ur_ls.iter().map(|url| format!("{name}={url}")));
     }
+    let action = match response
+        .member
+        .as_ref()
+        .is_some_and(|member| member.is_learner)
+    {
+        true => "added as learner to",
+        false => "added to",
+    };
     context.print.response(&response, |out| {
-        out.line(summary(id, "added to", response.header));
-        out.line(format_args!("\nETCD_NAME=\"{name}\""));
-        out.line(format_args!("ETCD_INITIAL_CLUSTER=\"{}\"", urls.join(",")));
-        out.line(format_args!(
-            "ETCD_INITIAL_ADVERTISE_PEER_URLS=\"{own_urls}\""
-        ));
+        out.line(summary(id, action, response.header));
+        out.line("");
+        for (variable, value) in [
+            ("NAME", name),
+            ("INITIAL_CLUSTER", &urls.join(",")),
+            ("INITIAL_ADVERTISE_PEER_URLS", &own_urls),
+        ] {
+            out.line(format_args!("ETCD_{variable}={}", quoted(value.as_bytes())));
+        }
         out.line("ETCD_INITIAL_CLUSTER_STATE=\"existing\"");
     })
 }
@@ -164,4 +218,46 @@ pub(super) async fn members(
 ) -> Result<MemberListResponse, Failure> {
     let linearizable = !is_serializable;
     client.read(MemberListRequest { linearizable }).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn selected(argument: &str) -> Result<u64, String> {
+        let members = [
+            (0xa, "db1"),
+            (0xb, "a"),
+            (0xc, ""),
+            (0xd, "twin"),
+            (0xe, "twin"),
+        ];
+        select(&members, argument, parse(argument)).map_err(|failure| failure.text)
+    }
+
+    #[test]
+    fn name_that_is_valid_hex_selects_its_member_unless_it_is_an_id() {
+        assert_eq!(selected("db1"), Ok(0xa));
+        assert_eq!(selected("a"), Ok(0xa));
+        assert_eq!(selected("db2"), Ok(0xdb2));
+    }
+
+    #[test]
+    fn empty_unknown_and_ambiguous_names_select_no_member() {
+        assert!(
+            selected("")
+                .unwrap_err()
+                .contains("no member has this name")
+        );
+        assert!(
+            selected("m9")
+                .unwrap_err()
+                .contains("no member has this name")
+        );
+        assert!(
+            selected("twin")
+                .unwrap_err()
+                .ends_with("use one of the IDs d, e")
+        );
+    }
 }

@@ -1,19 +1,19 @@
 use quorate_client::failure::Failure;
 use quorate_proto::etcdserverpb::{MoveLeaderRequest, StatusRequest};
 
-use super::{Context, member_id, required};
+use super::{Context, member, member_id, required};
 
 /// Transfer the leadership.
 #[derive(clap::Args)]
 pub(crate) struct MoveLeader {
-    /// The new leader, in hex.
-    id: Option<String>,
+    /// The new leader's name, or its id in hex.
+    member: Option<String>,
 }
 
 impl MoveLeader {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let id = required(self.id, "move-leader command needs 1 argument")?;
-        let target_id = member_id(&id)?;
+        let target = required(self.member, "move-leader command needs 1 argument")?;
+        let target_id = member::find(&context.client, &target, member_id).await?;
         let endpoints = &context.client.settings.endpoints;
         for endpoint in endpoints {
             let member = context.client.member(endpoint)?;
@@ -24,9 +24,9 @@ impl MoveLeader {
                 .header
                 .is_some_and(|header| header.member_id == leader)
             {
-                member.write(MoveLeaderRequest { target_id }).await?;
+                let response = member.write(MoveLeaderRequest { target_id }).await?;
                 let text = format!("Leadership transferred from {leader:x} to {target_id:x}");
-                return context.print.line(text);
+                return context.print.response(&response, |out| out.line(text));
             }
         }
         let endpoints = endpoints.join(" ");

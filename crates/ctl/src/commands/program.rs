@@ -19,7 +19,8 @@ pub(super) fn version(print: &Printer, command: &Command) -> Result<(), Failure>
 }
 
 pub(super) fn options(print: &Printer) -> Result<(), Failure> {
+    const TEMPLATE: &str = "The following options can be passed to any command:\n\n{all-args}\n";
     let flags = <Globals as clap::Args>::augment_args(Command::new("options"));
-    let mut flags = flags.help_template("{all-args}\n").disable_help_flag(true);
+    let mut flags = flags.help_template(TEMPLATE).disable_help_flag(true);
     print.bytes(flags.render_help().to_string().as_bytes())
 }

@@ -76,19 +76,27 @@ impl Role {
                 let what = if range_end.is_empty() { "key" } else { "range" };
                 // The key as typed: in the request, an empty one is a zero byte.
                 let range = display(keys.keys[0].as_bytes(), &range_end);
-                let text = format!("Permission of {what} {range} is revoked from role {role}");
+                let start = format!("Permission of {what} ");
+                let end = format!(" is revoked from role {role}");
                 let request = AuthRoleRevokePermissionRequest {
                     role,
                     key,
                     range_end,
                 };
-                context.write(request, &text).await
+                let response = context.client.write(request).await?;
+                context.print.response(&response, |out| {
+                    out.byte_line(&[start.as_bytes(), &range, end.as_bytes()]);
+                })
             }
         }
     }
 }
 
 fn range(keys: &Keys) -> Result<(Bytes, Bytes), Failure> {
+    // The server refuses an empty key, so it stands for the lowest one.
+    if keys.keys[0].is_empty() && !keys.prefix && !keys.from_key {
+        return Ok((Bytes::from_static(b"\0"), Bytes::new()));
+    }
     let flag = if keys.prefix { "prefix" } else { "from-key" };
     keys.range_or(
         "--from-key and --prefix flags are mutually exclusive",
@@ -115,31 +123,33 @@ fn permission(kind: &str, keys: &Keys) -> Result<Permission, Failure> {
 }
 
 /// `a`, `[a, c)` or `[a, <open ended>`.
-fn display(key: &[u8], end: &[u8]) -> String {
-    let (key, end_text) = (String::from_utf8_lossy(key), String::from_utf8_lossy(end));
+fn display(key: &[u8], end: &[u8]) -> Vec<u8> {
     match end {
-        b"" => key.into_owned(),
-        b"\0" => format!("[{key}, <open ended>"),
-        _ => format!("[{key}, {end_text})"),
+        b"" => key.to_vec(),
+        b"\0" => [b"[", key, b", <open ended>"].concat(),
+        _ => [b"[", key, b", ", end, b")"].concat(),
     }
 }
 
 /// Prints a role's permissions.
 pub(super) async fn show(Context { client, print }: &Context, role: String) -> Result<(), Failure> {
     let title = format!("Role {role}");
+    let is_root = role == "root";
     let response = client.read(AuthRoleGetRequest { role }).await?;
     print.response(&response, |out| {
         out.line(title);
         for (heading, kind) in [("KV Read:", Type::Read), ("KV Write:", Type::Write)] {
             out.line(heading);
+            if is_root && response.perm.is_empty() {
+                out.line("\t[, <open ended>");
+            }
             let allows = |perm: &&Permission| [kind, Type::Readwrite].contains(&perm.perm_type());
             for Permission { key, range_end, .. } in response.perm.iter().filter(allows) {
-                let is_prefix = &range_end[..] != b"\0" && prefix_end(key) == *range_end;
-                let prefix = match is_prefix {
-                    true => format!(" (prefix {})", String::from_utf8_lossy(key)),
-                    false => String::new(),
-                };
-                out.line(format_args!("\t{}{prefix}", display(key, range_end)));
+                let range = display(key, range_end);
+                match !key.is_empty() && prefix_end(key) == *range_end {
+                    true => out.byte_line(&[b"\t", &range, b" (prefix ", key, b")"]),
+                    false => out.byte_line(&[b"\t", &range]),
+                }
             }
         }
     })

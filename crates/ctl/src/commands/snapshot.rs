@@ -21,6 +21,8 @@ const CHECKSUM_BYTES: usize = 32;
 #[derive(clap::Subcommand)]
 pub(crate) enum Snapshot {
     /// Save a member's data to a file.
+    // The abbreviation is unique in etcdctl.
+    #[command(alias = "s")]
     Save {
         /// The file. It appears only when it is complete.
         file: Option<PathBuf>,
@@ -60,7 +62,7 @@ impl Snapshot {
         let Self::Save { file } = self else {
             unreachable!("the other commands run locally")
         };
-        let file = required(file, "snapshot save expects one argument")?;
+        let file = required(file, "snapshot save expects one argument <filename>")?;
         let part = file.with_added_extension("part");
         // A killed command may have left a partial file, perhaps with other permissions.
         let _ = std::fs::remove_file(&part);
@@ -71,28 +73,35 @@ impl Snapshot {
         })?;
         let saved = save(context, out)
             .await
-            .and_then(|()| publish(&part, &file));
+            .and_then(|version| publish(&part, &file).map(|()| version));
         if saved.is_err() {
             // An incomplete file is useless, and the error is reported below.
             let _ = std::fs::remove_file(&part);
         }
-        saved?;
+        let version = saved.map_err(|failure| Failure::interrupted(failure.text))?;
         let print = context.print;
-        print.line(format_args!("Snapshot saved at {}", file.display()))
+        print.line(format_args!("Snapshot saved at {}", file.display()))?;
+        match &version[..] {
+            "" => Ok(()),
+            _ => print.line(format_args!("Server version {version}")),
+        }
     }
 }
 
-/// Writes the snapshot to `out`, and verifies its checksum.
-async fn save(context: &Context, mut out: File) -> Result<(), Failure> {
+/// Writes the snapshot to `out`, and verifies its checksum. Returns the storage version, which is
+/// empty before etcd 3.6.
+async fn save(context: &Context, mut out: File) -> Result<String, Failure> {
     let rpc = async |connection| {
         let client = MaintenanceClient::new(connection);
-        let mut client = client.max_decoding_message_size(usize::MAX);
+        let mut client = client.max_decoding_message_size(context.client.settings.receive_limit());
         client.snapshot(SnapshotRequest {}).await
     };
     let mut responses = context.client.call(rpc, true).await?;
     let mut progress = Progress::new("saving");
     let (mut hasher, mut tail, mut written) = (Sha256::new(), Vec::new(), 0_u64);
+    let mut version = None;
     while let Some(response) = responses.message().await? {
+        version.get_or_insert(response.version);
         out.write_all(&response.blob)?;
         written += response.blob.len() as u64;
         progress.update(|| {
@@ -110,7 +119,8 @@ async fn save(context: &Context, mut out: File) -> Result<(), Failure> {
         let text = "the snapshot was corrupted in transit: its checksum is wrong. Save it again";
         return Err(Failure::error(text));
     }
-    Ok(out.sync_all()?)
+    out.sync_all()?;
+    Ok(version.unwrap_or_default())
 }
 
 /// Gives the complete file its final name, durably.

@@ -91,7 +91,7 @@ impl User {
                 context.write(request, "Password updated").await
             }
             Self::GrantRole { name, role } => {
-                let (user, role) = both(name, role, "grant")?;
+                let (user, role) = both(name, role, "grant command")?;
                 let text = format!("Role {role} is granted to user {user}");
                 context
                     .write(AuthUserGrantRoleRequest { user, role }, &text)
@@ -113,7 +113,7 @@ fn both(
     role: Option<String>,
     command: &str,
 ) -> Result<(String, String), Failure> {
-    let error = format!("user {command} command requires user name and role name as its argument");
+    let error = format!("user {command} requires user name and role name as its argument");
     required(user.zip(role), &error)
 }
 
@@ -123,18 +123,19 @@ fn new_user(
     no_password: bool,
     interactive: bool,
 ) -> Result<AuthUserAddRequest, Failure> {
-    let (name, password) = match (password, name.split_once(':')) {
+    let (name, password) = match (
+        password.filter(|text| !text.is_empty()),
+        name.split_once(':'),
+    ) {
         _ if no_password => (name, String::new()),
         (Some(password), _) => (name, password),
+        (None, Some(("", _))) => return Err(Failure::arguments("empty user name is not allowed")),
         (None, Some((name, password))) => (name.to_owned(), password.to_owned()),
         (None, None) => {
             let password = new_password(&name, interactive)?;
             (name, password)
         }
     };
-    if name.is_empty() {
-        return Err(Failure::arguments("empty user name is not allowed"));
-    }
     Ok(AuthUserAddRequest {
         name,
         password,

@@ -10,10 +10,11 @@ use quorate_proto::mvccpb::Event;
 use quorate_proto::mvccpb::event::EventType;
 
 use super::{Context, bytes, open_range, words};
-use crate::message::{fields, json, quoted};
+use crate::message::{json, quoted, string};
 use crate::print::{Format, Printer, Text};
 
-const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
+const CANCELED: &str = "watch is canceled by the server";
+pub(super) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
 /// Print changes of a key, a range or a prefix, from now or from a revision on.
 ///
@@ -59,10 +60,17 @@ impl Watch {
         }
         watcher.add(self.request()?);
         loop {
-            let response = watcher.next().await?;
+            let response = match watcher.next().await {
+                Ok(response) => response,
+                Err(failure) if failure.is_connection() => return Err(failure),
+                Err(failure) => {
+                    note!("watch was canceled ({})", failure.text);
+                    return Err(Failure::interrupted(CANCELED));
+                }
+            };
             show(*print, &response)?;
             if response.canceled {
-                return Err(Failure::interrupted("watch is canceled by the server"));
+                return Err(Failure::interrupted(CANCELED));
             }
             run_for_each(&self.command, &response)?;
         }
@@ -86,10 +94,7 @@ impl Watch {
         }
         let keys: Vec<_> = self.keys.iter().chain(&key).chain(&end).collect();
         let (key, range_end) = match &keys[..] {
-            [] => {
-                let text = "bad number of arguments: name a key to watch";
-                return Err(Failure::arguments(text));
-            }
+            [] => return Err(Failure::arguments("bad number of arguments")),
             [key] if self.prefix => open_range(bytes(key), true),
             [_, _, ..] if self.prefix => {
                 let text = "`range_end` and `--prefix` are mutually exclusive";
@@ -120,19 +125,14 @@ async fn interact(print: Printer, mut watcher: Watcher<'_>) -> Result<(), Failur
         tokio::select! {
             line = lines.recv() => {
                 let Some(line) = line else {
-                    return Err(Failure::input("Error reading watch request line: EOF"));
+                    return Err(Failure::input("error reading watch request line: EOF"));
                 };
-                match words::command(&line) {
-                    Ok(Line::Watch(watch)) => match watch.request() {
-                        Ok(request) => {
-                            commands.insert(watcher.add(request), watch.command);
-                        }
-                        Err(failure) => note!("Invalid command {line} ({})", failure.text),
-                    },
-                    Ok(Line::Progress) => watcher.request_progress(),
-                    Err(Failure { text, .. }) => {
-                        note!("Invalid command {line} (watch and progress supported: {text})");
+                match parse(&line) {
+                    Ok(Some((request, command))) => {
+                        commands.insert(watcher.add(request), command);
                     }
+                    Ok(None) => watcher.request_progress(),
+                    Err(Failure { text, .. }) => note!("{text}"),
                 }
             }
             response = watcher.next(), if !commands.is_empty() => {
@@ -148,6 +148,27 @@ async fn interact(print: Printer, mut watcher: Watcher<'_>) -> Result<(), Failur
     }
 }
 
+/// Parses a line of `watch -i` to a request and the command for its events; `None` for `progress`.
+fn parse(line: &str) -> Result<Option<(WatchCreateRequest, Vec<OsString>)>, Failure> {
+    let invalid = |reason: &str| Failure::input(format!("Invalid command {line} ({reason})"));
+    match line.split_whitespace().next() {
+        Some("watch" | "progress") => {}
+        Some(_) => return Err(invalid("only support watch")),
+        None => {
+            let text = format!("Invalid command: {line} (watch and progress supported)");
+            return Err(Failure::input(text));
+        }
+    }
+    match words::command(line).map_err(|failure| invalid(&failure.text))? {
+        Line::Progress => Ok(None),
+        Line::Watch(watch) => match watch.request() {
+            Ok(request) => Ok(Some((request, watch.command))),
+            Err(_) if line.trim() == "watch" => Err(invalid("command type or key is not provided")),
+            Err(failure) => Err(invalid(&failure.text)),
+        },
+    }
+}
+
 fn show(print: Printer, response: &WatchResponse) -> Result<(), Failure> {
     if response.canceled {
         let reason = match response.compact_revision {
@@ -157,33 +178,38 @@ fn show(print: Printer, response: &WatchResponse) -> Result<(), Failure> {
         note!("watch was canceled ({reason})");
     }
     let header = response.header.unwrap_or_default();
-    if response.events.is_empty() {
-        return match response.canceled {
-            true => Ok(()),
-            false => print.line(format_args!("progress notify: {}", header.revision)),
-        };
+    if response.events.is_empty() && !response.canceled {
+        print.line(format_args!("progress notify: {}", header.revision))?;
     }
     let events = response.events.iter();
     match print.format {
         Format::Json => {
-            let events: Vec<_> = events.map(json).collect();
+            let events = match response.events.is_empty() {
+                true => "null".to_owned(),
+                false => format!("[{}]", Vec::from_iter(events.map(json)).join(",")),
+            };
             print.line(format_args!(
-                r#"{{"Header":{},"Events":[{}],"CompactRevision":{},"Canceled":{},"Created":{}}}"#,
+                concat!(
+                    r#"{{"Header":{},"Events":{},"CompactRevision":{},"Canceled":{},"#,
+                    r#""Created":false,"CancelReason":{}}}"#
+                ),
                 json(&header),
-                events.join(","),
+                events,
                 response.compact_revision,
                 response.canceled,
-                response.created,
+                string(&response.cancel_reason),
             ))
         }
         Format::Fields => {
-            let events: String = events.map(fields).collect();
-            print.bytes((fields(&header) + &events).as_bytes())
+            let events: String = events.map(|event| print.fields(event)).collect();
+            print.bytes((print.fields(&header) + &events).as_bytes())
         }
         Format::Simple | Format::Table | Format::Protobuf => {
             // The watch id is internal.
             let response = WatchResponse {
                 watch_id: 0,
+                created: false,
+                cancel_reason: String::new(),
                 ..response.clone()
             };
             print.response(&response, |out| events.for_each(|event| simple(out, event)))
@@ -216,12 +242,15 @@ fn run_for_each(command: &[OsString], response: &WatchResponse) -> Result<(), Fa
             .status();
         let error = match status {
             Ok(status) if status.success() => continue,
-            Ok(status) => status.to_string(),
+            Ok(status) => match status.code() {
+                Some(code) => format!("exit status {code}"),
+                None => status.to_string(),
+            },
             Err(error) => error.to_string(),
         };
-        return Err(Failure::error(format!(
-            "command {command:?} error ({error})"
-        )));
+        let words = Vec::from_iter(command.iter().map(|word| quoted(&bytes(word))));
+        note!("command [{}] error ({error})", words.join(" "));
+        return Err(Failure::exit(1));
     }
     Ok(())
 }

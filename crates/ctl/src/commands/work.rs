@@ -38,7 +38,7 @@ pub(crate) async fn hold(
     let held = tokio::select! {
         held = session.hold(contender) => held,
         () = session.lease_lost() => Err(Failure::error("the lease expired while waiting")),
-        _ = signals.next() => Err(Failure::interrupted("interrupted while waiting")),
+        _ = signals.next() => Err(Failure::error("context canceled")),
     };
     let done = match held {
         Ok(held) if command.is_empty() => {
@@ -49,7 +49,13 @@ pub(crate) async fn hold(
             job.args(&command[1..])
                 .env("ETCD_LOCK_KEY", OsStr::from_bytes(&held.key))
                 .env("ETCD_LOCK_REV", held.revision.to_string());
-            run(job, session.lock_lost(&held), &mut signals).await
+            let result = run(job, session.lock_lost(&held), &mut signals).await;
+            result.map_err(|mut failure| {
+                if failure.text.is_empty() {
+                    failure.text = format!("exit status {}", failure.code);
+                }
+                failure
+            })
         }
         Err(failure) => Err(failure),
     };
@@ -170,7 +176,7 @@ impl Signals {
         })
     }
 
-    async fn next(&mut self) -> Signal {
+    pub(crate) async fn next(&mut self) -> Signal {
         let signal = tokio::select! {
             _ = self.interrupt.recv() => Signal::SIGINT,
             _ = self.terminate.recv() => Signal::SIGTERM,

@@ -4,6 +4,7 @@
 
 mod backup;
 mod chromium;
+mod ctl;
 mod doctor;
 mod etcd;
 mod fleet;
