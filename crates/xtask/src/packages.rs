@@ -75,7 +75,7 @@ pub(crate) fn check(packages: &Path, mut installation: Installation) -> Result<S
     tools::ensure_debian("runc", "runc")?;
     let dir = workspace::empty_dir("clean-system")?;
     // With the server of the newest release, if its source is available.
-    let server = released::server(released::NEWEST)?;
+    let server = released::server()?;
     let old = repack(packages, &dir, "0.0.9", server.as_deref())?;
     let page = fs::read_to_string(workspace::root().join(PAGE))?;
     let page = page.replace("quorate:0.1.0", &format!("quorate:{VERSION}"));

@@ -27,7 +27,7 @@ impl Release {
         println!(
             "\nAll checks passed. Now publish the files in target/packages, and run:\n\n  \
              git tag v{VERSION} && git push origin v{VERSION}\n\n\
-             Then set NEWEST in crates/xtask/src/released.rs to this commit, and the next version in Cargo.toml."
+             Then add this version and commit to testdata/releases.txt."
         );
         Ok(ExitCode::SUCCESS)
     }

@@ -9,11 +9,16 @@ use anyhow::{Context, Result};
 
 use crate::{tools, workspace};
 
-/// The newest release.
-pub(crate) const NEWEST: &str = "714a65a975334cd0b36d4b333aa07830919b06fe";
+/// Returns the version and the commit of the newest release.
+pub(crate) fn newest() -> (&'static str, &'static str) {
+    let mut lines = include_str!("../../../testdata/releases.txt").lines();
+    let last = lines.next_back().and_then(|line| line.split_once(' '));
+    last.expect("the last line is a version and a commit")
+}
 
-/// Builds the server of a release. `None` if the clone does not contain its history.
-pub(crate) fn server(commit: &str) -> Result<Option<PathBuf>> {
+/// Builds the server of the newest release. `None` if the clone does not contain its history.
+pub(crate) fn server() -> Result<Option<PathBuf>> {
+    let (version, commit) = newest();
     let git = || {
         let mut git = Command::new("git");
         git.arg("-C").arg(workspace::root());
@@ -38,21 +43,25 @@ pub(crate) fn server(commit: &str) -> Result<Option<PathBuf>> {
     let mut unpack = Command::new("tar");
     unpack.arg("-xf").arg(&archive).arg("-C").arg(&source);
     tools::run(&mut unpack)?;
-    build(&source, &name)?;
+    build(&source, version, &name)?;
     std::fs::rename(workspace::target().join("debug").join(&name), &server)?;
     Ok(Some(server))
 }
 
 /// Builds the server in the current build directory. The binary and its crates are renamed, so that they do not replace
 /// the current ones.
-fn build(source: &Path, name: &str) -> Result<()> {
+fn build(source: &Path, version: &str, name: &str) -> Result<()> {
     let program = format!("\n[[bin]]\nname = \"{name}\"\npath = \"src/main.rs\"\n");
     change(&source.join("crates/server/Cargo.toml"), |text| {
         text + &program
     })?;
-    let version = format!("version = \"0.0.0-{name}\"");
+    // Build metadata makes the crates different for cargo, and leaves the version the same.
+    let (old, new) = (
+        format!("version = \"{version}\""),
+        format!("version = \"{version}+{name}\""),
+    );
     change(&source.join("Cargo.toml"), |text| {
-        text.replacen("version = \"0.1.0\"", &version, 1)
+        text.replacen(&old, &new, 1)
     })?;
     let mut cargo = tools::cargo(&["build", "--workspace", "--bin", name]);
     cargo.current_dir(source);

@@ -20,18 +20,11 @@ pub(crate) struct Release {
 }
 
 /// All releases, oldest first. The last one is this program's.
-const RELEASES: [Release; 2] = [
-    Release {
-        version: "714a65a",
-        format: 1,
-        features: "keys and members",
-    },
-    Release {
-        version: "0.1.0",
-        format: 3,
-        features: "users or `quorate migrate`",
-    },
-];
+const RELEASES: &[Release] = &[Release {
+    version: "0.1.0",
+    format: 3,
+    features: "any feature",
+}];
 
 /// Prepare a change of the servers' version.
 #[derive(clap::Subcommand)]
@@ -47,22 +40,30 @@ pub(crate) enum Upgrade {
 }
 
 fn release(version: &str) -> Result<Release, String> {
-    let version = version.trim_start_matches('v');
-    let found = RELEASES
-        .into_iter()
-        .find(|release| release.version == version);
-    found.ok_or_else(|| {
-        let known = RELEASES.map(|release| release.version).join(", ");
+    find(RELEASES, version.trim_start_matches('v')).ok_or_else(|| {
+        let known = Vec::from_iter(RELEASES.iter().map(|release| release.version)).join(", ");
         format!("this program knows the versions {known}; for a later one, use its quoratectl")
     })
+}
+
+/// Finds a version, ignoring build metadata (`+...`) as semantic versioning does.
+fn find(releases: &[Release], version: &str) -> Option<Release> {
+    let version = version.split('+').next()?;
+    releases
+        .iter()
+        .copied()
+        .find(|release| release.version == version)
 }
 
 impl Upgrade {
     pub(super) async fn run(self, Context { client, print }: &Context) -> Result<(), Failure> {
         let Self::Check { version: target } = self;
         let (cluster, _) = super::doctor::collect(client).await?;
-        let obstacles = obstacles(&cluster, target);
-        let (order, notes) = (order(&cluster, target), notes(&cluster, target));
+        let obstacles = obstacles(RELEASES, &cluster, target);
+        let (order, notes) = (
+            order(RELEASES, &cluster, target),
+            notes(RELEASES, &cluster, target),
+        );
         let version = target.version;
         print.line(match print.format {
             Format::Json => {
@@ -86,19 +87,15 @@ impl Upgrade {
 }
 
 /// The release that a member runs; `None` for etcd and for later versions.
-fn running(member: &Member) -> Option<Release> {
+fn running(releases: &[Release], member: &Member) -> Option<Release> {
     let (version, _) = member
         .metrics
         .by("quorate_build_info", "version")
         .pop_first()?;
-    // The first release has the version number of the second one, but not this metric.
-    let is_first = member.metrics.total("quorate_data_format").is_none();
-    is_first
-        .then_some(RELEASES[0])
-        .or_else(|| release(version).ok())
+    find(releases, version)
 }
 
-fn obstacles(cluster: &Cluster, target: Release) -> Vec<String> {
+fn obstacles(releases: &[Release], cluster: &Cluster, target: Release) -> Vec<String> {
     let findings = cluster.check_before_restart().into_iter();
     let findings = findings.map(|found| format!("{}: {}", found.problem, found.action));
     let responding = cluster
@@ -107,7 +104,7 @@ fn obstacles(cluster: &Cluster, target: Release) -> Vec<String> {
         .filter(|member| member.status.is_ok());
     let unfit = responding.filter_map(|member| {
         let name = member.name();
-        let Some(running) = running(member) else {
+        let Some(running) = running(releases, member) else {
             return Some(format!(
                 "{name} runs an unknown version: use its quoratectl, or `quorate migrate` if it is an etcd"
             ));
@@ -122,10 +119,11 @@ fn obstacles(cluster: &Cluster, target: Release) -> Vec<String> {
 }
 
 /// The members that do not run `target` yet. The leader comes last, so that it changes only once.
-fn order(cluster: &Cluster, target: Release) -> Vec<String> {
+fn order(releases: &[Release], cluster: &Cluster, target: Release) -> Vec<String> {
     let mut members = Vec::from_iter(&cluster.members);
-    members
-        .retain(|member| running(member).is_none_or(|release| release.version != target.version));
+    members.retain(|member| {
+        running(releases, member).is_none_or(|release| release.version != target.version)
+    });
     let leads = |member: &Member| {
         member
             .status
@@ -136,13 +134,15 @@ fn order(cluster: &Cluster, target: Release) -> Vec<String> {
     members.into_iter().map(Member::name).collect()
 }
 
-fn notes(cluster: &Cluster, target: Release) -> Vec<String> {
-    let releases = cluster.members.iter().filter_map(running);
-    let oldest = releases
+fn notes(releases: &[Release], cluster: &Cluster, target: Release) -> Vec<String> {
+    let oldest = cluster
+        .members
+        .iter()
+        .filter_map(|member| running(releases, member))
         .map(|release| release.format)
         .min()
         .unwrap_or(target.format);
-    let newer = RELEASES
+    let newer = releases
         .iter()
         .filter(|release| (oldest + 1..=target.format).contains(&release.format));
     let back = match Vec::from_iter(newer.map(|release| release.features)).join(", ") {
@@ -171,10 +171,23 @@ mod tests {
     use super::*;
     use crate::metrics::Metrics;
 
-    const OLD: &str = "quorate_build_info{version=\"0.1.0\"} 1";
+    /// Two releases with different formats.
+    const TWO: &[Release] = &[
+        Release {
+            version: "1.0.0",
+            format: 1,
+            features: "keys",
+        },
+        Release {
+            version: "2.0.0",
+            format: 3,
+            features: "users",
+        },
+    ];
+    const OLD: &str = "quorate_build_info{version=\"1.0.0+local\"} 1";
 
     fn new(format: u32) -> String {
-        format!("{OLD}\nquorate_data_format {format}")
+        format!("quorate_build_info{{version=\"2.0.0\"}} 1\nquorate_data_format {format}")
     }
 
     /// Members with these metrics, of which m1 leads.
@@ -203,24 +216,29 @@ mod tests {
 
     #[test]
     fn this_version_is_the_last_release() {
-        let [.., last] = RELEASES;
+        let last = RELEASES.last().unwrap();
         assert_eq!(last.version, env!("CARGO_PKG_VERSION"));
         let specified = format!("Format version {}.", last.format);
         assert!(include_str!("../../../../docs/formats/command.md").contains(&specified));
     }
 
     #[test]
+    fn only_version_numbers_name_releases() {
+        assert!(release("v0.1.0").is_ok());
+        assert!(release("714a65a").is_err());
+    }
+
+    #[test]
     fn a_mixed_cluster_can_go_in_both_directions() {
         let mixed = cluster(&[OLD, &new(1), OLD]);
         assert!(
-            RELEASES
-                .iter()
-                .all(|target| obstacles(&mixed, *target).is_empty())
+            TWO.iter()
+                .all(|target| obstacles(TWO, &mixed, *target).is_empty())
         );
-        assert_eq!(order(&mixed, RELEASES[1]), ["m3", "m1"]);
-        assert_eq!(order(&mixed, RELEASES[0]), ["m2"]);
-        assert!(notes(&mixed, RELEASES[1])[1].contains("uses users"));
-        assert!(notes(&cluster(&[OLD]), RELEASES[1])[0].contains("unavailable"));
+        assert_eq!(order(TWO, &mixed, TWO[1]), ["m3", "m1"]);
+        assert_eq!(order(TWO, &mixed, TWO[0]), ["m2"]);
+        assert!(notes(TWO, &mixed, TWO[1])[1].contains("uses users"));
+        assert!(notes(TWO, &cluster(&[OLD]), TWO[1])[0].contains("unavailable"));
     }
 
     #[test]
@@ -228,7 +246,7 @@ mod tests {
         let mut cluster = cluster(&[&new(2), "", OLD, OLD]);
         cluster.members[2].status = Err("refused".to_owned());
         cluster.members[0].status.as_mut().unwrap().raft_index = 1_000_000;
-        let found = obstacles(&cluster, RELEASES[0]).join("\n");
+        let found = obstacles(TWO, &cluster, TWO[0]).join("\n");
         for text in [
             "data of m1",
             "m2 runs an unknown",

@@ -139,7 +139,7 @@ pub(crate) fn members(server: &Path) -> Result<String> {
 
 /// The suite `upgrade`.
 pub(crate) fn upgrade(server: &Path) -> Result<String> {
-    let Some(old) = released::server(released::NEWEST)? else {
+    let Some(old) = released::server()? else {
         let missing = "the release's source is not in this clone: git fetch --unshallow";
         return Err(Skipped(missing.to_owned()).into());
     };

@@ -30,11 +30,17 @@ pub(super) async fn run(
         ..Load::default()
     };
     let busy = Busy::start(&cluster, Instant::now(), load, rng).await?;
-    let versions = [env!("CARGO_PKG_VERSION"), &released::NEWEST[..7]];
+    let versions = [env!("CARGO_PKG_VERSION"), released::newest().0];
     for (server, version) in [new, old].into_iter().zip(versions) {
         server.clone_into(&mut cluster.setup.server);
         for member in 0..cluster.len() {
-            check(&ctl, &cluster, version, member)?;
+            // Until the version is raised after a release, all members have the same one.
+            let changed = if versions[0] == versions[1] {
+                cluster.len()
+            } else {
+                member
+            };
+            check(&ctl, &cluster, version, changed)?;
             let what = format!("m{member} restarted as {}", server.display());
             let replaced = replace(&mut cluster, member, load).await;
             replaced.with_context(|| what.clone())?;
