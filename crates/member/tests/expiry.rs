@@ -152,7 +152,7 @@ fn expire_v2_keys(count: u64, late_ms: u64) {
             refresh: false,
         };
         Body::Tree(tree::Request {
-            path: tree::Path::parse(format!("/{key}").into()).unwrap(),
+            path: tree::Path::parse(format!("/{key}").into()).expect("a valid path"),
             op: tree::Op::Set { dir: false, write },
         })
     }));
