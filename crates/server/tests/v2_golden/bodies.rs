@@ -162,13 +162,14 @@ fn a_long_listing_is_of_one_revision() {
 }
 
 #[test]
-fn a_listing_whose_revision_is_compacted_breaks() {
+fn a_listing_whose_revision_is_purged_breaks() {
     run(async |session| {
         put_many(&session).await;
         let listing = get(&session, "/v2/keys/d?recursive=true").await;
         delete_all(&session).await;
         let latest = session.node.machine().store().revision();
         compact(&session, latest).await;
+        session.node.purged().await;
         assert!(
             to_bytes(listing, usize::MAX).await.is_err(),
             "it must not end cleanly"
