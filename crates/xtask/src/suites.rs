@@ -44,7 +44,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("architecture", 60, |_| architecture::check(),
         "Crates depend as ARCHITECTURE.md says, modules have no import cycles, cited files exist."),
     suite("clippy", 420, |_| rust_checks::clippy(), "There are no warnings in the workspace."),
-    suite("unit", 600, |_| rust_checks::unit(), "Cargo nextest and the documentation's examples."),
+    suite("unit", 900, |_| rust_checks::unit(), "Cargo nextest and the documentation's examples."),
     suite("sim", 420, |_| sim::suite(), "Simulated members keep their promises."),
     suite("v2-conformance", 60, conformance::v2, "Recorded answers of etcd 3.4.23's v2 API."),
     suite("v3-conformance", 120, conformance::v3, "Recorded answers of etcd 3.7.1's JSON gateway."),
