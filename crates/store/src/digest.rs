@@ -1,31 +1,6 @@
 //! Digests of single versions, which [`crate::Store::digest`] sums up.
 
-use core::ops::Bound::Unbounded;
-
-use crate::{DirVersion, ExpiresBy, FileVersion, Key, Store, Value};
-
-impl Store {
-    /// Like [`Self::digest`], but also covers past versions, the compacted revision and alarms.
-    ///
-    /// Visits all versions, so it is meant for stores that do not serve clients.
-    pub fn digest_with_history(&self) -> u64 {
-        let mut digest = parts([self.digest(), self.compacted as u64]);
-        let mut add = |part: u64| digest = mix(digest ^ part);
-        let (oldest, last) = (self.oldest(), self.revision);
-        for (key, chain) in self.files.range((Unbounded, Unbounded)) {
-            let versions = chain.between(chain.removed_up_to(oldest), last);
-            versions.for_each(|version| add(of_file(key, version)));
-        }
-        for (path, chain) in self.dirs.range((Unbounded, Unbounded)) {
-            let versions = chain.between(chain.removed_up_to(oldest), last);
-            versions.for_each(|version| add(of_dir(path, version)));
-        }
-        for alarm in self.alarms.keys() {
-            add(parts([alarm.member, alarm.kind as u64]));
-        }
-        digest
-    }
-}
+use crate::{DirVersion, ExpiresBy, FileVersion, Key, Value};
 
 pub(crate) fn of_file(key: &Key, version: &FileVersion) -> u64 {
     let (len, value) = match &version.value {
@@ -62,7 +37,7 @@ fn crc(bytes: &[u8]) -> u64 {
     crc_fast::crc32_iscsi(bytes).into()
 }
 
-fn parts<const N: usize>(parts: [u64; N]) -> u64 {
+pub(crate) fn parts<const N: usize>(parts: [u64; N]) -> u64 {
     parts.into_iter().fold(0, |digest, part| mix(digest ^ part))
 }
 

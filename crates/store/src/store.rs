@@ -3,6 +3,7 @@
 //! All writes of both APIs use [`Store::put_file`], [`Store::delete_file`], [`Store::put_dir`] or
 //! [`Store::delete_dir`], which keep versions, history, leases, deadlines and byte counts consistent.
 
+mod history_digest;
 mod leases;
 mod mirror;
 
