@@ -31,6 +31,7 @@ fn warns(restored: &Restored) -> bool {
     restored.notes.iter().any(|note| note.contains("jumped by"))
 }
 
+/// BACKUP-6
 #[test]
 fn a_restore_by_time_corrects_a_clock_that_was_wrong() {
     for clock in [0, 2 * HOUR] {

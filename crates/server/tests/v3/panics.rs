@@ -92,6 +92,7 @@ fn count_panics(test: impl AsyncFnOnce(u16)) -> u64 {
     })
 }
 
+/// PANICS-1
 #[test]
 fn a_panic_fails_only_its_own_call_of_an_http2_connection() {
     let panics = count_panics(async |port| {

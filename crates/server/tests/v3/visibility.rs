@@ -1,4 +1,4 @@
-//! DRIVER-1: the effects of a write are visible when its response is sent.
+//! The effects of a write are visible when its response is sent.
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
@@ -40,6 +40,7 @@ async fn at_response<T: Send + 'static>(node: &Node, body: Body, inspect: fn(&No
     value
 }
 
+/// DRIVER-1
 #[test]
 fn lease_table_is_updated_before_the_response() {
     block_on(async {

@@ -69,13 +69,16 @@ fn copied_leases_and_ttls_expire_only_after_a_renewal_or_the_confirmation() {
     assert!(!pair.new.ctl(&["doctor"]).text.contains("migration:"));
 }
 
+// BACK-2.
 #[test]
 fn after_a_return_only_etcd_renews_leases() {
     let pair = Pair::start(&[], &[]);
     put_leased(&pair.old, "lock", 1, 600);
     pair.migrate("--cut-over").success();
+    let renewals = || pair.old.metric("etcd_debugging_lease_renewed_total");
+    let before = renewals();
     pair.migrate("--back --cut-over").success();
-    assert!(int(&pair.old.call("lease/timetolive", json!({"ID": 1}))["TTL"]) > 500);
+    assert!(renewals() > before);
     let renewal = pair.new.stream("lease/keepalive", r#"{"ID": 1}"#).unwrap();
     assert_contains(&renewal.text(), "read-only");
 }
