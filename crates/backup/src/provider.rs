@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use object_store::aws::{AmazonS3Builder, Checksum};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
-use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::{ClientOptions, Error, ObjectStore, RetryConfig};
 
 use crate::BackupError;
@@ -29,16 +29,22 @@ type Variables = [(String, String)];
 impl Provider {
     /// Creates a client. Sends no request.
     pub(crate) fn client(self, bucket: &str) -> Result<Box<dyn ObjectStore>, BackupError> {
-        let mut variables = environment();
-        variables.retain(|(name, _)| self.reads(name));
-        self.client_with(bucket, variables)
+        self.client_with(bucket, environment())
     }
 
+    /// Whether the library uses a variable. Those of the provider's other tools may have any value.
     fn reads(self, name: &str) -> bool {
+        let key = name.to_ascii_lowercase();
         match self {
-            Self::S3 => name.starts_with("AWS_"),
-            Self::Google => name.starts_with("GOOGLE_") || name == "SERVICE_ACCOUNT",
-            Self::Azure => name.starts_with("AZURE_") || name == "IDENTITY_ENDPOINT",
+            Self::S3 => name.starts_with("AWS_") && key.parse::<AmazonS3ConfigKey>().is_ok(),
+            Self::Google => {
+                (name.starts_with("GOOGLE_") || name == "SERVICE_ACCOUNT")
+                    && key.parse::<GoogleConfigKey>().is_ok()
+            }
+            Self::Azure => {
+                (name.starts_with("AZURE_") || name == "IDENTITY_ENDPOINT")
+                    && key.parse::<AzureConfigKey>().is_ok()
+            }
         }
     }
 
@@ -47,6 +53,7 @@ impl Provider {
         bucket: &str,
         mut variables: Vec<(String, String)>,
     ) -> Result<Box<dyn ObjectStore>, BackupError> {
+        variables.retain(|(name, _)| self.reads(name));
         for (name, value) in &mut variables {
             let invalid = |reason: &str| BackupError::Variable(name.clone(), reason.to_owned());
             *value = normalize(name, value).map_err(invalid)?;
@@ -128,8 +135,8 @@ fn normalize(name: &str, value: &str) -> Result<String, &'static str> {
     let is_url = name.ends_with("ENDPOINT") || name.contains("_ENDPOINT_URL");
     let is_name = |char: char| char.is_ascii_alphanumeric() || "-_.".contains(char);
     let is_token = name.ends_with("_KEY_ID") || name.ends_with("_TOKEN");
-    // Google's service account key is a JSON document.
-    if name != "GOOGLE_SERVICE_ACCOUNT_KEY" && value.contains(char::is_control) {
+    let is_document = name.ends_with("_SERVICE_ACCOUNT_KEY") || name.ends_with("_CERTIFICATE");
+    if !is_document && value.contains(char::is_control) {
         Err("it must be one line of printable characters")
     } else if value.contains(char::REPLACEMENT_CHARACTER) {
         Err("it must be UTF-8")
@@ -201,5 +208,20 @@ mod tests {
             ("AWS_SESSION_TOKEN", ""),
         ]);
         Provider::S3.client_with("b", valid).unwrap();
+    }
+
+    #[test]
+    fn variables_of_other_tools_are_ignored() {
+        let unused = variables(&[
+            ("AWS_USE_FIPS_ENDPOINT", "true"),
+            ("AWS_USE_DUALSTACK_ENDPOINT", "false"),
+            ("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "true"),
+            ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "Basic abc"),
+            ("GOOGLE_CREDENTIALS", "{\n}"),
+        ]);
+        for provider in [Provider::S3, Provider::Google] {
+            provider.client_with("b", unused.clone()).unwrap();
+        }
+        normalize("AWS_PROXY_CA_CERTIFICATE", "two\nlines").unwrap();
     }
 }
