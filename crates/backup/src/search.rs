@@ -43,9 +43,14 @@ pub(crate) fn locate(
         log,
         chunks,
     };
-    let first_later = log.iter().position(|chunk| chunk.end.time > time);
-    let last_earlier = log.iter().rposition(|chunk| chunk.end.time <= time);
-    for candidate in first_later.into_iter().chain(last_earlier) {
+    let end_time = |position: &usize| log[*position].end.time;
+    let (earlier, later): (Vec<_>, Vec<_>) = (0..log.len()).partition(|at| end_time(at) <= time);
+    let (first_later, last_earlier) = (later.first().copied(), earlier.last().copied());
+    // If a clock was set back, the closest times are elsewhere.
+    let closest_earlier = earlier.into_iter().max_by_key(end_time);
+    let closest_later = later.into_iter().min_by_key(end_time);
+    let candidates = [first_later, last_earlier, closest_earlier, closest_later];
+    for candidate in candidates.into_iter().flatten() {
         search.read_around(candidate)?;
     }
     let boundary = search.bisect(time)?;

@@ -51,7 +51,15 @@ pub(crate) fn cut(readings: &[Reading], target: UnixMs) -> Cut {
     let (offsets, target) = (trusted_offsets(readings), i128::from(target.0));
     let date = |position: usize| i128::from(readings[position].time.0) + offsets[position];
     let position = (0..readings.len()).find(|position| date(*position) > target);
-    let position = position.unwrap_or(readings.len());
+    let position = match position {
+        // The trusted clock has no such time, but two consecutive readings of another one have.
+        Some(0) => (1..readings.len())
+            .filter(|at| readings[*at].offset() != offsets[*at])
+            .find(|at| surround(readings[at - 1], readings[*at], target))
+            .unwrap_or(0),
+        Some(position) => position,
+        None => readings.len(),
+    };
     // Timestamps that put their entry on the other side of the cut.
     let errors = readings.iter().enumerate().map(|(at, reading)| {
         let wall = i128::from(reading.wall.0);
@@ -67,9 +75,28 @@ pub(crate) fn cut(readings: &[Reading], target: UnixMs) -> Cut {
         let matters = date(position) - step <= target || date(position - 1) + step > target;
         if matters { step } else { 0 }
     });
-    let jump = errors.chain(step).map(i128::unsigned_abs).max();
+    // Distrusted clocks by which the next entry towards the cut is on the other side.
+    let doubts = readings.iter().enumerate().map(|(at, reading)| {
+        let neighbour = match at < position {
+            true => (at + 1).min(position - 1),
+            false => at.saturating_sub(1).max(position),
+        };
+        let is_before = i128::from(readings[neighbour].time.0) + reading.offset() <= target;
+        match is_before == (at < position) {
+            true => 0,
+            false => reading.offset() - offsets[at],
+        }
+    });
+    let jump = errors.chain(step).chain(doubts);
+    let jump = jump.map(i128::unsigned_abs).max();
     let jump = jump.map_or(0, |jump| u64::try_from(jump).unwrap_or(u64::MAX));
     Cut::new(position, jump)
+}
+
+/// Whether two readings agree on the offset, and `target` is between them.
+fn surround(first: Reading, second: Reading, target: i128) -> bool {
+    first.offset().abs_diff(second.offset()) <= u128::from(TOLERANCE_MS)
+        && (i128::from(first.wall.0)..i128::from(second.wall.0)).contains(&target)
 }
 
 /// The position of `target` among wall-clock times without cluster times: the earliest one that the
@@ -227,6 +254,18 @@ mod tests {
             assert_eq!(cut.jump, Some(Duration::from_secs(3_600)), "{clocks}");
         }
         assert_eq!(cut(&readings("..++++"), before(1)), Cut::new(1, 0));
+    }
+
+    #[test]
+    fn a_time_just_before_a_lasting_backward_jump_is_doubtful() {
+        let cut = cut(&readings("..------"), before(2));
+        assert_eq!(cut.jump, Some(Duration::from_secs(3_600)));
+    }
+
+    #[test]
+    fn a_time_after_a_correction_is_found_although_the_wrong_clock_ran_longer() {
+        let cut = cut(&readings("++++++..."), before(8));
+        assert_eq!((cut.position, cut.jump.is_some()), (8, true));
     }
 
     #[test]

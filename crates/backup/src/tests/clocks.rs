@@ -51,6 +51,19 @@ fn a_restore_by_time_corrects_a_clock_that_was_wrong() {
 }
 
 #[test]
+fn a_restore_to_the_moment_before_a_clock_was_set_back_for_good_warns() {
+    let source = with_wrong_clock(&(10..61), 0);
+    assert!(warns(&source.restore(time_of(9)).unwrap()));
+}
+
+#[test]
+fn a_restore_by_time_works_after_a_clock_that_was_ahead_from_the_start() {
+    let source = with_wrong_clock(&(2..55), 2 * HOUR);
+    let restored = source.restore(time_of(57)).unwrap();
+    assert_eq!((restored.head.revision.get(), warns(&restored)), (57, true));
+}
+
+#[test]
 fn a_restore_from_history_outvotes_a_wrong_clock() {
     // With the clock behind, the last copy seems to be older than the target.
     for (wrong, clock) in [(5..6, 2 * HOUR), (0..0, 0)] {
