@@ -31,6 +31,8 @@ pub(super) struct Space {
     pub(super) reserve: watch::Receiver<Option<ReserveState>>,
     refused_for_quota: AtomicU64,
     refused_for_disk: AtomicBool,
+    /// Number of writes that had to wait for purging since the start.
+    delayed_writes: AtomicU64,
     /// Whether the state had a NOSPACE alarm when it last changed.
     has_alarm: watch::Sender<bool>,
 }
@@ -47,6 +49,7 @@ impl Space {
             reserve,
             refused_for_quota: AtomicU64::new(0),
             refused_for_disk: AtomicBool::new(false),
+            delayed_writes: AtomicU64::new(0),
             has_alarm: watch::Sender::new(false),
         }
     }
@@ -72,6 +75,10 @@ impl Space {
     /// Whether the disk is short of space, or more than half of the quota is used.
     pub(super) fn is_low(&self, store: &Store) -> bool {
         self.is_short() || self.limits.is_over_quota(store, store.live_bytes())
+    }
+
+    pub(super) fn delayed_writes(&self) -> u64 {
+        self.delayed_writes.load(Relaxed)
     }
 
     /// Whether writes were refused since the last [`Self::take`].
@@ -117,6 +124,7 @@ impl Node {
         self.read_index().await?;
         if check(self.machine().store()) == (true, false, false) {
             // Compacted versions count until they are purged, which a walk of the state delays.
+            space.delayed_writes.fetch_add(1, Relaxed);
             let _ = timeout(PURGE_TIMEOUT, self.purged()).await;
         }
         let mut has_alarm = space.has_alarm.subscribe();

@@ -28,6 +28,8 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 const MIN_FREE_BYTES: u64 = 128 << 20;
 /// Without disk space for the file, a receiver may delay purging for this long in total.
 const MAX_PURGE_DELAY: Duration = Duration::from_secs(60);
+/// The same once the quota is full. A write waits longer than this before it is refused.
+const MAX_WRITE_DELAY: Duration = Duration::from_secs(1);
 
 /// Passes the output of a walk to a channel, in order. Its methods block.
 pub struct Spool {
@@ -38,6 +40,8 @@ pub struct Spool {
     queue: FileQueue,
     /// For how long the receiver has delayed purging.
     purge_delay: Duration,
+    /// The member's number of writes that waited for purging, before the walk.
+    delayed_writes: u64,
     /// The longest wait for the receiver, and when it must have received everything.
     time_limits: Option<(Duration, Instant)>,
 }
@@ -69,6 +73,7 @@ impl Spool {
             runtime: runtime.expect("a runtime without I/O needs no resources"),
             queue: FileQueue::default(),
             purge_delay: Duration::ZERO,
+            delayed_writes: node.0.space.delayed_writes(),
             time_limits: None,
         }
     }
@@ -102,6 +107,7 @@ impl Spool {
                 self.free_bytes(),
                 self.queue.bytes,
                 self.purge_delay,
+                self.node.0.space.delayed_writes() > self.delayed_writes,
             ) {
                 Action::WriteToFile => return self.queue.push(&self.node, &chunk),
                 Action::Abort => return Err(no_space()),
@@ -158,14 +164,24 @@ impl Spool {
     }
 }
 
-fn decide(is_purge_due: bool, free_bytes: u64, file_bytes: u64, purge_delay: Duration) -> Action {
+fn decide(
+    is_purge_due: bool,
+    free_bytes: u64,
+    file_bytes: u64,
+    purge_delay: Duration,
+    delays_writes: bool,
+) -> Action {
+    let max_delay = match delays_writes {
+        true => MAX_WRITE_DELAY,
+        false => MAX_PURGE_DELAY,
+    };
     if file_bytes > 0 && free_bytes < MIN_FREE_BYTES {
         Action::Abort
     } else if !is_purge_due {
         Action::Wait
     } else if free_bytes >= 2 * MIN_FREE_BYTES {
         Action::WriteToFile
-    } else if purge_delay < MAX_PURGE_DELAY {
+    } else if purge_delay < max_delay {
         Action::Wait
     } else {
         Action::Abort
@@ -221,11 +237,19 @@ mod tests {
     fn the_file_is_used_only_for_a_purge_and_never_fills_the_disk() {
         let (plenty, little, soon) = (100 * MIN_FREE_BYTES, MIN_FREE_BYTES, Duration::ZERO);
         let late = 100 * MAX_PURGE_DELAY;
-        assert_eq!(decide(false, plenty, 0, late), Action::Wait);
-        assert_eq!(decide(true, plenty, 1, late), Action::WriteToFile);
-        assert_eq!(decide(true, little, 1, soon), Action::Wait);
-        assert_eq!(decide(true, little, 1, late), Action::Abort);
-        assert_eq!(decide(true, little / 100, 0, soon), Action::Wait);
-        assert_eq!(decide(false, little / 100, 1, soon), Action::Abort);
+        assert_eq!(decide(false, plenty, 0, late, false), Action::Wait);
+        assert_eq!(decide(true, plenty, 1, late, false), Action::WriteToFile);
+        assert_eq!(decide(true, little, 1, soon, false), Action::Wait);
+        assert_eq!(decide(true, little, 1, late, false), Action::Abort);
+        assert_eq!(decide(true, little / 100, 0, soon, false), Action::Wait);
+        assert_eq!(decide(false, little / 100, 1, soon, false), Action::Abort);
+    }
+
+    #[test]
+    fn without_disk_space_the_walk_ends_before_a_write_is_refused() {
+        let (plenty, little, delay) = (100 * MIN_FREE_BYTES, MIN_FREE_BYTES, MAX_WRITE_DELAY);
+        assert_eq!(decide(true, little, 0, delay, false), Action::Wait);
+        assert_eq!(decide(true, little, 0, delay, true), Action::Abort);
+        assert_eq!(decide(true, plenty, 0, delay, true), Action::WriteToFile);
     }
 }
