@@ -104,6 +104,8 @@ fn old_member_does_not_stop_a_restored_cluster() {
     assert_separate(restored, old);
     assert_eq!(restored[1].get("key").as_deref(), Some("good"));
     assert_eq!(header_id(&restored[0], "cluster_id"), ids[1]);
+    let command = format!("`rm -r {}`", old.data_dir().display());
+    assert!(old.log().contains(&command), "{}", old.log());
 
     // With an empty directory and unchanged settings, it joins the restored cluster.
     old.kill();

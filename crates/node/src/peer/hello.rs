@@ -17,6 +17,8 @@ pub const LINK: &str = "/quorate/link";
 pub const LEADER: &str = "/quorate/leader";
 /// Path for sending a state.
 pub const STATE: &str = "/quorate/state";
+/// Part of the text of each refusal between two clusters.
+pub(super) const MISMATCH: &str = "mismatch:";
 
 const CLUSTER: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 const MEMBER: HeaderName = HeaderName::from_static("x-quorate-member");
@@ -63,7 +65,7 @@ pub enum PeerRefusal {
     )]
     InvalidHello,
     #[error(
-        "cluster ID mismatch: this member belongs to cluster {ours:x}, the other one to \
+        "cluster ID {MISMATCH} this member belongs to cluster {ours:x}, the other one to \
          {theirs:x}. Either one of them has data from before a restore or --force-new-cluster: \
          empty its data directory, and add it as a new member. Or they were restored or imported \
          from different files, moments or flags: repeat that in the same way for all members. Or \
@@ -73,7 +75,7 @@ pub enum PeerRefusal {
     )]
     Cluster { ours: u64, theirs: u64 },
     #[error(
-        "cluster mismatch: the two members know member {member:x} with different data \
+        "cluster {MISMATCH} the two members know member {member:x} with different data \
          directories, so their cluster was created or restored twice with the same ID. Empty the \
          data directory of the one with the older data, and add it as a new member"
     )]

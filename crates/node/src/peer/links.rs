@@ -17,9 +17,10 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use super::connect::{Connected, EtcdMember, LinkError, connect, is_etcd};
-use super::hello::LINK;
+use super::hello::{LINK, MISMATCH};
 use super::{PING, wire};
 use crate::Node;
+use crate::data_dir::WipeAdvice;
 
 /// Maximum number of bytes queued for one peer; beyond it, the link counts as broken.
 const MAX_QUEUED: usize = 96 << 20;
@@ -232,9 +233,14 @@ impl Shared {
                     // Log each reason only once: the peer may be away for days.
                     let text = error.to_string();
                     if last_error != text {
+                        let hint = text.contains(MISMATCH).then(|| {
+                            let advice = WipeAdvice::new(&node.config().data_dir);
+                            format!("If this member is the one with wrong data, stop it. {advice}")
+                        });
                         tracing::warn!(
                             peer = format!("{:x}", self.member),
                             url = url.unwrap_or_default(),
+                            hint,
                             error = text,
                             "cannot connect to a peer"
                         );
