@@ -123,14 +123,24 @@ fn member_of_an_earlier_restore_of_the_same_file_does_not_stop_the_cluster() {
     let mut members = Member::group::<3>();
     let first_ids = members.each_ref().map(|member| restore(member, &file));
     start_all(&mut members);
+    wait_until("the names of all members", || {
+        let list = members[2].call("cluster/member/list", json!({}));
+        (0..3).all(|position| list["members"][position]["name"].is_string())
+    });
     members.iter().for_each(|member| put(member, "key", "bad"));
     members.iter_mut().for_each(Member::kill);
     let [restored @ .., old] = &mut members;
     for member in restored.iter() {
         assert_eq!(restore(member, &file), first_ids[0]);
     }
-    start_all(restored);
+    // It runs before the others have a quorum, and then takes them for wiped members.
     old.start(&[]);
+    restored[0].start(&[]);
+    let first = restored[0].process();
+    first.wait_for_log("another data directory");
+    first.wait_for_log("refused the connection of a peer");
+    restored[1].start(&[]);
+    restored.iter_mut().for_each(Member::wait_ready);
     assert_separate(restored, old);
 
     // The refused directory has left no trace that would lock out its replacement.

@@ -177,7 +177,11 @@ impl Node {
             let (ours, theirs) = (self.0.cluster_id, theirs.cluster);
             return Err(PeerRefusal::Cluster { ours, theirs });
         }
-        let ours = Lineage::of(self.machine().store().members().values());
+        let mut ours = Lineage::of(self.machine().store().members().values());
+        if self.is_newly_restored() {
+            // Otherwise it would record the directory of a member of an earlier restore.
+            ours.insert(self.0.member_id, self.storage_id().directory);
+        }
         let conflict = ours.conflict(&theirs.lineage);
         conflict.map_or(Ok(()), |member| Err(PeerRefusal::Lineage { member }))
     }
@@ -391,6 +395,14 @@ impl Node {
         let replica = engine.replica();
         let status = replica.status();
         status.leader.is_none() && (replica.last_index(), status.term) == first
+    }
+
+    /// Whether this member's state has data, but no record of its first start, as after a restore.
+    pub(crate) fn is_newly_restored(&self) -> bool {
+        let machine = self.machine();
+        let own = machine.store().members().get(&self.0.member_id);
+        own.is_some_and(|own| !own.has_started())
+            && machine.applied() != Machine::genesis([]).applied()
     }
 
     /// Whether this member must stop, because `member` has refused it with this HTTP status.

@@ -8,7 +8,8 @@
 //! working clusters do disagree.
 //!
 //! A member with a wiped directory has no record of itself. It therefore passes this check, and
-//! is then refused for good (P7).
+//! is then refused for good (P7). So is a newly restored member, but it stops only if the one that
+//! refuses it has a leader. Otherwise it waits for the others that were restored with it.
 //!
 //! LINEAGE-1: a refusal by another cluster never stops a member of a working quorum.
 
@@ -23,13 +24,17 @@ pub(crate) struct Lineage(BTreeMap<u64, u64>);
 
 impl Lineage {
     pub(super) fn of<'a>(members: impl Iterator<Item = &'a Member>) -> Self {
-        let hash = |member: &Member| {
-            let digest = Sha256::digest(member.storage.directory.to_be_bytes());
-            let (head, _) = digest.split_first_chunk().expect("a SHA-256 has 32 bytes");
-            (member.id, u64::from_be_bytes(*head))
-        };
-        let started = members.filter(|member| member.has_started());
-        Self(started.map(hash).collect())
+        let mut lineage = Self::default();
+        for member in members.filter(|member| member.has_started()) {
+            lineage.insert(member.id, member.storage.directory);
+        }
+        lineage
+    }
+
+    pub(super) fn insert(&mut self, member: u64, directory: u128) {
+        let digest = Sha256::digest(directory.to_be_bytes());
+        let (head, _) = digest.split_first_chunk().expect("a SHA-256 has 32 bytes");
+        self.0.insert(member, u64::from_be_bytes(*head));
     }
 
     /// Returns a member that the two know with different directories.

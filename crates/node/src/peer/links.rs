@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
-use super::connect::{Connected, EtcdMember, LinkError, connect, is_etcd};
+use super::connect::{Connected, EtcdMember, LinkError, connect, has_leader, is_etcd};
 use super::hello::{LINK, MISMATCH};
 use super::{PING, wire};
 use crate::Node;
@@ -183,6 +183,8 @@ impl Shared {
             let url = urls.get(at % urls.len().max(1)).cloned();
             at += 1;
             let may_refuse_us = node.accepts_refusal_from(self.member);
+            // Before the hello: this may change while the response is under way.
+            let is_newly_restored = node.is_newly_restored();
             let connected = match &url {
                 Some(url) => connect(&node, self.member, url, LINK).await,
                 None => Err(LinkError::NoAddress),
@@ -211,6 +213,7 @@ impl Shared {
                     if let LinkError::Refused { status, text } = &error
                         && node.is_final_refusal(self.member, *status)
                         && may_refuse_us
+                        && (!is_newly_restored || is_working(&node, url.as_deref()).await)
                     {
                         node.stop_after_refusal(*status, text);
                         return;
@@ -328,6 +331,15 @@ impl Shared {
         }
         Ok(taken)
     }
+}
+
+/// Whether the member at `url` has a leader. If not, it may be left from an earlier restore of the
+/// same data, to which newly restored members look like wiped ones (LINEAGE-1).
+async fn is_working(node: &Node, url: Option<&str>) -> bool {
+    let (url, election_timeout) = (url.unwrap_or_default(), node.config().election_timeout);
+    has_leader(node.tls(), url, election_timeout)
+        .await
+        .unwrap_or(false)
 }
 
 #[cfg(test)]
