@@ -125,12 +125,18 @@ impl Node {
             storage.directory = 0;
         }
         let lineage = Lineage::of(self.machine().store().members().values());
+        let (last_index, term) = {
+            let engine = self.0.engine();
+            let replica = engine.replica();
+            (replica.last_index(), replica.status().term)
+        };
         Hello {
             cluster: self.0.cluster_id,
             member: self.0.member_id,
             storage,
             proof,
-            last_index: self.0.engine().replica().last_index(),
+            last_index,
+            term,
             wanted: 0,
             format: FORMAT,
             lineage,
@@ -146,13 +152,13 @@ impl Node {
         }
         let storage = self.check(theirs)?;
         let member = theirs.member;
-        let progress = self.0.engine().replica().progress();
+        let (progress, term) = {
+            let engine = self.0.engine();
+            (engine.replica().progress(), engine.replica().status().term)
+        };
         let known = progress.iter().find(|peer| peer.member == member);
         let acknowledged = known.map_or(0, |peer| peer.matched);
-        let last = theirs.last_index;
-        if last < acknowledged {
-            return Err(PeerRefusal::LogTruncated { acknowledged, last });
-        }
+        theirs.check_log(term, acknowledged)?;
         let mut known = self.0.peers.known();
         let newest = known.storage_ids.entry(member).or_insert(storage);
         newest.check(&storage).map_err(refused)?;

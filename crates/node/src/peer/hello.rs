@@ -32,7 +32,8 @@ const URLS: HeaderName = HeaderName::from_static("x-quorate-peer-urls");
 /// The newest command format that the member reads. The first versions do not send it.
 const FORMAT: HeaderName = HeaderName::from_static("x-quorate-format");
 const LAST_INDEX: HeaderName = HeaderName::from_static("x-quorate-last-index");
-/// Older versions do not send it.
+/// Older versions do not send these.
+const TERM: HeaderName = HeaderName::from_static("x-quorate-term");
 const LINEAGE: HeaderName = HeaderName::from_static("x-quorate-lineage");
 
 /// How a member identifies itself.
@@ -46,6 +47,8 @@ pub(crate) struct Hello {
     pub(crate) proof: u128,
     /// The index of the last entry in its log.
     pub(crate) last_index: u64,
+    /// Its Raft term.
+    pub(crate) term: u64,
     /// The member that it calls; 0 in an answer.
     pub wanted: u64,
     /// The newest command format that it reads.
@@ -129,6 +132,16 @@ impl PeerRefusal {
 }
 
 impl Hello {
+    /// Checks that the sender still has the entry that it has acknowledged to the leader of `term`.
+    /// A later leader may have removed it, so a stale leader refuses nobody.
+    pub(super) fn check_log(&self, term: u64, acknowledged: u64) -> Result<(), PeerRefusal> {
+        let last = self.last_index;
+        match last < acknowledged && self.term <= term {
+            true => Err(PeerRefusal::LogTruncated { acknowledged, last }),
+            false => Ok(()),
+        }
+    }
+
     /// Writes it to the headers of a request or an answer.
     pub(super) fn write(&self, headers: &mut HeaderMap) {
         for (name, number) in [
@@ -139,6 +152,7 @@ impl Hello {
             (PROOF, self.proof),
             (INCARNATION, u128::from(self.storage.incarnation)),
             (LAST_INDEX, u128::from(self.last_index)),
+            (TERM, u128::from(self.term)),
             (FORMAT, u128::from(self.format)),
         ] {
             let value = HeaderValue::from_str(&format!("{number:x}"));
@@ -165,6 +179,7 @@ impl Hello {
             },
             proof: number(PROOF).unwrap_or_default(),
             last_index: short(LAST_INDEX)?,
+            term: short(TERM).unwrap_or_default(),
             format: number(FORMAT).map_or(1, |format| format.try_into().unwrap_or(u8::MAX)),
             lineage: match headers.get(LINEAGE) {
                 Some(value) => Lineage::decode(value.to_str().ok()?)?,
@@ -201,9 +216,8 @@ pub(super) fn read_urls(headers: &HeaderMap) -> Vec<String> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_hello_is_read_as_it_was_written() {
-        let hello = Hello {
+    fn hello() -> Hello {
+        Hello {
             cluster: u64::MAX,
             member: 1,
             storage: StorageId {
@@ -211,11 +225,24 @@ mod tests {
                 incarnation: 7,
             },
             proof: 5,
-            last_index: 0,
+            last_index: 10,
+            term: 4,
             wanted: 0x8e9e_05c5_2164_694d,
             format: 3,
-            lineage: Lineage::decode("1=a,2=b").unwrap(),
-        };
+            lineage: Lineage::decode("1=a,2=b").expect("a valid lineage"),
+        }
+    }
+
+    #[test]
+    fn only_a_current_leader_refuses_a_shorter_log() {
+        let is_refused = |term, acknowledged| hello().check_log(term, acknowledged).is_err();
+        assert!(is_refused(4, 11) && is_refused(5, 11));
+        assert!(!is_refused(4, 10) && !is_refused(3, 11));
+    }
+
+    #[test]
+    fn a_hello_is_read_as_it_was_written() {
+        let hello = hello();
         let mut headers = HeaderMap::new();
         hello.write(&mut headers);
         assert_eq!(Hello::read(&headers), Some(hello.clone()));
