@@ -60,16 +60,18 @@ impl Provider {
         }
         variables.retain(|(_, value)| !value.is_empty());
         self.build(bucket, &variables).map_err(|error| {
-            // The library does not name the variable: find one without which the error is gone.
-            let (text, mut names) = (error.to_string(), variables.iter().map(|(name, _)| name));
-            let cause = names.find(|name| {
+            // The library does not name the variable: find one without which there is no error, or
+            // else another one.
+            let text = error.to_string();
+            let causes = variables.iter().filter_map(|(name, _)| {
                 let mut others = variables.clone();
-                others.retain(|(other, _)| other != *name);
-                let error = self.build(bucket, &others).err();
-                error.is_none_or(|error| error.to_string() != text)
+                others.retain(|(other, _)| other != name);
+                let rest = self.build(bucket, &others).err();
+                let rest = rest.map(|error| error.to_string());
+                (rest.as_ref() != Some(&text)).then_some((rest.is_some(), name))
             });
-            match cause {
-                Some(name) => BackupError::Variable(name.clone(), without_secrets(&text)),
+            match causes.min() {
+                Some((_, name)) => BackupError::Variable(name.clone(), without_secrets(&text)),
                 None => error.into(),
             }
         })
@@ -132,17 +134,24 @@ fn configure<B, K: std::str::FromStr>(
 
 /// Refuses values that the library accepts, but cannot put into a request.
 fn normalize(name: &str, value: &str) -> Result<String, &'static str> {
-    let is_url = name.ends_with("ENDPOINT") || name.contains("_ENDPOINT_URL");
+    let ends_with = |ends: &[&str]| ends.iter().any(|end| name.ends_with(end));
+    let is_url = name.contains("_ENDPOINT_URL")
+        || ends_with(&["ENDPOINT", "_BASE_URL", "_SERVICE_URL", "_AUTHORITY_HOST"]);
+    let is_path = || value.starts_with('/') && is_http_url(&format!("http://host{value}"));
     let is_name = |char: char| char.is_ascii_alphanumeric() || "-_.".contains(char);
-    let is_token = name.ends_with("_KEY_ID") || name.ends_with("_TOKEN");
-    let is_document = name.ends_with("_SERVICE_ACCOUNT_KEY") || name.ends_with("_CERTIFICATE");
+    let is_token = ends_with(&["_KEY_ID", "_TOKEN"]);
+    let is_document = ends_with(&["_SERVICE_ACCOUNT_KEY", "_CERTIFICATE"]);
     if !is_document && value.contains(char::is_control) {
         Err("it must be one line of printable characters")
     } else if value.contains(char::REPLACEMENT_CHARACTER) {
         Err("it must be UTF-8")
     } else if is_url && name != "AZURE_USE_FABRIC_ENDPOINT" {
         endpoint(value).ok_or("it must be an http:// or https:// URL without a query")
-    } else if (name.ends_with("_REGION") || name.ends_with("_ACCOUNT_NAME"))
+    } else if name.ends_with("_FULL_URI") && !value.is_empty() && !is_http_url(value) {
+        Err("it must be an http:// or https:// URL")
+    } else if name.ends_with("_RELATIVE_URI") && !value.is_empty() && !is_path() {
+        Err("it must be the path of a URL")
+    } else if ends_with(&["_REGION", "_ACCOUNT_NAME", "_TENANT_ID", "_AUTHORITY_ID"])
         && !value.chars().all(is_name)
     {
         Err("it must consist of letters, digits and hyphens")
@@ -158,12 +167,13 @@ fn endpoint(text: &str) -> Option<String> {
     let (scheme, rest) = text.split_once("://")?;
     let address = rest.rsplit_once('@').map_or(rest, |(_, address)| address);
     let text = format!("{scheme}://{address}");
-    // The library parses it with both crates.
-    let is_valid = matches!(scheme, "http" | "https")
-        && !address.contains(['?', '#'])
-        && text.parse::<http::Uri>().is_ok()
-        && url::Url::parse(&text).is_ok();
-    is_valid.then_some(text)
+    (is_http_url(&text) && !address.contains(['?', '#'])).then_some(text)
+}
+
+/// The library parses a URL with both crates.
+fn is_http_url(text: &str) -> bool {
+    text.parse::<http::Uri>().is_ok()
+        && url::Url::parse(text).is_ok_and(|url| matches!(url.scheme(), "http" | "https"))
 }
 
 #[cfg(test)]
@@ -194,6 +204,8 @@ mod tests {
             ("AWS_CONDITIONAL_PUT", "off"),
             ("AWS_CHECKSUM_ALGORITHM", "md4"),
             ("AWS_TIMEOUT", "long"),
+            ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "ftp://host"),
+            ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "relative"),
         ] {
             let variables = variables(&[("AWS_DEFAULT_REGION", "r"), (name, value)]);
             let error = Provider::S3.client_with("b", variables).unwrap_err();
@@ -208,6 +220,20 @@ mod tests {
             ("AWS_SESSION_TOKEN", ""),
         ]);
         Provider::S3.client_with("b", valid).unwrap();
+    }
+
+    #[test]
+    fn a_malformed_variable_of_another_provider_is_named() {
+        for (provider, name, value) in [
+            (Provider::Azure, "AZURE_STORAGE_ACCOUNT_KEY", "!"),
+            (Provider::Azure, "AZURE_AUTHORITY_HOST", "ftp://host"),
+            (Provider::Azure, "AZURE_TENANT_ID", "a/b"),
+            (Provider::Google, "GOOGLE_BASE_URL", "ftp://host"),
+        ] {
+            let variables = variables(&[("AZURE_STORAGE_ACCOUNT_NAME", "a"), (name, value)]);
+            let error = provider.client_with("b", variables).unwrap_err();
+            assert!(error.to_string().contains(name), "{error}");
+        }
     }
 
     #[test]
