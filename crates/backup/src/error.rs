@@ -55,8 +55,8 @@ pub enum BackupError {
     Newer(String),
     /// BACKUP-4.
     #[error(
-        "this location has the backups of another cluster, or of this one before it was restored or lost writes: \
-         set --backup-to to an empty location"
+        "this location has the backups of another cluster, or of this one before a restore, \
+         --force-new-cluster or a loss of writes: set --backup-to to an empty location"
     )]
     OtherCluster,
     /// There is nothing to restore from.

@@ -1,7 +1,8 @@
 //! Records which cluster writes to a repository (BACKUP-4).
 //!
 //! Clusters with the same settings have the same cluster id, so a cluster is recognized by the random ids of its data
-//! directories instead.
+//! directories instead. The cluster id must match, too: after `--force-new-cluster`, a member keeps
+//! its directory, and the old cluster may still run.
 //!
 //! The first write of the owner is conditional. In a store without conditional writes, a cluster
 //! first writes a claim and then lists all claims. Of two clusters that do so at the same time, at
@@ -18,6 +19,8 @@ const NAME: &str = "owner";
 const CONFLICT: &str = "conflict";
 const PROBE: &str = "probe";
 const CLAIMS: &str = "claims";
+/// Precedes the cluster id, so that both have the length of a hash. Earlier builds wrote neither.
+const CLUSTER_TAG: &[u8; 24] = b"cluster\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
 
 /// What a store does with a write that must not replace an object.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -30,21 +33,25 @@ pub enum ConditionalWrites {
     Disabled,
 }
 
-/// Hashes of the directory ids of a cluster's members. The ids themselves are secret.
+/// A cluster's id, and hashes of the directory ids of its members, which are secret.
 #[derive(Debug, Eq, PartialEq)]
 pub struct Owner(Vec<u8>);
 
 impl Owner {
     /// Ignores the id 0, of members that have not started yet. Returns `None` if no other is left.
-    pub fn new(ids: impl Iterator<Item = u128>) -> Option<Self> {
+    pub fn new(cluster_id: u64, ids: impl Iterator<Item = u128>) -> Option<Self> {
         let hash = |id: u128| digest(&SHA256, &id.to_le_bytes()).as_ref().to_vec();
         let hashes = Vec::from_iter(ids.filter(|id| *id != 0).flat_map(hash));
-        (!hashes.is_empty()).then_some(Self(hashes))
+        let content = [&CLUSTER_TAG[..], &cluster_id.to_le_bytes(), &hashes].concat();
+        (!hashes.is_empty()).then_some(Self(content))
     }
 
-    fn shares_member(&self, hashes: &[u8]) -> bool {
-        let is_own = |hash| self.0.chunks(SHA256_OUTPUT_LEN).any(|own| own == hash);
-        hashes.chunks(SHA256_OUTPUT_LEN).any(is_own)
+    /// Whether an owner in the repository has this cluster id, and one of these members.
+    fn matches(&self, stored: &[u8]) -> bool {
+        let (cluster, members) = self.0.split_at(SHA256_OUTPUT_LEN);
+        let is_own = |hash| members.chunks(SHA256_OUTPUT_LEN).any(|own| own == hash);
+        (stored.starts_with(cluster) || !stored.starts_with(CLUSTER_TAG))
+            && stored.chunks(SHA256_OUTPUT_LEN).any(is_own)
     }
 
     /// A number for the name of its claim.
@@ -82,7 +89,7 @@ impl Repository {
     /// result of [`Self::probe`].
     ///
     /// # Errors
-    /// [`BackupError::OtherCluster`] if the owner has no member in common with `own`;
+    /// [`BackupError::OtherCluster`] if the owner has another id, or no member of `own`;
     /// [`BackupError::Contested`]; [`BackupError::Key`]; [`BackupError::Store`].
     pub fn claim(&self, own: &Owner, writes: ConditionalWrites) -> Result<(), BackupError> {
         let found = match self.find(NAME) {
@@ -100,7 +107,7 @@ impl Repository {
             }
             Err(error) => return Err(error),
         };
-        if !own.shares_member(&found) {
+        if !own.matches(&found) {
             return Err(BackupError::OtherCluster);
         }
         if found != own.0 {
@@ -118,7 +125,7 @@ impl Repository {
             let other = name(CLAIMS, &[number]);
             match self.find(&other) {
                 Ok(None) => continue,
-                Ok(Some(hashes)) if own.shares_member(&hashes) => continue,
+                Ok(Some(hashes)) if own.matches(&hashes) => continue,
                 Ok(Some(_)) | Err(BackupError::Key(_) | BackupError::Corrupt(..)) => {}
                 Err(error) => return Err(error),
             }

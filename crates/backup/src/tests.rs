@@ -326,7 +326,7 @@ fn backup_4_the_owner_must_have_a_member_in_common() {
         source
             .repository
             .claim(
-                &Owner::new(ids.iter().copied()).unwrap(),
+                &Owner::new(7, ids.iter().copied()).unwrap(),
                 ConditionalWrites::Supported,
             )
             .ok()
@@ -335,6 +335,21 @@ fn backup_4_the_owner_must_have_a_member_in_common() {
     assert_eq!(claim(&[0, 3]), None);
     assert_eq!(claim(&[2, 3]), Some(()));
     assert_eq!((claim(&[1]), claim(&[3])), (None, Some(())));
+}
+
+#[test]
+fn backup_4_a_forced_cluster_does_not_take_over_the_location() {
+    let Source { repository, .. } = &Source::new();
+    let claim = |cluster_id| {
+        let owner = Owner::new(cluster_id, [1].into_iter()).unwrap();
+        let claimed = repository.claim(&owner, ConditionalWrites::Supported);
+        claimed.is_ok()
+    };
+    assert_eq!([7, 8, 7].map(claim), [true, false, true]);
+    // An owner from an earlier build has no cluster id, and gets one.
+    let hashes = repository.get("owner").unwrap()[32..].to_vec();
+    repository.put("owner", hashes).unwrap();
+    assert_eq!([8, 7].map(claim), [true, false]);
 }
 
 #[test]
@@ -447,7 +462,7 @@ fn backup_4_one_of_several_racing_clusters_wins_without_conditional_writes() {
         let wins = |id: u128| {
             let (url, key_file) = (url.clone(), None);
             let repository = Location { url, key_file }.create().unwrap();
-            let owner = Owner::new([3 * round + id].into_iter()).unwrap();
+            let owner = Owner::new(7, [3 * round + id].into_iter()).unwrap();
             start.wait();
             loop {
                 match repository.claim(&owner, ConditionalWrites::Disabled) {

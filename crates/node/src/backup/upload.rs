@@ -73,7 +73,8 @@ impl<'a> Uploader<'a> {
     pub(super) fn check(&mut self) -> Result<(), UploadError> {
         let began = Instant::now();
         let members = self.node.machine().members().into_iter();
-        let owner = Owner::new(members.map(|member| member.storage.directory));
+        let directories = members.map(|member| member.storage.directory);
+        let owner = Owner::new(self.node.cluster_id(), directories);
         self.repository.claim(
             &owner.ok_or(UploadError::NotLeader)?,
             self.conditional_writes,
