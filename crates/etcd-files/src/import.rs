@@ -10,8 +10,8 @@ use bytes::Bytes;
 use quorate_log::{Config as JournalConfig, DirectoryId, Disk, Journal};
 use quorate_member::{Opened, begin_restored};
 use quorate_store::{
-    AlarmBy, ClusterTime, DirVersion, FileVersion, Head, Key, Loader, Member, Revision, dir_row,
-    file_row,
+    AlarmBy, AlarmKind, ClusterTime, DirVersion, FileVersion, Head, Key, Loader, Member, Revision,
+    dir_row, file_row,
 };
 
 use super::bolt::Database;
@@ -120,6 +120,12 @@ pub fn import<D: Disk>(
         import.notes.extend(data_dir.notes(applied, members));
         if let Some(v2) = data_dir.take_v2(import.metadata.time())? {
             import.add_v2(v2, options)?;
+        }
+    }
+    for (alarm, by) in &mut import.head.alarms {
+        // The file does not say who raised it. Let the leader clear it once the quota has space.
+        if alarm.kind == AlarmKind::NoSpace {
+            *by = AlarmBy::Member;
         }
     }
     options.apply(&mut import.head, &mut import.notes)?;
@@ -310,7 +316,6 @@ fn head(metadata: &mut Metadata, last: u64, members: Vec<Member>) -> Head {
         leases: leases.map(|row| row.lease(metadata.time())).collect(),
         members,
         removed: Vec::new(),
-        // The members that raised them no longer exist, so a client has to clear them.
         alarms: alarms.map(|alarm| (*alarm, AlarmBy::Client)).collect(),
         auth: std::mem::take(&mut metadata.auth),
         mirror: None,

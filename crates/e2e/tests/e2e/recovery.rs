@@ -278,6 +278,20 @@ fn force_acts_only_at_the_first_of_consecutive_starts() {
     assert_eq!(first.get("key").as_deref(), Some("value"));
 }
 
+#[test]
+fn nospace_alarm_in_a_snapshot_clears_in_a_cluster_with_space() {
+    let [source] = cluster(&["--quota-backend-bytes=1000000"]);
+    let request = json!({"key": base64("key"), "value": base64("v".repeat(200_000))});
+    wait_until("an alarm", || {
+        let _ = source.try_call("kv/put", request.clone());
+        source.ctl(&["alarm", "list"]).text.contains("NOSPACE")
+    });
+    let [mut restored] = Member::group();
+    restore(&restored, &save(&source, "snapshot"));
+    restored.start(&[]);
+    put(&restored, "key", "value");
+}
+
 fn assert_names_wipe_command(member: &Member, log: &str) {
     let command = format!("`rm -r {}`", member.data_dir().display());
     let last_line = log.lines().last().unwrap_or_default();
