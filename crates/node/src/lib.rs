@@ -88,6 +88,8 @@ pub const MAX_RENEWALS: usize = 1024;
 
 /// Longest answer to a transaction or a deletion, in bytes (approximate).
 pub const MAX_RESPONSE_BYTES: u64 = 256 << 20;
+/// Number of keys that a transaction may examine beyond one pass over the store.
+pub const MAX_TXN_KEYS: u64 = 4_000_000;
 
 /// A timeout whose likely cause has not been determined yet.
 const TIMED_OUT: Unavailable = Unavailable::TimedOut(TimeoutCause::Unknown);
@@ -113,6 +115,9 @@ pub enum Unavailable {
         MAX_RESPONSE_BYTES >> 20
     )]
     AnswerTooLong,
+    /// Not done: it would block other requests for too long; see [`MAX_TXN_KEYS`].
+    #[error("the txn examines the same keys too often: split it, or use smaller ranges")]
+    TooMuchWork,
     /// Not done: the leader did not append it to the log.
     #[error(transparent)]
     NotDone(NotDone),
@@ -392,6 +397,11 @@ impl Node {
                 revision: self.machine().store().revision(),
                 result: Err(refusal.into()),
             });
+        }
+        if let Body::Txn(txn) = &body
+            && self.machine().store().exceeds_work(txn, MAX_TXN_KEYS)
+        {
+            return Err(Unavailable::TooMuchWork);
         }
         let answer = self
             .machine()

@@ -2,10 +2,11 @@
 //! command, so a command whose response would be too large must not be logged.
 
 use crate::command::{Body, DeleteRange, Op, Range, Txn};
+use crate::work::Puts;
 use crate::{KeyRange, Revision, Store};
 
 /// Approximate overhead of each key in a response, in bytes.
-const ROW_BYTES: u64 = 64;
+pub(crate) const ROW_BYTES: u64 = 64;
 
 impl Store {
     /// Approximate size of the response to a command in the current state, in bytes. Counting stops above `max`.
@@ -32,13 +33,17 @@ impl Store {
 
     /// The same for a txn: the maximum of both branches.
     pub fn txn_response_bytes(&self, txn: &Txn, max: u64) -> u64 {
+        self.branch_bytes(txn, &Puts::of(txn), max)
+    }
+
+    fn branch_bytes(&self, txn: &Txn, puts: &Puts<'_>, max: u64) -> u64 {
         let branch = |ops: &[Op]| {
             let mut bytes = 0;
             for op in ops {
                 bytes += match op {
-                    Op::Range(range) => self.range_bytes(range, max),
+                    Op::Range(range) => self.range_bytes(range, puts, max),
                     Op::DeleteRange(delete) => self.deleted_bytes(delete, max),
-                    Op::Txn(inner) => self.txn_response_bytes(inner, max),
+                    Op::Txn(inner) => self.branch_bytes(inner, puts, max),
                     Op::Put(_) => 0,
                 };
                 if bytes > max {
@@ -50,13 +55,14 @@ impl Store {
         branch(&txn.success).max(branch(&txn.failure))
     }
 
-    fn range_bytes(&self, asked: &Range, max: u64) -> u64 {
+    fn range_bytes(&self, asked: &Range, puts: &Puts<'_>, max: u64) -> u64 {
         let (Ok(revision), false) = (self.revision_asked(asked.revision), asked.count_only) else {
             return 0;
         };
         let limit = usize::try_from(asked.limit).ok().filter(|limit| *limit > 0);
         let limit = limit.unwrap_or(usize::MAX);
-        self.bytes_at(&asked.range, revision, limit, asked.keys_only, max)
+        let stored = self.bytes_at(&asked.range, revision, limit, asked.keys_only, max);
+        stored + puts.bytes_in(&asked.range)
     }
 
     fn deleted_bytes(&self, delete: &DeleteRange, max: u64) -> u64 {

@@ -48,6 +48,7 @@ mod since;
 mod store;
 mod value;
 mod walk;
+mod work;
 
 pub mod tree;
 

@@ -18,7 +18,7 @@ use super::unary::{UnaryResponse, decode, framed};
 use super::{Api, encode, limits, rows, status};
 use quorate_net::long_read_turn;
 use quorate_node::auth::Caller;
-use quorate_node::{MAX_RESPONSE_BYTES, Unavailable};
+use quorate_node::{MAX_RESPONSE_BYTES, MAX_TXN_KEYS, Unavailable};
 
 /// Number of attempts to read a long range in pieces. After them, it is read at once under the state machine's lock.
 const LONG_RANGE_TRIES: usize = 4;
@@ -222,24 +222,25 @@ impl Api {
                 .read(move |machine: &Machine, values: &dyn Values| {
                     let store = machine.store();
                     store.permit_read_txn(requester, txn)?;
-                    if store.txn_response_bytes(txn, max_bytes) > max_bytes {
-                        return Ok(None);
+                    if store.exceeds_work(txn, MAX_TXN_KEYS) {
+                        return Ok(Err(Unavailable::TooMuchWork));
                     }
-                    Ok(Some((store.revision(), store.read_txn(txn, values)?)))
+                    if store.txn_response_bytes(txn, max_bytes) > max_bytes {
+                        return Ok(Err(Unavailable::AnswerTooLong));
+                    }
+                    Ok(Ok((store.revision(), store.read_txn(txn, values)?)))
                 })
         };
         let mut read = read_within(SHORT_BYTES as u64)
             .await
             .map_err(status::read)?;
-        if read.is_none() {
+        if matches!(read, Err(Unavailable::AnswerTooLong)) {
             long_read_turn().await;
             read = read_within(MAX_RESPONSE_BYTES)
                 .await
                 .map_err(status::read)?;
         }
-        let Some((revision, reply)) = read else {
-            return Err(status::unavailable(Unavailable::AnswerTooLong));
-        };
+        let (revision, reply) = read.map_err(status::unavailable)?;
         self.node.metrics().ranges.add(reply.responses.len() as u64);
         Ok((encode::at(header, revision), reply))
     }

@@ -133,6 +133,7 @@ pub(super) fn unavailable(error: Unavailable) -> Status {
         Unavailable::TooManyRequests
         | Unavailable::TooManyPasswords
         | Unavailable::AnswerTooLong
+        | Unavailable::TooMuchWork
         | Unavailable::NotDone(NotDone::TooMany) => Code::ResourceExhausted,
         Unavailable::NoLeader
         | Unavailable::Incomplete

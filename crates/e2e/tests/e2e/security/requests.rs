@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use quorate_testkit::{Member, TIMEOUT, base64, bytes, cluster, int, wait_until};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{basic, log_in, member_with_users};
 
@@ -171,7 +171,7 @@ fn inspect_calls_limit_their_parameters_and_their_responses() {
         "inspect/names",
         json!({"prefix": base64("/"), "from": first["next"]}),
     );
-    let letters = |page: &serde_json::Value| {
+    let letters = |page: &Value| {
         let names = page["names"].as_array().unwrap().iter();
         String::from_iter(names.map(|name| char::from(bytes(name)[1])))
     };
@@ -218,4 +218,40 @@ fn v2_refuses_long_lists() {
             .text();
         assert!(text.contains("send at most 1000 at once"), "{text}");
     }
+}
+
+/// Repeats an operation `WIDTH * WIDTH` times, in nested txns.
+fn repeated(op: &Value) -> Vec<Value> {
+    const WIDTH: usize = 60;
+    vec![json!({"request_txn": {"success": vec![op; WIDTH]}}); WIDTH]
+}
+
+#[test]
+fn a_txn_cannot_repeat_work_or_its_own_values_without_limit() {
+    let [member] = cluster(&[]);
+    let put = |key: &str, value: &str| json!({"request_put": {"key": base64(key), "value": base64(value)}});
+    for batch in 0..12 {
+        let puts = (0..125).map(|number| put(&format!("/{batch}/{number}"), ""));
+        member.call("kv/txn", json!({"success": Vec::from_iter(puts)}));
+    }
+    let value = "x".repeat(400_000);
+    let revision = member.put("long", &value);
+    let count = json!({"key": base64("/"), "range_end": base64("0"), "count_only": true});
+    let count = json!({"request_range": count});
+    let compare = json!({"key": base64("long"), "target": "VALUE", "value": "eA=="});
+    let compare = json!({"request_txn": {"compare": [compare]}});
+    let read = json!({"request_range": {"key": base64("new")}});
+    for (first, op, expected) in [
+        (None, &count, "the same keys too often"),
+        (Some(put("new", "")), &count, "the same keys too often"),
+        (None, &compare, "the same keys too often"),
+        (Some(put("new", &value)), &read, "longer than 256 MiB"),
+    ] {
+        let ops = Vec::from_iter(first.into_iter().chain(repeated(op)));
+        let result = member.try_call("kv/txn", json!({"success": ops}));
+        let error = result.map(drop).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+    assert_eq!(member.revision(), revision);
+    member.call("kv/txn", json!({"success": vec![count; 128]}));
 }

@@ -1,0 +1,196 @@
+//! Estimates the work of a txn. It runs under the store's lock, on every member if it writes.
+//!
+//! With nested txns, one request can have 100,000 ranges or comparisons that cover the same keys.
+
+use alloc::vec::Vec;
+
+use crate::answer::ROW_BYTES;
+use crate::command::{Op, Operand, SortTarget, Txn};
+use crate::{KeyEnd, KeyRange, Store};
+
+/// A txn with up to this many scans is always accepted, so that ordinary ones are not measured.
+const UNMEASURED_SCANS: usize = 4;
+/// Reading this many bytes of a value counts as examining one key.
+const VALUE_BYTES_PER_KEY: usize = 256;
+
+/// An operation or comparison whose work is not bounded by the size of its response.
+struct Scan<'a> {
+    range: &'a KeyRange,
+    /// 0 or less for the latest.
+    revision: i64,
+    reads_values: bool,
+}
+
+impl Store {
+    /// Whether a txn examines more than `max_keys` keys beyond the number of keys in the store.
+    /// Both branches count, and so do deleted keys. Counting stops at the limit.
+    pub fn exceeds_work(&self, txn: &Txn, max_keys: u64) -> bool {
+        let mut scans = Vec::new();
+        add_scans(txn, &mut scans);
+        if scans.len() <= UNMEASURED_SCANS {
+            return false;
+        }
+        let limit = max_keys.saturating_add(self.files.len() as u64);
+        let (puts, mut keys) = (Puts::of(txn), 0);
+        for scan in scans {
+            // Such a scan is not executed.
+            let Ok(revision) = self.revision_asked(scan.revision) else {
+                continue;
+            };
+            keys += puts.bytes_in(scan.range) / ROW_BYTES;
+            for (_, version) in self.visit(scan.range, revision) {
+                let read = version.filter(|_| scan.reads_values);
+                let value_bytes = read.map_or(0, |version| version.value.len());
+                keys += 1 + (value_bytes / VALUE_BYTES_PER_KEY) as u64;
+            }
+            if keys > limit {
+                return true;
+            }
+        }
+        false
+    }
+}
+
+fn add_scans<'a>(txn: &'a Txn, scans: &mut Vec<Scan<'a>>) {
+    let scan = |range: &'a KeyRange, revision, reads_values| {
+        let scan = Scan {
+            range,
+            revision,
+            reads_values,
+        };
+        (reads_values || range.end != KeyEnd::Point).then_some(scan)
+    };
+    for compare in &txn.compare {
+        let reads_values = matches!(compare.operand, Operand::Value(_));
+        scans.extend(scan(&compare.range, 0, reads_values));
+    }
+    for op in txn.success.iter().chain(&txn.failure) {
+        match op {
+            Op::Range(range) => {
+                let reads_values = range.sort.target == SortTarget::Value;
+                scans.extend(scan(&range.range, range.revision, reads_values));
+            }
+            Op::DeleteRange(delete) => scans.extend(scan(&delete.range, 0, false)),
+            Op::Txn(inner) => add_scans(inner, scans),
+            Op::Put(_) => {}
+        }
+    }
+}
+
+/// The puts of a txn, which its later ranges see. Each has its key, and the bytes of the rows up to
+/// and including it, in key order.
+pub(crate) struct Puts<'a>(Vec<(&'a [u8], u64)>);
+
+impl<'a> Puts<'a> {
+    pub(crate) fn of(txn: &'a Txn) -> Self {
+        let mut puts = Self(Vec::new());
+        puts.add(txn);
+        puts.0.sort_unstable();
+        let mut total = 0;
+        for (_, bytes) in &mut puts.0 {
+            total += *bytes;
+            *bytes = total;
+        }
+        puts
+    }
+
+    fn add(&mut self, txn: &'a Txn) {
+        for op in txn.success.iter().chain(&txn.failure) {
+            match op {
+                Op::Put(put) => {
+                    let bytes = put.key.len() + put.value.bytes.len();
+                    self.0.push((&put.key[..], ROW_BYTES + bytes as u64));
+                }
+                Op::Txn(inner) => self.add(inner),
+                Op::Range(_) | Op::DeleteRange(_) => {}
+            }
+        }
+    }
+
+    /// Approximate size of the rows that the puts add to a range, in bytes.
+    pub(crate) fn bytes_in(&self, range: &KeyRange) -> u64 {
+        let start = self.0.partition_point(|(key, _)| *key < &range.start[..]);
+        let count = self.0[start..].partition_point(|(key, _)| range.contains(key));
+        let bytes_before = |position: usize| self.0[..position].last().map_or(0, |put| put.1);
+        bytes_before(start + count) - bytes_before(start)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::boxed::Box;
+    use alloc::{format, vec};
+
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::command::{Blob, Compare, DeleteRange, Put, Range, Relation};
+    use crate::tree::tests::put;
+
+    fn put_op(key: &'static str, value_bytes: usize) -> Op {
+        Op::Put(Put {
+            key: Bytes::from_static(key.as_bytes()),
+            value: Blob::new(vec![0; value_bytes].into()),
+            lease: 0,
+            prev_kv: false,
+            ignore_value: false,
+            ignore_lease: false,
+        })
+    }
+
+    fn range(start: &'static str, end: &'static str) -> KeyRange {
+        KeyRange::from_parts(start.into(), end.into())
+    }
+
+    fn txn(success: Vec<Op>) -> Txn {
+        Txn {
+            success,
+            ..Txn::default()
+        }
+    }
+
+    #[test]
+    fn every_kind_of_scan_counts_beyond_one_pass_over_the_store() {
+        let mut store = Store::default();
+        for number in 0..100 {
+            put(&mut store, &format!("/{number}"));
+        }
+        let compare = Compare {
+            range: range("/", "0"),
+            relation: Relation::Greater,
+            operand: Operand::Version(0),
+        };
+        let comparing = Txn {
+            compare: vec![compare],
+            ..Txn::default()
+        };
+        let delete = DeleteRange {
+            range: range("/", "0"),
+            prev_kv: false,
+        };
+        for op in [
+            Op::Range(Range::all(range("/", "0"))),
+            Op::DeleteRange(delete),
+            Op::Txn(Box::new(comparing)),
+        ] {
+            let exceeds = |count, max| store.exceeds_work(&txn(vec![op.clone(); count]), max);
+            assert!(!exceeds(UNMEASURED_SCANS, 0));
+            assert!(!exceeds(11, 1_000) && exceeds(12, 1_000) && exceeds(1_200, 1_000));
+        }
+        let point = Op::Range(Range::all(range("/1", "")));
+        assert!(!store.exceeds_work(&txn(vec![point; 1_200]), 0));
+    }
+
+    #[test]
+    fn ranges_see_the_puts_of_their_own_txn() {
+        let mut ops = vec![put_op("c", 999), put_op("a", 999), put_op("b", 999)];
+        ops.extend(vec![Op::Range(Range::all(range("b", "z"))); 100]);
+        let (store, txn, row) = (Store::default(), txn(ops), ROW_BYTES + 1_000);
+        let puts = Puts::of(&txn);
+        let ranges = [("a", ""), ("b", "\0"), ("a", "c"), ("c", "a"), ("d", "")];
+        let rows = ranges.map(|(start, end)| puts.bytes_in(&range(start, end)) / row);
+        assert_eq!(rows, [1, 2, 2, 0, 0]);
+        assert_eq!(store.txn_response_bytes(&txn, u64::MAX), 200 * row);
+        assert!(store.exceeds_work(&txn, 100));
+    }
+}
