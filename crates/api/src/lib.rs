@@ -20,3 +20,7 @@ pub mod version;
 
 pub use config::{AllowList, Config, Console};
 pub use routes::{Routes, accept};
+
+/// Maximum number of roles, patterns or URLs in one list of a request. Every member processes them
+/// under the state machine's lock.
+const MAX_LIST_ITEMS: usize = 1_000;

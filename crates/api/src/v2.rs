@@ -41,8 +41,8 @@ use axum::response::IntoResponse;
 use bytes::Bytes;
 use hyper::body::Body as _;
 
-use crate::Config;
 use crate::gateway::{CallOptions, Gateway};
+use crate::{Config, MAX_LIST_ITEMS};
 use quorate_net::body::{ArrivingBytes, next_frame};
 use quorate_net::tls::Secured;
 use quorate_node::Node;
@@ -86,10 +86,6 @@ pub(crate) fn fuzz(bytes: &[u8]) {
 
 /// Number of bytes of an unneeded body that are discarded. A larger one closes the connection.
 const MAX_UNNEEDED_BYTES: usize = 256 << 10;
-
-/// Maximum number of roles, patterns or URLs in one list of a request. Every member processes them
-/// under the state machine's lock.
-const MAX_LIST_ITEMS: usize = 1_000;
 
 /// The paths whose requests are traced, without the part that varies.
 const TRACED: [&str; 5] = [

@@ -9,6 +9,7 @@ use quorate_store::auth::{Refusal, Rights};
 use quorate_store::{Requester, Store};
 use tonic::Status;
 
+use super::audit::is_security_event;
 use super::{Api, status};
 use quorate_node::IdentifyError;
 use quorate_node::auth::Caller;
@@ -46,7 +47,7 @@ impl Api {
     }
 
     /// Checks the caller of a long message before it is read. Only root may use the higher limit of
-    /// the Mirror service.
+    /// the Mirror service, or have a long request decoded for the log.
     pub(crate) async fn admit_long(&self, method: MethodId, caller: &Caller) -> Result<(), Status> {
         let admitted = match method.get() {
             // The caller cannot be logged in yet, and a name and a password are short.
@@ -54,7 +55,9 @@ impl Api {
                 Err(status::auth(Refusal::LoginFailed))
             }
             (AUTH, "Authenticate", _) => Ok(()),
-            (MIRROR, ..) => self.permit_root(caller).await,
+            (service, ..) if service == MIRROR || is_security_event(method) => {
+                self.permit_root(caller).await
+            }
             // These services send no error codes.
             (LOCK | ELECTION, ..) => {
                 let permitted = self.permit_user(caller).await;

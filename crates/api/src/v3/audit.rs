@@ -36,23 +36,27 @@ const LOGGED: &[&str] = &[
     "user",
 ];
 
+/// Whether a call is a security event. Except for a login, only root may make these calls.
+pub(super) fn is_security_event(method: MethodId) -> bool {
+    let (service, name, _) = method.get();
+    match service {
+        KV => false,
+        AUTH => !matches!(
+            name,
+            "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList"
+        ),
+        CLUSTER => name != "MemberList",
+        MAINTENANCE => matches!(name, "Snapshot" | "MoveLeader"),
+        INSPECT => name == "CloseClient",
+        MIRROR => name == "SetUsers",
+        _ => false,
+    }
+}
+
 impl Api {
     /// Whether a call is logged. A login is logged only if it fails.
     pub(super) fn is_audited(&self, method: MethodId) -> bool {
-        let (service, name, _) = method.get();
-        self.source == Source::ConsoleChange
-            || match service {
-                KV => false,
-                AUTH => !matches!(
-                    name,
-                    "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList"
-                ),
-                CLUSTER => name != "MemberList",
-                MAINTENANCE => matches!(name, "Snapshot" | "MoveLeader"),
-                INSPECT => name == "CloseClient",
-                MIRROR => name == "SetUsers",
-                _ => false,
-            }
+        self.source == Source::ConsoleChange || is_security_event(method)
     }
 
     /// Executes a unary call, and logs it with its outcome.

@@ -12,6 +12,7 @@ use tonic::Status;
 
 use super::unary::{decode, framed};
 use super::{Api, status};
+use crate::MAX_LIST_ITEMS;
 use quorate_net::Url;
 use quorate_node::Node;
 use quorate_node::auth::Caller;
@@ -113,6 +114,12 @@ impl Api {
 }
 
 fn parse_urls(texts: &[String]) -> Result<Vec<Url>, Status> {
+    if texts.len() > MAX_LIST_ITEMS {
+        return Err(Status::invalid_argument(format!(
+            "the member has {} URLs: send at most {MAX_LIST_ITEMS}",
+            texts.len()
+        )));
+    }
     let urls = Url::parse_all(texts);
     urls.map_err(|_| Status::invalid_argument("etcdserver: given member URLs are invalid"))
 }

@@ -107,6 +107,12 @@ fn the_login_is_checked_before_a_long_message_is_read() {
     log_in(&mut member, "ann");
     let mirror = begin_grpc(&member, "/mirrorpb.Mirror/Write", 60_000_000, 0);
     expect_text(mirror, "permission denied");
+    for path in [
+        "/etcdserverpb.Cluster/MemberAdd",
+        "/etcdserverpb.Auth/RoleAdd",
+    ] {
+        expect_text(begin_grpc(&member, path, 2_000_000, 0), "permission denied");
+    }
     let ann = basic("ann", "secret");
     let framing = format!("{length}\r\nAuthorization: {ann}");
     let other = begin_http(&member, "PUT /v2/keys/other", &framing, "");
@@ -196,7 +202,7 @@ fn undo_checks_the_permission_before_it_looks_at_revisions() {
 }
 
 #[test]
-fn v2_refuses_long_lists() {
+fn long_lists_are_refused() {
     let [member] = cluster(&[]);
     let list = vec!["http://a:1"; 100_000];
     for (method, path, body) in [
@@ -211,12 +217,18 @@ fn v2_refuses_long_lists() {
             json!({"role": "r", "grant": {"kv": {"read": list}}}),
         ),
         ("POST", "/v2/members", json!({"peerURLs": list})),
+        ("POST", "/v3/cluster/member/add", json!({"peerURLs": list})),
+        (
+            "POST",
+            "/v3/cluster/member/update",
+            json!({"peerURLs": list}),
+        ),
     ] {
         let headers = [("Content-Type", "application/json")];
         let text = member
             .http(method, path, &headers, &body.to_string())
             .text();
-        assert!(text.contains("send at most 1000 at once"), "{text}");
+        assert!(text.contains("send at most 1000"), "{text}");
     }
 }
 
