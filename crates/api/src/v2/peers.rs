@@ -2,10 +2,10 @@
 //! new learners.
 
 use axum::body::Body;
-use axum::http::{Request, Response, StatusCode};
+use axum::http::{Method, Request, Response, StatusCode};
 
 use super::members::{peer_members, version};
-use super::{learner, not_found, plain};
+use super::{learner, method_not_allowed, not_found, plain};
 use quorate_node::Node;
 use quorate_node::peer::{self, PeerRefusal};
 
@@ -19,6 +19,8 @@ pub(crate) async fn handle_peer(node: &Node, request: Request<Body>) -> Response
             refuse(&why, status.unwrap_or(StatusCode::BAD_REQUEST))
         }),
         peer::LEADER => plain(peer::confirm_leader(node).await, ""),
+        // Web pages may send GET requests under any host name (ORIGIN-1).
+        learner::PATH if request.method() != Method::POST => method_not_allowed("POST"),
         learner::PATH => learner::add(node, request.headers()).await,
         path if path.starts_with("/raft") => {
             refuse(&PeerRefusal::InvalidHello, StatusCode::NOT_IMPLEMENTED)
