@@ -55,8 +55,16 @@ pub(super) async fn requester(
     is_local: bool,
 ) -> Result<Requester, IdentifyError> {
     let requester = identify(node, credentials, is_local).await;
-    if let Err(IdentifyError::Token) = requester {
-        login_entry("Authenticate", credentials).finish(Outcome::Refused(LOGIN_FAILED));
+    let refuse = |reason: &str| {
+        login_entry("Authenticate", credentials).finish(Outcome::Refused(reason));
+    };
+    match &requester {
+        Err(IdentifyError::Token) => refuse(LOGIN_FAILED),
+        // Without a leader, a wrong password ends like this, while the right one is accepted.
+        Err(IdentifyError::Unavailable(reason)) if credentials.authorization.is_some() => {
+            refuse(&reason.to_string());
+        }
+        Ok(_) | Err(IdentifyError::Unavailable(_)) => {}
     }
     requester
 }

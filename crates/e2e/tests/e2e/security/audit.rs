@@ -1,6 +1,6 @@
 //! The log of security events.
 
-use quorate_testkit::{Member, base64, wait_for};
+use quorate_testkit::{Member, base64, cluster, wait_for, wait_until};
 use serde_json::{Value, json};
 
 use super::{basic, log_in, member_with_users};
@@ -128,4 +128,19 @@ fn only_refusals_are_rate_limited() {
     let count = |text| events.iter().filter(|event| summary(event) == text).count();
     assert_eq!(count("gateway RoleAdd root ok"), 50);
     assert!((10..500).contains(&count("gateway RoleAdd anonymous refused")));
+}
+
+#[test]
+fn a_wrong_v2_password_is_logged_without_a_leader() {
+    let [member, mut other] = cluster(&["--bcrypt-cost=4"]);
+    member.ctl(&["user", "add", "root:secret"]).success();
+    member.ctl(&["auth", "enable"]).success();
+    other.kill();
+    wait_until("the loss of the leader", || {
+        member.metric("etcd_server_has_leader") == Some(0.0)
+    });
+    let headers = [("Authorization", &*basic("root", "wrong"))];
+    assert_eq!(member.http("GET", "/v2/keys/", &headers, "").status, 500);
+    let last = events(&member, "Authenticate").pop().unwrap();
+    assert_eq!(summary(&last), "v2 Authenticate root refused");
 }
