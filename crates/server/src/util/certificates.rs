@@ -12,12 +12,13 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use quorate_net::tls::client_certificates;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose,
 };
 
-use super::{Done, named, print};
+use super::{Done, named, note, print};
 use crate::config::Subject;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
@@ -93,6 +94,7 @@ impl Authority {
             let pair = KeyPair::from_pem(&pair).map_err(|error| named(&key, &error))?;
             let issuer = Issuer::from_ca_cert_pem(&certificate, pair);
             let issuer = issuer.map_err(|error| named(&cert, &error))?;
+            check_expiry(&cert)?;
             return Ok(Self {
                 issuer,
                 certificate,
@@ -169,6 +171,26 @@ impl Authority {
         write(key, 0o600, &pair.serialize_pem())?;
         write(cert, 0o644, &signed.pem())
     }
+}
+
+/// Refuses an authority that has expired, and warns of one that expires before a new certificate.
+fn check_expiry(cert: &Path) -> Result<()> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
+    for file in client_certificates(Some(cert), None) {
+        let days = (file.expires_at_s - now.as_secs().cast_signed()).div_euclid(24 * 3_600);
+        if days < 0 {
+            let error = "has expired, so its certificates are refused. Renew it, or use an empty \
+                         directory to create a new authority";
+            return Err(named(cert, &error).into());
+        }
+        if days < i64::from(DAYS) {
+            note(format_args!(
+                "warning: {} expires in {days} days, and the new certificates with it",
+                cert.display()
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn describe(common_name: &str, hosts: &[String], days: u32) -> Result<CertificateParams> {
@@ -294,6 +316,22 @@ mod tests {
             assert_eq!(key.metadata().unwrap().mode() & 0o777, 0o600);
         }
         assert_eq!(dir.join("ca.key").metadata().unwrap().mode() & 0o777, 0o600);
+    }
+
+    #[test]
+    fn an_expired_authority_signs_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut params = super::describe("CA", &[], 1).unwrap();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params.not_before = rcgen::date_time_ymd(2000, 1, 1);
+        params.not_after = rcgen::date_time_ymd(2010, 1, 1);
+        let pair = rcgen::KeyPair::generate().unwrap();
+        let certificate = params.self_signed(&pair).unwrap();
+        fs::write(dir.path().join("ca.crt"), certificate.pem()).unwrap();
+        fs::write(dir.path().join("ca.key"), pair.serialize_pem()).unwrap();
+        let error = created(dir.path(), &["ann"]).unwrap_err();
+        assert!(error.contains("has expired"), "{error}");
+        assert!(!dir.path().join("ann.crt").exists());
     }
 
     /// CERTIFICATES-1.
