@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
@@ -290,6 +290,11 @@ impl Agent {
         ];
         let variables = variables.map(|(name, value)| (name.to_owned(), value));
         launch.environment.extend(variables);
+        if let Some((_, group)) = launch.ids {
+            // Lets the command open `/dev/stdout`. As the owner, it could also change the mode.
+            fchown(&output, None, Some(group))?;
+            output.set_permissions(fs::Permissions::from_mode(0o620))?;
+        }
         let (keeper, child, report) = Keeper::start(&launch, &output)?;
         let (alive, mut exited) = watch::channel(());
         let supervise = async {

@@ -103,6 +103,8 @@ fn a_unit_has_its_own_user_and_directory() {
     });
     let output = fleet.output_of("three", "pwd", json!({"directory": "/usr"}));
     assert_eq!(output, "/usr\n");
+    let output = fleet.output_of("four", "echo text >> /dev/stderr", json!({}));
+    assert_eq!(output, "text\n");
     fleet.submit("admin", &json!({"command": ["id"], "user": "root"}));
     let refused = fleet.run(&["start", "admin"]).failure();
     assert!(refused.contains("--allow-user"), "{refused}");
