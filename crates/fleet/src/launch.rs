@@ -183,6 +183,7 @@ fn login(settings: &Settings) -> impl Iterator<Item = (String, String)> {
         ("ENDPOINTS", settings.endpoints.join(",")),
         ("USER", settings.user.clone()),
         ("PASSWORD", settings.password.clone()),
+        ("AUTH_JWT_TOKEN", settings.auth_jwt_token.clone()),
         ("CACERT", file(&settings.cacert)),
         ("CERT", file(&settings.cert)),
         ("KEY", file(&settings.key)),
@@ -206,6 +207,14 @@ fn at(path: &Path, error: &io::Error) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_login_includes_the_token_of_the_agent() {
+        let line = ["quorate-fleet", "--auth-jwt-token=t", "engine"].map(Into::into);
+        let settings = crate::parse(line.to_vec(), []).unwrap().settings;
+        let variables = Environment::from_iter(login(&settings));
+        assert_eq!(variables["ETCDCTL_AUTH_JWT_TOKEN"], "t");
+    }
 
     /// LAUNCH-2
     #[test]
