@@ -41,16 +41,36 @@ pub(super) async fn run(source: &Source, target: &Target, end: Option<i64>) -> R
         tokio::select! {
             response = watcher.next() => {
                 let writes = take_ready(response, &mut watcher, target)?;
-                let last = writes.last().and_then(|write| write.kv.as_ref());
-                if let Some(revision) = last.map(|kv| kv.mod_revision) {
-                    target.write(source, writes, revision).await?;
-                }
+                write_in_batches(source, target, writes).await?;
             }
             _ = checks.tick() => {
                 let latest = source.latest().await?.revision;
                 synchronize(source, target, latest, false).await?;
                 progress.show(target.revision(), latest);
             }
+        }
+    }
+    Ok(())
+}
+
+/// Splits between revisions: a watch that catches up gets up to 1,000 at once, of any size.
+async fn write_in_batches(
+    source: &Source,
+    target: &Target,
+    writes: Vec<Write>,
+) -> Result<(), Stop> {
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut writes = writes.into_iter().peekable();
+    while let Some(write) = writes.next() {
+        let kv = write.kv.as_ref().expect("it is from an event");
+        let revision = kv.mod_revision;
+        bytes += write_bytes(kv);
+        batch.push(write);
+        let is_full = bytes >= target.limits.batch_bytes;
+        if writes.peek().is_none_or(|next| is_full && next.sub == 0) {
+            let batch = std::mem::take(&mut batch);
+            target.write(source, batch, revision).await?;
+            bytes = 0;
         }
     }
     Ok(())

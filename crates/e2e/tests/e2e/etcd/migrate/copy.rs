@@ -116,3 +116,17 @@ fn the_error_names_a_revision_that_is_too_large() {
     let error = pair.migrate("--divide-limits=10000").failure();
     assert_contains(&error, "revision 2 of etcd changes 700033 bytes");
 }
+
+#[test]
+fn a_backlog_that_exceeds_a_request_is_followed_in_batches() {
+    let pair = Pair::start(&[], &[]);
+    pair.old.put("a", "1");
+    pair.copy("");
+    let value = "x".repeat(3_000);
+    for number in 0..100 {
+        let ops = ["a", "b"].map(|prefix| put_op(&format!("{prefix}{number}"), &value));
+        pair.old.call("kv/txn", json!({"success": ops}));
+    }
+    pair.migrate("--divide-limits=10000 --cut-over").success();
+    assert_eq!(keys(&pair.new, 0), keys(&pair.old, 0));
+}
