@@ -54,6 +54,8 @@ const TEMPORARY: [&str; 7] = [
     "context canceled",
     "the connection is not ready",
 ];
+/// The beginning of a permanent error that has the code of a temporary one.
+const TOO_LARGE: &str = "grpc: received message larger than max";
 
 /// Why a step ended early.
 enum Stop {
@@ -72,7 +74,7 @@ impl From<RequestError> for Stop {
         // The last request of a killed cut-over can take effect late. The next attempt reads the status again.
         let has_ended = text.starts_with(&Refusal::NotMirror.to_string());
         let may_pass = TEMPORARY.iter().any(|start| text.starts_with(start));
-        match is_temporary || has_ended || may_pass {
+        match is_temporary && !text.starts_with(TOO_LARGE) || has_ended || may_pass {
             true => Self::Retry(text),
             false => Self::Fail(text),
         }

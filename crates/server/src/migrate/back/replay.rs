@@ -105,7 +105,10 @@ async fn repeat(etcd: &Client, writes: &[KeyValue], revision: i64) -> Result<(),
             }
             etcd.request(request, false).await?
         }
-        response => response?,
+        response => response.map_err(|error| match Stop::from(error) {
+            Stop::Fail(reason) => Stop::Fail(format!("etcd refuses revision {revision}: {reason}")),
+            stop => stop,
+        })?,
     };
     let reached = response.header.unwrap_or_default().revision;
     match response.succeeded {

@@ -3,7 +3,7 @@
 use quorate_testkit::{base64, int, program, run};
 use serde_json::{Value, json};
 
-use super::{Pair, assert_contains, compact, delete_op, keys, put_leased, put_op};
+use super::{Pair, assert_contains, compact, delete_op, is_writable, keys, put_leased, put_op};
 
 #[test]
 fn watches_are_cancelled_as_compacted_by_a_second_copy() {
@@ -97,6 +97,7 @@ fn a_round_trip_goes_a_hundredfold_beyond_each_batch_size() {
     pair.copy("--divide-limits=1000");
     (1..=100).for_each(|id| put_leased(&pair.old, &format!("leased/{id}"), id, 600 + id));
     migrate("--cut-over");
+    assert_contains(&pair.new.ctl(&["doctor"]).failure(), "and 80 more");
     assert_eq!(keys(&pair.new, 0), keys(&pair.old, 0));
     assert_eq!(
         int(&pair.new.call("lease/timetolive", json!({"ID": 100}))["grantedTTL"]),
@@ -129,4 +130,13 @@ fn a_backlog_that_exceeds_a_request_is_followed_in_batches() {
     }
     pair.migrate("--divide-limits=10000 --cut-over").success();
     assert_eq!(keys(&pair.new, 0), keys(&pair.old, 0));
+}
+
+#[test]
+fn back_fails_at_a_revision_that_is_too_large_for_etcd() {
+    let pair = Pair::start(&["--max-request-bytes=10000"], &[]);
+    pair.migrate("--cut-over").success();
+    pair.new.put("a", &"x".repeat(1_000_000));
+    assert_contains(&pair.migrate("--back").failure(), "etcd refuses revision 2");
+    assert!(is_writable(&pair.new) && !is_writable(&pair.old));
 }
