@@ -87,10 +87,14 @@ impl fmt::Display for WipeAdvice {
 /// Returns the absolute path without a final slash, quoted if a shell would interpret it.
 fn shell_word(path: &Path) -> String {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let text = path.components().as_path().display().to_string();
+    shell_quote(&path.components().as_path().display().to_string())
+}
+
+/// Returns `text`, quoted if a shell would interpret it.
+pub fn shell_quote(text: &str) -> String {
     let is_literal = |char: char| char.is_alphanumeric() || "/._-".contains(char);
     match text.chars().all(is_literal) {
-        true => text,
+        true => text.to_owned(),
         false => format!("'{}'", text.replace('\'', r"'\''")),
     }
 }

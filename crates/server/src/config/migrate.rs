@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::{Args as _, Command, FromArgMatches as _, Parser};
 use quorate_client::settings::Settings;
+use quorate_node::data_dir::shell_quote;
 
 /// Copy a running etcd into a new cluster, and keep the copy up to date until clients switch.
 ///
@@ -120,15 +121,43 @@ impl Migrate {
         Duration::from_secs(self.stall_timeout.into())
     }
 
-    /// A command for the same clusters with other flags, for messages. It has no credentials.
+    /// A command for the same clusters and keys with another action, for messages. It has no
+    /// passwords, so it prompts for them.
     pub fn with_flags(&self, flags: &str) -> String {
-        let (from, to) = (self.source_urls(), &self.to);
-        let v2 = match (self.with_v2, self.without_v2) {
-            (true, _) => " --with-v2",
-            (_, true) => " --without-v2",
-            _ => "",
-        };
-        format!("`quorate migrate --from {from} --to {to}{v2} {flags}`")
+        let mut line = format!(
+            "quorate migrate --from {} --to {}",
+            self.source_urls(),
+            self.to
+        );
+        let with_v2 = self.with_v2 && !flags.contains("--back");
+        for (flag, is_set) in [
+            (" --with-v2", with_v2),
+            (" --without-v2", self.without_v2),
+            (" --without-auth", self.without_auth),
+        ] {
+            if is_set {
+                line += flag;
+            }
+        }
+        let hidden = (with_v2 && !self.v2_hidden.is_empty()).then(|| self.v2_hidden.join(","));
+        let name = |user: &Option<String>| Some(user.as_ref()?.split(':').next()?.to_owned());
+        let path = |file: &Option<PathBuf>| Some(file.as_ref()?.display().to_string());
+        for (flag, value) in [
+            ("v2-hidden", hidden),
+            ("from-user", name(&self.from_user)),
+            ("from-cacert", path(&self.from_cacert)),
+            ("from-cert", path(&self.from_cert)),
+            ("from-key", path(&self.from_key)),
+            ("to-user", name(&self.to_user)),
+            ("to-cacert", path(&self.to_cacert)),
+            ("to-cert", path(&self.to_cert)),
+            ("to-key", path(&self.to_key)),
+        ] {
+            if let Some(value) = value {
+                line += &format!(" --{flag}={}", shell_quote(&value));
+            }
+        }
+        format!("`{line} {flags}`")
     }
 
     fn source_urls(&self) -> &str {
@@ -156,5 +185,24 @@ impl Migrate {
         }
         let matches = Settings::augment_args(Command::new("")).get_matches_from(words);
         Settings::from_arg_matches(&matches).expect("flags with a value each")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_suggested_command_keeps_all_settings_but_no_password() {
+        let line = "migrate --from a --to b --cut-over --with-v2 --v2-hidden=/_a,/_b \
+                    --without-auth --from-user=root:secret --to-cacert=ca.crt";
+        let command = Migrate::parse_from(line.split(' '));
+        assert_eq!(
+            command.with_flags("--abort"),
+            "`quorate migrate --from a --to b --with-v2 --without-auth --v2-hidden='/_a,/_b' \
+             --from-user=root --to-cacert=ca.crt --abort`"
+        );
+        let back = command.with_flags("--back");
+        assert!(Migrate::try_parse_from(back.trim_matches('`').split(' ').skip(1)).is_ok());
     }
 }
