@@ -187,10 +187,7 @@ async fn migrate(command: &Migrate, shutdown: impl Future<Output = ()>) -> Done 
         false => reason,
     })?;
     if command.abort {
-        retry(&watchdog, async || {
-            release::abort(&source, &target, command).await
-        })
-        .await?;
+        release::abort(&source, &target, command).await?;
     } else if source.is_etcd_2 && !command.with_v2 {
         return Err("etcd 2 has only v2 keys: use --with-v2. They cannot be copied back".into());
     } else if command.back {

@@ -6,10 +6,11 @@
 use std::time::Duration;
 
 use quorate_proto::mirrorpb::FreezeRequest;
+use tokio::time::timeout;
 
 use super::source::Source;
 use super::target::Target;
-use super::{Stop, alarm, report, retry_for, v2};
+use super::{Stop, alarm, report, retry, retry_for, v2};
 use crate::config::Migrate;
 use crate::util::note;
 
@@ -124,19 +125,38 @@ async fn cluster_id(source: &Source) -> Result<u64, Stop> {
 }
 
 /// `--abort`: makes the target refuse writes if it responds, and then releases etcd.
-pub(super) async fn abort(source: &Source, target: &Target, command: &Migrate) -> Result<(), Stop> {
+pub(super) async fn abort(
+    source: &Source,
+    target: &Target,
+    command: &Migrate,
+) -> Result<(), String> {
+    let watchdog = &source.watchdog;
     // An etcd that does not respond must not look like a target that does not.
-    cluster_id(source).await?;
-    match retry_for(FENCE_TIMEOUT, async || fence(source, target).await).await {
-        Some(TargetState::Fenced | TargetState::Frozen) => {}
-        Some(TargetState::Writable) => freeze_unused(target, command).await?,
-        Some(TargetState::Unknown) | None => note(
+    retry(watchdog, async || cluster_id(source).await).await?;
+    let fencing = retry(watchdog, async || fence(source, target).await);
+    let state = timeout(RELEASE_TIMEOUT, fencing).await;
+    let state = state.unwrap_or(Ok(TargetState::Unknown)).map_err(|reason| {
+        format!(
+            "{reason}. The cluster at --to may accept writes, so nothing was changed: correct its \
+             URL and login, or stop it"
+        )
+    })?;
+    match state {
+        TargetState::Fenced => {}
+        // After an interrupted return, a frozen cluster may have writes that etcd lacks.
+        TargetState::Writable | TargetState::Frozen => {
+            retry(watchdog, async || freeze_unused(target, command).await).await?;
+        }
+        TargetState::Unknown => note(
             "warning: could not make the cluster at --to refuse writes: if the cut-over has ended, \
              stop the new cluster, so that no client writes to both",
         ),
     }
-    allow_writes(source, command).await?;
-    report("etcd accepts writes again")
+    let release = async || {
+        allow_writes(source, command).await?;
+        report("etcd accepts writes again")
+    };
+    retry(watchdog, release).await
 }
 
 /// Makes the target refuse writes, unless it has some that etcd lacks.
@@ -152,8 +172,8 @@ async fn freeze_unused(target: &Target, command: &Migrate) -> Result<(), Stop> {
         target.unfreeze(&frozen).await?;
     }
     Err(Stop::Fail(format!(
-        "the new cluster has writes after revision {copied_to} that etcd lacks: return with {}. \
-         To discard them, stop the new cluster and repeat --abort",
+        "the new cluster has writes after revision {copied_to} that etcd may lack: return with \
+         {}. To discard them, stop the new cluster and repeat --abort",
         command.with_flags("--back --cut-over")
     )))
 }

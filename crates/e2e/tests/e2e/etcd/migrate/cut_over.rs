@@ -184,3 +184,15 @@ fn a_repeated_cut_over_reports_deleted_v2_keys() {
     }
     assert!(!is_writable(&pair.old));
 }
+
+#[test]
+fn abort_fails_if_the_new_cluster_refuses_its_login() {
+    let pair = Pair::start(&[], &["--bcrypt-cost=4"]);
+    pair.migrate("--cut-over").success();
+    pair.new.ctl(&["user", "add", "root:secret"]).success();
+    pair.new.ctl(&["auth", "enable"]).success();
+    assert_contains(&pair.migrate("--abort").failure(), "nothing was changed");
+    assert!(!is_writable(&pair.old));
+    pair.migrate("--abort --to-user=root:secret").success();
+    assert!(is_writable(&pair.old));
+}
