@@ -339,6 +339,11 @@ async fn check_alarms(source: &Source, command: &Migrate) -> Result<(), Stop> {
     alarm::check_others(source, true).await
 }
 
+/// Whether the target has keys or directories from the v2 store of the source.
+fn has_v2_copy(status: &StatusResponse) -> bool {
+    status.is_v2 || status.copied_to > status.ended_at
+}
+
 /// Whether the cut-over from this source is complete. Fails if the target cannot be or become its mirror.
 fn has_ended(status: &StatusResponse, cluster_id: u64, latest: i64) -> Result<bool, Stop> {
     let copied = status.header.unwrap_or_default().revision;

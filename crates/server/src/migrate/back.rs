@@ -22,7 +22,7 @@ use super::progress::Progress;
 use super::release::RELEASE_TIMEOUT;
 use super::source::{COMPACTED, Source};
 use super::target::Target;
-use super::{Stop, alarm, compare, report, retry, retry_for, supervise, v2};
+use super::{Stop, alarm, compare, has_v2_copy, report, retry, retry_for, supervise, v2};
 use crate::config::Migrate;
 use crate::util::note;
 
@@ -70,8 +70,8 @@ async fn check_pair(source: &Source, target: &Target) -> Result<(), Stop> {
         "--to was not migrated from --from: with --back, keep both as they were"
     } else if status.ended_at == 0 && alarm::is_raised(source).await? {
         "the cut-over was interrupted: repeat it first, without --back, or undo it with --abort"
-    } else if status.is_v2 {
-        "v2 keys cannot be copied back"
+    } else if has_v2_copy(&status) {
+        "v2 keys, directories or TTLs were migrated, and cannot be copied back"
     } else if status.ended_at == target.revision() && latest.revision > status.ended_at {
         "etcd has a write of its own since the cut-over, and the new cluster has none. If clients still use etcd, migrate it to a \
          new, empty cluster"

@@ -10,7 +10,7 @@ use quorate_proto::mirrorpb::{EndRequest, StatusRequest, StatusResponse};
 use super::release::{self, StoppedBy};
 use super::source::Source;
 use super::target::Target;
-use super::{Stop, alarm, compare, follow, report, users, v2};
+use super::{Stop, alarm, compare, follow, has_v2_copy, report, users, v2};
 use crate::config::Migrate;
 use crate::util::note;
 
@@ -123,14 +123,15 @@ pub(super) async fn confirm(
     }
     if command.with_v2 {
         v2::compare_ended(source, target, command, v2::USUAL_COPY_DELAY_S).await?;
+    } else if has_v2_copy(status) {
+        let reason = "v2 keys were migrated: add --with-v2";
+        return Err(Stop::Fail(reason.to_owned()));
     }
-    match (status.is_v2, command.with_v2) {
-        (false, _) => report_end(target, command, End::Revision(ended_at)).await,
-        (true, true) => report_end(target, command, End::Index(ended_at)).await,
-        (true, false) => Err(Stop::Fail(
-            "v2 keys were migrated: add --with-v2".to_owned(),
-        )),
-    }
+    let end = match status.is_v2 {
+        true => End::Index(ended_at),
+        false => End::Revision(ended_at),
+    };
+    report_end(target, command, end).await
 }
 
 /// The point at which both clusters were equal.

@@ -196,3 +196,17 @@ fn abort_fails_if_the_new_cluster_refuses_its_login() {
     pair.migrate("--abort --to-user=root:secret").success();
     assert!(is_writable(&pair.old));
 }
+
+#[test]
+fn later_commands_know_that_v2_keys_were_copied_beside_v3_keys() {
+    let pair = Pair::start(&["--enable-v2"], &[]);
+    pair.old.put("a", "1");
+    pair.old.v2("PUT", "keys/d/key", "value=1");
+    pair.migrate("--cut-over --with-v2").success();
+    assert_contains(&pair.migrate("--cut-over").failure(), "add --with-v2");
+    // Clients are back at etcd, so a return that cannot work must not take it from them.
+    pair.migrate("--abort").success();
+    let error = pair.migrate("--back --cut-over").failure();
+    assert_contains(&error, "cannot be copied back");
+    assert!(is_writable(&pair.old) && !is_writable(&pair.new));
+}
