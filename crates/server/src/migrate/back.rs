@@ -42,7 +42,7 @@ pub(super) async fn run(
     let (watchdog, mut shutdown) = (&source.watchdog, pin!(shutdown));
     let work = async {
         let check = retry(watchdog, async || check_pair(source, target).await);
-        supervise(watchdog, command, &mut shutdown, check).await?;
+        let was_switched = supervise(watchdog, command, &mut shutdown, check).await?;
         let copy = retry(watchdog, async || advance(source, target, command).await);
         let result = match command.cut_over {
             true => supervise(watchdog, command, shutdown, copy).await,
@@ -53,7 +53,8 @@ pub(super) async fn run(
         };
         let Err(reason) = result else { return Ok(()) };
         note(reason);
-        Err(cancel(source, target, command).await)
+        let may_have_returned = !was_switched || target.has_begun_attempt();
+        Err(cancel(source, target, command, may_have_returned).await)
     };
     tokio::select! {
         result = work => result,
@@ -61,8 +62,9 @@ pub(super) async fn run(
     }
 }
 
-/// Refuses clusters that have not been through a cut-over together.
-async fn check_pair(source: &Source, target: &Target) -> Result<(), Stop> {
+/// Refuses clusters that have not been through a cut-over together. Returns whether the clients are
+/// still with the new cluster.
+async fn check_pair(source: &Source, target: &Target) -> Result<bool, Stop> {
     let status = target.status().await?;
     let latest = source.latest().await?;
     alarm::check_others(source, false).await?;
@@ -76,7 +78,7 @@ async fn check_pair(source: &Source, target: &Target) -> Result<(), Stop> {
         "etcd has a write of its own since the cut-over, and the new cluster has none. If clients still use etcd, migrate it to a \
          new, empty cluster"
     } else {
-        return Ok(());
+        return Ok(status.ended_at > 0);
     };
     Err(Stop::Fail(why.to_owned()))
 }
@@ -97,7 +99,12 @@ async fn stop(source: &Source, target: &Target) -> Result<(), String> {
 }
 
 /// Leaves the clients with the new cluster. Returns the text of the error.
-async fn cancel(source: &Source, target: &Target, command: &Migrate) -> String {
+async fn cancel(
+    source: &Source,
+    target: &Target,
+    command: &Migrate,
+    may_have_returned: bool,
+) -> String {
     // The current members may be the ones that do not respond.
     source.client.disconnect();
     target.client.disconnect();
@@ -112,16 +119,22 @@ async fn cancel(source: &Source, target: &Target, command: &Migrate) -> String {
         command.with_flags("--back"),
         command.with_flags("--back --cut-over"),
     );
-    if retry_for(RELEASE_TIMEOUT, unfreeze).await != Some(true) {
+    let is_writable = retry_for(RELEASE_TIMEOUT, unfreeze).await;
+    if !is_writable.unwrap_or(!may_have_returned) {
         return format!("the new cluster may refuse writes: when it responds, run {cut_over}");
     }
-    if retry_for(RELEASE_TIMEOUT, async || alarm::raise(source).await)
-        .await
-        .is_none()
-    {
+    let raise = async || alarm::raise(source).await;
+    if retry_for(RELEASE_TIMEOUT, raise).await.is_none() {
         return format!(
-            "the new cluster accepts writes, and etcd is not up to date: keep clients away from \
-             etcd, and run {back} when it responds"
+            "etcd is not up to date, and may accept writes: keep clients away from it, and run \
+             {back} when both clusters respond"
+        );
+    }
+    if is_writable.is_none() {
+        return format!(
+            "etcd refuses writes, because the new cluster may accept them: when it responds, run \
+             {cut_over}. If it is lost, run {}",
+            command.with_flags("--abort")
         );
     }
     note("the new cluster accepts writes, and etcd refuses them");

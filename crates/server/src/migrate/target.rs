@@ -52,6 +52,11 @@ impl Target {
         self.has_sent_end.get()
     }
 
+    /// Whether this process has called [`Self::begin_attempt`], which also completes a return.
+    pub(super) fn has_begun_attempt(&self) -> bool {
+        self.attempt.get() > 0
+    }
+
     /// The last revision that was copied, as of the last response.
     pub(super) fn revision(&self) -> i64 {
         self.revision.get()

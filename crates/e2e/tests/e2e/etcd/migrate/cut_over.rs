@@ -210,3 +210,17 @@ fn later_commands_know_that_v2_keys_were_copied_beside_v3_keys() {
     assert_contains(&error, "cannot be copied back");
     assert!(is_writable(&pair.old) && !is_writable(&pair.new));
 }
+
+#[test]
+fn a_return_that_loses_the_new_cluster_stops_the_writes_of_etcd() {
+    let mut pair = Pair::start(&["--quota-backend-bytes=500000"], &[]);
+    pair.migrate("--cut-over").success();
+    // The return cannot finish, because this exceeds the quota of etcd.
+    pair.new.put("a", &"x".repeat(600_000));
+    let mut back = pair.spawn("--back --cut-over", "database space exceeded");
+    pair.new.kill();
+    back.signal(Signal::TERM);
+    assert_contains(&back.wait().failure(), "--abort");
+    let alarms = pair.old.call("maintenance/alarm", json!({}));
+    assert_contains(&alarms.to_string(), "CORRUPT");
+}
