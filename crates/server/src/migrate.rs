@@ -179,6 +179,8 @@ async fn migrate(command: &Migrate, shutdown: impl Future<Output = ()>) -> Done 
         return Ok(true);
     }
     let mut source = Source::new(connect(command.source()).await?, &watchdog, limits);
+    // The prompts for passwords do not count as a stall.
+    watchdog.step();
     let mut shutdown = pin!(shutdown);
     let version = retry(&watchdog, async || v2::is_etcd_2(&source, command).await);
     let version = supervise(&watchdog, command, &mut shutdown, version).await;

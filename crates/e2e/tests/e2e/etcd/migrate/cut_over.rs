@@ -224,3 +224,15 @@ fn a_return_that_loses_the_new_cluster_stops_the_writes_of_etcd() {
     let alarms = pair.old.call("maintenance/alarm", json!({}));
     assert_contains(&alarms.to_string(), "CORRUPT");
 }
+
+#[test]
+fn the_prompt_for_a_password_is_not_a_stall() {
+    let pair = Pair::start(&[], &[]);
+    let flags = "--cut-over --stall-timeout=5 --without-auth --from-user=root";
+    let mut cut_over = pair.spawn(flags, "Password:");
+    std::thread::sleep(std::time::Duration::from_secs(6));
+    cut_over.write("secret\n");
+    // Later steps may stall on a busy machine.
+    let text = cut_over.wait().text;
+    assert!(!text.contains("Nothing was changed"), "{text}");
+}
