@@ -345,6 +345,28 @@ fn a_key_that_would_never_expire_is_left_out() {
     });
 }
 
+// UNDO-2.
+#[test]
+fn a_key_is_left_out_if_its_directory_ends_after_the_difference_was_shown() {
+    block_on(async {
+        let session = Session::start().await;
+        let member = &session.member;
+        member.ask("PUT /v2/keys/dir?dir=true&ttl=600").await;
+        session.put("/dir/file", "1").await;
+        let mistake = session.delete("/dir/").await;
+        let shown = session.undo(&of(mistake)).await.expect("a difference");
+        assert_eq!(shown.restored, 1);
+        member.ask("DELETE /v2/keys/dir?recursive=true").await;
+        let confirmed = UndoRequest {
+            shown_revision: revision(&shown),
+            ..of(mistake)
+        };
+        let done = session.undo(&confirmed).await.expect("a response");
+        assert_eq!((done.is_done, done.left_out), (false, 1));
+        session.member.stop().await;
+    });
+}
+
 #[test]
 fn an_undo_requires_permission_for_all_its_keys() {
     block_on(async {

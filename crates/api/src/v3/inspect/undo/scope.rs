@@ -212,8 +212,9 @@ impl Scope {
             return Some("it had a TTL of API v2".to_owned());
         }
         let expires_with_directory = |at| View::new(store, at).expires_with_directory(key);
-        let is_permanent =
-            expires_with_directory(self.pinned.revision) && !expires_with_directory(self.now);
+        // The directory may have expired since the difference was shown.
+        let is_permanent = expires_with_directory(self.pinned.revision)
+            && !expires_with_directory(store.revision());
         is_permanent.then(|| "its directory had a TTL of API v2".to_owned())
     }
 }
