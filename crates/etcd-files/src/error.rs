@@ -18,7 +18,9 @@ pub enum ImportError {
     #[error("its contents are invalid: {0}")]
     Contents(#[from] quorate_store::codec::DecodeError),
     /// A request in the log cannot be decoded.
-    #[error("entry {index} of its log: {error}")]
+    #[error(
+        "entry {index} of its log: {error}. Start etcd, so that it applies the entry, and stop it"
+    )]
     Entry {
         /// The entry's index.
         index: u64,

@@ -96,12 +96,13 @@ impl<'a> Replay<'a> {
             return Ok(());
         }
         let index = entry.index;
-        let request = Request::read(entry.data.clone());
-        let request = request.map_err(|error| ImportError::Entry { index, error })?;
         let mut salt = [0; 16];
         salt[..8].copy_from_slice(&entry.term.to_le_bytes());
         salt[8..].copy_from_slice(&index.to_le_bytes());
-        let Some((requester, body)) = request.command(time, salt) else {
+        let request = Request::read(entry.data.clone());
+        let command = request.and_then(|request| request.command(time, salt));
+        let command = command.map_err(|error| ImportError::Entry { index, error })?;
+        let Some((requester, body)) = command else {
             return Ok(());
         };
         let is_full = self.store.is_raised(AlarmKind::NoSpace);

@@ -5,14 +5,17 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use prost::{Message, Oneof};
+use prost::{DecodeError, Message, Oneof};
 use quorate_proto::convert;
+use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use quorate_store::auth::Change;
 use quorate_store::{Alarm, AlarmBy, Body, ClusterTime, KeyRange, Requester};
 
 /// The shortest lease of an etcd with the default election timeout.
 const MIN_TTL_S: i64 = 2;
+/// Levels of a transaction that are decoded one by one. By default, etcd allows 128.
+const TXN_LEVELS: usize = 256;
 
 /// The data of a log entry.
 #[derive(Clone, PartialEq, Message)]
@@ -35,8 +38,9 @@ pub(crate) enum Action {
     Put(pb::PutRequest),
     #[prost(message, tag = "5")]
     DeleteRange(pb::DeleteRangeRequest),
-    #[prost(message, tag = "6")]
-    Txn(pb::TxnRequest),
+    /// For [`decode_txn`].
+    #[prost(bytes = "bytes", tag = "6")]
+    Txn(Bytes),
     #[prost(message, tag = "7")]
     Compact(pb::CompactionRequest),
     #[prost(message, tag = "8")]
@@ -82,6 +86,24 @@ struct Header {
     username: String,
     #[prost(uint64, tag = "3")]
     auth_revision: u64,
+}
+
+/// A `TxnRequest` whose operations are not decoded.
+#[derive(Clone, PartialEq, Message)]
+struct TxnLevel {
+    #[prost(message, repeated, tag = "1")]
+    compare: Vec<pb::Compare>,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    success: Vec<Bytes>,
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    failure: Vec<Bytes>,
+}
+
+/// The transaction in a `RequestOp`.
+#[derive(Clone, PartialEq, Message)]
+struct NestedTxn {
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    txn: Option<Bytes>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -146,12 +168,14 @@ impl V2Request {
 
 impl Request {
     /// Decodes the data of an entry. Up to etcd 3.4, a v2 request is not wrapped.
-    pub(crate) fn read(data: Bytes) -> Result<Self, prost::DecodeError> {
-        Self::decode(data.clone()).or_else(|_| {
-            Ok(Self {
+    pub(crate) fn read(data: Bytes) -> Result<Self, DecodeError> {
+        Self::decode(data.clone()).or_else(|error| match V2Request::decode(data) {
+            // Many v3 requests can be decoded as a v2 request without a method.
+            Ok(request) if !request.method.is_empty() => Ok(Self {
                 header: None,
-                action: Some(Action::V2(V2Request::decode(data)?)),
-            })
+                action: Some(Action::V2(request)),
+            }),
+            Ok(_) | Err(_) => Err(error),
         })
     }
 
@@ -171,7 +195,11 @@ impl Request {
     /// A transaction may be one that only etcd accepts.
     ///
     /// `time` is the cluster time of the store. `salt` must be different for each entry.
-    pub(crate) fn command(self, time: ClusterTime, salt: [u8; 16]) -> Option<(Requester, Body)> {
+    pub(crate) fn command(
+        self,
+        time: ClusterTime,
+        salt: [u8; 16],
+    ) -> Result<Option<(Requester, Body)>, DecodeError> {
         let user = match self.header.unwrap_or_default() {
             header if header.username.is_empty() => Requester::Anonymous,
             header => Requester::User {
@@ -179,26 +207,39 @@ impl Request {
                 revision: header.auth_revision,
             },
         };
-        // etcd checks the permissions for these before it logs them.
-        let member = |body| Some((Requester::Member, body));
-        let body = match self.action? {
-            Action::Put(request) => Body::Put(convert::put(request).ok()?),
-            Action::DeleteRange(request) => Body::DeleteRange(convert::delete(request).ok()?),
-            Action::Txn(request) => Body::Txn(Box::new(convert::unchecked_txn(request).ok()?)),
-            Action::LeaseRevoke(pb::LeaseRevokeRequest { id }) => Body::LeaseRevoke { id },
-            Action::Compact(pb::CompactionRequest { revision, .. }) => {
-                return member(Body::Compact { revision });
+        Ok(match self.action {
+            Some(Action::Txn(data)) => {
+                let txn = convert::unchecked_txn(decode_txn(data, TXN_LEVELS)?);
+                txn.ok().map(|txn| (user, Body::Txn(Box::new(txn))))
             }
-            Action::LeaseGrant(pb::LeaseGrantRequest { id, ttl }) => {
-                let ttl_s = ttl.max(MIN_TTL_S);
-                return member(Body::LeaseGrant { id, ttl_s });
-            }
-            Action::LeaseCheckpoints(checkpoints) => return member(checkpoints.command(time)),
-            Action::Alarm(request) => return member(alarm(&request)?),
-            other => Body::Auth(other.auth_change(salt)?),
-        };
-        Some((user, body))
+            action => action.and_then(|action| action.command(user, time, salt)),
+        })
     }
+}
+
+/// Decodes `levels` levels one by one, because prost alone stops at about 50.
+fn decode_txn(data: Bytes, levels: usize) -> Result<pb::TxnRequest, DecodeError> {
+    let Some(levels) = levels.checked_sub(1) else {
+        return pb::TxnRequest::decode(data);
+    };
+    let decode_op = |data: Bytes| -> Result<pb::RequestOp, DecodeError> {
+        let mut request = match NestedTxn::decode(data.clone())?.txn {
+            Some(txn) => Some(Op::RequestTxn(decode_txn(txn, levels)?)),
+            None => pb::RequestOp::decode(data)?.request,
+        };
+        if let Some(Op::RequestRange(range)) = &mut request {
+            // Older versions of etcd accept an unknown order, and nobody reads the result.
+            range.sort_order = 0;
+        }
+        Ok(pb::RequestOp { request })
+    };
+    let decode_ops = |ops: Vec<Bytes>| ops.into_iter().map(decode_op).collect::<Result<_, _>>();
+    let level = TxnLevel::decode(data)?;
+    Ok(pb::TxnRequest {
+        compare: level.compare,
+        success: decode_ops(level.success)?,
+        failure: decode_ops(level.failure)?,
+    })
 }
 
 impl LeaseCheckpoints {
@@ -214,6 +255,33 @@ impl LeaseCheckpoints {
 }
 
 impl Action {
+    /// As [`Request::command`], for all but a transaction.
+    fn command(
+        self,
+        user: Requester,
+        time: ClusterTime,
+        salt: [u8; 16],
+    ) -> Option<(Requester, Body)> {
+        // etcd checks the permissions for these before it logs them.
+        let member = |body| Some((Requester::Member, body));
+        let body = match self {
+            Self::Put(request) => Body::Put(convert::put(request).ok()?),
+            Self::DeleteRange(request) => Body::DeleteRange(convert::delete(request).ok()?),
+            Self::LeaseRevoke(pb::LeaseRevokeRequest { id }) => Body::LeaseRevoke { id },
+            Self::Compact(pb::CompactionRequest { revision, .. }) => {
+                return member(Body::Compact { revision });
+            }
+            Self::LeaseGrant(pb::LeaseGrantRequest { id, ttl }) => {
+                let ttl_s = ttl.max(MIN_TTL_S);
+                return member(Body::LeaseGrant { id, ttl_s });
+            }
+            Self::LeaseCheckpoints(checkpoints) => return member(checkpoints.command(time)),
+            Self::Alarm(request) => return member(alarm(&request)?),
+            other => Body::Auth(other.auth_change(salt)?),
+        };
+        Some((user, body))
+    }
+
     fn auth_change(self, salt: [u8; 16]) -> Option<Change> {
         Some(match self {
             Self::AuthEnable(_) => Change::Enable,

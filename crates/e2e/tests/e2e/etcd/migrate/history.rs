@@ -91,3 +91,21 @@ fn migrate_copies_and_follows_revisions_that_write_a_key_twice() {
     pair.migrate("--cut-over").success();
     assert_eq!(keys(&pair.new, 0), keys(&pair.old, 0));
 }
+
+#[test]
+fn import_replays_transactions_that_only_etcd_can_read() {
+    let [mut etcd] = etcd_cluster(&["--backend-batch-interval=1h"]);
+    let deep = |depth| (1..depth).fold(put_op(&format!("deep/{depth}"), "1"), |op, _| nested(op));
+    let unknown_order = json!({"request_range": {"key": base64("a"), "sort_order": 7}});
+    for ops in [
+        vec![deep(60)],
+        vec![deep(128)],
+        vec![unknown_order, put_op("a", "1")],
+    ] {
+        // The response is too deep for `call`.
+        let response = etcd.stream("kv/txn", &json!({"success": ops}).to_string());
+        assert_eq!(response.unwrap().status, 200);
+    }
+    let expected = history(&etcd, 1);
+    assert_eq!(history(&import(&mut etcd), 1), expected);
+}
