@@ -191,9 +191,7 @@ impl<'a, D: Disk> Import<'a, D> {
         self.rows(&mut |row| Ok(loader.row(Bytes::copy_from_slice(row))?))?;
         let values = DiskValues(self.disk.clone());
         let mut replay = Replay::new(loader.finish()?, &values);
-        for entry in entries {
-            replay.apply_entry(entry, self.metadata.time())?;
-        }
+        replay.apply_entries(entries, self.metadata.time())?;
         for row in replay.versions_after(self.head.revision) {
             self.keys.add(row?)?;
         }

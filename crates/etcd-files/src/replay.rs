@@ -86,11 +86,26 @@ impl<'a> Replay<'a> {
         })
     }
 
-    /// Applies an entry to the v3 store, whose cluster time is `time`.
-    pub(crate) fn apply_entry(
+    /// Applies entries to the v3 store, whose cluster time is `time`.
+    pub(crate) fn apply_entries(
+        &mut self,
+        entries: &[Entry],
+        time: ClusterTime,
+    ) -> Result<(), ImportError> {
+        let requests = entries.iter().filter(|entry| entry.kind == 0);
+        let requests = requests.filter_map(|entry| Request::read(entry.data.clone()).ok());
+        let auth_revisions = requests.map(|request| request.auth_revision());
+        let max_auth_revision = auth_revisions.fold(self.store.auth().revision(), u64::max);
+        let mut entries = entries.iter();
+        entries.try_for_each(|entry| self.apply_entry(entry, time, max_auth_revision))
+    }
+
+    /// `max_auth_revision` is the highest that etcd's files contain.
+    fn apply_entry(
         &mut self,
         entry: &Entry,
         time: ClusterTime,
+        max_auth_revision: u64,
     ) -> Result<(), ImportError> {
         if entry.kind != 0 || entry.data.is_empty() {
             return Ok(());
@@ -106,7 +121,14 @@ impl<'a> Replay<'a> {
             return Ok(());
         };
         let is_full = self.store.is_raised(AlarmKind::NoSpace);
+        // Versions of etcd count changes of users differently. So only a revision that etcd has
+        // confirmed makes a login outdated: otherwise an acknowledged write could be dropped.
+        let auth = self.store.auth();
+        let is_outdated = matches!(requester, Requester::User { revision, .. }
+            if auth.is_enabled() && revision < auth.revision().min(max_auth_revision));
         match &body {
+            // etcd refuses these after any change of users or roles; the store keeps the login.
+            Body::Put(_) | Body::DeleteRange(_) | Body::Txn(_) if is_outdated => {}
             // The store allows a revocation, so that leases expire. etcd refuses both.
             Body::LeaseRevoke { .. } | Body::Txn(_) if self.store.is_raised(AlarmKind::Corrupt) => {
             }

@@ -179,6 +179,13 @@ impl Request {
         })
     }
 
+    /// The auth revision of its client's login; 0 without one.
+    pub(crate) fn auth_revision(&self) -> u64 {
+        self.header
+            .as_ref()
+            .map_or(0, |header| header.auth_revision)
+    }
+
     /// Whether it can change the v2 store.
     pub(crate) fn is_v2(&self) -> bool {
         use Action::{SetClusterVersion, SetMemberAttributes, V2};

@@ -109,3 +109,36 @@ fn import_replays_transactions_that_only_etcd_can_read() {
     let expected = history(&etcd, 1);
     assert_eq!(history(&import(&mut etcd), 1), expected);
 }
+
+#[test]
+fn import_skips_writes_that_etcd_has_refused_for_an_outdated_login() {
+    let [mut etcd] = Member::group();
+    let key = etcd.path("key");
+    std::fs::write(&key, "secret").unwrap();
+    let jwt = format!(
+        "--auth-token=jwt,sign-method=HS256,priv-key={}",
+        key.display()
+    );
+    etcd.is_etcd = true;
+    etcd.start(&["--backend-batch-interval=1h", "--bcrypt-cost=4", &jwt]);
+    etcd.wait_ready();
+    let root = json!({"name": "root", "password": "secret"});
+    let log_in = |etcd: &mut Member| {
+        let response = etcd.call("auth/authenticate", root.clone());
+        etcd.token = response["token"].as_str().map(str::to_owned);
+    };
+    etcd.call("auth/user/add", root.clone());
+    etcd.call("auth/user/grant", json!({"user": "root", "role": "root"}));
+    etcd.call("auth/enable", json!({}));
+    log_in(&mut etcd);
+    etcd.put("a", "1");
+    etcd.call("auth/role/add", json!({"name": "other"}));
+    let refusal = etcd.try_call("kv/put", json!({"key": base64("refused")}));
+    assert_contains(&refusal.unwrap_err(), "is old");
+    log_in(&mut etcd);
+    etcd.put("a", "2");
+    let expected = history(&etcd, 1);
+    let mut member = import(&mut etcd);
+    log_in(&mut member);
+    assert_eq!(history(&member, 1), expected);
+}
