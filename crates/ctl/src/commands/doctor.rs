@@ -9,7 +9,9 @@ use futures_util::future::join_all;
 use quorate_client::client::Client;
 use quorate_client::failure::Failure;
 use quorate_client::settings::Settings;
-use quorate_proto::etcdserverpb::{AuthStatusRequest, RangeRequest, ResponseHeader, StatusRequest};
+use quorate_proto::etcdserverpb::{
+    AuthRoleGetRequest, AuthStatusRequest, RangeRequest, ResponseHeader, StatusRequest,
+};
 use quorate_proto::inspect::{Certificate, MembersRequest};
 use serde_json::json;
 
@@ -68,12 +70,15 @@ pub(super) async fn collect(client: &Client) -> Result<(Cluster, Option<String>)
     };
     let endpoints = endpoints.into_iter();
     let endpoints = endpoints.map(|(endpoint, header)| (endpoint, header.cluster_id));
+    let has_users = has_users(client).await;
+    let has_guests = skipped.is_none() && has_users == Some(true) && has_guests(client).await;
     let cluster = Cluster {
         endpoints: endpoints.collect(),
         members,
         inspected,
         alarms,
-        has_users: has_users(client).await,
+        has_users,
+        has_guests,
     };
     Ok((cluster, skipped))
 }
@@ -114,6 +119,32 @@ async fn has_users(client: &Client) -> Option<bool> {
         Ok(_) => client.settings.cert.is_none().then_some(false),
         Err(failure) => (refusals.iter().any(|text| failure.text.contains(text))).then_some(true),
     }
+}
+
+/// Whether v2 clients without a login may read arbitrary keys, as after `PUT /v2/auth/enable`.
+async fn has_guests(client: &Client) -> bool {
+    // Without this role, the request below would only be logged as a refusal.
+    let role = "guest".to_owned();
+    if client.read(AuthRoleGetRequest { role }).await.is_err() {
+        return false;
+    }
+    for endpoint in &client.settings.endpoints {
+        // Requests by HTTP have no password, but a certificate could be a login.
+        let anonymous = Client::new(Settings {
+            endpoints: vec![endpoint.clone()],
+            cert: None,
+            key: None,
+            command_timeout: client.settings.dial_timeout,
+            ..client.settings.clone()
+        });
+        if let Ok(anonymous) = anonymous
+            && let Ok(body) = anonymous.get("/v2/keys/_doctor").await
+        {
+            // "Key not found" is only sent to those who may read the key.
+            return body.contains(r#""errorCode":100"#);
+        }
+    }
+    false
 }
 
 /// A client of one member, with a short timeout, so that it does not delay the others' results.

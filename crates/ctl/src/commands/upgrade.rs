@@ -211,6 +211,7 @@ mod tests {
             inspected: Default::default(),
             alarms: Ok(Vec::new()),
             has_users: None,
+            has_guests: false,
         }
     }
 

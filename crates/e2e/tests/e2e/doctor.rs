@@ -41,6 +41,34 @@ fn an_open_cluster_without_a_backup_has_problems() {
     );
 }
 
+#[test]
+fn guests_of_the_v2_api_leave_a_cluster_open() {
+    let [mut member] = Member::group();
+    let port = member.client.number;
+    let listen = format!("--listen-client-urls=http://0.0.0.0:{port}");
+    member.start(&[&listen, "--bcrypt-cost=4"]);
+    member.wait_ready();
+    member.ctl(&["user", "add", "root:r"]).success();
+    member.ctl(&["user", "add", "ann:a"]).success();
+    member.v2("PUT", "auth/enable", "").text();
+    let doctor = |user| member.ctl(&[user, "doctor", "--dial-timeout=60s"]).text;
+    let text = doctor("--user=root:r");
+    assert!(text.contains("has the role guest"), "{text}");
+    let text = doctor("--user=ann:a");
+    assert!(
+        text.contains("open peer ports (etcdserver: permission denied)"),
+        "{text}"
+    );
+
+    let revoke = "--user=root:r role revoke-permission guest / --prefix";
+    member.ctl(&Vec::from_iter(revoke.split(' '))).success();
+    let text = doctor("--user=root:r");
+    assert!(
+        text.contains("no backup") && !text.contains("security"),
+        "{text}"
+    );
+}
+
 /// TLS-3
 #[test]
 fn an_expired_authority_is_refused_and_reported() {

@@ -20,6 +20,7 @@ pub(crate) const NEEDS_QUORATE: &[&str] = &[
     "quarantine",
     "timeouts",
     "backups",
+    "open peer ports",
 ];
 
 /// 99 % of the syncs should be faster. etcd recommends 10 ms; this is the next bound of the metric's buckets.
@@ -54,6 +55,8 @@ pub(crate) struct Cluster {
     pub(crate) alarms: Result<Vec<AlarmMember>, Failure>,
     /// Whether authentication is enabled; `None` if that is unknown.
     pub(crate) has_users: Option<bool>,
+    /// Whether v2 clients need no login, although authentication is enabled.
+    pub(crate) has_guests: bool,
 }
 
 pub(crate) struct Member {
@@ -554,6 +557,7 @@ mod tests {
             },
             alarms: Ok(Vec::new()),
             has_users: Some(false),
+            has_guests: false,
         }
     }
 

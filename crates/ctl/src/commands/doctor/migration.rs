@@ -59,3 +59,19 @@ fn findings(status: &StatusResponse) -> Vec<Finding> {
         .map(|problem| finding(problem, action))
         .collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_thousand_paused_leases_are_counted_but_not_all_listed() {
+        let status = StatusResponse {
+            paused_leases: (1..=2_000).collect(),
+            ..StatusResponse::default()
+        };
+        let problem = &findings(&status)[0].problem;
+        assert!(problem.starts_with("2000 leases "), "{problem}");
+        assert!(problem.ends_with("0014, and 1980 more"), "{problem}");
+    }
+}

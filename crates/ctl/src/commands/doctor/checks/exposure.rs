@@ -7,6 +7,7 @@ use super::{Cluster, Finding, finding, is_local};
 pub(super) fn check(cluster: &Cluster) -> impl Iterator<Item = Finding> {
     let findings = [
         open_to_clients(cluster),
+        open_to_guests(cluster),
         open_to_peers(cluster),
         no_backup(cluster),
     ];
@@ -40,6 +41,19 @@ fn open_to_clients(cluster: &Cluster) -> Option<Finding> {
         );
         let action = "create users and run `auth enable`, require client certificates \
                       (--client-cert-auth), or listen only on loopback (--listen-client-urls)";
+        finding("security", problem, action)
+    })
+}
+
+fn open_to_guests(cluster: &Cluster) -> Option<Finding> {
+    let open = open_listeners(cluster, false);
+    (cluster.has_guests && !open.is_empty()).then(|| {
+        let problem = format!(
+            "the cluster is open to the network: anyone who reaches {} has the role guest in the \
+             v2 API, which has access to all keys below /",
+            open.join(", ")
+        );
+        let action = "run `role revoke-permission guest / --prefix`, or set --enable-v2=false";
         finding("security", problem, action)
     })
 }
