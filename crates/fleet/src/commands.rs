@@ -161,9 +161,20 @@ impl Fleet {
                 runs.len() >= wanted
                     && runs.all(|(instance, run)| {
                         self.tokens.get(instance) == Some(&run.token)
+                            && self.is_current(instance)
                             && run.state != State::Starting
                     })
             }
+        }
+    }
+
+    /// Whether the engine has assigned the instance according to the latest version of its unit.
+    fn is_current(&self, instance: &Instance) -> bool {
+        match (self.units.get(&instance.unit), self.plan.get(instance)) {
+            (Some(Some(unit)), Some(work)) => unit.on(&work.machine) == *work,
+            // The instances of an invalid unit keep their assignments.
+            (Some(None), Some(_)) => true,
+            (None, _) | (_, None) => false,
         }
     }
 
@@ -194,7 +205,13 @@ impl Fleet {
         }
         for instance in instances {
             let status = match (self.runs.get(&instance), self.plan.get(&instance)) {
-                (Some(run), Some(_)) => describe(run),
+                (Some(run), Some(_))
+                    if self.is_current(&instance)
+                        && self.tokens.get(&instance) == Some(&run.token) =>
+                {
+                    describe(run)
+                }
+                (Some(run), Some(_)) => format!("{} (an earlier version)", describe(run)),
                 (Some(run), None) => format!("is being stopped on {}", run.machine),
                 (None, Some(work)) => format!("is starting on {}", work.machine),
                 (None, None) => "waits for a machine that can run it".to_owned(),

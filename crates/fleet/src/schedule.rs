@@ -111,7 +111,7 @@ impl Machine<'_> {
 }
 
 impl Unit {
-    fn on(&self, machine: &str) -> Work {
+    pub(crate) fn on(&self, machine: &str) -> Work {
         Work {
             machine: machine.to_owned(),
             command: self.command.clone(),

@@ -3,7 +3,9 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 
-use quorate_testkit::{Member, Output, Process, cluster, program, run, wait_for, wait_until};
+use quorate_testkit::{
+    Member, Output, Process, Signal, cluster, program, run, wait_for, wait_until,
+};
 use serde_json::{Value, json};
 
 const PASSWORD: &str = "agentpassword";
@@ -151,6 +153,20 @@ fn a_command_that_cannot_start_or_keeps_exiting_is_not_reported_as_running() {
         let status = fleet.run(&["status", "unit"]).success();
         status.contains("with code 1; will be restarted") && !status.contains("restarted 0 times")
     });
+}
+
+#[test]
+fn a_changed_unit_is_not_reported_as_running_while_its_earlier_version_runs() {
+    let mut fleet = Fleet::start(&[]);
+    fleet.output_of("unit", "true", json!({}));
+    // The engine cannot replace the assignment while it is stopped.
+    fleet.processes[0].signal(Signal::STOP);
+    fleet.submit("unit", &json!({"command": ["/no/such"]}));
+    let mut start = Process::spawn(&mut fleet.command(&["start", "unit"]));
+    let status = fleet.run(&["status", "unit"]).success();
+    assert!(status.contains("(an earlier version)"), "{status}");
+    fleet.processes[0].signal(Signal::CONT);
+    start.wait().failure();
 }
 
 #[test]
