@@ -20,13 +20,17 @@ async function load(signal) {
   } catch (error) {
     if (error.status !== 403) throw error;
   }
-  const [{ members }, { header, leader }] = await Promise.all(
+  const [{ members }, { header, leader, errors = [] }] = await Promise.all(
     ["/v3/cluster/member/list", "/v3/maintenance/status"].map((path) => call(path, {}, signal)));
   const known = members.map(({ ID, name, clientURLs, isLearner }) => ({
     id: ID, name, client_urls: clientURLs, is_learner: isLearner, is_leader: ID === leader,
     is_unknown: true,
   }));
-  return { isPartial: true, header, members: known };
+  const alarms = errors.map((text) => ({
+    member_id: /memberID:(\d+)/.exec(text)?.[1], name: /alarm:(\w+)/.exec(text)?.[1],
+    cause: "this alarm is raised, so writes are refused", action: "log in as a user with the role root to see its cause",
+  }));
+  return { isPartial: true, header, members: known, alarms: alarms.filter(({ name }) => name) };
 }
 
 export async function refresh(signal) {
@@ -63,7 +67,7 @@ export function verdict({ members, alarms, isPartial }) {
     return { state: "bad", title: "There is no leader", text };
   }
   if (alarms.length) {
-    const text = `${up} of ${plural(voters.length, "member")} ${up === 1 ? "is" : "are"} up. Reads work.`;
+    const text = isPartial ? "" : `${up} of ${plural(voters.length, "member")} ${up === 1 ? "is" : "are"} up. Reads work.`;
     return { state: "bad", title: `Writes are refused: ${refusal(alarms[0], members)}`, text };
   }
   if (isPartial) {

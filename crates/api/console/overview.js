@@ -48,7 +48,7 @@ function columns(own, members) {
     { name: "Data", cell: status((one) => size(one.db_size_in_use)), kind: "number" },
     { name: "Disk free", cell: status((one) => size(one.disk_free)), kind: "number" },
     ...(hasCertificates ? [{ name: "Certificate", cell: status((one) => html`<${Certificate} certificates=${one.certificates} />`) }] : []),
-    { name: "Up for", cell: status((one) => duration((Date.now() - Number(one.started_at)) / 1000)), kind: "number" },
+    { name: "Up for", cell: status((one) => duration((Number(one.clock) - Number(one.started_at)) / 1000)), kind: "number" },
     { name: "Version", cell: status((one) => one.version) },
   ];
 }

@@ -113,3 +113,31 @@ fn a_user_other_than_root_is_not_told_that_a_dead_member_is_up() {
         assert!(!html.contains(claim), "{claim}");
     }
 }
+
+#[test]
+fn a_user_other_than_root_sees_that_an_alarm_refuses_writes() {
+    let [member] = cluster(&["--bcrypt-cost=4"]);
+    for command in [["user", "add", "root:r"], ["user", "add", "ann:a"]] {
+        member.ctl(&command).success();
+    }
+    member.ctl(&["auth", "enable"]).success();
+    let token = |name: &str| {
+        let login = json!({"name": name, "password": &name[..1]});
+        member.call("auth/authenticate", login)["token"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
+    let (root, ann) = (token("root"), token("ann"));
+    let alarm = r#"{"action": "ACTIVATE", "memberID": "1", "alarm": "NOSPACE"}"#;
+    let headers = [("Authorization", &root[..])];
+    member
+        .http("POST", "/v3/maintenance/alarm", &headers, alarm)
+        .text();
+    let html = page_with(
+        logged_in(&member, ann),
+        "",
+        "Writes are refused: the alarm NOSPACE",
+    );
+    assert!(!html.contains("0 of 1"));
+}
