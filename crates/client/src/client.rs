@@ -376,7 +376,7 @@ impl Client {
                 Arc::make_mut(&mut config).alpn_protocols.clear();
                 config
             });
-            let stream = TokioIo::new(connect(&url, tls).await?);
+            let stream = TokioIo::new(connect(&url, &self.settings, tls).await?);
             let (mut sender, connection) = http1::handshake(stream).await?;
             tokio::spawn(connection);
             request.headers_mut().insert(HOST, url.authority().parse()?);
@@ -394,7 +394,7 @@ impl Client {
         let url = parse(endpoint, self.tls_by_default).map_err(io::Error::other)?;
         let (sender, first_bytes) = oneshot::channel();
         let mut sender = Some(sender);
-        let stream = connect(&url, self.tls.clone()).await?;
+        let stream = connect(&url, &self.settings, self.tls.clone()).await?;
         let stream = InspectReader::new(stream, move |bytes: &[u8]| {
             if !bytes.is_empty() {
                 let is_http1 = bytes.starts_with(b"HTTP/1");
@@ -503,13 +503,15 @@ fn may_be_executed(status: &Status) -> bool {
 /// Connects to a URL, over TLS if its scheme says so.
 async fn connect(
     url: &Url,
+    settings: &Settings,
     tls: Option<Arc<ClientConfig>>,
 ) -> io::Result<Either<TcpStream, TlsStream<TcpStream>>> {
     let stream = dial(url).await?;
     let Some(config) = tls.filter(|_| url.scheme.is_secure()) else {
         return Ok(Either::Left(stream));
     };
-    let name = ServerName::try_from(url.server_name().to_owned()).map_err(io::Error::other)?;
+    let name =
+        ServerName::try_from(settings.server_name(url).to_owned()).map_err(io::Error::other)?;
     let stream = TlsConnector::from(config).connect(name, stream).await;
     Ok(Either::Right(stream.map_err(explain)?))
 }

@@ -6,12 +6,16 @@ use std::time::Duration;
 
 use clap::builder::{BoolishValueParser, OsStringValueParser, TypedValueParser};
 use clap::{Arg, ArgAction, Command};
+use quorate_net::Url;
 use quorate_proto::duration;
 
 use crate::discovery;
 use crate::failure::Failure;
 use crate::note;
 use crate::terminal::read_password;
+
+/// What a `--keepalive-timeout` of 0 means to etcdctl.
+const FALLBACK_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How to connect to a cluster.
 #[derive(clap::Args, Clone, Debug)]
@@ -31,10 +35,10 @@ pub struct Settings {
         value_name = "NAME"
     )]
     pub discovery_srv_name: String,
-    /// Accept endpoints without TLS from SRV records.
+    /// Accept endpoints without TLS from SRV records. If false, certificates must name the domain.
     #[arg(long, default_value = "true", action = ArgAction::SetTrue)]
     pub insecure_discovery: bool,
-    /// Timeout for connecting.
+    /// Timeout for connecting; 0 for that of the command.
     #[arg(long, value_parser = duration::parse, default_value = "2s")]
     pub dial_timeout: Duration,
     /// Timeout for short commands.
@@ -110,6 +114,14 @@ impl Settings {
                 return Err(Failure::arguments(text));
             }
         }
+        // As in etcdctl, zero and an empty string mean that the flag is not set.
+        if self.dial_timeout.is_zero() {
+            self.dial_timeout = self.command_timeout;
+        }
+        if self.keepalive_timeout.is_zero() {
+            self.keepalive_timeout = FALLBACK_KEEPALIVE_TIMEOUT;
+        }
+        self.discovery_srv.take_if(|domain| domain.is_empty());
         if let Some(domain) = &self.discovery_srv {
             let (cluster, insecure) = (&self.discovery_srv_name, self.insecure_discovery);
             self.endpoints = discovery::endpoints(domain, cluster, insecure).await?;
@@ -123,6 +135,16 @@ impl Settings {
             }
         }
         Ok(self)
+    }
+
+    /// The name that the certificate of the server at `url` must have.
+    ///
+    /// SRV records can be forged, so secure discovery requires the domain, not the host they name.
+    pub(crate) fn server_name<'a>(&'a self, url: &'a Url) -> &'a str {
+        match &self.discovery_srv {
+            Some(domain) if !self.insecure_discovery => domain.trim_end_matches('.'),
+            Some(_) | None => url.server_name(),
+        }
     }
 
     /// The length limit of a received message, in bytes.
@@ -205,4 +227,41 @@ pub fn with_go_booleans(command: Command) -> Command {
             .value_name("BOOL")
     };
     command.mut_args(switch).mut_subcommands(with_go_booleans)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args as _, FromArgMatches as _};
+
+    use super::*;
+
+    fn settings(flags: &[&str]) -> Settings {
+        let command = Settings::augment_args(Command::new("test").no_binary_name(true));
+        let matches = with_go_booleans(command).get_matches_from(flags);
+        Settings::from_arg_matches(&matches).unwrap()
+    }
+
+    #[test]
+    fn zero_timeouts_and_an_empty_domain_count_as_not_set() {
+        let flags = [
+            "--dial-timeout=0",
+            "--keepalive-timeout=0",
+            "--discovery-srv=",
+        ];
+        let resolved = crate::runtime()
+            .unwrap()
+            .block_on(settings(&flags).resolve());
+        let resolved = resolved.map_err(|failure| failure.text).unwrap();
+        assert_eq!(resolved.dial_timeout, Duration::from_secs(5));
+        assert_eq!(resolved.keepalive_timeout, Duration::from_secs(20));
+        assert_eq!(resolved.endpoints, ["127.0.0.1:2379"]);
+    }
+
+    #[test]
+    fn secure_discovery_requires_a_certificate_for_the_domain() {
+        let url = Url::parse("https://m1.example.net:2379").unwrap();
+        let flags = ["--discovery-srv=example.org.", "--insecure-discovery=false"];
+        assert_eq!(settings(&flags).server_name(&url), "example.org");
+        assert_eq!(settings(&flags[..1]).server_name(&url), "m1.example.net");
+    }
 }
