@@ -1,3 +1,4 @@
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use quorate_proto::mvccpb::event::EventType;
 use tokio::time::{Instant, interval_at};
 
 use super::watch::COMPACTED;
-use super::{Context, open_range, required};
+use super::{Context, bytes, open_range, required};
 use crate::progress::Progress;
 
 /// Maximum keys per read.
@@ -35,10 +36,10 @@ pub(crate) struct MakeMirror {
     destination: Option<String>,
     /// Copy only this prefix.
     #[arg(long, default_value = "", hide_default_value = true)]
-    prefix: String,
+    prefix: OsString,
     /// Replace the prefix with this one.
     #[arg(long)]
-    dest_prefix: Option<String>,
+    dest_prefix: Option<OsString>,
     /// Remove the prefix at the destination.
     #[arg(long)]
     no_dest_prefix: bool,
@@ -73,7 +74,7 @@ struct Mirror {
     client: Client,
     /// Length of the prefix to remove, and its replacement.
     old_prefix_bytes: usize,
-    new_prefix: String,
+    new_prefix: Bytes,
     max_ops: usize,
     ops: Vec<RequestOp>,
     bytes: usize,
@@ -83,7 +84,7 @@ struct Mirror {
 
 impl MakeMirror {
     pub(super) async fn run(self, Context { client, print }: &Context) -> Result<(), Failure> {
-        let (key, range_end) = open_range(self.prefix.clone().into(), true);
+        let (key, range_end) = open_range(bytes(&self.prefix), true);
         let rev = self.rev;
         let mut mirror = self.mirror(&client.settings).await?;
         let start_revision = match rev {
@@ -139,9 +140,9 @@ impl MakeMirror {
                 let text = "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one";
                 return Err(Failure::arguments(text));
             }
-            (Some(prefix), false) => prefix,
-            (None, true) => String::new(),
-            (None, false) => self.prefix.clone(),
+            (Some(prefix), false) => bytes(&prefix),
+            (None, true) => Bytes::new(),
+            (None, false) => bytes(&self.prefix),
         };
         let settings = Settings {
             endpoints: destination.split(',').map(str::to_owned).collect(),
@@ -220,7 +221,7 @@ impl Mirror {
     /// Adds a change, after flushing if the batch is full.
     async fn add(&mut self, kv: KeyValue, is_put: bool) -> Result<(), Failure> {
         let suffix = &kv.key[self.old_prefix_bytes..];
-        let key: Bytes = [self.new_prefix.as_bytes(), suffix].concat().into();
+        let key: Bytes = [&self.new_prefix[..], suffix].concat().into();
         let size = key.len() + kv.value.len();
         if self.ops.len() == self.max_ops || self.bytes + size > MAX_BATCH_BYTES {
             self.flush().await?;

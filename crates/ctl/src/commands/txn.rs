@@ -45,39 +45,41 @@ impl Txn {
     fn part<T>(
         &self,
         name: &str,
-        parse: impl Fn(&str) -> Result<T, Failure>,
+        parse: impl Fn(&[u8]) -> Result<T, Failure>,
     ) -> Result<Vec<T>, Failure> {
         if self.interactive {
             writeln!(stdout(), "{name}")?;
         }
         let mut items = Vec::new();
         loop {
-            let mut line = String::new();
-            if stdin().lock().read_line(&mut line)? == 0 {
+            let mut line = Vec::new();
+            if stdin().lock().read_until(b'\n', &mut line)? == 0 {
                 let text = "EOF: compares, successes and failures each end with an empty line";
                 return Err(Failure::input(text));
             }
-            match line.trim() {
-                "" => return Ok(items),
+            match line.trim_ascii() {
+                [] => return Ok(items),
                 line => items.push(parse(line)?),
             }
         }
     }
 }
 
-fn compare(line: &str) -> Result<Compare, Failure> {
+fn compare(bytes: &[u8]) -> Result<Compare, Failure> {
+    let line = String::from_utf8_lossy(bytes);
     let malformed = |reason: &str| {
         let text = format!("malformed comparison: {line}{reason}");
         Failure::input(text)
     };
     let split = || {
-        let (target, rest) = line.split_once('(')?;
-        let (key, rest) = words::quoted(rest.trim_start())?;
-        let rest = rest.trim_start().strip_prefix(')')?.trim_start();
-        let (op, value) = rest.split_at(rest.find('"')?);
+        let (target, rest) = words::split_once(bytes, b'(')?;
+        let (key, rest) = words::quoted(rest.trim_ascii_start())?;
+        let rest = rest.trim_ascii_start().strip_prefix(b")")?;
+        let (op, value) = rest.split_at(rest.iter().position(|byte| b"\"`".contains(byte))?);
         let (value, rest) = words::quoted(value)?;
+        let [target, op] = [target, op].map(|word| std::str::from_utf8(word).ok());
         rest.is_empty()
-            .then_some((target.trim(), key, op.trim(), value))
+            .then_some((target?.trim(), key, op?.trim(), value))
     };
     let (target, key, op, value) = split().ok_or_else(|| malformed(""))?;
     let result = match op {
@@ -111,13 +113,14 @@ fn compare(line: &str) -> Result<Compare, Failure> {
     })
 }
 
-fn operation(line: &str) -> Result<RequestOp, Failure> {
+fn operation(line: &[u8]) -> Result<RequestOp, Failure> {
     let request = words::command(line).and_then(|op| match op {
         Op::Get(get) => get.request().map(Request::RequestRange),
         Op::Put(put) => put.request(|| Ok(Bytes::new())).map(Request::RequestPut),
         Op::Del(del) => del.request().map(Request::RequestDeleteRange),
     });
     let request = request.map_err(|Failure { text, .. }| {
+        let line = String::from_utf8_lossy(line);
         Failure::input(format!("invalid txn request: {line} ({text})"))
     })?;
     let request = Some(request);
@@ -134,5 +137,23 @@ fn simple(out: &mut Text, txn: &TxnResponse) {
             Response::ResponseDeleteRange(deleted) => del::simple(out, deleted),
             Response::ResponseTxn(txn) => simple(out, txn),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_may_have_any_bytes_backquotes_and_shortened_commands() {
+        let condition = compare(b"val(\"\xff\") = `a\\n`").unwrap();
+        assert_eq!(condition.key, b"\xff"[..]);
+        let value = TargetUnion::Value("a\\n".into());
+        assert_eq!(condition.target_union, Some(value));
+        // The value has a no-break space.
+        let request = operation(b"p \xff a\xc2\xa0b").unwrap().request;
+        assert!(
+            matches!(request, Some(Request::RequestPut(put)) if put.key == b"\xff"[..] && put.value == "a\u{a0}b")
+        );
     }
 }

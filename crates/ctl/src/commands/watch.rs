@@ -117,7 +117,7 @@ impl Watch {
 async fn interact(print: Printer, mut watcher: Watcher<'_>) -> Result<(), Failure> {
     let (sender, mut lines) = tokio::sync::mpsc::unbounded_channel();
     std::thread::spawn(move || {
-        let mut lines = std::io::stdin().lock().lines().map_while(Result::ok);
+        let mut lines = std::io::stdin().lock().split(b'\n').map_while(Result::ok);
         lines.try_for_each(|line| sender.send(line))
     });
     let mut commands = BTreeMap::new();
@@ -149,7 +149,8 @@ async fn interact(print: Printer, mut watcher: Watcher<'_>) -> Result<(), Failur
 }
 
 /// Parses a line of `watch -i` to a request and the command for its events; `None` for `progress`.
-fn parse(line: &str) -> Result<Option<(WatchCreateRequest, Vec<OsString>)>, Failure> {
+fn parse(bytes: &[u8]) -> Result<Option<(WatchCreateRequest, Vec<OsString>)>, Failure> {
+    let line = String::from_utf8_lossy(bytes);
     let invalid = |reason: &str| Failure::input(format!("Invalid command {line} ({reason})"));
     match line.split_whitespace().next() {
         Some("watch" | "progress") => {}
@@ -159,7 +160,7 @@ fn parse(line: &str) -> Result<Option<(WatchCreateRequest, Vec<OsString>)>, Fail
             return Err(Failure::input(text));
         }
     }
-    match words::command(line).map_err(|failure| invalid(&failure.text))? {
+    match words::command(bytes).map_err(|failure| invalid(&failure.text))? {
         Line::Progress => Ok(None),
         Line::Watch(watch) => match watch.request() {
             Ok(request) => Ok(Some((request, watch.command))),

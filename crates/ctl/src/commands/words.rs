@@ -1,4 +1,6 @@
 //! Splits the lines of `txn` and `watch -i` into words, which may be quoted: `'verbatim'` or `"with Go's escapes\n"`.
+//!
+//! Lines are bytes, because keys and values need not be UTF-8.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
@@ -8,8 +10,8 @@ use quorate_client::failure::Failure;
 use quorate_client::settings::with_go_booleans;
 
 /// Parses a line as one of the subcommands of `T`.
-pub(super) fn command<T: Subcommand>(line: &str) -> Result<T, Failure> {
-    let command = T::augment_subcommands(Command::new("line"));
+pub(super) fn command<T: Subcommand>(line: &[u8]) -> Result<T, Failure> {
+    let command = T::augment_subcommands(Command::new("line").infer_subcommands(true));
     let command = with_go_booleans(command.no_binary_name(true).args_override_self(true));
     let matches = command.try_get_matches_from(words(line)?);
     let parsed = matches.and_then(|matches| T::from_arg_matches(&matches));
@@ -21,68 +23,77 @@ pub(super) fn command<T: Subcommand>(line: &str) -> Result<T, Failure> {
     })
 }
 
-fn words(line: &str) -> Result<Vec<OsString>, Failure> {
+fn words(line: &[u8]) -> Result<Vec<OsString>, Failure> {
     let unterminated = || Failure::input("a quote is not closed, or an escape is invalid");
     let mut words = Vec::new();
-    let mut rest = line.trim_start();
-    while let Some(first) = rest.chars().next() {
+    let mut rest = line.trim_ascii_start();
+    while let Some(first) = rest.first() {
         let word;
         (word, rest) = match first {
-            '\'' => {
-                let (word, rest) = rest[1..].split_once('\'').ok_or_else(unterminated)?;
-                (word.as_bytes().to_vec(), rest)
+            b'\'' => {
+                let (word, rest) = split_once(&rest[1..], b'\'').ok_or_else(unterminated)?;
+                (word.to_vec(), rest)
             }
-            '"' => quoted(rest).ok_or_else(unterminated)?,
+            b'"' => quoted(rest).ok_or_else(unterminated)?,
             _ => {
-                let end = rest.find(char::is_whitespace).unwrap_or(rest.len());
-                (rest.as_bytes()[..end].to_vec(), &rest[end..])
+                let end = rest.iter().position(u8::is_ascii_whitespace);
+                let (word, rest) = rest.split_at(end.unwrap_or(rest.len()));
+                (word.to_vec(), rest)
             }
         };
         words.push(OsString::from_vec(word));
-        rest = rest.trim_start();
+        rest = rest.trim_ascii_start();
     }
     Ok(words)
 }
 
-/// Parses a quoted string at the start. Returns it and the rest.
-pub(super) fn quoted(text: &str) -> Option<(Vec<u8>, &str)> {
-    let mut rest = text.strip_prefix('"')?;
+/// Returns the bytes before and after the first `separator`.
+pub(super) fn split_once(text: &[u8], separator: u8) -> Option<(&[u8], &[u8])> {
+    let position = text.iter().position(|byte| *byte == separator)?;
+    Some((&text[..position], &text[position + 1..]))
+}
+
+/// Parses a string in double quotes or backquotes at the start. Returns it and the rest.
+pub(super) fn quoted(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
+    if let Some(raw) = text.strip_prefix(b"`") {
+        return split_once(raw, b'`').map(|(raw, rest)| (raw.to_vec(), rest));
+    }
+    let mut rest = text.strip_prefix(b"\"")?;
     let mut bytes = Vec::new();
     loop {
-        let first = rest.chars().next()?;
-        rest = &rest[first.len_utf8()..];
+        let first;
+        (first, rest) = rest.split_first()?;
         match first {
-            '"' => return Some((bytes, rest)),
-            '\\' => rest = escape(rest, &mut bytes)?,
-            other => bytes.extend(other.encode_utf8(&mut [0; 4]).bytes()),
+            b'"' => return Some((bytes, rest)),
+            b'\\' => rest = escape(rest, &mut bytes)?,
+            other => bytes.push(*other),
         }
     }
 }
 
 /// Parses an escape sequence after its backslash, and returns the rest.
-fn escape<'a>(text: &'a str, bytes: &mut Vec<u8>) -> Option<&'a str> {
-    let first = text.chars().next()?;
-    let rest = &text[first.len_utf8()..];
-    let number = |digits: &str, radix| u32::from_str_radix(digits, radix).ok();
+fn escape<'a>(text: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
+    let (&first, rest) = text.split_first()?;
+    let number = |digits, radix| u32::from_str_radix(std::str::from_utf8(digits).ok()?, radix).ok();
     let plain = match first {
-        'a' => 7,
-        'b' => 8,
-        'f' => 12,
-        'n' => b'\n',
-        'r' => b'\r',
-        't' => b'\t',
-        'v' => 11,
-        '\\' | '\'' | '"' => first as u8,
-        'x' => {
+        b'a' => 7,
+        b'b' => 8,
+        b'f' => 12,
+        b'n' => b'\n',
+        b'r' => b'\r',
+        b't' => b'\t',
+        b'v' => 11,
+        b'\\' | b'\'' | b'"' => first,
+        b'x' => {
             bytes.push(number(rest.get(..2)?, 16)? as u8);
             return rest.get(2..);
         }
-        '0'..='7' => {
+        b'0'..=b'7' => {
             bytes.push(u8::try_from(number(text.get(..3)?, 8)?).ok()?);
             return text.get(3..);
         }
-        'u' | 'U' => {
-            let length = if first == 'u' { 4 } else { 8 };
+        b'u' | b'U' => {
+            let length = if first == b'u' { 4 } else { 8 };
             let character = char::from_u32(number(rest.get(..length)?, 16)?)?;
             bytes.extend(character.encode_utf8(&mut [0; 4]).bytes());
             return rest.get(length..);
@@ -99,10 +110,10 @@ mod tests {
 
     #[test]
     fn words_are_divided_and_unquoted() {
-        let read = words(r#" put 'a "b"' "c\n\x41é\u00e9\101" --x=y "#).unwrap();
+        let read = words(r#" put 'a "b"' "c\n\x41é\u00e9\101" --x=y "#.as_bytes()).unwrap();
         assert_eq!(read, ["put", "a \"b\"", "c\nAééA", "--x=y"]);
         for broken in ["'a", "\"a", r#""\q""#, r#""\x4"#, r#""\"#] {
-            assert!(words(broken).is_err(), "{broken}");
+            assert!(words(broken.as_bytes()).is_err(), "{broken}");
         }
     }
 }
