@@ -61,7 +61,7 @@ impl Member {
                 learner: is_learner,
             } => {
                 let name = required(name, "member name not provided")?;
-                let peer_ur_ls = check_urls(peer_urls)?;
+                let peer_ur_ls = check_urls(&peer_urls)?;
                 let request = MemberAddRequest {
                     peer_ur_ls,
                     is_learner,
@@ -76,7 +76,7 @@ impl Member {
                 print.response(&response, |out| out.line(text))
             }
             Self::Update { member, peer_urls } => {
-                let (member, peer_ur_ls) = (required(member, NO_MEMBER)?, check_urls(peer_urls)?);
+                let (member, peer_ur_ls) = (required(member, NO_MEMBER)?, check_urls(&peer_urls)?);
                 let id = find(client, &member, parse).await?;
                 let response = client.write(MemberUpdateRequest { id, peer_ur_ls }).await?;
                 let text = summary(id, "updated in", response.header);
@@ -139,10 +139,11 @@ fn parse(id: &str) -> Result<u64, Failure> {
     })
 }
 
-fn check_urls(peer_urls: Vec<String>) -> Result<Vec<String>, Failure> {
+fn check_urls(peer_urls: &[String]) -> Result<Vec<String>, Failure> {
     if peer_urls.iter().all(String::is_empty) {
         return Err(Failure::arguments("member peer urls not provided"));
     }
+    let peer_urls = Vec::from_iter(peer_urls.iter().map(|url| url.trim().to_owned()));
     // The server checks the rest.
     let is_known = |url: &&String| {
         let scheme = url.split_once("://").map(|(scheme, _)| scheme);
@@ -240,6 +241,12 @@ mod tests {
         assert_eq!(selected("db1"), Ok(0xa));
         assert_eq!(selected("a"), Ok(0xa));
         assert_eq!(selected("db2"), Ok(0xdb2));
+    }
+
+    #[test]
+    fn spaces_around_peer_urls_are_ignored() {
+        let urls = check_urls(&[" http://a:1 ".to_owned()]).unwrap();
+        assert_eq!(urls, ["http://a:1"]);
     }
 
     #[test]
