@@ -11,7 +11,8 @@
 //!     response is buffered. While too many bytes wait (`buffered`), other calls wait as well, except watches and
 //!     lease keepalives.
 //! CALLS-2: long reads that the client does not read never fill the buffer. They stop earlier, so
-//!     that other calls, and long reads that the client does read, continue.
+//!     that other calls, and long reads that the client does read, continue. Those stop early as
+//!     well, because the client may stop reading at any time.
 
 mod body;
 mod buffered;
@@ -40,7 +41,7 @@ use crate::tls::{ClientCertificate, Secured, Stream};
 use crate::turns::without_long_reads;
 use crate::unread::Unread;
 use body::BodySender;
-use buffered::{LONG_READ_BYTES, RESERVED_BYTES, Writes};
+use buffered::{LONG_READ_BYTES, Reserve, Writes};
 use call::{Answering, Call, Encoded};
 pub use call::{Continuous, WakesItself};
 use wakers::{CallWaker, Wakers};
@@ -76,9 +77,7 @@ pub(crate) struct Serving<H: Handler> {
     delayed: BTreeSet<u32>,
     /// Long reads that wait for the same (CALLS-2).
     paused: BTreeSet<u32>,
-    /// Unread bytes after the last poll that began below [`LONG_READ_BYTES`]. The reserve for other
-    /// calls starts there, so that one long value cannot use it up.
-    reserve_start: usize,
+    reserve: Reserve,
     unread: Unread,
     writes: Arc<Writes>,
     wakers: Wakers,
@@ -129,7 +128,7 @@ impl<H: Handler> Serving<H> {
             calls: BTreeMap::new(),
             delayed: BTreeSet::new(),
             paused: BTreeSet::new(),
-            reserve_start: 0,
+            reserve: Reserve::default(),
             unread: Unread::new(&port.counters),
             writes: Writes::new(),
             shutdown: Some((shutdown, wakers.get(0))),
@@ -171,12 +170,16 @@ impl<H: Handler> Serving<H> {
 
     /// Whether calls must wait until the client has read responses.
     fn is_full(&self) -> bool {
+        self.exceeds(self.reserve.max_bytes())
+            || self.http2.buffered() > 0 && self.unread.is_limited()
+    }
+
+    /// Whether the client has left at least `max_bytes` unread.
+    fn exceeds(&self, max_bytes: usize) -> bool {
         let bytes = self.http2.buffered();
-        let max_bytes = self.reserve_start.max(LONG_READ_BYTES) + RESERVED_BYTES;
         // The oldest call is exempt from the limit of long reads, so it must not use the reserve.
         let exempt_bytes = || self.http2.oldest_counted().map_or(0, |(_, bytes)| bytes);
         bytes >= max_bytes && bytes - exempt_bytes() >= max_bytes
-            || bytes > 0 && self.unread.is_limited()
     }
 
     fn turn(&mut self, context: &mut Context<'_>, input: &mut Vec<u8>) -> Poll<io::Result<()>> {
@@ -221,7 +224,7 @@ impl<H: Handler> Serving<H> {
             self.poll_call(stream);
         }
         while !self.is_full()
-            && let Some(stream) = next_long_read(&self.http2, self.paused.iter().copied())
+            && let Some(stream) = self.next_long_read(self.paused.iter().copied())
         {
             self.paused.remove(&stream);
             self.poll_call(stream);
@@ -429,6 +432,8 @@ impl<H: Handler> Serving<H> {
 
     fn poll_call(&mut self, stream: u32) {
         let is_full = self.is_full();
+        let may_read_long = self.next_long_read([stream]).is_some();
+        let had_reader_room = !self.exceeds(self.reserve.max_reader_bytes());
         let Some(call) = self.calls.get_mut(&stream) else {
             return;
         };
@@ -438,14 +443,16 @@ impl<H: Handler> Serving<H> {
         }
         let (http2, counters) = (&mut self.http2, &self.port.counters);
         let had_room = http2.buffered() < LONG_READ_BYTES;
-        let may_read_long = call.is_continuous() || next_long_read(http2, [stream]).is_some();
-        let (polled, is_paused) = if may_read_long {
+        let (polled, is_paused) = if may_read_long || call.is_continuous() {
             (call.poll(http2, stream, counters), false)
         } else {
             without_long_reads(|| call.poll(http2, stream, counters))
         };
         if had_room {
-            self.reserve_start = http2.buffered();
+            self.reserve.first_start = http2.buffered();
+        }
+        if had_reader_room {
+            self.reserve.second_start = http2.buffered();
         }
         if polled.is_ready() {
             self.end(stream);
@@ -462,19 +469,22 @@ impl<H: Handler> Serving<H> {
             self.paused.remove(&stream);
         }
     }
-}
 
-/// Returns the first of `streams` that may produce the next piece of a long read (CALLS-2).
-fn next_long_read(http2: &Connection, streams: impl IntoIterator<Item = u32>) -> Option<u32> {
-    let mut streams = streams.into_iter();
-    let first = streams.next()?;
-    // A client may read its responses in order, so the oldest call never waits for later ones.
-    let is_oldest = || http2.oldest_counted().is_some_and(|(id, _)| id == first);
-    if http2.buffered() < LONG_READ_BYTES || is_oldest() {
-        return Some(first);
+    /// Returns the first of `streams` that may produce the next piece of a long read (CALLS-2).
+    fn next_long_read(&self, streams: impl IntoIterator<Item = u32>) -> Option<u32> {
+        let (http2, mut streams) = (&self.http2, streams.into_iter());
+        let first = streams.next()?;
+        // A client may read its responses in order, so the oldest call never waits for later ones.
+        let is_oldest = || http2.oldest_counted().is_some_and(|(id, _)| id == first);
+        if http2.buffered() < LONG_READ_BYTES || is_oldest() {
+            return Some(first);
+        }
+        if self.exceeds(self.reserve.max_reader_bytes()) {
+            return None;
+        }
+        let mut streams = std::iter::once(first).chain(streams);
+        streams.find(|stream| http2.is_being_read(*stream))
     }
-    let mut streams = std::iter::once(first).chain(streams);
-    streams.find(|stream| http2.is_being_read(*stream))
 }
 
 fn is_grpc(request: &Request) -> bool {

@@ -261,3 +261,54 @@ fn calls_beyond_the_waiting_limit_are_refused_and_take_no_memory() {
         member.stop().await;
     });
 }
+
+/// CALLS-2
+#[test]
+fn range_streams_that_are_no_longer_read_do_not_block_short_calls() {
+    const STREAMS: usize = 64;
+    const LARGE_BYTES: usize = 700_000;
+    block_on(async {
+        let member = Member::start().await;
+        let mut other = KvClient::new(member.channel().await);
+        // The first message has the ten small values, and exceeds the stream's window.
+        for number in 0..10 {
+            put(&mut other, &format!("k0{number}"), 500).await;
+            put(&mut other, &format!("k1{number}"), LARGE_BYTES).await;
+        }
+        let range = RangeRequest {
+            key: "k".into(),
+            range_end: "l".into(),
+            ..RangeRequest::default()
+        };
+        let (mut sender, _widen) = connect_narrow(&member).await;
+        let mut bodies = Vec::new();
+        for _ in 0..STREAMS {
+            let response = send(&mut sender, "RangeStream", &range).await;
+            let mut body = response.expect("a response").into_body();
+            let mut bytes = 0;
+            while bytes < 4_096 {
+                bytes += body.data().await.expect("data").expect("no reset").len();
+            }
+            bodies.push(body);
+        }
+        for body in &mut bodies {
+            body.flow_control().release_capacity(4_096).unwrap();
+        }
+        while buffered(&member).await < 3 << 20 {
+            tokio::task::yield_now().await;
+        }
+
+        let put = PutRequest {
+            key: "short".into(),
+            ..PutRequest::default()
+        };
+        // Each takes a turn of the member, in which the long reads could continue.
+        for _ in 0..100 {
+            receive(send(&mut sender, "Put", &put)).await;
+        }
+        let bytes = buffered(&member).await;
+        assert!(bytes < (4 << 20) + 3 * LARGE_BYTES, "{bytes} bytes");
+        drop((bodies, sender));
+        member.stop().await;
+    });
+}
