@@ -8,19 +8,26 @@ use serde_json::{Value, json};
 fn replay_headers_do_not_run_ahead_of_their_events() {
     let [member] = cluster(&[]);
     let value = "x".repeat(40_000);
-    let latest = (0..200).fold(0, |_, _| member.put("k", &value));
+    let last_event = (0..200).fold(0, |_, _| member.put("k", &value));
+    let latest = member.put("not watched", "");
 
     let request = json!({"create_request": {"key": base64("k"), "start_revision": 2}});
     let mut watch = member.stream("watch", &request.to_string()).unwrap();
     assert_eq!(watch.message().unwrap()["result"]["created"], true);
     let (mut revision, mut responses) = (1, 0);
-    while revision < latest {
+    while revision < last_event {
         let response = &watch.message().unwrap()["result"];
         for event in response["events"].as_array().unwrap() {
             revision += 1;
             assert_eq!(int(&event["kv"]["mod_revision"]), revision);
         }
-        assert_eq!(int(&response["header"]["revision"]), revision);
+        // As in etcd, the response that ends the replay has the latest revision.
+        let expected = if revision < last_event {
+            revision
+        } else {
+            latest
+        };
+        assert_eq!(int(&response["header"]["revision"]), expected);
         responses += 1;
     }
     assert!(responses > 100, "only {responses} responses");

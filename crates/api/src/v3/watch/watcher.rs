@@ -2,7 +2,7 @@
 //!
 //! WATCHER-1: every matching event before `next` was sent, once and in order; none from `next` on.
 //! WATCHER-2: a client that resumes after the revision in the header of a response with events
-//!     misses no event.
+//!     misses no event. The fragments of a response count as one response.
 //!
 //! A step ends between revisions, never inside one.
 //!
@@ -107,19 +107,24 @@ impl Watcher {
         let (mut batch, mut at) = (EventBatch::default(), Revision::ZERO);
         let range = self.registration.range();
         let (changes, last) = store.changes_for(range, self.next, &mut reading.looked);
+        // Both are decided between revisions.
+        let (mut is_full, mut must_yield) = (false, false);
         for change in changes {
             if change.revision != at {
                 batch.end_revision(at);
                 if self.live {
                     self.send(&mut batch, reading)?;
                 }
-                let full = reading.out.len() + batch.bytes >= CHUNK_BYTES;
-                if full || reading.budget == 0 || batch.revisions >= RESPONSE_REVISIONS {
-                    self.next = change.revision;
-                    self.send(&mut batch, reading)?;
-                    return Ok(Step::More);
-                }
                 at = change.revision;
+                is_full = reading.out.len() + batch.bytes >= CHUNK_BYTES
+                    || batch.revisions >= RESPONSE_REVISIONS;
+                must_yield = reading.budget == 0;
+            }
+            // A full batch waits for a watched key: if none follows, this batch ends the replay.
+            if must_yield || is_full && self.watches(change) {
+                self.next = at;
+                self.send(&mut batch, reading)?;
+                return Ok(Step::More);
             }
             reading.budget = reading.budget.saturating_sub(1);
             match self.event(change, reading) {
@@ -173,15 +178,18 @@ impl Watcher {
         Ok(())
     }
 
+    fn watches(&self, change: &Change) -> bool {
+        change.kind == KeyKind::File && self.registration.range().contains(&change.key)
+    }
+
     /// Returns the event of a change, or `None` if the client does not want it.
     fn event(
         &self,
         change: &Change,
         reading: &mut Reading<'_>,
     ) -> Result<Option<Event>, ValueError> {
-        match change.kind {
-            KeyKind::File if self.registration.range().contains(&change.key) => {}
-            KeyKind::File | KeyKind::Dir => return Ok(None),
+        if !self.watches(change) {
+            return Ok(None);
         }
         let (store, values) = (reading.store, reading.values);
         let event = reading
