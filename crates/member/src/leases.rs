@@ -121,6 +121,8 @@ impl LeaseClocks {
     pub(crate) fn applied(&mut self, index: u64, events: &[LeaseEvent], now: ClusterTime) {
         let mut decided = Vec::new();
         while let Some((at, id)) = self.entries.pop_front_if(|(at, _)| *at <= index) {
+            // Even if further entries of this lease follow: a client could add them forever.
+            self.round_end.take_if(|last| *last == id);
             if self.in_flight.get(&id) == Some(&at) {
                 self.in_flight.remove(&id);
                 decided.push(id);
@@ -148,7 +150,6 @@ impl LeaseClocks {
         }
         // Refused commands cause no event: their leases can expire again.
         for id in decided {
-            self.round_end.take_if(|last| *last == id);
             self.change(id, |lease| {
                 if lease.stage == Stage::InFlight {
                     lease.stage = Stage::Logged;
@@ -411,5 +412,22 @@ mod tests {
                 clocks.applied(index, &[LeaseEvent::Ended { id }], ends);
             }
         }
+    }
+
+    #[test]
+    fn repeated_revocations_by_a_client_do_not_delay_the_next_round() {
+        let (mut clocks, ends) = (LeaseClocks::default(), ClusterTime(1_000));
+        for id in [1, 2] {
+            let events = [
+                LeaseEvent::Granted { id, ttl_s: 1 },
+                LeaseEvent::Noted { id, ends, keys: 0 },
+            ];
+            clocks.applied(1, &events, ClusterTime(0));
+        }
+        assert_eq!(clocks.take_expired(ends, 1), [1]);
+        clocks.note_in_flight(1, 2);
+        clocks.note_in_flight(1, 3);
+        clocks.applied(2, &[LeaseEvent::Ended { id: 1 }], ends);
+        assert_eq!(clocks.take_expired(ends, 1), [2]);
     }
 }
