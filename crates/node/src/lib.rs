@@ -504,9 +504,6 @@ impl Node {
 
     /// Waits until all compacted versions are purged. Long reads that need them fail.
     pub async fn purged(&self) {
-        if !*self.0.is_purged.borrow() {
-            self.0.long_reads.end_grace_period();
-        }
         // The sender lives as long as this handle.
         let _ = self
             .0

@@ -44,18 +44,15 @@ impl LongReads {
     fn schedule(&self) -> MutexGuard<'_, Schedule> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
-
-    /// Lets the pending purge run without waiting for reads.
-    pub(super) fn end_grace_period(&self) {
-        self.schedule().deadline = Some(Duration::ZERO);
-    }
 }
 
 impl Shared {
     /// Purges up to `max` compacted changes, unless reads still need them (LONGREADS-1).
     pub(super) fn purge(&self, machine: &mut Machine, max: usize) -> Purged {
         let (store, now) = (machine.store(), self.started.elapsed());
-        let must_wait = !self.space.is_low(store) && {
+        // Only `Node::purged` subscribes.
+        let is_urgent = self.is_purged.receiver_count() > 0 || self.space.is_low(store);
+        let must_wait = !is_urgent && {
             let mut schedule = self.long_reads.schedule();
             schedule.must_wait(store.oldest_unpurged(), store.oldest(), now)
         };

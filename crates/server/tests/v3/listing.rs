@@ -16,6 +16,7 @@ use quorate_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp,
     TxnRequest, request_op::Request as Op,
 };
+use quorate_store::Requester;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -331,6 +332,22 @@ async fn overtaken(member: &Member, request: &RangeRequest, physical: bool) -> (
     let trailers = rest.trailers().expect("trailers").clone();
     let first = first.into_data().expect("data");
     ([first, rest.to_bytes()].concat().into(), trailers)
+}
+
+/// LONGREADS-1
+#[test]
+fn a_physical_compaction_does_not_take_the_grace_period_of_the_next_one() {
+    block_on(async {
+        let (member, ..) = filled().await;
+        // This task continues after the purge has run, but before the member reports that.
+        let compaction = quorate_store::Body::Compact { revision: 2 };
+        let outcome = member.node.propose(&Requester::Member, compaction).await;
+        outcome.unwrap().result.unwrap();
+        member.node.purged().await;
+        let (_, trailers) = overtaken(&member, &all(), false).await;
+        assert_eq!(trailers["grpc-status"], "0");
+        member.stop().await;
+    });
 }
 
 /// LISTING-2
