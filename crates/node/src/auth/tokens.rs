@@ -9,8 +9,11 @@ use std::time::{Duration, Instant};
 
 use quorate_store::auth::Login;
 
-/// Maximum number of tokens; a further one replaces the least recently used one.
-const MAX_TOKENS: usize = 100_000;
+/// Maximum number of tokens.
+const MAX_TOKENS: usize = if cfg!(test) { 1_000 } else { 100_000 };
+/// Number of least recently used tokens that a further one replaces. Finding them takes a
+/// millisecond on the thread that applies the log, so this must not happen at every login.
+const EVICTED_TOKENS: usize = MAX_TOKENS / 100;
 /// How often expired tokens are removed.
 const TIDY_EVERY: Duration = Duration::from_secs(1);
 
@@ -51,10 +54,12 @@ impl SimpleTokens {
             known.tokens.retain(|_, token| now - token.used < self.ttl);
         }
         if known.tokens.len() >= MAX_TOKENS {
-            let oldest = known.tokens.iter().min_by_key(|(_, token)| token.used);
-            if let Some(oldest) = oldest.map(|(text, _)| text.clone()) {
-                known.tokens.remove(&oldest);
-            }
+            let mut times = Vec::from_iter(known.tokens.values().map(|token| token.used));
+            let (_, last_evicted, _) = times.select_nth_unstable(EVICTED_TOKENS - 1);
+            let oldest = known
+                .tokens
+                .extract_if(|_, token| token.used <= *last_evicted);
+            oldest.take(EVICTED_TOKENS).for_each(drop);
         }
         let token = Token {
             user: login.user.clone(),
@@ -105,5 +110,22 @@ mod tests {
         let over = SimpleTokens::new(Duration::ZERO);
         over.add(&login(one.clone()));
         assert_eq!(over.user(&one), None);
+    }
+
+    #[test]
+    fn least_recently_used_tokens_are_evicted_in_batches() {
+        let tokens = SimpleTokens::new(Duration::MAX);
+        tokens.add(&login("in use".into()));
+        let mut evictions = 0;
+        for number in 0..20 * MAX_TOKENS {
+            let count = || tokens.known.lock().unwrap().tokens.len();
+            let before = count();
+            tokens.add(&login(number.to_string().into()));
+            evictions += usize::from(count() <= before);
+            assert!(count() <= MAX_TOKENS);
+            assert!(tokens.user("in use").is_some());
+        }
+        assert_eq!(tokens.user("0"), None);
+        assert!(evictions <= 20 * MAX_TOKENS / EVICTED_TOKENS);
     }
 }
