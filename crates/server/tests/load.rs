@@ -51,6 +51,7 @@ fn with_member(test: impl FnOnce(u16, &dyn Fn() -> i64)) {
     });
     let node = started.recv().expect("it starts");
     test(client, &|| node.machine().store().revision().to_wire());
+    assert_eq!(node.metrics().network.panics.get(), 0, "a handler panicked");
     drop(node);
     stop.send(()).expect("it runs");
     serving.join().expect("no panic").expect("it stops cleanly");

@@ -143,6 +143,8 @@ impl Member {
     }
 
     pub(crate) async fn stop(self) {
+        let panics = self.node.metrics().network.panics.get();
+        assert_eq!(panics, 0, "a handler panicked");
         self.stop.send(()).expect("it runs");
         let ended = self.serving.await.expect("no panic");
         ended.expect("it stops cleanly");
