@@ -62,9 +62,10 @@ pub(super) fn stream(
             // The client may have received a part of the keys.
             Err(status) => Outcome::Unknown(status.message()),
         });
+        // First, so that the client can start another snapshot at once.
+        drop(permit);
         // This fails only if the client has disconnected.
         let _ = end.send(result);
-        drop(permit);
     });
     let mut sent_bytes = 0;
     let responses = stream::poll_fn(move |context| blobs.poll_recv(context)).map(move |blob| {

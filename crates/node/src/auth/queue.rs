@@ -172,4 +172,16 @@ mod tests {
         assert_eq!(queue.result(&attempt.fingerprint), Some(true));
         assert_eq!(queue.running(), 0);
     }
+
+    #[test]
+    fn the_cache_of_results_is_limited() {
+        let mut queue = Queue::default();
+        for number in 0..3 * MAX_RESULTS as u64 {
+            let mut fingerprint = [0; 32];
+            fingerprint[..8].copy_from_slice(&number.to_be_bytes());
+            queue.finish(fingerprint, false);
+            assert_eq!(queue.result(&fingerprint), Some(false));
+            assert!(queue.results.len() <= MAX_RESULTS);
+        }
+    }
 }

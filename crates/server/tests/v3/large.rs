@@ -15,8 +15,11 @@ use quorate_proto::etcdserverpb::{
     DeleteRangeRequest, HashKvRequest, PutRequest, RangeRequest, RequestOp, SnapshotRequest,
     TxnRequest, WatchCreateRequest, WatchRequest, WatchResponse, request_op,
 };
+use quorate_proto::inspect::inspect_client::InspectClient;
+use quorate_proto::inspect::{NamesRequest, UsageRequest, WritesRequest};
 use quorate_store::Requester;
 use tonic::Streaming;
+use tonic::transport::Channel;
 
 use crate::member::{Member, block_on};
 
@@ -64,6 +67,37 @@ async fn count_in_v2(member: &Member, query: &str, separator: u8, max: usize) ->
     count
 }
 
+/// Checks the lists and sums of `keys` keys that were written 10,000 at a time.
+async fn check_inspect(inspect: &mut InspectClient<Channel>, keys: usize) {
+    let (prefix, limit) = (Bytes::from("/k/"), i64::MAX);
+    let request = NamesRequest {
+        prefix: prefix.clone(),
+        limit,
+        ..NamesRequest::default()
+    };
+    let page = inspect.names(request).await.expect("names").into_inner();
+    assert!(page.names.into_iter().eq((0..10_000).map(key)));
+    assert!(key(9_999) < page.next && page.next <= key(10_000));
+
+    let request = UsageRequest {
+        prefix: prefix.clone(),
+        ..UsageRequest::default()
+    };
+    let usage = inspect.usage(request).await.expect("usage").into_inner();
+    assert_eq!((usage.groups.len(), usage.more), (100, true));
+    assert_eq!(usage.total.map(|total| total.keys), Some(keys as i64));
+
+    for (since_revision, count) in [(0, 10_000), (1, 100_000)] {
+        let request = WritesRequest {
+            prefix: prefix.clone(),
+            since_revision,
+            ..WritesRequest::default()
+        };
+        let writes = inspect.writes(request).await.expect("writes").into_inner();
+        assert_eq!(writes.total.map(|total| total.count), Some(count));
+    }
+}
+
 #[test]
 fn every_read_returns_all_of_410_000_keys() {
     const KEYS: usize = 410_000;
@@ -101,6 +135,8 @@ fn every_read_returns_all_of_410_000_keys() {
         assert_eq!(objects, KEYS + 2);
         let query = "/v2/keys/k?wait=true&recursive=true&stream=true&waitIndex=2";
         assert_eq!(count_in_v2(&member, query, b'\n', KEYS).await, KEYS);
+
+        check_inspect(&mut InspectClient::new(channel.clone()), KEYS).await;
 
         let mut maintenance = MaintenanceClient::new(channel);
         let mut hash = async |revision| {

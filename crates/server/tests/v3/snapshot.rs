@@ -288,3 +288,32 @@ fn a_client_that_goes_away_holds_nothing() {
         member.stop().await;
     });
 }
+
+#[test]
+fn snapshots_beyond_the_limit_are_refused_until_others_end() {
+    block_on(async {
+        let member = Member::start().await;
+        // More than a snapshot buffers, so it lasts until it is read.
+        let put = PutRequest {
+            key: "key".into(),
+            value: vec![0; 1_000_000].into(),
+            ..PutRequest::default()
+        };
+        let mut kv = KvClient::new(member.channel().await);
+        kv.put(put).await.unwrap();
+        let api = quorate_api::v3::Api::new(member.node.clone(), std::time::Duration::MAX);
+        let mut client = MaintenanceClient::new(api);
+        let mut streams = Vec::new();
+        for _ in 0..1_600 {
+            match client.snapshot(SnapshotRequest {}).await {
+                Ok(stream) => streams.push(stream.into_inner()),
+                Err(status) => assert_eq!(status.code(), tonic::Code::ResourceExhausted),
+            }
+        }
+        assert_eq!(streams.len(), 16);
+        while streams[0].message().await.unwrap().is_some() {}
+        // The end of a snapshot is reported after it has made room for the next one.
+        drop((client.snapshot(SnapshotRequest {}).await.unwrap(), streams));
+        member.stop().await;
+    });
+}
