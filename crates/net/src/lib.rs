@@ -36,6 +36,6 @@ pub use port::{CallResponse, Handler, Parsed, Port};
 pub use recent::RecentErrors;
 pub use redact::{redact, redact_arguments};
 pub use threads::{ClientThreads, runtime};
-pub use turns::long_read_turn;
+pub use turns::{has_response_room, long_read_turn, response_room, thread_turn};
 pub use unread::{MAX_UNREAD_BYTES, Unread};
 pub use url::{ListenUrl, Scheme, Url, UrlError};

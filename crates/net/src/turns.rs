@@ -47,10 +47,17 @@ pub(crate) fn is_paused() -> bool {
 struct Turns;
 
 /// Waits until this thread can begin another long read, which must not wait for anything itself.
-///
-/// Between two of them, the thread looks for new input and runs all tasks that are ready.
 /// Also waits while the client leaves too much of this connection's responses unread (CALLS-2).
 pub async fn long_read_turn() {
+    thread_turn().await;
+    // Checked after the turn, because the reads before this one may have filled the connection.
+    response_room().await;
+}
+
+/// The first part of [`long_read_turn`]: waits for the other long reads of this thread.
+///
+/// Between two of them, the thread looks for new input and runs all tasks that are ready.
+pub async fn thread_turn() {
     let turn = WAITING.with_borrow_mut(|waiting| {
         let Some(waiting) = waiting else {
             *waiting = Some(VecDeque::new());
@@ -65,7 +72,15 @@ pub async fn long_read_turn() {
         Some(turn) => drop(turn.await),
         None => drop(tokio::spawn(Turns.run())),
     }
-    // Checked after the turn, because the reads before this one may have filled the connection.
+}
+
+/// Whether [`response_room`] would return at once.
+pub fn has_response_room() -> bool {
+    GATE.get() == Gate::Open
+}
+
+/// The second part of [`long_read_turn`]: waits until the connection has room for a long response.
+pub async fn response_room() {
     let gate = poll_fn(|_| match GATE.get() {
         Gate::Open => Poll::Ready(()),
         Gate::Closed | Gate::Reached => {

@@ -16,7 +16,7 @@ use tonic::Status;
 use super::listing::{Listing, Pinned};
 use super::unary::{UnaryResponse, decode, framed};
 use super::{Api, encode, limits, rows, status};
-use quorate_net::long_read_turn;
+use quorate_net::{has_response_room, long_read_turn, response_room, thread_turn};
 use quorate_node::auth::Caller;
 use quorate_node::{MAX_RESPONSE_BYTES, MAX_TXN_KEYS, Unavailable};
 
@@ -170,7 +170,19 @@ impl Api {
         asked: Range,
         header: ResponseHeader,
     ) -> Result<UnaryResponse, Status> {
-        long_read_turn().await;
+        thread_turn().await;
+        if !has_response_room() {
+            // A short response needs no room, even if it has many keys (CALLS-2).
+            let bounds = Bounds {
+                keys: self.whole.keys,
+                ..self.whole.short()
+            };
+            let short = self.range_within(&requester, &asked, header, bounds);
+            if let Some(message) = short.await? {
+                return Ok(UnaryResponse::Whole(message));
+            }
+        }
+        response_room().await;
         let whole = self.range_within(&requester, &asked, header, self.whole);
         if let Some(message) = whole.await? {
             return Ok(UnaryResponse::Whole(message));

@@ -187,22 +187,24 @@ fn check_unread(method: &str, calls: usize, (keys, value_bytes): (usize, usize))
             tokio::task::yield_now().await;
         }
 
-        let put = PutRequest {
-            key: "short".into(),
-            value: "the value".into(),
-            ..PutRequest::default()
-        };
-        let get = RangeRequest {
-            key: put.key.clone(),
-            ..RangeRequest::default()
-        };
         // Each takes a turn of the member, in which the long reads could continue.
-        for _ in 0..100 {
+        for number in 0..100 {
+            let put = PutRequest {
+                key: format!("s{number}").into(),
+                ..PutRequest::default()
+            };
             receive(send(&mut sender, "Put", &put)).await;
         }
-        let response = receive(send(&mut sender, "Range", &get)).await;
-        let response = RangeResponse::decode(&response[5..]).expect("a response");
-        assert_eq!(response.kvs[0].value, put.value);
+        for (range_end, count) in [("", 1), ("t", 100)] {
+            let get = RangeRequest {
+                key: "s0".into(),
+                range_end: range_end.into(),
+                ..RangeRequest::default()
+            };
+            let response = receive(send(&mut sender, "Range", &get)).await;
+            let response = RangeResponse::decode(&response[5..]).expect("a response");
+            assert_eq!(response.kvs.len(), count);
+        }
         let bytes = buffered(&member).await;
         // The limit, the piece that crosses it, and one of the oldest call.
         let max_bytes = (3 << 20) + 2 * (value_bytes + 1_000);
