@@ -10,7 +10,7 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use quorate_metrics::Counter;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -128,11 +128,19 @@ impl OpenConnections {
         self.state().open.values().cloned().collect()
     }
 
-    /// Closes a connection at once: its requests are cancelled. Returns false if there is none with this id.
-    pub fn close(&self, id: u64) -> bool {
+    /// Cancels the requests of a connection, and waits until it is closed. Returns false if there
+    /// is none with this id.
+    pub async fn close(&self, id: u64) -> bool {
         let connection = self.state().open.get(&id).cloned();
-        let task = connection.as_ref().and_then(|open| open.task.get());
-        task.inspect(|task| task.abort()).is_some()
+        let Some(task) = connection.as_ref().and_then(|open| open.task.get()) else {
+            return false;
+        };
+        task.abort();
+        // It may run on another thread, and an `AbortHandle` cannot be awaited.
+        while !task.is_finished() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        true
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -70,7 +70,7 @@ impl Api {
             "Backups" => framed(&self.backups(decode(message)?).await?),
             "Clients" => framed(&self.clients(&decode(message)?)),
             "Watches" => framed(&self.watches(&decode(message)?)),
-            _ => framed(&self.close_client(&decode(message)?)?),
+            _ => framed(&self.close_client(decode(message)?).await?),
         })
     }
 
@@ -90,13 +90,16 @@ impl Api {
         }
     }
 
-    fn close_client(&self, request: &CloseClientRequest) -> Result<CloseClientResponse, Status> {
+    async fn close_client(
+        &self,
+        request: CloseClientRequest,
+    ) -> Result<CloseClientResponse, Status> {
         let id = request.id;
         if CONNECTION.try_with(|own| own.id == id).unwrap_or(false) {
             let why = format!("client {id} is the connection of this request: disconnect instead");
             return Err(Status::invalid_argument(why));
         }
-        if !self.node.metrics().network.connections.close(id) {
+        if !self.node.metrics().network.connections.close(id).await {
             let why = format!("this member has no client {id}: list its clients again");
             return Err(Status::not_found(why));
         }

@@ -142,13 +142,8 @@ fn clients_and_their_watches_are_listed_and_can_be_closed() {
 
         let mut close = async |id| inspect.close_client(CloseClientRequest { id }).await;
         close(client.id).await.expect("it is open");
+        let gone = close(client.id).await.expect_err("it is closed");
         assert!(events.next().await.expect("an error").is_err());
-        // It is listed until its task has ended.
-        let gone = loop {
-            if let Err(gone) = close(client.id).await {
-                break gone;
-            }
-        };
         assert_eq!(gone.code(), Code::NotFound);
         let own = inspect.clients(ClientsRequest::default()).await;
         let own = own.expect("the clients").into_inner();

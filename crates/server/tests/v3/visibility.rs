@@ -96,3 +96,17 @@ fn nospace_alarm_is_raised_before_the_write_is_refused() {
         member.stop().await;
     });
 }
+
+#[test]
+fn a_client_is_closed_before_the_response() {
+    block_on(async {
+        // On a single thread, the connection's task runs only if this one waits for it.
+        let member = Member::start_with(|config| config.client_threads = 0).await;
+        let mut client = KvClient::new(member.channel().await);
+        client.put(PutRequest::default()).await.unwrap_err();
+        let connections = &member.node.metrics().network.connections;
+        assert!(connections.close(connections.all()[0].id).await);
+        assert_eq!(connections.count(), 0);
+        member.stop().await;
+    });
+}
