@@ -16,7 +16,7 @@ use hyper::body::{Body as HttpBody, Frame};
 use crate::Counters;
 
 /// Maximum time between two pieces of a body.
-const PAUSE_TIMEOUT: Duration = Duration::from_secs(20);
+pub const PAUSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum total size of all incomplete bodies, in bytes.
 pub const MAX_ARRIVING_BYTES: u64 = 256 << 20;
 /// A body of up to this many bytes is never refused: it needs less memory than its stream does, and

@@ -93,8 +93,13 @@ impl Requests {
                     Next::End => return Ok(None),
                     Next::More => {}
                 }
-                let frame = requests.body.frame().await;
-                let frame = frame.map(|frame| frame.map_err(BodyError::new));
+                // Between messages, the client may pause for ever.
+                let frame = if requests.reader.len() == 0 {
+                    let frame = requests.body.frame().await;
+                    frame.map(|frame| frame.map_err(BodyError::new))
+                } else {
+                    next_frame(&mut requests.body).await
+                };
                 requests.push(frame).await?;
             }
         })

@@ -16,11 +16,12 @@ use futures_util::{Stream, StreamExt, stream};
 use http_body_util::StreamBody;
 use hyper::body::{Body as HttpBody, Frame};
 use prost::Message;
+use tokio::time::{Sleep, sleep};
 use tonic::{Code, Status};
 
 use super::status;
 use super::unary::{self, PREFIX_BYTES};
-use quorate_net::body::{ArrivingBytes, BodyError, MAX_ANONYMOUS_BYTES};
+use quorate_net::body::{ArrivingBytes, BodyError, MAX_ANONYMOUS_BYTES, PAUSE_TIMEOUT};
 use quorate_node::metrics::{Call, MethodId, Metrics};
 
 /// The framed responses of a call.
@@ -73,6 +74,8 @@ pub(super) struct Messages<Q> {
     /// Maximum message size, in bytes.
     limit: usize,
     arriving: ArrivingBytes,
+    /// Runs while the client pauses within a message. Between messages, it may pause for ever.
+    pause: Option<Pin<Box<Sleep>>>,
     admit_long: AdmitLong,
     metrics: Arc<Metrics>,
     method: MethodId,
@@ -91,6 +94,7 @@ impl<Q: Message + Default> Messages<Q> {
             received: BytesMut::new(),
             limit,
             arriving: ArrivingBytes::new(&call.metrics.network),
+            pause: None,
             admit_long,
             metrics: call.metrics.clone(),
             method: call.method,
@@ -110,7 +114,11 @@ impl<Q: Message + Default> Messages<Q> {
             if let Some(message) = self.take().transpose() {
                 return Poll::Ready(Some(message));
             }
-            match ready!(Pin::new(&mut self.body).poll_frame(context)) {
+            let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
+                return self.poll_pause(context).map(|status| Some(Err(status)));
+            };
+            self.pause = None;
+            match frame {
                 Some(Ok(frame)) => {
                     let data = frame.into_data().unwrap_or_default();
                     let bytes = self.received.len() + data.len();
@@ -133,6 +141,20 @@ impl<Q: Message + Default> Messages<Q> {
                 }
             }
         }
+    }
+
+    /// Ready with the call's status if the rest of a message is overdue.
+    fn poll_pause(&mut self, context: &mut Context<'_>) -> Poll<Status> {
+        if self.received.is_empty() {
+            return Poll::Pending;
+        }
+        let pause = self
+            .pause
+            .get_or_insert_with(|| Box::pin(sleep(PAUSE_TIMEOUT)));
+        ready!(pause.as_mut().poll(context));
+        self.received = BytesMut::new();
+        self.arriving.shrink(0);
+        Poll::Ready(status::broken(&BodyError::TimedOut))
     }
 
     /// Takes a message if it was received completely.
@@ -176,16 +198,19 @@ mod tests {
         WatchRequest { request_union }
     }
 
+    fn messages(body: Body) -> Messages<WatchRequest> {
+        let method = MethodId::find("/etcdserverpb.Watch/Watch").expect("a method");
+        let call = Call::begin(Arc::default(), method, None);
+        Messages::new(body, 100, &call, Box::new(|| Ok(())))
+    }
+
     /// Reads all messages up to the first error.
     fn read(pieces: &[&[u8]]) -> (Vec<WatchRequest>, Option<Status>) {
         let pieces: Vec<Result<Bytes, std::io::Error>> = pieces
             .iter()
             .map(|piece| Ok(Bytes::copy_from_slice(piece)))
             .collect();
-        let body = Body::from_stream(tokio_stream::iter(pieces));
-        let method = MethodId::find("/etcdserverpb.Watch/Watch").expect("a method");
-        let call = Call::begin(Arc::default(), method, None);
-        let mut messages = Messages::<WatchRequest>::new(body, 100, &call, Box::new(|| Ok(())));
+        let mut messages = messages(Body::from_stream(stream::iter(pieces)));
         let mut context = Context::from_waker(std::task::Waker::noop());
         let mut all = Vec::new();
         loop {
@@ -193,9 +218,23 @@ mod tests {
                 Poll::Ready(Some(Ok(message))) => all.push(message),
                 Poll::Ready(Some(Err(status))) => return (all, Some(status)),
                 Poll::Ready(None) => return (all, None),
-                // `iter` sometimes yields.
-                Poll::Pending => {}
+                Poll::Pending => unreachable!("all pieces have arrived"),
             }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_ends_the_call_only_within_a_message() {
+        let message = unary::framed(&request(1));
+        for (bytes, is_ended) in [(0, false), (1, true), (message.len() - 1, true)] {
+            let pieces = [message.clone(), message.slice(..bytes)].map(Ok::<_, Infallible>);
+            let body = Body::from_stream(stream::iter(pieces).chain(stream::pending()));
+            let mut messages = messages(body);
+            let mut messages = stream::poll_fn(|context| messages.poll_next(context));
+            assert_eq!(messages.next().await.unwrap().unwrap(), request(1));
+            let next = tokio::time::timeout(100 * PAUSE_TIMEOUT, messages.next()).await;
+            let code = next.ok().map(|next| next.unwrap().unwrap_err().code());
+            assert_eq!(code, is_ended.then_some(Code::Cancelled));
         }
     }
 
