@@ -2,11 +2,8 @@
 //! command, so a command whose response would be too large must not be logged.
 
 use crate::command::{Body, DeleteRange, Op, Range, Txn};
-use crate::work::Puts;
+use crate::work::{Puts, ROW_BYTES};
 use crate::{KeyRange, Revision, Store};
-
-/// Approximate overhead of each key in a response, in bytes.
-pub(crate) const ROW_BYTES: u64 = 64;
 
 impl Store {
     /// Approximate size of the response to a command in the current state, in bytes. Counting stops above `max`.

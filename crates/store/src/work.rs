@@ -4,10 +4,11 @@
 
 use alloc::vec::Vec;
 
-use crate::answer::ROW_BYTES;
 use crate::command::{Op, Operand, SortTarget, Txn};
 use crate::{KeyEnd, KeyRange, Store};
 
+/// Approximate overhead of each key in a response, in bytes.
+pub(crate) const ROW_BYTES: u64 = 64;
 /// A txn with up to this many scans is always accepted, so that ordinary ones are not measured.
 const UNMEASURED_SCANS: usize = 4;
 /// Reading this many bytes of a value counts as examining one key.
