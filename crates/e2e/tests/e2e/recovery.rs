@@ -192,7 +192,7 @@ fn restored_cluster_id_depends_on_state_members_and_bump() {
     source.ctl(&["compact", "3"]).success();
     let compacted = save(&source, "compacted");
     let [member, partner] = Member::group();
-    let [stranger] = Member::group();
+    let [unlisted] = Member::group();
     let id = restore(&member, &file);
     assert_eq!(restore(&partner, &file), id);
     assert_eq!(rebuild(&partner, &["util", "import", text(&file)]), id);
@@ -203,7 +203,7 @@ fn restored_cluster_id_depends_on_state_members_and_bump() {
     let ids = [
         id,
         restore(&member, &compacted),
-        restore(&stranger, &file),
+        restore(&unlisted, &file),
         bumped("--bump-revision=0"),
         bumped("--bump-revision=10"),
         bumped("--bump-revision=11"),
