@@ -138,9 +138,11 @@ async fn cancel(
         );
     }
     note("the new cluster accepts writes, and etcd refuses them");
-    "etcd is not up to date. If you cannot remove the cause, restore it from a snapshot of the new \
-     cluster"
-        .to_owned()
+    let repeat = if command.cut_over { cut_over } else { back };
+    format!(
+        "etcd is not up to date. To try again, run {repeat}. If you cannot remove the cause, \
+         restore it from a snapshot of the new cluster"
+    )
 }
 
 async fn advance(source: &Source, target: &Target, command: &Migrate) -> Result<(), Stop> {
