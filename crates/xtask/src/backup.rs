@@ -265,6 +265,6 @@ impl Test<'_> {
         std::fs::remove_dir_all(&data)?;
         std::fs::rename(old, data)?;
         self.members[0].restart()?;
-        self.await_output("backup verify", "lost writes")
+        self.await_output("backup verify", "a loss of writes")
     }
 }
