@@ -197,12 +197,12 @@ impl Gateway {
             return refused(&Status::unimplemented("Method Not Allowed"));
         }
         let is_change = options.source == Source::ConsoleChange;
-        let answer = match (method.is_server_streaming(), is_change) {
+        let response = match (method.is_server_streaming(), is_change) {
             (true, false) => self.stream(method, request, options).await,
             (true, true) => Err(Status::unimplemented("streams cannot be logged")),
             (false, _) => self.unary(method, request, options).await,
         };
-        answer.unwrap_or_else(|status| refused(&status))
+        response.unwrap_or_else(|status| refused(&status))
     }
 
     async fn unary(

@@ -93,7 +93,7 @@ impl Role {
 }
 
 fn range(keys: &Keys) -> Result<(Bytes, Bytes), Failure> {
-    // The server refuses an empty key, so it stands for the lowest one.
+    // The server refuses an empty key, so use the lowest valid one.
     if keys.keys[0].is_empty() && !keys.prefix && !keys.from_key {
         return Ok((Bytes::from_static(b"\0"), Bytes::new()));
     }

@@ -230,8 +230,8 @@ impl Apply<'_> {
     fn due(&self, write: &Write) -> Option<Due> {
         let ttl_ms = write.ttl_s?.checked_mul(1000)?;
         // As in etcd, a node never expires if the time does not fit 63 bits of nanoseconds.
-        let shown_ms = self.command.wall.0.checked_add(ttl_ms)?;
-        i64::try_from(shown_ms.checked_mul(1_000_000)?).ok()?;
+        let expiration_ms = self.command.wall.0.checked_add(ttl_ms)?;
+        i64::try_from(expiration_ms.checked_mul(1_000_000)?).ok()?;
         Some(Due {
             at: self.command.time.0 + ttl_ms,
             shown: self.command.wall.0 + ttl_ms,
