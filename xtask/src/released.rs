@@ -11,7 +11,7 @@ use crate::{tools, workspace};
 
 /// Returns the version and the commit of the newest release.
 pub(crate) fn newest() -> (&'static str, &'static str) {
-    let mut lines = include_str!("../../../testdata/releases.txt").lines();
+    let mut lines = include_str!("../../testdata/releases.txt").lines();
     let last = lines.next_back().and_then(|line| line.split_once(' '));
     last.expect("the last line is a version and a commit")
 }

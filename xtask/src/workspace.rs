@@ -8,8 +8,8 @@ use anyhow::{Context, Result};
 pub(crate) fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .ancestors()
-        .nth(2)
-        .expect("the manifest lies in crates/xtask")
+        .nth(1)
+        .expect("the manifest lies in xtask")
 }
 
 pub(crate) fn target() -> PathBuf {

@@ -131,7 +131,7 @@ fn main() -> ExitCode {
     println!(
         "\nto see how:\n  cargo run -p quorate-sim --release -- --seed {seed}{option} --steps"
     );
-    println!("then add it to crates/sim/seeds.txt");
+    println!("then add it to testing/sim/seeds.txt");
     ExitCode::FAILURE
 }
 

@@ -1,4 +1,4 @@
-//! Starts real members and programs for the tests in `crates/e2e`.
+//! Starts real members and programs for the tests in `testing/e2e`.
 //!
 //! Everything blocks, and panics if a step that a test relies on fails. Dropping a [`Member`] or a
 //! [`Process`] kills it, and fails the test if its log has a panic.

@@ -19,7 +19,7 @@ const GLIBC: &str = "2.28";
 const PROGRAMS: [(&str, &str); 3] = [
     ("quorate", "crates/server"),
     ("quorate-ctl", "crates/ctl"),
-    ("quorate-fleet", "crates/fleet"),
+    ("quorate-fleet", "apps/fleet"),
 ];
 
 /// Build a tarball, a .deb, an .rpm and a container image, with checksums and a list of their components.

@@ -69,7 +69,7 @@ pub(crate) fn clippy() -> Result<String> {
 
 /// Runs the workspace's tests, documentation examples included.
 pub(crate) fn unit() -> Result<String> {
-    // These modules of `crates/e2e` are named after the program that they need.
+    // These modules of `testing/e2e` are named after the program that they need.
     let mut filters = vec!["--"];
     for (module, package) in [("etcd::", "etcd-server"), ("chromium::", "chromium")] {
         if let Err(error) = tools::ensure_debian(module.trim_end_matches(':'), package) {

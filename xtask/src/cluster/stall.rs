@@ -19,7 +19,7 @@ const SETTLED: u32 = 11;
 
 pub(super) fn library() -> Result<PathBuf> {
     let library = workspace::scratch()?.join("stall.so");
-    let source = workspace::root().join("crates/xtask/src/cluster/stall.c");
+    let source = workspace::root().join("xtask/src/cluster/stall.c");
     let mut cc = Command::new("cc");
     cc.args(["-shared", "-fPIC", "-O1", "-o"]);
     tools::run(cc.arg(&library).arg(source))?;
