@@ -7,6 +7,7 @@ mod http;
 mod member;
 mod port;
 mod process;
+pub mod recording;
 
 use std::time::{Duration, Instant};
 

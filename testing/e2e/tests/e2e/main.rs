@@ -4,6 +4,7 @@
 
 mod backup;
 mod chromium;
+mod conformance;
 mod ctl;
 mod doctor;
 mod etcd;
