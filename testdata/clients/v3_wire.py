@@ -1,4 +1,4 @@
-"""What v3_replay.py and v3_diff.py share: stubs made from our own .proto files, a server, a call.
+"""Helpers of v3_diff.py: stubs made from our own .proto files, a server, a call.
 
 Needs grpcio and grpcio-tools; REQUIREMENTS.txt beside this file pins them.
 """
