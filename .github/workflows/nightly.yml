@@ -1,0 +1,38 @@
+# The tests that are too long for every change.
+name: nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+env:
+  CARGO_INCREMENTAL: "0"
+
+jobs:
+  test:
+    strategy:
+      fail-fast: false
+      matrix:
+        task:
+          - interop
+          - soak sim --minutes 60
+          - soak fuzz --minutes 30
+          - soak cluster --minutes 30
+          - soak kill
+          - advisories
+    runs-on: ubuntu-24.04
+    timeout-minutes: 150
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v5
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: cargo xtask setup ${{ matrix.task != 'interop' && 'ip' || '' }}
+      - run: cargo xtask ${{ matrix.task }}
