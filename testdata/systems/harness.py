@@ -1,4 +1,4 @@
-"""Processes, and a cluster of three that is Quorate or etcd. Ports are fixed: xtask provides a network namespace."""
+"""Processes, and a cluster of three that is Quorate or etcd. Ports are fixed: the test provides a network namespace."""
 
 import contextlib
 import json

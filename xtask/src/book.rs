@@ -1,34 +1,18 @@
 //! `cargo xtask book`: the documentation as a book for browsers.
 
 use std::path::PathBuf;
-use std::process::{Command, ExitCode};
+use std::process::Command;
 
 use anyhow::{Result, ensure};
-
-use crate::{tools, workspace};
-
-/// Build the documentation as a book for browsers, in target/book.
-#[derive(clap::Args)]
-pub(crate) struct Book {}
-
-impl Book {
-    pub(crate) fn run(self) -> Result<ExitCode> {
-        println!("{}", build()?.display());
-        Ok(ExitCode::SUCCESS)
-    }
-}
-
-pub(crate) fn suite() -> Result<String> {
-    build()?;
-    Ok(String::new())
-}
+use quorate_tools::needs::BOOK;
+use quorate_tools::{self as tools, workspace};
 
 /// Builds the book, and returns its first page.
 ///
 /// # Errors
 /// If there is a warning, or a broken link.
-fn build() -> Result<PathBuf> {
-    let bin = tools::ensure_conda("book", &["mdbook=0.5.2", "lychee=0.23.0"])?;
+pub(crate) fn build() -> Result<PathBuf> {
+    let bin = BOOK.install()?;
     let mut build = Command::new(bin.join("mdbook"));
     let built = build
         .arg("build")

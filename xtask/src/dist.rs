@@ -4,12 +4,14 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
-use crate::tools::{self, cargo};
-use crate::{pgo, workspace};
+use quorate_tools::needs::{CARGO_CYCLONEDX, PACKERS, ZIG};
+use quorate_tools::{self as tools, cargo, git, search_path, workspace};
+
+use crate::pgo;
 
 /// The version of the workspace.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -22,7 +24,6 @@ const PROGRAMS: [(&str, &str); 3] = [
     ("quorate-fleet", "apps/fleet"),
 ];
 
-/// Build a tarball, a .deb, an .rpm and a container image, with checksums and a list of their components.
 #[derive(clap::Args, Default)]
 pub(crate) struct Dist {
     /// Pack the programs in this directory instead of building them. They may need a newer glibc.
@@ -31,20 +32,21 @@ pub(crate) struct Dist {
 }
 
 impl Dist {
-    pub(crate) fn run(self) -> Result<ExitCode> {
+    pub(crate) fn run(self) -> Result<()> {
+        PACKERS.install()?;
         let programs = self.programs.map_or_else(build, Ok)?;
         let dir = directory();
         if dir.exists() {
             fs::remove_dir_all(&dir)?;
         }
         fs::create_dir_all(&dir)?;
-        tools::run(&mut packer(&programs, VERSION, &dir)?)?;
+        let mut pack = Command::new(workspace::root().join("packaging/pack.sh"));
+        tools::run(pack.arg(programs).arg(VERSION).arg(&dir))?;
         list_components(&dir)?;
         println!("{}:", dir.display());
         let mut sums = Command::new("sh");
         sums.args(["-c", "sha256sum * > SHA256SUMS && ls -sh"]);
-        tools::run(sums.current_dir(dir))?;
-        Ok(ExitCode::SUCCESS)
+        tools::run(sums.current_dir(dir))
     }
 }
 
@@ -53,56 +55,43 @@ pub(crate) fn directory() -> PathBuf {
     workspace::target().join("packages")
 }
 
-/// The command that packs the programs in a directory. `dir` gets the packages.
-pub(crate) fn packer(programs: &Path, version: &str, dir: &Path) -> Result<Command> {
-    tools::ensure_debian("rpmbuild", "rpm")?;
-    tools::ensure_debian("mmdebstrap", "mmdebstrap")?;
-    tools::ensure_debian("podman", "podman")?;
-    tools::ensure_debian("jq", "jq")?;
-    let mut pack = Command::new(workspace::root().join("packaging/pack.sh"));
-    pack.arg(programs).arg(version).arg(dir);
-    Ok(pack)
+/// Returns the directory that gets the programs of the packages.
+pub(crate) fn programs() -> Result<PathBuf> {
+    Ok(workspace::target().join(tools::host()?).join("dist"))
 }
 
 /// Builds the programs with zig's linker, which can link with an old glibc. Returns their directory.
 fn build() -> Result<PathBuf> {
-    let server = build_server()?;
-    let [_server, clients @ ..] = PROGRAMS.map(|(package, _)| format!("--package={package}"));
+    let [server, clients @ ..] = PROGRAMS.map(|(package, _)| format!("--package={package}"));
+    pgo::build(zigbuild()?.arg(server), &programs()?.join("quorate"))?;
     tools::run(zigbuild()?.args(clients))?;
-    Ok(server.with_file_name(""))
-}
-
-/// Builds the server as it is packaged, and returns its path. This takes half an hour on 2 cores.
-pub(crate) fn build_server() -> Result<PathBuf> {
-    let server = workspace::target()
-        .join(tools::host()?)
-        .join("dist/quorate");
-    pgo::build(zigbuild()?.arg("--package=quorate"), &server)?;
-    Ok(server)
+    programs()
 }
 
 fn zigbuild() -> Result<Command> {
-    let python = tools::venv_of("packaging", &workspace::root().join("packaging"))?;
     let mut build = cargo(&["zigbuild", "--profile", "dist", "--target"]);
     build.arg(format!("{}.{GLIBC}", tools::host()?));
-    let mut commit = Command::new("git");
-    commit.args(["rev-parse", "--short", "HEAD"]);
-    let commit = tools::output(commit.current_dir(workspace::root()))?;
+    let commit = tools::output(&mut git(&["rev-parse", "--short", "HEAD"]))?;
     build.env("QUORATE_GIT_SHA", commit.trim());
-    tools::with_path(
-        &mut build,
-        python.parent().context("Python has a directory")?,
-    )?;
+    build.env("PATH", search_path(&[&ZIG.install()?]));
     Ok(build)
 }
 
 /// Writes the crates in each program, with versions and licences, in CycloneDX's format.
 fn list_components(dir: &Path) -> Result<()> {
-    let bin = tools::ensure_crate("cargo-cyclonedx", "0.5.10")?;
+    let bin = CARGO_CYCLONEDX.install()?;
     // It writes into the source directories.
     let copy = workspace::empty_dir("components")?;
     let mut copied = Command::new("cp");
-    copied.args(["-r", "Cargo.toml", "Cargo.lock", "crates"]);
+    copied.args([
+        "-r",
+        "Cargo.toml",
+        "Cargo.lock",
+        "crates",
+        "apps",
+        "testing",
+        "xtask",
+    ]);
     tools::run(copied.arg(&copy).current_dir(workspace::root()))?;
     let mut list = cargo(&[
         "cyclonedx",
@@ -111,7 +100,7 @@ fn list_components(dir: &Path) -> Result<()> {
         "--spec-version=1.6",
     ]);
     list.arg("--no-build-deps").current_dir(&copy);
-    tools::run(tools::with_path(&mut list, &bin)?)?;
+    tools::run(list.env("PATH", search_path(&[&bin])))?;
     for (package, source) in PROGRAMS {
         let file = format!("{package}.cdx.json");
         fs::copy(copy.join(source).join(&file), dir.join(&file))?;

@@ -8,8 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::tools::{self, cargo};
-use crate::workspace;
+use quorate_tools::{self as tools, cargo, workspace};
 
 /// Coverage for libFuzzer, overflow checks, and `cfg(fuzzing)`.
 const FLAGS: &str = "--cfg fuzzing -Cpasses=sancov-module -Cdebug-assertions -Ccodegen-units=1 \
@@ -23,8 +22,8 @@ pub(crate) fn root() -> PathBuf {
     workspace::root().join("fuzz")
 }
 
-/// Runs clippy on the targets, which other suites do not compile.
-pub(crate) fn clippy() -> Result<()> {
+/// Runs clippy on the targets, which nothing else compiles.
+fn clippy() -> Result<()> {
     let check = ["clippy", "--target-dir"];
     tools::run(
         cargo(&check)
@@ -35,8 +34,13 @@ pub(crate) fn clippy() -> Result<()> {
     )
 }
 
-/// Runs every target for `seconds`, and stops at the first failure.
-pub(crate) fn run(seconds: u64) -> Result<()> {
+/// Runs the targets in turn, for `minutes` together, and stops at the first failure. With 0 minutes,
+/// it only checks that they compile without warnings.
+pub(crate) fn run(minutes: u64) -> Result<()> {
+    clippy()?;
+    if minutes == 0 {
+        return Ok(());
+    }
     let root = root();
     let target = workspace::target().join("fuzz");
     // Keeps the flags from build scripts.
@@ -49,7 +53,9 @@ pub(crate) fn run(seconds: u64) -> Result<()> {
             .arg(&target)
             .env("RUSTFLAGS", FLAGS),
     )?;
-    for source in workspace::files(&root.join("fuzz_targets"), "rs")? {
+    let sources = workspace::files(&root.join("fuzz_targets"), "rs")?;
+    let seconds = (minutes * 60).div_ceil(sources.len() as u64);
+    for source in sources {
         let name = source.file_stem().context("a file has a name")?;
         let program = target.join(&host).join("release").join(name);
         println!("fuzzing {} for {seconds} s", name.display());

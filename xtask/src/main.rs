@@ -1,104 +1,81 @@
-//! Runs tests, soaks and benchmarks of Quorate.
+//! `cargo xtask`: the tasks that plain cargo commands do not cover.
 //!
-//! Each suite of `cargo xtask test` is a child process of this binary (`xtask suite NAME`), so that it has its own log
-//! and time limit, and its servers stop with it.
-//!
-//! Not part of what users run. Tests that can run in `cargo nextest` do not belong here.
+//! It contains no tests. It installs what they need, builds optimised programs for them, and calls
+//! `cargo test`.
 
-mod applications;
-mod architecture;
-mod backup;
-mod bad_input;
-mod bench;
 mod book;
-mod bootstrap;
-mod bulk;
-mod certificates;
-mod clients;
-mod cluster;
-mod conformance;
-mod console;
-mod consumers;
-mod damage;
+mod ci;
 mod dist;
-mod etcd_client;
-mod etcdctl;
-mod events;
-mod examples;
-mod full_disk;
 mod fuzz;
-mod golden;
-mod grpc;
-mod guide;
-mod history;
-mod http;
-mod member;
-mod migrate;
-mod monitoring;
-mod normalise;
-mod packages;
 mod pgo;
-mod python;
 mod release;
-mod released;
-mod runner;
-mod rust_checks;
+mod setup;
 mod sim;
-mod snapshot;
 mod soak;
-mod suites;
-mod systems;
-mod tls;
-mod tools;
-mod workspace;
+mod tiers;
 
-use std::path::PathBuf;
-use std::process::ExitCode;
-
+use anyhow::Result;
 use clap::Parser;
+use quorate_tools::{cargo, run};
 
-/// Test, soak and measure Quorate.
+/// Check, measure and package Quorate.
 #[derive(Parser)]
 #[command(name = "cargo xtask")]
 enum Task {
-    Test(runner::Test),
-    Record(etcdctl::Record),
+    /// Run what .ci/run checks after `cargo test`, and install what that needs.
+    Ci(ci::Ci),
+    /// Run the long end-to-end tests. Those in `root::` need root.
+    E2e(tiers::Tests),
+    /// Check the dependencies against the current security advisories. Needs the internet.
+    Advisories,
+    /// Install the software that the interop tests need.
+    Setup(setup::Setup),
+    /// Run the tests with other software. Needs root, and `cargo xtask setup`.
+    Interop(tiers::Tests),
+    /// Run long versions of the tests, until the first failure.
     Soak(soak::Soak),
-    Bench(bench::Bench),
+    /// Simulate clusters with faults; without options, until a check fails.
     Sim(sim::Sim),
+    /// Compare the speed with that of etcd.
+    #[command(disable_help_flag = true)]
+    Bench {
+        /// `--help` lists them.
+        #[arg(allow_hyphen_values = true)]
+        options: Vec<String>,
+    },
+    /// Build a tarball, a .deb, an .rpm and a container image in target/packages.
     Dist(dist::Dist),
-    Release(release::Release),
-    Book(book::Book),
-    Systems(systems::Systems),
-    #[command(hide = true)]
-    Suite(SuiteArgs),
+    /// Check everything that a release needs, build its packages, and print the remaining steps.
+    Release,
+    /// Build the documentation as a book for browsers, in target/book.
+    Book,
+    /// Start clean Debian systems in a network of their own, to try the packages.
+    Systems {
+        /// How many.
+        #[arg(default_value_t = 3)]
+        count: u8,
+    },
 }
 
-/// Run one suite in this process, with its output on the terminal.
-#[derive(clap::Args)]
-struct SuiteArgs {
-    #[arg(value_parser = suites::parser())]
-    suite: &'static suites::Suite,
-    /// The server under test.
-    #[arg(long, default_value_os_t = workspace::release_server())]
-    server: PathBuf,
-}
-
-fn main() -> ExitCode {
-    let result = match Task::parse() {
-        Task::Test(test) => test.run(),
-        Task::Record(record) => record.run(),
+fn main() -> Result<()> {
+    match Task::parse() {
+        Task::Ci(ci) => ci.run(),
+        Task::E2e(tests) => tests.run("full"),
+        Task::Advisories => ci::advisories(),
+        Task::Setup(setup) => setup.run(),
+        Task::Interop(tests) => tests.run("interop"),
         Task::Soak(soak) => soak.run(),
-        Task::Bench(bench) => bench.run(),
         Task::Sim(sim) => sim.run(),
+        Task::Bench { options } => run(pgo::bench().args(options)),
         Task::Dist(dist) => dist.run(),
-        Task::Release(release) => release.run(),
-        Task::Book(book) => book.run(),
-        Task::Systems(systems) => systems.run(),
-        Task::Suite(args) => args.suite.run(&args.server),
-    };
-    result.unwrap_or_else(|error| {
-        eprintln!("xtask: {error:#}");
-        ExitCode::FAILURE
-    })
+        Task::Release => release::run(),
+        Task::Book => book::build().map(|page| println!("{}", page.display())),
+        Task::Systems { count } => {
+            quorate_tools::needs::CONTAINERS.install()?;
+            let mut systems = cargo(&["run", "--package=quorate-interop", &count.to_string()]);
+            // It reads the terminal.
+            anyhow::ensure!(systems.status()?.success(), "the systems did not start");
+            Ok(())
+        }
+    }
 }

@@ -7,7 +7,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::{tools, workspace};
+use quorate_tools::needs::LLVM_PROFDATA;
+use quorate_tools::{self as tools, cargo, workspace};
 
 /// Runs `build` twice, which writes `server`. The counts apply only to the same command: cargo derives the names of symbols from it.
 pub(crate) fn build(build: &mut Command, server: &Path) -> Result<()> {
@@ -18,8 +19,8 @@ pub(crate) fn build(build: &mut Command, server: &Path) -> Result<()> {
     // zig cannot link the library that writes the counters.
     run(&["-Cprofile-generate", "-Clinker=cc"])?;
     let counts = workspace::empty_dir("pgo")?;
-    let mut train = Command::new(std::env::current_exe()?);
-    train.args(["bench", "--train", "--server"]).arg(server);
+    let mut train = bench();
+    train.args(["--train", "--server"]).arg(server);
     tools::run(train.env("LLVM_PROFILE_FILE", counts.join("%m.profraw")))?;
     let profile = counts.join("server.profdata");
     let mut merge = Command::new(profdata);
@@ -29,6 +30,11 @@ pub(crate) fn build(build: &mut Command, server: &Path) -> Result<()> {
     run(&[&format!("-Cprofile-use={}", profile.display())])
 }
 
+/// Returns the command that runs the benchmark. Unoptimised, its load would use too much CPU time.
+pub(crate) fn bench() -> Command {
+    cargo(&["run", "--release", "--package=quorate-bench", "--"])
+}
+
 /// Finds or installs the `llvm-profdata` of the compiler's version of LLVM.
 fn profdata() -> Result<PathBuf> {
     let libraries = tools::output(Command::new("rustc").arg("--print=target-libdir"))?;
@@ -36,10 +42,7 @@ fn profdata() -> Result<PathBuf> {
     if component.exists() {
         return Ok(component);
     }
-    let about = tools::output(Command::new("rustc").arg("-vV"))?;
-    let (_, version) = about.split_once("LLVM version: ").context("no LLVM")?;
-    let package = format!("llvm-tools={}", version.trim());
-    let bin = tools::ensure_conda("llvm", &[&package]);
+    let bin = LLVM_PROFDATA.install();
     let bin = bin.context("llvm-profdata is needed: run `rustup component add llvm-tools`")?;
     Ok(bin.join("llvm-profdata"))
 }

@@ -1,50 +1,54 @@
 //! `cargo xtask release`: the checklist for a release.
 
-use std::process::{Command, ExitCode};
-
 use anyhow::{Result, ensure};
+use clap::Parser as _;
+use quorate_tools::needs::{CONTAINERS, RELEASE};
+use quorate_tools::{self as tools, cargo, workspace};
 
+use crate::ci::{self, Ci};
 use crate::dist::{self, Dist, VERSION};
-use crate::systems::Installation;
-use crate::tools::{self, cargo};
-use crate::{packages, workspace};
+use crate::setup::{self, Setup};
+use crate::soak::Soak;
+use crate::tiers;
 
-/// Check everything that a release needs, build its packages, and print the remaining steps.
-#[derive(clap::Args)]
-pub(crate) struct Release {}
+pub(crate) fn run() -> Result<()> {
+    check_version()?;
+    ci::advisories()?;
+    Setup::default().run()?;
+    setup::install(&[CONTAINERS, RELEASE])?;
+    tools::run(&mut cargo(&["test"]))?;
+    Ci::default().run()?;
 
-impl Release {
-    pub(crate) fn run(self) -> Result<ExitCode> {
-        check_version()?;
-        let bin = tools::ensure_crate("cargo-deny", "0.22.3")?;
-        tools::run(tools::with_path(&mut cargo(&["deny", "check"]), &bin)?)?;
-        tools::run(Command::new(std::env::current_exe()?).arg("test"))?;
-        Dist::default().run()?;
-        println!(
-            "{}",
-            packages::check(&dist::directory(), Installation::start()?)?
-        );
-        println!(
-            "\nAll checks passed. Now publish the files in target/packages, and run:\n\n  \
-             git tag v{VERSION} && git push origin v{VERSION}\n\n\
-             Then add this version and commit to testdata/releases.txt."
-        );
-        Ok(ExitCode::SUCCESS)
+    // All further tests use the programs that are published.
+    Dist::default().run()?;
+    let programs = dist::programs()?;
+    for target in ["quick", "full", "interop", "release"] {
+        tools::run(tiers::command(target, &programs).env("QUORATE_PACKAGES", dist::directory()))?;
     }
+    Soak::parse_from(["soak", "--programs", &programs.to_string_lossy()]).run()?;
+    println!(
+        "\nAll checks passed, and the packages are in target/packages. To publish:\n\n  \
+         git tag v{VERSION} && git push origin v{VERSION}\n\n\
+         Then add this version and commit to testdata/releases.txt."
+    );
+    Ok(())
 }
 
 /// Checks that everything is committed, and that the version is new and has a date in CHANGELOG.md.
 fn check_version() -> Result<()> {
-    let git = |args: &[&str]| {
-        let mut git = Command::new("git");
-        tools::output(git.arg("-C").arg(workspace::root()).args(args))
-    };
+    let git = |args: &[&str]| tools::output(&mut tools::git(args));
     let changed = git(&["status", "--porcelain"])?;
     ensure!(
         changed.is_empty(),
         "commit or remove these files first:\n{changed}"
     );
-    let tags = git(&["tag", "--list", &format!("v{VERSION}")])?;
+    // The release workflow runs on the tag.
+    let tags = git(&[
+        "tag",
+        "--list",
+        &format!("v{VERSION}"),
+        "--no-contains=HEAD",
+    ])?;
     ensure!(
         tags.is_empty(),
         "{VERSION} is already released: set a new version in Cargo.toml"

@@ -1,150 +1,84 @@
-//! `cargo xtask soak`: the tests of `cargo xtask test`, but for hours.
+//! `cargo xtask soak`: the long forms of the tests, which `QUORATE_SOAK` selects, and the fuzzers.
 
-use std::path::PathBuf;
-use std::process::ExitCode;
+use std::time::UNIX_EPOCH;
 
 use anyhow::Result;
+use clap::ValueEnum;
+use quorate_tools::run;
 
-use crate::applications::{self, fleet, reboots};
-use crate::cluster::{self, Program};
-use crate::consumers::{self, Consumer};
-use crate::rust_checks::ServerArg;
-use crate::{backup, bulk, damage, fuzz, history, migrate, sim, tools};
+use crate::tiers::{self, Programs};
+use crate::{fuzz, sim};
 
-/// Run long versions of the tests, until the first failure.
-#[derive(clap::Args)]
+#[derive(clap::Parser)]
 pub(crate) struct Soak {
-    /// Run only this part.
+    /// Run only this part. Some need root, and `cargo xtask setup`.
     part: Option<Part>,
-    /// With `systems`: run only these, separated by commas.
-    #[arg(value_delimiter = ',')]
-    systems: Vec<Consumer>,
-    /// With `systems` and `migrate`: the etcd to use. Default: Debian's.
-    #[arg(long)]
-    with: Option<PathBuf>,
-    /// With `systems`: a directory with kube-apiserver, kube-controller-manager and kubectl. Default: those of conda-forge.
-    #[arg(long, value_name = "DIR")]
-    kubernetes: Option<PathBuf>,
-    /// Seconds to fuzz each decoder; 0 to skip.
-    #[arg(long, default_value_t = 60)]
-    fuzz_seconds: u64,
-    /// Number of times to kill the server under load.
-    #[arg(long, default_value_t = 1000)]
-    kills: u32,
-    /// Killed servers whose logs to damage, each in about ten ways.
-    #[arg(long, default_value_t = 50)]
-    damages: u32,
-    /// Minutes for the simulation, and for cluster faults; 0 runs each fault of the suite once.
+    /// Minutes for the simulation, for random cluster faults, and for all fuzzers together.
     #[arg(long, default_value_t = 10)]
     minutes: u64,
-    /// The program that cluster members run.
-    #[arg(long, value_enum, default_value = "quorate")]
-    peer: Program,
-    /// Gigabytes of values to write to one member; 0 to skip. Needs twice as much disk space.
-    #[arg(long, default_value_t = 20)]
-    gigabytes: u64,
-    /// Number of migrations from etcd and back.
-    #[arg(long, default_value_t = 100)]
-    migrations: u64,
-    /// Seed of the load, the times of the kills, and the simulation; random by default.
+    /// Seed of the loads, the faults and the simulation; random by default.
     #[arg(long)]
     seed: Option<u64>,
     #[command(flatten)]
-    server: ServerArg,
+    programs: Programs,
 }
 
-/// A part of a soak.
-#[derive(Clone, Copy, PartialEq, clap::ValueEnum)]
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
 enum Part {
     /// Simulated members.
     Sim,
     /// Decoders of untrusted input.
     Fuzz,
-    /// A server that is killed, and damage to its log.
+    /// A server that is killed 1,000 times.
     Kill,
+    /// 450 damaged logs.
+    Damage,
     /// Clusters under load and faults.
     Cluster,
     /// A backup that is restored to 100 random revisions.
     Backup,
-    /// Machines that reboot under a lock, for five minutes.
-    Reboots,
-    /// Machines that share work, for five minutes.
-    Fleet,
+    /// Machines that reboot under a lock, and machines that share work, for five minutes each.
+    Applications,
     /// Kubernetes, Patroni and other systems, on Quorate and on etcd.
     Systems,
     /// A server whose history grows by over a hundred thousand changes per second.
     History,
-    /// A server with many gigabytes of values.
+    /// A server with 20 GB of values. Needs twice as much disk space.
     Bulk,
-    /// Clusters that are migrated from etcd and back, under load and kills.
+    /// 100 clusters that are migrated from etcd and back, under load and kills.
     Migrate,
 }
 
 impl Soak {
-    fn wants(&self, part: Part) -> bool {
-        self.part.is_none_or(|only| only == part)
+    pub(crate) fn run(self) -> Result<()> {
+        let seed = self.seed.unwrap_or(UNIX_EPOCH.elapsed()?.as_secs() << 16);
+        let mut parts = Part::value_variants().to_vec();
+        parts.retain(|part| self.part.is_none_or(|only| only == *part));
+        parts
+            .into_iter()
+            .try_for_each(|part| self.run_part(part, seed))
     }
 
-    fn etcd(&self) -> Result<PathBuf> {
-        match &self.with {
-            Some(path) => Ok(std::path::absolute(path)?),
-            None => tools::ensure_debian("etcd", "etcd-server"),
-        }
-    }
-
-    pub(crate) fn run(self) -> Result<ExitCode> {
-        let seed = self.seed.unwrap_or_else(|| fastrand::u64(..));
-        if self.wants(Part::Sim) && self.minutes > 0 {
-            sim::soak(seed >> 16, self.minutes)?;
-        }
-        if self.wants(Part::Fuzz) && self.fuzz_seconds > 0 {
-            fuzz::run(self.fuzz_seconds)?;
-        }
-        if self.wants(Part::Kill) {
-            let server = self.server.or_build()?;
-            println!("{}", cluster::kills(&server, self.kills, seed)?);
-            for _ in 0..self.damages {
-                println!("{}", damage::check(&server)?);
-            }
-        }
-        if self.wants(Part::Cluster) {
-            let server = match self.peer {
-                Program::Quorate => self.server.or_build()?,
-                Program::Etcd => PathBuf::from("etcd"),
-            };
-            println!("{}", cluster::soak(self.peer, &server, self.minutes, seed)?);
-        }
-        if self.wants(Part::Backup) {
-            println!("{}", backup::run(&self.server.or_build()?, 100, seed)?);
-        }
-        let lasts = applications::SOAK;
-        if self.wants(Part::Reboots) {
-            println!("{}", reboots::run(&self.server.or_build()?, lasts, seed)?);
-        }
-        if self.wants(Part::Fleet) {
-            println!("{}", fleet::run(&self.server.or_build()?, lasts, seed)?);
-        }
-        if self.wants(Part::Systems) {
-            let servers = [self.server.or_build_packaged()?, self.etcd()?];
-            consumers::soak(&servers, &self.systems, self.kubernetes.as_deref())?;
-        }
-        if self.wants(Part::History) {
-            println!("{}", history::check(&self.server.or_build()?)?);
-        }
-        if self.wants(Part::Bulk) && self.gigabytes > 0 {
-            println!("{}", bulk::check(&self.server.or_build()?, self.gigabytes)?);
-        }
-        if self.wants(Part::Migrate) {
-            println!(
-                "{}",
-                migrate::soak(
-                    &self.server.or_build()?,
-                    &self.etcd()?,
-                    self.migrations,
-                    seed
-                )?
-            );
-        }
-        Ok(ExitCode::SUCCESS)
+    fn run_part(&self, part: Part, seed: u64) -> Result<()> {
+        let (target, filters) = match part {
+            Part::Sim => return sim::soak(seed, self.minutes),
+            Part::Fuzz => return fuzz::run(self.minutes),
+            Part::Kill => ("full", "killed_repeatedly"),
+            Part::Damage => ("quick", "damage::"),
+            Part::Cluster => ("full", "random_faults packets_are_dropped cluster::grow::"),
+            Part::Backup => ("interop", "backup::"),
+            Part::Applications => ("full", "applications::"),
+            Part::Systems => ("interop", "systems::"),
+            Part::History => ("full", "history::"),
+            Part::Bulk => ("full", "bulk::"),
+            Part::Migrate => ("interop", "while_processes_are_killed"),
+        };
+        let mut tests = tiers::command(target, &self.programs.directory()?);
+        tests.env("QUORATE_SOAK", self.minutes.to_string());
+        tests.env("QUORATE_SEED", seed.to_string());
+        // One at a time, because they print progress and measurements.
+        run(tests
+            .args(["--nocapture", "--test-threads=1"])
+            .args(filters.split(' ')))
     }
 }

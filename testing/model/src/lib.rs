@@ -8,7 +8,7 @@
 //! [`check`] takes the [`history`] of a run (requests, responses and watch events) and uses the reference store to
 //! find everything that a correct store cannot have done.
 //!
-//! Used by the tests of `store`, the simulator, and the suites of `xtask` that run real processes.
+//! Used by the tests of `store`, the simulator, and `testkit`, which runs real processes.
 
 pub mod check;
 pub mod history;

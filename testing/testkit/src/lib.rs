@@ -1,28 +1,76 @@
-//! Starts real members and programs for the tests in `testing/e2e`.
+//! Starts real members and programs for tests, injects faults, and compares with recordings.
 //!
-//! Everything blocks, and panics if a step that a test relies on fails. Dropping a [`Member`] or a
-//! [`Process`] kills it, and fails the test if its log has a panic.
+//! ```no_run
+//! let [mut member] = quorate_testkit::cluster(&[]);
+//! member.put("greeting", "hello");
+//! member.restart(); // With SIGKILL.
+//! member.wait_ready();
+//! assert_eq!(member.get("greeting").as_deref(), Some("hello"));
+//! ```
+//!
+//! [`Member`] and [`Process`] block, and panic if a step that a test relies on fails. Dropping
+//! either kills the process and its children, and fails the test if its log has a panic. The
+//! clients in [`http`] and [`grpc`] return errors, because tests with faults expect some.
+//!
+//! | variable | effect |
+//! |---|---|
+//! | `QUORATE_PROGRAMS` | a directory with the programs to test, instead of a debug build |
+//! | `QUORATE_SEED` | repeats the random choices of a run |
+//! | `QUORATE_SOAK` | selects the long form of tests; minutes for those that have no other limit |
 
-mod http;
+pub mod certificates;
+pub mod chaos;
+pub mod damage;
+pub mod golden;
+pub mod grpc;
+pub mod http;
 mod member;
+pub mod minio;
+pub mod os;
 mod port;
 mod process;
 pub mod recording;
+pub mod states;
+mod stream;
 
 use std::time::{Duration, Instant};
 
+use anyhow::{Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
+use tempfile::TempDir;
 
-pub use http::{Response, request};
-pub use member::{Member, cluster, etcd_cluster};
-pub use port::Port;
-pub use process::{Output, Process, program, run};
+pub use member::{Member, cluster, etcd_cluster, single, start_all, three};
+pub use port::{Port, url};
+pub use process::{Output, Process, ProcessGroup, program, program_path, run, server, tail};
 pub use rustix::process::Signal;
+pub use stream::{Response, request};
 
 /// Timeout of every wait. It only ends tests that fail, so it is generous.
 pub const TIMEOUT: Duration = Duration::from_secs(90);
+
+/// Calls `poll` until it returns a value.
+///
+/// # Errors
+/// If `poll` fails, or after `timeout`, with a message that names `subject`.
+pub fn try_wait_for<T>(
+    subject: &str,
+    timeout: Duration,
+    mut poll: impl FnMut() -> Result<Option<T>>,
+) -> Result<T> {
+    let started = Instant::now();
+    loop {
+        if let Some(value) = poll()? {
+            return Ok(value);
+        }
+        let elapsed = started.elapsed();
+        ensure!(elapsed < timeout, "timed out after {timeout:?}: {subject}");
+        // Short waits end promptly, and long ones cost little CPU time.
+        let pause = (elapsed / 8).clamp(Duration::from_millis(2), Duration::from_millis(50));
+        std::thread::sleep(pause);
+    }
+}
 
 /// Calls `poll` until it returns a value.
 ///
@@ -30,13 +78,9 @@ pub const TIMEOUT: Duration = Duration::from_secs(90);
 /// After [`TIMEOUT`], with a message that names `subject`.
 #[track_caller]
 pub fn wait_for<T>(subject: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        if let Some(value) = poll() {
-            return value;
-        }
-        assert!(Instant::now() < deadline, "timed out: {subject}");
-        std::thread::sleep(Duration::from_millis(50));
+    match try_wait_for(subject, TIMEOUT, || Ok(poll())) {
+        Ok(value) => value,
+        Err(error) => panic!("{error}"),
     }
 }
 
@@ -44,6 +88,33 @@ pub fn wait_for<T>(subject: &str, mut poll: impl FnMut() -> Option<T>) -> T {
 #[track_caller]
 pub fn wait_until(subject: &str, mut condition: impl FnMut() -> bool) {
     wait_for(subject, || condition().then_some(()));
+}
+
+/// Creates a directory that is deleted with the returned value.
+pub fn scratch() -> TempDir {
+    TempDir::with_prefix("quorate-").expect("a temporary directory")
+}
+
+/// Returns `QUORATE_SEED` or a random number, and prints it for the report of a failed test.
+pub fn seed() -> u64 {
+    let seed = number_in("QUORATE_SEED").unwrap_or_else(|| fastrand::u64(..1 << 48));
+    println!("QUORATE_SEED={seed}");
+    seed
+}
+
+/// Returns how long a soak injects random faults; `None` unless this is a soak.
+pub fn soak_time() -> Option<Duration> {
+    number_in("QUORATE_SOAK").map(Duration::from_mins)
+}
+
+/// Returns the size of a test: `short`, or `long` in a soak.
+pub fn size<T>(short: T, long: T) -> T {
+    if soak_time().is_some() { long } else { short }
+}
+
+fn number_in(variable: &str) -> Option<u64> {
+    let number = std::env::var(variable).ok()?.parse();
+    Some(number.unwrap_or_else(|error| panic!("{variable} must be a number: {error}")))
 }
 
 /// Encodes a key or a value for the JSON gateway.

@@ -1,32 +1,43 @@
 //! Members of Quorate or etcd as child processes.
 
-use std::path::PathBuf;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::http::{Response, request};
-use crate::process::{Output, Process, program, run};
-use crate::{Port, base64, bytes, int, wait_until};
+use crate::process::{Output, Process, program, run, server, tail};
+use crate::stream::{Response, request};
+use crate::{Port, base64, bytes, http, int, scratch, wait_until};
 
 /// A member with its ports and data directory. It can be started and stopped repeatedly.
 pub struct Member {
     /// Declared first, so that it is killed before its directory is deleted.
     process: Option<Process>,
+    /// The program. It counts as etcd if its name starts with `etcd`.
+    pub server: PathBuf,
     /// The value of `--name`.
     pub name: String,
-    /// The value of `--initial-cluster`.
+    /// The value of `--initial-cluster`; empty for none.
     pub initial_cluster: String,
     /// The port for clients.
     pub client: Port,
     /// The port for other members.
     pub peer: Port,
+    /// The value of `--client-threads`; `None` leaves it to the server. Starts as 2, also on small
+    /// machines: only with such threads can a request overtake the driver.
+    pub client_threads: Option<usize>,
+    /// The additional flags of the latest start, which [`Self::restart`] uses again.
+    pub flags: Vec<String>,
+    /// Environment variables of every start.
+    pub variables: BTreeMap<&'static str, String>,
+    /// A command that runs the server, such as `ip netns exec NAME`; usually empty.
+    pub wrapper: Vec<String>,
     /// The `Authorization` header of v3 calls.
     pub token: Option<String>,
-    /// Whether this runs the `etcd` in `PATH` instead of Quorate.
-    pub is_etcd: bool,
+    earlier_logs: String,
     scratch: TempDir,
 }
 
@@ -38,35 +49,84 @@ pub fn cluster<const N: usize>(flags: &[&str]) -> [Member; N] {
 /// Like [`cluster`], with the `etcd` in `PATH`.
 pub fn etcd_cluster<const N: usize>(flags: &[&str]) -> [Member; N] {
     let mut members = Member::group();
-    members.iter_mut().for_each(|member| member.is_etcd = true);
+    members
+        .iter_mut()
+        .for_each(|member| member.server = "etcd".into());
     start_all(members, flags)
 }
 
-fn start_all<const N: usize>(mut members: [Member; N], flags: &[&str]) -> [Member; N] {
-    members.iter_mut().for_each(|member| member.start(flags));
-    members.iter_mut().for_each(Member::wait_ready);
+/// Starts a cluster of one with etcd's default name, and waits until it serves.
+pub fn single(server: &Path, flags: &[&str]) -> Member {
+    let [member] = start_all(Member::named(server, ["default"]), flags);
+    member
+}
+
+/// Starts the members `m1`, `m2` and `m3`, and waits until all serve.
+pub fn three(server: &Path, flags: &[&str]) -> [Member; 3] {
+    start_all(Member::named(server, ["m1", "m2", "m3"]), flags)
+}
+
+/// Starts members with additional flags, and waits until all serve.
+pub fn start_all<T: AsMut<[Member]>>(mut members: T, flags: &[&str]) -> T {
+    members
+        .as_mut()
+        .iter_mut()
+        .for_each(|member| member.start(flags));
+    members.as_mut().iter_mut().for_each(Member::wait_ready);
     members
 }
 
 impl Member {
-    /// Returns the members `m0`, `m1`, ... of a new cluster, without starting them.
-    pub fn group<const N: usize>() -> [Self; N] {
-        let mut members = std::array::from_fn(|index| Self {
+    /// Returns a member that knows no cluster, without starting it.
+    pub fn new(server: &Path, name: &str) -> Self {
+        Self {
             process: None,
-            name: format!("m{index}"),
+            server: server.to_owned(),
+            name: name.to_owned(),
             initial_cluster: String::new(),
             client: Port::reserve(),
             peer: Port::reserve(),
+            client_threads: Some(2),
+            flags: Vec::new(),
+            variables: BTreeMap::new(),
+            wrapper: Vec::new(),
             token: None,
-            is_etcd: false,
-            scratch: TempDir::new().expect("a temporary directory"),
-        });
+            earlier_logs: String::new(),
+            scratch: scratch(),
+        }
+    }
+
+    /// Returns the members `m0`, `m1`, ... of a new cluster, without starting them.
+    pub fn group<const N: usize>() -> [Self; N] {
+        let mut members = std::array::from_fn(|index| Self::new(&server(), &format!("m{index}")));
+        Self::connect(&mut members);
+        members
+    }
+
+    /// Like [`Self::group`], with these names and any server. An etcd also serves the v2 API.
+    pub fn named<const N: usize>(server: &Path, names: [&str; N]) -> [Self; N] {
+        let mut members = names.map(|name| Self::new(server, name));
+        for member in members.iter_mut().filter(|member| member.is_etcd()) {
+            // etcd 3.6 refuses the flag, but ignores the variable.
+            member.variables.insert("ETCD_ENABLE_V2", "true".into());
+        }
+        Self::connect(&mut members);
+        members
+    }
+
+    /// Sets the initial cluster of these members to all of them, with their current ports.
+    pub fn connect(members: &mut [Self]) {
         let entry = |member: &Self| format!("{}={}", member.name, member.peer.url());
-        let initial_cluster = members.each_ref().map(entry).join(",");
-        for member in &mut members {
+        let initial_cluster = Vec::from_iter(members.iter().map(entry)).join(",");
+        for member in members {
             member.initial_cluster.clone_from(&initial_cluster);
         }
-        members
+    }
+
+    /// Whether this runs etcd instead of Quorate.
+    pub fn is_etcd(&self) -> bool {
+        let name = self.server.file_name().unwrap_or_default();
+        name.to_string_lossy().starts_with("etcd")
     }
 
     /// Returns a path in a directory that is deleted with this member.
@@ -85,42 +145,55 @@ impl Member {
     }
 
     /// Returns the flags that the server shares with the commands that restore or import.
-    pub fn identity_flags(&self) -> [String; 4] {
-        [
+    pub fn identity_flags(&self) -> Vec<String> {
+        let mut flags = vec![
             format!("--name={}", self.name),
             format!("--data-dir={}", self.data_dir().display()),
             format!("--initial-advertise-peer-urls={}", self.peer.url()),
-            format!("--initial-cluster={}", self.initial_cluster),
-        ]
+        ];
+        if !self.initial_cluster.is_empty() {
+            flags.push(format!("--initial-cluster={}", self.initial_cluster));
+        }
+        flags
     }
 
     /// Returns the server's command, for [`Self::spawn`]. `flags` override the defaults.
     pub fn command(&self, flags: &[&str]) -> Command {
-        let mut defaults = Vec::from(self.identity_flags());
+        let mut defaults = self.identity_flags();
         defaults.push(format!("--listen-client-urls={}", self.url()));
         defaults.push(format!("--advertise-client-urls={}", self.url()));
         defaults.push(format!("--listen-peer-urls={}", self.peer.url()));
-        let mut command = if self.is_etcd {
-            Command::new("etcd")
-        } else {
-            // The default on machines with more than two cores.
-            defaults.push("--client-threads=2".into());
-            program("quorate")
-        };
+        let threads = self.client_threads.filter(|_| !self.is_etcd());
+        defaults.extend(threads.map(|threads| format!("--client-threads={threads}")));
         let name = |flag: &str| flag.split('=').next().map(str::to_owned);
         defaults.retain(|default| flags.iter().all(|flag| name(flag) != name(default)));
-        command.args(defaults).args(flags);
+
+        let mut words = self.wrapper.iter().map(Path::new).chain([&*self.server]);
+        let mut command = Command::new(words.next().expect("at least the server"));
+        command
+            .args(words)
+            .args(defaults)
+            .args(flags)
+            .envs(&self.variables);
         command
     }
 
     /// Starts the server with additional flags and a new log. Does not wait for it.
     pub fn start(&mut self, flags: &[&str]) {
-        self.spawn(&mut self.command(flags));
+        self.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
+        self.restart();
+    }
+
+    /// Kills the server if it runs, and starts it with [`Self::flags`]. Does not wait for it.
+    pub fn restart(&mut self) {
+        let flags = Vec::from_iter(self.flags.iter().map(String::as_str));
+        self.spawn(&mut self.command(&flags));
     }
 
     /// Kills the server if it runs, and starts `command` instead.
     pub fn spawn(&mut self, command: &mut Command) {
-        self.process = None;
+        self.kill();
+        self.earlier_logs += &self.log();
         self.process = Some(Process::spawn(command));
     }
 
@@ -129,31 +202,63 @@ impl Member {
         self.process.as_mut().expect("the member was started")
     }
 
+    /// Returns the process id of the latest start.
+    pub fn pid(&self) -> u32 {
+        self.process.as_ref().expect("the member was started").pid()
+    }
+
     /// Returns the log of the latest start.
     pub fn log(&self) -> String {
         self.process.as_ref().map(Process::log).unwrap_or_default()
     }
 
+    /// Returns the last lines of the log, for a message.
+    pub fn log_tail(&self) -> String {
+        tail(&self.log(), 15)
+    }
+
+    /// Returns the logs of all starts.
+    pub fn all_logs(&self) -> String {
+        self.earlier_logs.clone() + &self.log()
+    }
+
     /// Waits until the member reports that it is healthy.
     #[track_caller]
     pub fn wait_ready(&mut self) {
-        wait_until("a healthy member", || {
-            assert!(self.process().is_running(), "{} has exited", self.name);
-            let health = request(self.client.number, "GET", "/health", &[], b"");
-            health.is_ok_and(|response| response.status == 200)
+        let (port, is_etcd) = (self.client.number, self.is_etcd());
+        // The cluster version is the last thing that etcd writes while it starts.
+        let has_version = || http::read(port, "/version").is_ok_and(|v| !v.contains("not_decided"));
+        self.wait_until("a healthy member", || {
+            http::is_healthy(port) && (!is_etcd || has_version())
         });
     }
 
+    /// Waits until `condition` is true. Panics if the server exits before.
+    #[track_caller]
+    pub fn wait_until(&mut self, subject: &str, mut condition: impl FnMut() -> bool) {
+        wait_until(subject, || {
+            assert!(self.process().is_running(), "{} has exited", self.name);
+            condition()
+        });
+    }
+
+    /// Sends a signal to the server, if it runs.
+    pub fn signal(&self, signal: Signal) {
+        self.process
+            .iter()
+            .for_each(|process| process.signal(signal));
+    }
+
     /// Sends SIGTERM, and waits for the end.
+    #[track_caller]
     pub fn stop(&mut self) -> Output {
-        self.process().signal(Signal::TERM);
+        self.signal(Signal::TERM);
         self.process().wait()
     }
 
-    /// Sends SIGKILL, and waits for the end.
+    /// Sends SIGKILL if the server runs, and waits for the end.
     pub fn kill(&mut self) {
-        self.process().signal(Signal::KILL);
-        self.process().wait();
+        self.process.iter_mut().for_each(Process::kill);
     }
 
     /// Sends an HTTP request to the client port.
@@ -227,11 +332,10 @@ impl Member {
         status.is_ok_and(|status| status["leader"] == status["header"]["member_id"])
     }
 
-    /// Returns a value from `/metrics`. `name` includes the labels.
+    /// Returns a value from `/metrics`; `None` without it, or without a response. `name` includes
+    /// the labels.
     pub fn metric(&self, name: &str) -> Option<f64> {
-        let text = self.http("GET", "/metrics", &[], "").text();
-        let mut values = text.lines().filter_map(|line| line.strip_prefix(name));
-        values.find_map(|rest| rest.strip_prefix(' ')?.parse().ok())
+        http::metric(self.client.number, name).ok()
     }
 
     /// Runs `quoratectl` with this member as its endpoint.

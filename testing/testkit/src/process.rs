@@ -1,43 +1,54 @@
-//! Our programs as child processes.
+//! Programs as child processes that never outlive their test.
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::OnceLock;
+use std::sync::LazyLock;
+use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tempfile::NamedTempFile;
 
-use crate::{wait_for, wait_until};
+use crate::{TIMEOUT, try_wait_for, wait_until};
 
-/// Returns a command for `quorate`, `quoratectl` or `quorate-fleet`.
+/// Returns the path of `quorate`, `quoratectl` or `quorate-fleet`.
 ///
 /// They are taken from the directory in `QUORATE_PROGRAMS`, or else built from the sources.
+pub fn program_path(name: &str) -> PathBuf {
+    static BUILT: LazyLock<PathBuf> = LazyLock::new(build);
+    if let Some(directory) = std::env::var_os("QUORATE_PROGRAMS") {
+        return quorate_tools::workspace::root().join(directory).join(name);
+    }
+    let own = std::env::var_os(format!("CARGO_BIN_EXE_{name}"));
+    own.map_or_else(|| BUILT.join(name), PathBuf::from)
+}
+
+/// Returns a command for [`program_path`].
 pub fn program(name: &str) -> Command {
-    static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
-    let directory = DIRECTORY
-        .get_or_init(|| std::env::var_os("QUORATE_PROGRAMS").map_or_else(build, PathBuf::from));
-    Command::new(directory.join(name))
+    Command::new(program_path(name))
+}
+
+/// Returns the path of the server under test.
+pub fn server() -> PathBuf {
+    program_path("quorate")
 }
 
 /// Builds the programs, which cargo does only for the tests of their own crates.
 fn build() -> PathBuf {
-    let mut cargo = Command::new(env!("CARGO"));
-    cargo.args(["build", "--quiet", "--workspace"]);
-    cargo.args(["--bin=quorate", "--bin=quoratectl", "--bin=quorate-fleet"]);
-    // With a test among the targets, cargo selects the features of `cargo test --workspace`.
-    cargo.arg("--test=e2e");
-    // Build scripts would see these as changed, and run again.
-    let is_of_package = |name: &str| name.starts_with("CARGO_PKG_") || name.contains("_MANIFEST_");
-    for (name, _) in std::env::vars().filter(|(name, _)| is_of_package(name)) {
-        cargo.env_remove(name);
-    }
-    let status = cargo.status().expect("cargo runs");
-    assert!(status.success(), "the programs do not build");
     // This program is TARGET/PROFILE/deps/NAME.
     let test = std::env::current_exe().expect("the test's path");
     let target = test.ancestors().nth(3).expect("the target directory");
+    // With a test among the targets, cargo selects the features of `cargo test`.
+    let mut cargo = quorate_tools::cargo(&["build", "--bins", "--test=quick", "--target-dir"]);
+    quorate_tools::output(cargo.arg(target)).expect("the programs build");
     target.join("debug")
+}
+
+/// Returns the last `count` lines of a text.
+pub fn tail(text: &str, count: usize) -> String {
+    let lines: Vec<_> = text.lines().collect();
+    lines[lines.len().saturating_sub(count)..].join("\n")
 }
 
 /// The result of a program that has ended.
@@ -71,22 +82,84 @@ pub fn run(command: &mut Command) -> Output {
     Process::spawn(command).wait()
 }
 
-/// A running program whose output is logged to a file.
+/// A process group that is killed when this is dropped, and also if the test program is killed.
+pub struct ProcessGroup {
+    /// A shell that kills the group at the end of its input, which only this program can write.
+    leader: Child,
+}
+
+impl Default for ProcessGroup {
+    fn default() -> Self {
+        let mut shell = Command::new("sh");
+        shell
+            .args(["-c", "read line; kill -s KILL 0"])
+            .process_group(0);
+        shell
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        let leader = shell.spawn().expect("a shell");
+        Self { leader }
+    }
+}
+
+impl ProcessGroup {
+    /// Makes the processes that a command starts members of this group.
+    pub fn add<'a>(&self, command: &'a mut Command) -> &'a mut Command {
+        command.process_group(self.leader.id().cast_signed())
+    }
+
+    /// Sends a signal to all members.
+    pub fn signal(&self, signal: Signal) {
+        // Fails only if all have ended.
+        let _ = kill_process_group(Pid::from_child(&self.leader), signal);
+    }
+}
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        self.signal(Signal::KILL);
+        let _ = self.leader.wait();
+    }
+}
+
+/// A program whose output is logged to a file.
 pub struct Process {
     child: Child,
+    /// Set once the process is reaped, after which its id may belong to another one.
+    status: Option<ExitStatus>,
     log: NamedTempFile,
+    name: String,
+    /// `None` if it is in the group of somebody else.
+    group: Option<ProcessGroup>,
 }
 
 impl Process {
-    /// Starts a command.
+    /// Starts a command in a process group of its own.
     #[track_caller]
     pub fn spawn(command: &mut Command) -> Self {
-        let log = NamedTempFile::new().expect("a log file");
+        let group = ProcessGroup::default();
+        let mut process = Self::spawn_in(&group, command);
+        process.group = Some(group);
+        process
+    }
+
+    /// Starts a command whose children may run for as long as `group` exists.
+    #[track_caller]
+    pub fn spawn_in(group: &ProcessGroup, command: &mut Command) -> Self {
+        let log = NamedTempFile::with_prefix("quorate-").expect("a log file");
         let file = || log.as_file().try_clone().expect("a descriptor");
         command.stdin(Stdio::piped()).stdout(file()).stderr(file());
-        match command.spawn() {
-            Ok(child) => Self { child, log },
-            Err(error) => panic!("cannot start {:?}: {error}", command.get_program()),
+        let name = Path::new(command.get_program()).display().to_string();
+        match group.add(command).spawn() {
+            Ok(child) => Self {
+                child,
+                status: None,
+                log,
+                name,
+                group: None,
+            },
+            Err(error) => panic!("cannot start {name}: {error}"),
         }
     }
 
@@ -113,43 +186,110 @@ impl Process {
         input.write_all(text.as_bytes()).expect("the program reads");
     }
 
+    /// Returns how the program has ended; `None` while it runs.
+    pub fn status(&mut self) -> Option<ExitStatus> {
+        self.status = self.child.try_wait().expect("the status of a child");
+        self.status
+    }
+
     /// Whether the program has not ended yet.
     pub fn is_running(&mut self) -> bool {
         self.status().is_none()
     }
 
     /// Sends a signal, unless the program has ended.
-    pub fn signal(&mut self, signal: Signal) {
-        if self.is_running() {
-            kill_process(Pid::from_child(&self.child), signal).expect("a child takes signals");
+    pub fn signal(&self, signal: Signal) {
+        if self.status.is_none() {
+            // Some systems refuse if it has just ended.
+            let _ = kill_process(Pid::from_child(&self.child), signal);
         }
+    }
+
+    /// Sends SIGKILL, and waits for the end.
+    pub fn kill(&mut self) {
+        self.signal(Signal::KILL);
+        self.status = self.child.wait().ok();
     }
 
     /// Closes the standard input, and waits for the end.
     #[track_caller]
     pub fn wait(&mut self) -> Output {
-        self.child.stdin = None;
-        let code = wait_for("the end of a program", || self.status()).code();
-        let text = self.log();
-        Output { code, text }
+        self.wait_at_most(TIMEOUT)
     }
 
-    fn status(&mut self) -> Option<ExitStatus> {
-        self.child.try_wait().expect("the status of a child")
+    /// Like [`Self::wait`], for a program that needs more than [`TIMEOUT`].
+    #[track_caller]
+    pub fn wait_at_most(&mut self, timeout: Duration) -> Output {
+        self.child.stdin = None;
+        let Ok(status) = try_wait_for("the end", timeout, || Ok(self.status())) else {
+            panic!("{} has not ended after {timeout:?}", self.name);
+        };
+        let (code, text) = (status.code(), self.log());
+        Output { code, text }
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        self.signal(Signal::KILL);
-        let _ = self.child.wait();
+        // A test that returns an error does not panic. The harness runs each test on a thread of
+        // its own, and prints its output only if it fails.
+        let thread = std::thread::current();
+        let may_have_failed = self.is_running() && thread.name() != Some("main");
+        self.kill();
         let log = self.log();
-        if std::thread::panicking() {
-            let lines: Vec<_> = log.lines().collect();
-            let tail = lines[lines.len().saturating_sub(15)..].join("\n");
-            eprintln!("--- last output of process {} ---\n{tail}", self.pid());
-        } else {
+        if std::thread::panicking() || may_have_failed {
+            let (name, pid) = (&self.name, self.pid());
+            eprintln!("--- last output of {name} ({pid}) ---\n{}", tail(&log, 15));
+        }
+        if !std::thread::panicking() {
+            // A member survives a panic in a handler, so the test might not notice it.
             assert!(!log.contains("panicked"), "a program panicked:\n{log}");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+    use std::process::Command;
+
+    use super::{Process, ProcessGroup};
+
+    /// Starts a shell with a child. Returns a pipe that ends once both have ended.
+    fn family(group: &ProcessGroup) -> std::io::PipeReader {
+        let (mut reader, writer) = std::io::pipe().unwrap();
+        let mut shell = Command::new("sh");
+        shell.args(["-c", "sleep 600 & printf x"]).stdout(writer);
+        group.add(&mut shell).status().unwrap();
+        reader.read_exact(&mut [0]).unwrap();
+        reader
+    }
+
+    fn wait_for_end(mut pipe: std::io::PipeReader) {
+        let reader = std::thread::spawn(move || pipe.read(&mut [0]));
+        crate::wait_until("the end of all processes", || reader.is_finished());
+    }
+
+    #[test]
+    fn dropping_a_group_kills_grandchildren() {
+        let group = ProcessGroup::default();
+        let pipe = family(&group);
+        drop(group);
+        wait_for_end(pipe);
+    }
+
+    #[test]
+    fn a_group_ends_with_the_test_program() {
+        let mut group = ProcessGroup::default();
+        let pipe = family(&group);
+        // The system does the same if this program is killed.
+        group.leader.stdin = None;
+        wait_for_end(pipe);
+    }
+
+    #[test]
+    #[should_panic(expected = "a program panicked")]
+    fn a_panic_in_a_program_fails_the_test() {
+        Process::spawn(Command::new("echo").arg("thread panicked at")).wait();
     }
 }

@@ -4,7 +4,8 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::{tools, workspace};
+use quorate_tools::needs::LLVM_COV;
+use quorate_tools::{self as tools, workspace};
 
 const CRATES: [&str; 3] = ["log", "member", "store"];
 /// More seeds increase the coverage only slightly.
@@ -15,9 +16,9 @@ const LLVM: &str = "19";
 /// Prints the coverage of each file, and writes the source with the counts of its lines as HTML.
 pub(super) fn run() -> Result<()> {
     let (cov, profdata) = (format!("llvm-cov-{LLVM}"), format!("llvm-profdata-{LLVM}"));
-    tools::ensure_debian(&cov, &format!("llvm-{LLVM}"))?;
+    LLVM_COV.install()?;
     let dir = workspace::target().join("coverage");
-    let mut build = super::build_command();
+    let mut build = super::command("build");
     build.arg("--target-dir").arg(&dir);
     build.env("RUSTFLAGS", "-C instrument-coverage");
     // Build scripts would write their profiles next to the sources.

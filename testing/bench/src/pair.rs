@@ -1,0 +1,191 @@
+//! The Quorate and etcd processes under test, and their memory, CPU and disk use.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use quorate_load::{Generator, Keys, Report, Spread, Template, Until, Work, cpu};
+
+use super::cases::KEYS;
+use quorate_testkit::{Member, start_all};
+use quorate_tools::workspace;
+
+/// The quota is larger than any case needs. With the default `--bcrypt-cost` of 10, two cores cannot do 20 logins/s: each
+/// takes 50 ms of CPU time in etcd, and 80 ms in Quorate.
+const FLAGS: &[&str] = &["--quota-backend-bytes=8589934592", "--bcrypt-cost=9"];
+/// The clients of most cases, which also fill a server.
+pub(super) const HUNDRED: Spread = Spread::single_clients(100);
+
+/// The name of a server with counters, which it writes only if it is not killed.
+pub(super) const TRAINED: &str = "trained";
+
+/// A server or a cluster under test.
+pub(super) struct Side {
+    pub(super) name: &'static str,
+    /// The leader, which receives the requests.
+    pub(super) member: Member,
+    /// The followers, if any.
+    others: Vec<Member>,
+}
+
+/// Disk use of a data directory, in bytes.
+#[derive(Default)]
+pub(super) struct Disk {
+    /// Sum of file lengths.
+    pub(super) length: u64,
+    /// Sum of file lengths without the preallocated zeros at their ends.
+    pub(super) written: u64,
+    /// On disk.
+    pub(super) allocated: u64,
+}
+
+impl Side {
+    /// Starts up to three members with empty directories.
+    pub(super) fn start(name: &'static str, program: &Path, members: usize) -> Result<Self> {
+        let mut others = Vec::from(Member::named(program, ["m1", "m2", "m3"]));
+        others.truncate(members);
+        Member::connect(&mut others);
+        others
+            .iter_mut()
+            .for_each(|member| member.client_threads = None);
+        let mut others = start_all(others, FLAGS);
+        let leader = others
+            .iter()
+            .position(Member::is_leader)
+            .context("nobody leads")?;
+        let member = others.remove(leader);
+        Ok(Self {
+            name,
+            member,
+            others,
+        })
+    }
+
+    pub(super) fn members_mut(&mut self) -> impl Iterator<Item = &mut Member> {
+        self.others.iter_mut().chain([&mut self.member])
+    }
+
+    pub(super) fn connect(&self, spread: Spread, template: &Template) -> Result<Generator> {
+        let connected = Generator::connect(self.member.client.number, spread, template);
+        connected.with_context(|| format!("{} cannot be reached", self.name))
+    }
+
+    /// CPU time of the member's main thread, on which Quorate runs Raft.
+    pub(super) fn main_cpu(&self) -> Result<Duration> {
+        Ok(cpu::of_main_thread(self.member.pid())?)
+    }
+
+    /// CPU time of the server, or of all its members.
+    pub(super) fn cpu(&self) -> Result<Duration> {
+        let members = self.others.iter().chain([&self.member]);
+        let times = members.map(|member| Ok(cpu::of_process(member.pid())?));
+        times.sum()
+    }
+
+    pub(super) fn disk(&self) -> Result<Disk> {
+        let mut disk = Disk::default();
+        for path in workspace::walk(&self.member.data_dir())? {
+            let metadata = path.metadata()?;
+            disk.length += metadata.len();
+            disk.written += written(&path, metadata.len())?;
+            disk.allocated += metadata.blocks() * 512;
+        }
+        Ok(disk)
+    }
+
+    /// A value from `/metrics`; 0 if the server does not have it.
+    pub(super) fn metric(&self, name: &str) -> f64 {
+        self.member.metric(name).unwrap_or(0.0)
+    }
+}
+
+impl Drop for Side {
+    fn drop(&mut self) {
+        if self.name == TRAINED {
+            self.members_mut().for_each(|member| drop(member.stop()));
+        }
+    }
+}
+
+/// `quorate migrate` from one server to another.
+pub(super) fn migration(from: &Side, to: &Side) -> Command {
+    let mut command = Command::new(&to.member.server);
+    command.args([
+        "migrate",
+        "--from",
+        &from.member.url(),
+        "--to",
+        &to.member.url(),
+    ]);
+    command
+}
+
+/// The length of a file without the zeros at its end.
+fn written(path: &Path, length: u64) -> io::Result<u64> {
+    let file = File::open(path)?;
+    let mut buffer = vec![0; 1 << 20];
+    let mut end = length;
+    while end > 0 {
+        let start = end.saturating_sub(buffer.len() as u64);
+        let piece = &mut buffer[..(end - start) as usize];
+        file.read_exact_at(piece, start)?;
+        if let Some(last) = piece.iter().rposition(|byte| *byte != 0) {
+            return Ok(start + last as u64 + 1);
+        }
+        end = start;
+    }
+    Ok(0)
+}
+
+pub(super) fn fill(side: &Side, template: Template, keys: Vec<u32>) -> Result<Report> {
+    let mut generator = side.connect(HUNDRED, &template)?;
+    let until = Until::Count(keys.len() as u64);
+    let work = Work::closed(template, Keys::Each(keys), until);
+    run(side, &mut generator, &work)
+}
+
+/// Writes all keys that the cases read.
+pub(super) fn fill_all(side: &Side, template: Template) -> Result<()> {
+    fill(side, template, (0..KEYS).collect()).map(drop)
+}
+
+/// Runs a load, and fails if any request fails.
+pub(super) fn run(side: &Side, generator: &mut Generator, work: &Work) -> Result<Report> {
+    let name = side.name;
+    let report = generator.run(work);
+    let report = report.with_context(|| format!("{name}: {}", side.member.log_tail()))?;
+    if let Some(failure) = &report.failure {
+        bail!("{name}: {} requests failed: {failure}", report.failed);
+    }
+    ensure!(report.done > 0, "{name}: no request was sent");
+    Ok(report)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::written;
+
+    #[test]
+    fn zeros_at_a_files_end_are_not_written() {
+        let dir = quorate_testkit::scratch();
+        let path = dir.path().join("file");
+        let mut bytes = vec![0; 3 << 20];
+        let mut check = |end: usize| {
+            if end > 0 {
+                bytes[end - 1] = 1;
+            }
+            std::fs::write(&path, &bytes).expect("a file");
+            assert_eq!(
+                written(&path, bytes.len() as u64).expect("it is there"),
+                end as u64
+            );
+        };
+        [0, 1, 1 << 20, (2 << 20) + 7, 3 << 20]
+            .into_iter()
+            .for_each(&mut check);
+    }
+}

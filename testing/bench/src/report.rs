@@ -1,0 +1,234 @@
+//! Formats the figures, for the terminal and for docs/performance.md.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+
+use super::cases::CASES;
+use super::results::{Figures, Results};
+use super::{plot, targets, version};
+
+/// The report on one build of Quorate.
+pub(super) struct Page<'a> {
+    results: &'a Results,
+    /// The measured commit or program.
+    subject: String,
+    /// etcd version and machine.
+    beside: String,
+}
+
+/// Summary line for one case and server: all figures, or the most important ones.
+pub(super) fn line(figures: &Figures) -> String {
+    if !figures.contains_key("load_us") {
+        let figure = |(name, value): (&&str, &f64)| format!("{name} {value:.2}");
+        return figures.iter().map(figure).collect::<Vec<_>>().join(", ");
+    }
+    let get = |name: &str| figures.get(name).copied().unwrap_or(f64::NAN);
+    format!(
+        "{:>8.0}/s  p50 {:>7.3} ms  p99 {:>7.2} ms  CPU {:>7.1} µs ({:.1} to {:.1})  load {:.1} µs",
+        get("per_second"),
+        get("p50_ms"),
+        get("p99_ms"),
+        get("cpu_us"),
+        get("cpu_us_least"),
+        get("cpu_us_most"),
+        get("load_us"),
+    )
+}
+
+/// Rows of the single-case tables: figure, label, decimals.
+const BUSY: &[(&str, &str, usize)] = &[
+    ("quiet_p50_ms", "quiet, p50 ms", 2),
+    ("quiet_p99_ms", "quiet, p99 ms", 2),
+    ("busy_p50_ms", "busy, p50 ms", 2),
+    ("busy_p99_ms", "busy, p99 ms", 2),
+    ("busy_max_ms", "busy, longest ms", 1),
+    ("ratio", "busy p99 / quiet p99", 2),
+    ("compactions", "compactions meanwhile", 0),
+    ("snapshots", "snapshots read meanwhile", 0),
+    ("snapshot_mb", "MB of snapshots", 0),
+    ("checkpoints_quiet", "checkpoints while quiet", 0),
+    ("checkpoints_busy", "checkpoints while busy", 0),
+];
+const BESIDE: &[(&str, &str, usize)] = &[
+    ("quiet_p50_ms", "alone, p50 ms", 2),
+    ("quiet_p99_ms", "alone, p99 ms", 2),
+    ("busy_p50_ms", "beside them, p50 ms", 2),
+    ("busy_p99_ms", "beside them, p99 ms", 2),
+    ("lists_per_second", "lists/s meanwhile", 0),
+    ("tls_per_second", "new TLS connections/s meanwhile", 0),
+    ("logins_per_second", "logins/s meanwhile", 0),
+];
+const FILL: &[(&str, &str, usize)] = &[
+    ("keys", "keys", 0),
+    ("per_second", "puts/s, 100 clients", 0),
+    ("cpu_us", "server CPU µs a put", 1),
+    ("anonymous_mb", "anonymous memory, MB", 0),
+    ("resident_mb", "RSS, mapped files included, MB", 0),
+    (
+        "anonymous_restarted_mb",
+        "anonymous memory after a restart, MB",
+        0,
+    ),
+    ("live_mb", "live data by the server's own count, MB", 0),
+    ("written_mb", "files without the zeros at their ends, MB", 0),
+    ("length_mb", "files, MB", 0),
+    ("allocated_mb", "blocks on the disk, MB", 0),
+    ("restart_killed_s", "restart after kill -9, s", 2),
+    ("restart_s", "restart after SIGTERM, s", 2),
+];
+
+const EXPLAINED: &str = "\
+Each server runs as a single member, with the same flags and on the same disk. Only one of them is under load at a \
+time, in alternating rounds. The load generator is one thread on the same cores. It sends raw frames, on one \
+connection per client unless stated otherwise, with one request in flight for each client. So operations per second \
+and latencies include the generator's share of the machine. The server's CPU time per operation is more stable: the \
+CPU ratio compares it, with the range over all rounds in brackets. Values have 256 B and keys 24 B; there are 100,000 \
+keys.\n\n\
+A core that only runs the server can do 1,000,000 divided by the CPU time operations per second. The latency with one \
+client is what a program sees that waits for each response. With 100 clients, it includes the time in which the others \
+are served.\n\n\
+To repeat this: `cargo xtask bench`. `--against BINARY` compares with an earlier build of Quorate.\n";
+
+impl<'a> Page<'a> {
+    pub(super) fn new(results: &'a Results, subject: String, etcd: &Path) -> Result<Self> {
+        let beside = format!("{}; {}", version(etcd)?, machine()?);
+        Ok(Self {
+            results,
+            subject,
+            beside,
+        })
+    }
+
+    pub(super) fn text(&self) -> String {
+        let mut text = self.requests();
+        let beside = "Puts at 1,000/s beside 10 clients that list 1,000 keys";
+        text.push_str(&self.one("beside", beside, BESIDE));
+        let logins = "Puts at 1,000/s beside 200 new TLS connections/s and 20 logins/s";
+        text.push_str(&self.one("logins", logins, BESIDE));
+        text.push_str(&self.one("busy", "Puts at 5,000/s, of 2 KiB", BUSY));
+        text.push_str(&self.one("fill", "Many keys", FILL));
+        text.extend(self.cores());
+        text.push_str("| target | at most | measured | | |\n|---|---:|---:|---|---|\n");
+        text + &targets::rows(self.results)
+    }
+
+    /// The table of requests; a cell is etcd's figure and ours.
+    fn requests(&self) -> String {
+        let mut text = String::from(
+            "| etcd / Quorate | operations/s | p50 ms | p99 ms | server CPU µs | CPU ratio | load's CPU µs |\n\
+             |---|---:|---:|---:|---:|---:|---:|\n",
+        );
+        for case in CASES {
+            text.extend(self.row(case.name, case.about));
+        }
+        text.extend(self.row("watch", "an event told to one of 100 watchers"));
+        let sync = |figure| self.results.get("sync", "disk", figure);
+        if let (Some(p50), Some(p99)) = (sync("p50_ms"), sync("p99_ms")) {
+            text.push_str(&format!(
+                "| 4 KiB overwritten and fdatasync, by itself | | {p50:.3} | {p99:.2} | | | |\n"
+            ));
+        }
+        text.push('\n');
+        text
+    }
+
+    fn row(&self, case: &str, about: &str) -> Option<String> {
+        let cell = |figure, digits: usize| {
+            let [etcd, ours] = self.results.both(case, figure)?;
+            Some(format!("{etcd:.digits$} / {ours:.digits$}"))
+        };
+        let ratio = self.results.ratio(case, "cpu_us")?;
+        let [etcd_least, ours_least] = self.results.both(case, "cpu_us_least")?;
+        let [etcd_most, ours_most] = self.results.both(case, "cpu_us_most")?;
+        let (least, most) = (ours_least / etcd_most, ours_most / etcd_least);
+        Some(format!(
+            "| {about} | {} | {} | {} | {} | **{ratio:.2}** ({least:.2} to {most:.2}) | {} |\n",
+            cell("per_second", 0)?,
+            cell("p50_ms", 2)?,
+            cell("p99_ms", 2)?,
+            cell("cpu_us", 1)?,
+            cell("load_us", 1)?,
+        ))
+    }
+
+    /// What more cores would give.
+    fn cores(&self) -> Option<String> {
+        let mut text = String::from(
+            "Calculated, not measured: at most N / CPU time of a request can be served on N cores, and at most \
+             1 / its time on the Raft thread, of which there is one.\n\n\
+             | cores | thousand puts/s | thousand ranges of one key/s |\n|---:|---:|---:|\n",
+        );
+        for cores in [1, 2, 4, 8, 16] {
+            let most = |case| {
+                let cpu_us = |figure| self.results.get(case, "quorate", figure);
+                let (all, raft) = (cpu_us("cpu_us")?, cpu_us("main_cpu_us")?);
+                Some(1e3 * (f64::from(cores) / all).min(1.0 / raft))
+            };
+            let (puts, ranges) = (most("raft-put")?, most("raft-range")?);
+            text += &format!("| {cores} | {puts:.0} | {ranges:.0} |\n");
+        }
+        Some(text + "\n")
+    }
+
+    /// The table of one case; empty if it was not measured.
+    fn one(&self, case: &str, about: &str, rows: &[(&str, &str, usize)]) -> String {
+        let mut lines = String::new();
+        for &(figure, about, digits) in rows {
+            if let Some([etcd, ours]) = self.results.both(case, figure) {
+                lines.push_str(&format!(
+                    "| {about} | {etcd:.digits$} | {ours:.digits$} |\n"
+                ));
+            }
+        }
+        if lines.is_empty() {
+            return lines;
+        }
+        let ours = |figure| self.results.get(case, "quorate", figure);
+        let mut remarks = String::new();
+        if ours("quiet_p50_ms") > ours("busy_p50_ms").map(|busy| 1.1 * busy) {
+            remarks +=
+                "The quiet puts took longer than the busy ones, so the ratio says nothing.\n\n";
+        }
+        format!("| {about} | etcd | Quorate |\n|---|---:|---:|\n{lines}\n{remarks}")
+    }
+
+    pub(super) fn save(&self, docs: &Path) -> Result<()> {
+        let date = quorate_tools::output(std::process::Command::new("date").arg("+%F"))?;
+        let text = format!(
+            "# Performance\n\nThe last run of `cargo xtask bench --save`: Quorate, {}, beside {}; {}.\n\n\
+             ![Quorate's share of etcd's](performance.svg)\n\n{EXPLAINED}\n{}",
+            self.subject,
+            self.beside,
+            date.trim(),
+            self.text()
+        );
+        fs::write(docs.join("performance.md"), text)?;
+        Ok(fs::write(
+            docs.join("performance.svg"),
+            plot::svg(self.results),
+        )?)
+    }
+}
+
+/// CPU, kernel and disk.
+fn machine() -> Result<String> {
+    let cpus = fs::read_to_string("/proc/cpuinfo")?;
+    let model = cpus
+        .lines()
+        .find_map(|line| line.strip_prefix("model name\t: "));
+    let count = std::thread::available_parallelism()?;
+    let kernel = fs::read_to_string("/proc/sys/kernel/osrelease")?;
+    let mut disk = std::process::Command::new("df");
+    disk.arg("--output=source,fstype")
+        .arg(tempfile::env::temp_dir());
+    let disk = quorate_tools::output(&mut disk)?;
+    let disk = disk.lines().last().context("df printed nothing")?;
+    Ok(format!(
+        "{count} cores of {}, Linux {}, {}",
+        model.context("no model name")?,
+        kernel.trim(),
+        disk.split_whitespace().collect::<Vec<_>>().join(" ")
+    ))
+}

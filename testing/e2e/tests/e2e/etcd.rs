@@ -1,3 +1,0 @@
-//! Tests that need Debian's etcd.
-
-mod migrate;

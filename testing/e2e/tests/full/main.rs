@@ -1,0 +1,16 @@
+//! Tests with real processes that are too long for `cargo test`, or need root or Linux.
+//!
+//! `cargo xtask e2e` runs them with optimised programs. Without root, add `--skip root::`.
+
+mod applications;
+mod backup;
+mod bulk;
+mod cluster;
+mod ctl;
+#[cfg(target_os = "linux")]
+mod history;
+mod large;
+mod leases;
+mod replication;
+mod root;
+mod undo;

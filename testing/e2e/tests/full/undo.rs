@@ -1,0 +1,50 @@
+//! `quoratectl undo` on a terminal.
+
+use std::process::Command;
+
+use quorate_testkit::{Member, Output, Process, base64, cluster, int, program};
+use quorate_tools::needs::{SCRIPT, needs};
+use serde_json::json;
+
+/// Deletes the keys below `k/`, of which `k/leased` has a lease, and undoes that. The lease ends
+/// while the command prompts.
+fn undo_while_the_lease_ends(member: &Member) -> Output {
+    member.call("lease/grant", json!({"ID": 7, "TTL": 600}));
+    member.call("kv/put", json!({"key": base64("k/leased"), "lease": 7}));
+    let range = json!({"key": base64("k/"), "range_end": base64("k0")});
+    let revision = int(&member.call("kv/deleterange", range)["header"]["revision"]);
+    member.put("other", "1");
+    let ctl = program("quoratectl").get_program().display().to_string();
+    let line = format!(
+        "'{ctl}' --endpoints {} undo --revision {revision}",
+        member.url()
+    );
+    // `script` provides the terminal.
+    needs([SCRIPT]);
+    let mut undo = Process::spawn(Command::new("script").args(["-qec", &line, "/dev/null"]));
+    undo.wait_for_log("[y/N]");
+    member.call("lease/revoke", json!({"ID": 7}));
+    undo.write("y\n");
+    undo.wait_for_log("left out");
+    undo.wait()
+}
+
+#[test]
+fn undo_reports_that_nothing_was_written_if_the_lease_ends_during_the_prompt() {
+    let [member] = cluster(&[]);
+    let text = undo_while_the_lease_ends(&member).failure();
+    assert!(
+        text.contains("nothing was written") && !text.contains("done at"),
+        "{text}"
+    );
+    assert_eq!(member.get("k/leased"), None);
+}
+
+#[test]
+fn undo_lists_the_keys_whose_lease_ends_during_the_prompt() {
+    let [member] = cluster(&[]);
+    member.put("k/permanent", "1");
+    let text = undo_while_the_lease_ends(&member).success();
+    assert!(text.contains("1 key restored, 1 key left out"), "{text}");
+    assert_eq!(member.get("k/permanent").as_deref(), Some("1"));
+}

@@ -1,0 +1,91 @@
+//! A member backs up to a directory.
+
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{Result, ensure};
+use fastrand::Rng;
+use quorate_testkit::damage::copy_data;
+use quorate_testkit::states::{self, State};
+use quorate_testkit::{Member, grpc, program, run, seed, wait_until};
+use quorate_tools::workspace::walk;
+
+/// Starts a member, and returns it with the directory of its backup.
+fn start() -> (Member, PathBuf) {
+    let [mut member] = Member::group();
+    let backup = member.path("backup");
+    member.start(&[&format!("--backup-to={}", backup.display())]);
+    member.wait_ready();
+    (member, backup)
+}
+
+/// Sends random writes, waits until they are backed up, and returns the state after each.
+fn write(member: &Member, rng: &mut Rng) -> Result<Vec<State>> {
+    let runtime = grpc::runtime()?;
+    let step = |_| Ok(runtime.block_on(states::step(member.client.number, rng))?.0);
+    let states = (0..60).map(step).collect();
+    wait_for_backup(member);
+    states
+}
+
+fn wait_for_backup(member: &Member) {
+    let complete = format!("complete up to revision {},", member.revision());
+    wait_for_output(member, "status", &complete);
+}
+
+fn wait_for_output(member: &Member, verb: &str, text: &str) {
+    wait_until(text, || member.ctl(&["backup", verb]).text.contains(text));
+}
+
+#[test]
+fn a_backup_restores_the_state_at_any_revision() -> Result<()> {
+    let ((mut member, backup), mut rng) = (start(), Rng::with_seed(seed()));
+    wait_for_output(&member, "status", "verified by a trial restore");
+    let mut states = write(&member, &mut rng)?;
+    member.restart();
+    member.wait_ready();
+    states.extend(write(&member, &mut rng)?);
+    member.kill();
+
+    for state in [rng.usize(..60), rng.usize(60..120), 119].map(|index| &states[index]) {
+        let [mut restored] = Member::group();
+        let mut restore = program("quorate");
+        restore.args(["restore", "--at", &state.revision.to_string(), "--from"]);
+        run(restore.arg(&backup).args(restored.identity_flags())).success();
+        restored.start(&[]);
+        restored.wait_ready();
+        let found = grpc::runtime()?.block_on(State::read(restored.client.number))?;
+        ensure!(found == *state, "restored {found:?}\nrecorded {state:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn the_leader_replaces_damaged_copies_unless_it_has_lost_writes() -> Result<()> {
+    let ((mut member, backup), mut rng) = (start(), Rng::with_seed(seed()));
+    write(&member, &mut rng)?;
+    let (data, old) = (member.data_dir(), member.path("old"));
+    member.kill();
+    copy_data(&data, &old)?;
+    member.restart();
+    member.wait_ready();
+    wait_for_backup(&member);
+
+    let wait_for_copies = |count| {
+        let has_copies = || walk(&backup.join("full")).is_ok_and(|copies| copies.len() >= count);
+        wait_until("a new full copy", has_copies);
+    };
+    fs::write(&walk(&backup.join("parts"))?[0], "half")?;
+    wait_for_output(&member, "verify", "is corrupt");
+    wait_for_copies(2);
+    fs::remove_dir_all(backup.join("parts"))?;
+    wait_for_copies(3);
+
+    write(&member, &mut rng)?;
+    member.kill();
+    fs::remove_dir_all(&data)?;
+    fs::rename(old, data)?;
+    member.restart();
+    wait_for_output(&member, "verify", "a loss of writes");
+    Ok(())
+}

@@ -1,0 +1,201 @@
+//! Connections that are slow, idle, or too many.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+
+use super::{END_LIMIT, Target, grpc, http2};
+use quorate_testkit::grpc::framed;
+use quorate_testkit::{Member, http, os, try_wait_for};
+
+/// The server takes 20 s to end slow connections, so the other cases run meanwhile.
+pub(super) fn slow(target: &Target) -> Result<String> {
+    let connections = SlowConnections::open(target)?;
+    let mut notes = Vec::new();
+    for case in [silent, unread] {
+        notes.push(case(target)?);
+        super::write(target)?;
+        target.memory_mib()?;
+    }
+    notes.extend(connections.end()?);
+    Ok(notes.join("; "))
+}
+
+/// Connections of each kind.
+const EACH: usize = 20;
+
+/// Connections that send nothing or an incomplete request. The server must close each of them, with an error response
+/// if it received enough HTTP.
+struct SlowConnections {
+    opened: Instant,
+    kinds: Vec<(&'static str, &'static str, Vec<TcpStream>)>,
+}
+
+impl SlowConnections {
+    fn open(target: &Target) -> Result<Self> {
+        let form =
+            "Content-Type: application/x-www-form-urlencoded\r\nContent-Length: 100\r\n\r\nvalue=";
+        const TOO_SLOW: &str = "did not arrive within 20 seconds";
+        let v2 = format!("PUT /v2/keys/slow HTTP/1.1\r\nHost: localhost\r\n{form}");
+        let json =
+            "POST /v3/kv/put HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100\r\n\r\n{\"key\":";
+        #[rustfmt::skip]
+        let kinds: [(&str, &str, &[u8]); 11] = [
+            ("nothing", "", b""),
+            ("half a request line", "HTTP/1.1 408", b"GET /v2/ke"),
+            ("half a head", "HTTP/1.1 408", b"GET /v2/keys HTTP/1.1\r\nHost: localhost\r\nX-A: b\r\n"),
+            ("half a second head", "HTTP/1.1 408", b"GET /ver"),
+            ("half a second v2 head", "HTTP/1.1 408", b"GET /v2/ke"),
+            ("half a v2 body", TOO_SLOW, v2.as_bytes()),
+            ("half a JSON body", TOO_SLOW, json.as_bytes()),
+            ("half a preface", "", b"PRI * HTTP/2.0\r\n\r\nSM"),
+            ("a preface without a frame", "", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"),
+            ("half a TLS hello", "", &[0x16, 3, 1, 2, 0, 1]),
+            ("half a gRPC message", TOO_SLOW, &half_message()),
+        ];
+        let mut opened = Vec::new();
+        for (name, words, bytes) in kinds {
+            let mut streams = Vec::new();
+            for port in [target.client].repeat(EACH) {
+                let mut stream = http::connect(port)?;
+                let before = match name {
+                    "half a second head" => "/version",
+                    "half a second v2 head" => "/v2/keys",
+                    _ => "",
+                };
+                if !before.is_empty() {
+                    write!(stream, "GET {before} HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
+                    ensure!(stream.read(&mut [0; 4096])? > 0, "no answer");
+                }
+                stream.write_all(bytes)?;
+                streams.push(stream);
+            }
+            opened.push((name, words, streams));
+        }
+        Ok(Self {
+            opened: Instant::now(),
+            kinds: opened,
+        })
+    }
+
+    /// Waits until all are closed.
+    fn end(self) -> Result<Vec<String>> {
+        let mut lines = Vec::new();
+        for (name, words, streams) in self.kinds {
+            for mut stream in streams {
+                // HTTP/2 connections stay open after the error.
+                let text = match name {
+                    "half a gRPC message" => until(&mut stream, words),
+                    _ => http::to_end(&mut stream)
+                        .map(|bytes| String::from_utf8_lossy(&bytes).into_owned()),
+                };
+                let text = text.with_context(|| format!("slow connection: {name}"))?;
+                ensure!(text.contains(words), "slow connection: {name}: {text:?}");
+            }
+            let took = self.opened.elapsed();
+            let is_in_time = took < Duration::from_secs(20) + END_LIMIT * 3;
+            ensure!(is_in_time, "{name}: {took:?}");
+            lines.push(format!("slow connection, {name}: ended"));
+        }
+        Ok(lines)
+    }
+}
+
+fn half_message() -> Vec<u8> {
+    let message = framed(&grpc::message(&[(1, b"slow")]));
+    [
+        http2::opening(),
+        http2::frame(1, 4, 1, &http2::range_headers()),
+        http2::frame(0, 0, 1, &message[..message.len() - 1]),
+    ]
+    .concat()
+}
+
+/// Reads until `words` appear.
+fn until(stream: &mut TcpStream, words: &str) -> Result<String> {
+    let (mut read, mut piece) = (Vec::new(), [0; 4096]);
+    loop {
+        let count = stream.read(&mut piece)?;
+        read.extend_from_slice(&piece[..count]);
+        // gRPC percent-encodes only non-ASCII and control characters. h2 may have Huffman-coded the text, so the end of
+        // the stream also counts.
+        let text = String::from_utf8_lossy(&read).into_owned();
+        if text.contains(words) {
+            return Ok(text);
+        }
+        let is_reset = count == 0 || read.windows(9).any(|w| w[3] == 1 && w[4] & 1 == 1);
+        if is_reset {
+            return Ok(words.to_owned());
+        }
+    }
+}
+
+fn silent(target: &Target) -> Result<String> {
+    os::raise_open_files_limit()?;
+    let streams = (0..1_000)
+        .map(|_| http::connect(target.client))
+        .collect::<Result<Vec<_>>>()?;
+    super::write(target)?;
+    Ok(format!("{} open, and a write beside them", streams.len()))
+}
+
+/// Clients that request long responses and do not read them.
+fn unread(target: &Target) -> Result<String> {
+    const CONNECTIONS: usize = 12;
+    let value = format!("value={}", "v".repeat(1_000_000));
+    http::form(target.client, "PUT", "/v2/keys/large", &value)?;
+    // 32 times the key `/large`: more than the kernel buffers.
+    let range = r#"{"request_range":{"key":"L2xhcmdl"}}"#;
+    let txn = format!(r#"{{"success":[{}]}}"#, [range; 32].join(","));
+    let length = txn.len();
+    let request = format!(
+        "POST /v3/kv/txn HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n{txn}"
+    );
+    let mut streams = Vec::new();
+    for _ in 0..CONNECTIONS {
+        let mut stream = http::connect(target.client)?;
+        stream.write_all(request.as_bytes())?;
+        // The response has begun.
+        stream.read_exact(&mut [0])?;
+        streams.push(stream);
+    }
+    // Without a limit, it would be more than 504 MB. The limit is 256 MiB of responses, whose buffers may be larger.
+    let mib = try_wait_for("memory for others", END_LIMIT, || {
+        Ok(Some(os::anonymous_kib(target.pid)? >> 10).filter(|mib| *mib < 450))
+    })?;
+    http::request(target.client, "DELETE /v2/keys/large HTTP/1.1", b"")?;
+    Ok(format!(
+        "{CONNECTIONS} answers of 42 MB asked for, {mib} MiB held"
+    ))
+}
+
+/// With few file descriptors, the server reserves some for its log and makes clients wait.
+#[test]
+fn connections_leave_file_descriptors_for_the_log() -> Result<()> {
+    const FILES: usize = 256;
+    /// More than the server accepts, but few enough for the kernel's accept queue.
+    const CONNECTIONS: u32 = 200;
+    let [mut member] = Member::group();
+    let script = format!("ulimit -n {FILES} && exec \"$@\"");
+    member.wrapper = ["sh", "-c", &script, "sh"].map(str::to_owned).into();
+    member.start(&[]);
+    member.wait_ready();
+    let port = member.client.number;
+    let mut first = http::connect(port)?;
+    let others = (1..CONNECTIONS)
+        .map(|_| http::connect(port))
+        .collect::<Result<Vec<_>>>()?;
+    let open = os::open_files(member.pid())?;
+    ensure!(open < FILES - 40, "{open} of {FILES} files are taken");
+    // Connected clients are served.
+    let put = "PUT /v2/keys/few?value=1 HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
+    first.write_all(put.as_bytes())?;
+    let answer = http::parse(&http::to_end(&mut first)?)?;
+    ensure!(answer.status == 201, "{answer:?}");
+    drop(others);
+    let answer = http::get(port, "/v2/keys/few")?;
+    ensure!(answer.status == 200, "{answer:?}");
+    Ok(())
+}

@@ -1,0 +1,209 @@
+//! `quoratectl doctor`, and the help and demo of `quorate`.
+
+use quorate_testkit::{
+    Member, Port, Process, cluster, program, request, run, wait_for, wait_until,
+};
+
+#[test]
+fn an_unreachable_advertised_url_is_not_a_missing_leader() {
+    let (closed, [other]) = (Port::reserve(), cluster(&[]));
+    for url in [closed.url(), other.url()] {
+        let [member] = cluster(&[&format!("--advertise-client-urls={url}")]);
+        member.put("a", "b");
+        let text = member.ctl(&["doctor"]).failure();
+        assert!(text.contains("m0 runs, but cannot be reached"), "{text}");
+        assert!(!text.contains("no leader") && !text.contains("force-new"));
+        member.ctl(&["upgrade", "check", "0.1.0"]).success();
+    }
+}
+
+#[test]
+fn an_open_cluster_without_a_backup_has_problems() {
+    let [mut member] = Member::group();
+    let listen = format!(
+        "--listen-client-urls=http://0.0.0.0:{}",
+        member.client.number
+    );
+    member.start(&[&listen, "--bcrypt-cost=4"]);
+    member.wait_ready();
+    let text = member.ctl(&["doctor"]).failure();
+    assert!(text.contains("security: the cluster is open to the network"));
+    assert!(text.contains("backups: there is no backup"), "{text}");
+
+    member.ctl(&["user", "add", "root:r"]).success();
+    member.ctl(&["auth", "enable"]).success();
+    let text = member
+        .ctl(&["--user=root:r", "doctor", "--skip=backups"])
+        .text;
+    assert!(
+        !text.contains("security") && !text.contains("backup"),
+        "{text}"
+    );
+}
+
+#[test]
+fn guests_of_the_v2_api_leave_a_cluster_open() {
+    let [mut member] = Member::group();
+    let port = member.client.number;
+    let listen = format!("--listen-client-urls=http://0.0.0.0:{port}");
+    member.start(&[&listen, "--bcrypt-cost=4"]);
+    member.wait_ready();
+    member.ctl(&["user", "add", "root:r"]).success();
+    member.ctl(&["user", "add", "ann:a"]).success();
+    member.v2("PUT", "auth/enable", "").text();
+    let doctor = |user| member.ctl(&[user, "doctor", "--dial-timeout=60s"]).text;
+    let text = doctor("--user=root:r");
+    assert!(text.contains("has the role guest"), "{text}");
+    let text = doctor("--user=ann:a");
+    assert!(
+        text.contains("open peer ports (etcdserver: permission denied)"),
+        "{text}"
+    );
+
+    let revoke = "--user=root:r role revoke-permission guest / --prefix";
+    member.ctl(&Vec::from_iter(revoke.split(' '))).success();
+    let text = doctor("--user=root:r");
+    assert!(
+        text.contains("no backup") && !text.contains("security"),
+        "{text}"
+    );
+}
+
+/// TLS-3
+#[test]
+fn an_expired_authority_is_refused_and_reported() {
+    let [mut member] = Member::group();
+    let mut authority = rcgen::CertificateParams::default();
+    authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    authority
+        .distinguished_name
+        .push(rcgen::DnType::CommonName, "ca");
+    let [authority_key, key] = [(); 2].map(|()| rcgen::KeyPair::generate().unwrap());
+    let valid = authority.self_signed(&authority_key).unwrap().pem();
+    authority.not_after = rcgen::date_time_ymd(2001, 1, 1);
+    let expired = authority.self_signed(&authority_key).unwrap().pem();
+    let issuer = rcgen::Issuer::new(authority, authority_key);
+    let own = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    let [cert, key, valid, expired] = [
+        ("cert", own.signed_by(&key, &issuer).unwrap().pem()),
+        ("key", key.serialize_pem()),
+        ("valid", valid),
+        ("expired", expired),
+    ]
+    .map(|(name, text)| {
+        std::fs::write(member.path(name), text).unwrap();
+        member.path(name).display().to_string()
+    });
+    let port = Port::reserve();
+    let url = port.url().replace("http", "https");
+    member.start(&[
+        &format!("--listen-client-urls={},{url}", member.url()),
+        &format!("--cert-file={cert}"),
+        &format!("--key-file={key}"),
+        &format!("--trusted-ca-file={expired}"),
+    ]);
+    member.wait_ready();
+    let get = |cacert: &str| {
+        let mut command = program("quoratectl");
+        command.args(["get", "a", "--endpoints", &url, "--cacert", cacert]);
+        run(command.args(["--cert", &cert, "--key", &key]))
+    };
+    let text = get(&expired).failure();
+    assert!(text.contains("its authority has expired"), "{text}");
+    get(&valid).failure();
+    member.process().wait_for_log("its authority has expired");
+
+    let text = member.ctl(&["doctor", "--cacert", &expired]).failure();
+    assert!(text.contains("(--trusted-ca-file) has expired"), "{text}");
+    assert!(text.contains("(--cacert) has expired"), "{text}");
+    let metric = "quorate_certificate_expiry_timestamp_seconds{flag=\"trusted-ca-file\"}";
+    assert_eq!(member.metric(metric), Some(978_307_200.0));
+
+    std::fs::copy(&valid, &expired).unwrap();
+    get(&valid).success();
+}
+
+#[test]
+fn the_help_lists_all_commands() {
+    let help = run(program("quorate").arg("--help")).success();
+    let util = [
+        "verify",
+        "snapshot status",
+        "snapshot restore",
+        "import",
+        "export",
+    ];
+    for command in util.iter().chain(&["certificates", "completion", "man"]) {
+        assert!(
+            help.contains(&format!("quorate util {command} ")),
+            "{command}"
+        );
+    }
+}
+
+#[test]
+fn the_demo_passes_flags_to_its_members_and_has_a_writable_console() {
+    let directory = tempfile::tempdir().unwrap();
+    let start = |flags: &[&str]| {
+        let mut command = program("quorate");
+        Process::spawn(
+            command
+                .arg("demo")
+                .args(flags)
+                .env("TMPDIR", directory.path()),
+        )
+    };
+    let mut demo = start(&["--quota-backend-bytes", "12345678"]);
+    let port = wait_for("the console's URL", || {
+        let log = demo.log();
+        log.split_once("/ui/")?.0.rsplit_once(':')?.1.parse().ok()
+    });
+    let get = |path| request(port, "GET", path, &[], b"").map(|response| response.text());
+    wait_until("a writable console", || {
+        get("/ui/").is_ok_and(|page| page.contains(r#"data-access="write""#))
+    });
+    assert!(
+        get("/metrics")
+            .unwrap()
+            .contains("quota_backend_bytes 12345678")
+    );
+    demo.write("q");
+    demo.wait().success();
+
+    let text = start(&["--peer-trusted-ca-file=/no/such"]).wait().failure();
+    assert!(text.contains("/no/such"), "{text}");
+}
+
+#[test]
+fn doctor_works_without_a_quorum() {
+    let [first, mut others @ ..] = cluster::<3>(&[]);
+    others.iter_mut().for_each(Member::kill);
+    // The remaining member notices after an election timeout.
+    wait_until("a report without a leader", || {
+        let output = first.ctl(&["doctor"]);
+        assert_eq!(output.code, Some(1), "{output:?}");
+        assert_eq!(
+            output.text.matches(" does not respond: ").count(),
+            2,
+            "{output:?}"
+        );
+        output.text.contains("there is no leader")
+    });
+}
+
+/// Servers that ran before they were configured are healthy clusters of one.
+#[test]
+fn endpoints_of_different_clusters_are_reported() {
+    let ([one], [other]) = (cluster(&[]), cluster(&[]));
+    let endpoints = format!("--endpoints={},{}", one.url(), other.url());
+    for command in ["endpoint health", "endpoint status", "doctor"] {
+        let text = run(program("quoratectl")
+            .arg(&endpoints)
+            .args(command.split(' ')))
+        .failure();
+        assert!(
+            text.contains("belong to 2 different clusters"),
+            "{command}: {text}"
+        );
+    }
+}

@@ -1,0 +1,12 @@
+//! Tests with real processes that `cargo test` runs: they are short, and need only our programs.
+
+mod backup;
+mod bad_input;
+mod conformance;
+mod damage;
+mod doctor;
+mod faults;
+mod fleet;
+mod recovery;
+mod security;
+mod shutdown;

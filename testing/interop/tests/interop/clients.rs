@@ -1,0 +1,276 @@
+//! Runs the programs in docs/guide/clients.md, which print all changes of some keys, on a cluster of three.
+//!
+//! First the members are killed one after the other. Each program must print each value once. Then the programs are
+//! paused while all members restart, and changes are compacted that they have not seen. They must read the keys again.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use quorate_testkit::certificates::Authority;
+use quorate_testkit::golden::pages::blocks;
+use quorate_testkit::os::use_own_network;
+use quorate_testkit::{
+    Member, Process, ProcessGroup, Signal, http, program, run, scratch, server, tail, try_wait_for,
+};
+use quorate_tools::needs::{CURL, ETCD_CLIENT, ETCD3GW, GO, NODE, needs};
+use quorate_tools::workspace::root;
+use quorate_tools::{cargo, output};
+
+const PAGE: &str = "docs/guide/clients.md";
+/// The members' addresses on the page.
+const HOSTS: [&str; 3] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
+const ENDPOINTS: &str = "https://10.0.0.1:2379,https://10.0.0.2:2379,https://10.0.0.3:2379";
+/// The key that this test writes. The programs watch `/app/`.
+const KEY: &str = "/app/count";
+/// Time for all programs to find another member and to print the changes.
+const LIMIT: Duration = Duration::from_secs(60);
+
+#[test]
+fn the_programs_of_the_guide_miss_no_change_while_members_are_killed() -> Result<()> {
+    let (page, scratch) = (fs::read_to_string(root().join(PAGE))?, scratch());
+    let dir = scratch.path();
+    let commands = prepare(&page, dir)?;
+    use_own_network();
+    for host in HOSTS {
+        run(Command::new("ip").args(["address", "add", host, "dev", "lo"])).success();
+    }
+    let mut cluster = Cluster::start(dir)?;
+    cluster.create_user()?;
+    let programs = commands.into_iter();
+    let programs = programs.map(|(name, command)| Program::start(name, command, dir));
+    let programs = Programs(programs.collect::<Result<_>>()?);
+    let mut written = Vec::new();
+    for at in 0..HOSTS.len() {
+        cluster.count(&mut written)?;
+        cluster.members[at].kill();
+        cluster.count(&mut written)?;
+        programs.await_values(&written)?;
+        cluster.members[at].restart();
+        cluster.members[at].wait_ready();
+    }
+    compact_while_paused(&mut cluster, &programs, written)
+}
+
+/// Compacts changes that the paused programs have not seen. `seen` are the values that they have.
+fn compact_while_paused(
+    cluster: &mut Cluster<'_>,
+    programs: &Programs,
+    mut seen: Vec<u32>,
+) -> Result<()> {
+    programs.signal(Signal::STOP);
+    let members = &mut cluster.members;
+    members.iter_mut().for_each(Member::kill);
+    members.iter_mut().for_each(Member::restart);
+    members.iter_mut().for_each(Member::wait_ready);
+    let mut written = seen.clone();
+    cluster.count(&mut written)?;
+    cluster.compact()?;
+    programs.signal(Signal::CONT);
+    // They read the newest value, and watch again.
+    seen.extend(written.last());
+    programs.await_values(&seen)?;
+    cluster.count(&mut seen)?;
+    programs.await_values(&seen)
+}
+
+/// Builds the programs of the page. Returns them with their names.
+fn prepare(page: &str, dir: &Path) -> Result<Vec<(&'static str, Command)>> {
+    let [go, rust, python, node_modules, _] = needs([GO, ETCD_CLIENT, ETCD3GW, NODE, CURL]);
+    let write = |mark, file: &str| {
+        let [program] = &blocks(page, mark)[..] else {
+            anyhow::bail!("{PAGE} must have one {mark} program");
+        };
+        let path = dir.join(file);
+        fs::write(&path, program)?;
+        Ok(path)
+    };
+    let go = build_go(&go, &write("go", "main.go")?)?;
+    let rust = build_rust(&rust, &write("rust", "main.rs")?)?;
+    let mut python = Command::new(python.join("python"));
+    // The package requests prefers these variables to the authority that a program names.
+    python
+        .env_remove("REQUESTS_CA_BUNDLE")
+        .env_remove("CURL_CA_BUNDLE");
+    // Print each line at once, also to a file.
+    python.arg("-u").arg(write("python", "main.py")?);
+    symlink(node_modules, dir.join("node_modules"))?;
+    let mut node = Command::new("node");
+    node.arg(write("js", "main.mjs")?);
+    let [v2, v3] = &blocks(page, "bash")[..] else {
+        anyhow::bail!("{PAGE} must have two bash programs");
+    };
+    let bash = |program: &str| {
+        let mut command = Command::new("bash");
+        command.args(["-c", program]);
+        command
+    };
+    Ok(vec![
+        ("go", Command::new(go)),
+        ("rust", Command::new(rust)),
+        ("python", python),
+        ("node", node),
+        ("curl-v2", bash(v2)),
+        ("curl-v3", bash(v3)),
+    ])
+}
+
+/// Builds a Go program with Debian's compiler and packages.
+fn build_go(installed: &Path, source: &Path) -> Result<PathBuf> {
+    let packages = installed.join("usr/share/gocode");
+    // Debian has etcd 3.4, whose client had another path.
+    let dir = source.with_file_name("go");
+    let path = dir.join("src/go.etcd.io/etcd/client");
+    fs::create_dir_all(&path)?;
+    let client = packages.join("src/go.etcd.io/etcd/clientv3");
+    symlink(client, path.join("v3"))?;
+    let root = installed.join("usr/lib/go-1.19");
+    let program = dir.join("watch");
+    let mut build = Command::new(root.join("bin/go"));
+    build.args(["build", "-o"]).arg(&program).arg(source);
+    build.env("GO111MODULE", "off").env("GOROOT", root);
+    build.env("GOCACHE", installed.join("cache"));
+    output(build.env("GOPATH", std::env::join_paths([dir, packages])?))?;
+    Ok(program)
+}
+
+/// Builds a program that uses the crate etcd-client, in the package that has the crate's tests.
+fn build_rust(package: &Path, source: &Path) -> Result<PathBuf> {
+    fs::create_dir_all(package.join("examples"))?;
+    fs::copy(source, package.join("examples/guide.rs"))?;
+    let mut build = cargo(&[
+        "build",
+        "--locked",
+        "--example=guide",
+        "--target-dir=target",
+    ]);
+    output(build.current_dir(package))?;
+    Ok(package.join("target/debug/examples/guide"))
+}
+
+struct Cluster<'a> {
+    members: [Member; 3],
+    dir: &'a Path,
+}
+
+impl<'a> Cluster<'a> {
+    /// Starts a member at each of the addresses, with TLS for clients.
+    fn start(dir: &'a Path) -> Result<Self> {
+        let ours = Authority::new(dir, "ca")?;
+        fs::copy(&ours.file, dir.join("ca.crt"))?;
+        let ours = ours.sign("server", "server", &HOSTS)?;
+        let mut members = Member::named(&server(), HOSTS);
+        for member in &mut members {
+            let clients = format!("https://{}:2379", member.name);
+            member.flags = ours.flags("");
+            member.flags.extend([
+                // The second one is for this test.
+                format!("--listen-client-urls={clients},{}", member.url()),
+                format!("--advertise-client-urls={clients}"),
+            ]);
+            member.restart();
+        }
+        members.iter_mut().for_each(Member::wait_ready);
+        Ok(Self { members, dir })
+    }
+
+    /// Creates the user of the programs.
+    fn create_user(&self) -> Result<()> {
+        for command in [
+            "user add root:secret",
+            "role add app",
+            "role grant-permission app readwrite /app/ --prefix",
+            "user add ann:pass",
+            "user grant-role ann app",
+            "auth enable",
+        ] {
+            self.run(&Vec::from_iter(command.split(' ')))?;
+        }
+        Ok(())
+    }
+
+    fn run(&self, args: &[&str]) -> Result<()> {
+        let mut command = program("quoratectl");
+        command.args([
+            "--user=root:secret",
+            "--cacert=ca.crt",
+            "--endpoints",
+            ENDPOINTS,
+        ]);
+        output(command.args(args).current_dir(self.dir)).map(drop)
+    }
+
+    /// Writes the next three numbers, and appends them to `written`.
+    fn count(&self, written: &mut Vec<u32>) -> Result<()> {
+        for _ in 0..3 {
+            let next = written.last().unwrap_or(&0) + 1;
+            self.run(&["put", KEY, &next.to_string()])?;
+            written.push(next);
+        }
+        Ok(())
+    }
+
+    /// Compacts all changes but the last one of each key.
+    fn compact(&self) -> Result<()> {
+        let name = "etcd_debugging_mvcc_current_revision";
+        let revision = http::metric(self.members[0].client.number, name)?;
+        self.run(&["compact", &revision.to_string()])
+    }
+}
+
+struct Programs(Vec<Program>);
+
+impl Programs {
+    /// Waits until each program has printed exactly these values of [`KEY`].
+    fn await_values(&self, expected: &[u32]) -> Result<()> {
+        let mut programs = self.0.iter();
+        programs.try_for_each(|program| program.await_values(expected))
+    }
+
+    fn signal(&self, signal: Signal) {
+        self.0
+            .iter()
+            .for_each(|program| program.group.signal(signal));
+    }
+}
+
+/// A program of the page.
+struct Program {
+    name: &'static str,
+    process: Process,
+    /// Also has the programs that a script runs.
+    group: ProcessGroup,
+}
+
+impl Program {
+    /// Starts a program, and waits until it has changed the colour and read it.
+    fn start(name: &'static str, mut command: Command, dir: &Path) -> Result<Self> {
+        let group = ProcessGroup::default();
+        let process = Process::spawn_in(&group, command.current_dir(dir));
+        let program = Self {
+            name,
+            process,
+            group,
+        };
+        program.wait_until("its first output", |log| log.contains("/app/color = green"))?;
+        Ok(program)
+    }
+
+    fn await_values(&self, expected: &[u32]) -> Result<()> {
+        let what = format!("{expected:?}");
+        self.wait_until(&what, |log| {
+            let lines = log.lines().filter(|line| line.contains(KEY));
+            let values = lines.map(|line| line.rsplit(' ').next()?.parse().ok());
+            values.eq(expected.iter().copied().map(Some))
+        })
+    }
+
+    fn wait_until(&self, what: &str, shows: impl Fn(&str) -> bool) -> Result<()> {
+        let printed = try_wait_for(what, LIMIT, || Ok(shows(&self.process.log()).then_some(())));
+        printed
+            .with_context(|| format!("{} printed:\n{}", self.name, tail(&self.process.log(), 40)))
+    }
+}

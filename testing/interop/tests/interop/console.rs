@@ -1,0 +1,69 @@
+//! Uses the console in headless Chromium, on a cluster of three with many keys.
+
+mod pages;
+
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use anyhow::{Result, ensure};
+use quorate_proto::etcdserverpb::request_op::Request as Op;
+use tokio::task::JoinSet;
+
+use quorate_testkit::{grpc, server, three};
+use quorate_tools::needs::{CHROMIUM, PLAYWRIGHT, needs};
+use quorate_tools::workspace::{empty_dir, root};
+
+use crate::run_script;
+
+/// Keys in directories of [`TXN_PUTS`] × 10.
+const KEYS: u32 = 1_000_000;
+const TXN_PUTS: u32 = 100;
+const WRITERS: u32 = 16;
+
+#[test]
+fn an_operator_uses_every_page_on_a_cluster_with_a_million_keys() -> Result<()> {
+    let [chromium, python] = needs([CHROMIUM, PLAYWRIGHT]);
+    let screenshots = empty_dir("console")?;
+    let members = three(&server(), &["--console=write", "--max-txn-ops=128"]);
+    grpc::runtime()?.block_on(fill(members[0].client.number))?;
+    let mut test = Command::new(python.join("python"));
+    test.arg(root().join("testdata/clients/console/browser.py"));
+    test.arg(chromium).arg(screenshots).arg(KEYS.to_string());
+    for member in &members {
+        test.arg(member.url()).arg(member.pid().to_string());
+    }
+    run_script(&mut test);
+    let log = members[0].log();
+    let is_logged = log.contains("success.request_put.key=/edit/me");
+    ensure!(is_logged, "the log does not say who changed a key");
+    ensure!(!log.contains("not in the log"), "the log contains a value");
+    Ok(())
+}
+
+/// Writes `/many/000/000` to `/many/999/999`.
+async fn fill(port: u16) -> Result<()> {
+    let next = Arc::new(AtomicU32::new(0));
+    let mut writers = JoinSet::new();
+    for _ in 0..WRITERS {
+        let next = next.clone();
+        writers.spawn(async move {
+            let mut client = grpc::kv(port)?;
+            loop {
+                let first = next.fetch_add(TXN_PUTS, Ordering::Relaxed);
+                if first >= KEYS {
+                    return anyhow::Ok(());
+                }
+                let puts = (first..first + TXN_PUTS).map(|number| {
+                    let key = format!("/many/{:03}/{:03}", number / 1_000, number % 1_000);
+                    Op::RequestPut(grpc::put(key, "value"))
+                });
+                client.txn(grpc::txn(puts)).await?;
+            }
+        });
+    }
+    while let Some(ended) = writers.join_next().await {
+        ended??;
+    }
+    Ok(())
+}

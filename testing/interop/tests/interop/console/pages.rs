@@ -1,0 +1,145 @@
+//! What the console shows, as Debian's Chromium renders it.
+
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::process::Command;
+
+use quorate_testkit::{Member, base64, cluster, request, run, wait_for};
+use quorate_tools::needs::{CHROMIUM, needs};
+use serde_json::json;
+
+/// Renders a page of the console until it contains `text`.
+fn page_with(port: u16, page: &str, text: &str) -> String {
+    let [chromium] = needs([CHROMIUM]);
+    wait_for(text, || {
+        let profile = quorate_testkit::scratch();
+        let mut chromium = Command::new(&chromium);
+        chromium
+            .args([
+                "--headless",
+                "--no-sandbox",
+                "--disable-gpu",
+                "--no-proxy-server",
+            ])
+            .args(["--no-first-run", "--disable-background-networking"])
+            .args([
+                "--disable-component-update",
+                "--virtual-time-budget=3000",
+                "--dump-dom",
+            ])
+            .arg(format!("--user-data-dir={}", profile.path().display()))
+            .arg(format!("http://127.0.0.1:{port}/ui/#/{page}"));
+        Some(run(&mut chromium).text).filter(|html| html.contains(text))
+    })
+}
+
+/// Returns the port of a proxy that adds a token to all requests, as the console does after a login.
+fn logged_in(member: &Member, token: String) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let (own, port) = (listener.local_addr().expect("bound"), member.client.number);
+    let forward = move |mut stream: TcpStream| {
+        let (mut reader, mut head) = (BufReader::new(&stream), String::new());
+        while reader.read_line(&mut head).ok()? > 2 {}
+        let headers = head.lines().filter_map(|line| line.split_once(": "));
+        let (length, mut headers): (Vec<_>, Vec<_>) =
+            headers.partition(|(name, _)| *name == "Content-Length");
+        let mut body = vec![
+            0;
+            length
+                .first()
+                .map_or(Ok(0), |(_, text)| text.parse())
+                .ok()?
+        ];
+        reader.read_exact(&mut body).ok()?;
+        headers.retain(|(name, _)| *name != "Connection");
+        headers.push(("Authorization", &token));
+        let mut words = head.split(' ');
+        let response = request(port, words.next()?, words.next()?, &headers, &body).ok()?;
+        let text = response.head.clone() + &response.text();
+        stream.write_all(text.as_bytes()).ok()
+    };
+    std::thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            let forward = forward.clone();
+            std::thread::spawn(move || forward(stream));
+        }
+    });
+    own.port()
+}
+
+#[test]
+fn a_failing_backup_is_shown() {
+    let [mut member] = Member::group();
+    let backup = member.path("backup");
+    member.start(&[&format!("--backup-to={}", backup.display())]);
+    member.wait_ready();
+    page_with(member.client.number, "backup", "The last complete upload");
+    std::fs::rename(&backup, member.path("moved")).unwrap();
+    std::fs::write(&backup, "").unwrap();
+    member.put("a", "b");
+    for page in ["", "backup"] {
+        page_with(member.client.number, page, "cannot write the backup to");
+    }
+}
+
+#[test]
+fn only_new_keys_are_forecast_to_fill_the_quota() {
+    let [member] = cluster(&["--max-txn-ops=1000"]);
+    let write = |prefix: usize| {
+        let key = |number| base64(format!("/{prefix}/{number}"));
+        let puts = (0..1_000).map(|number| json!({"request_put": {"key": key(number)}}));
+        member.call("kv/txn", json!({"success": Vec::from_iter(puts)}));
+    };
+    (0..51).for_each(|_| write(0));
+    page_with(
+        member.client.number,
+        "growth/",
+        "The number of keys does not grow",
+    );
+    (1..=30).for_each(write);
+    page_with(member.client.number, "growth/", "The quota is full in");
+}
+
+#[test]
+fn a_user_other_than_root_is_not_told_that_a_dead_member_is_up() {
+    let [member, _second, mut third] = cluster(&["--bcrypt-cost=4"]);
+    for command in [["user", "add", "root:r"], ["user", "add", "ann:a"]] {
+        member.ctl(&command).success();
+    }
+    member.ctl(&["auth", "enable"]).success();
+    let login = member.call("auth/authenticate", json!({"name": "ann", "password": "a"}));
+    third.kill();
+    let port = logged_in(&member, login["token"].as_str().unwrap().to_owned());
+    let html = page_with(port, "", "with the role root");
+    for claim in ["up to date", "3 of 3 up", "does not respond"] {
+        assert!(!html.contains(claim), "{claim}");
+    }
+}
+
+#[test]
+fn a_user_other_than_root_sees_that_an_alarm_refuses_writes() {
+    let [member] = cluster(&["--bcrypt-cost=4"]);
+    for command in [["user", "add", "root:r"], ["user", "add", "ann:a"]] {
+        member.ctl(&command).success();
+    }
+    member.ctl(&["auth", "enable"]).success();
+    let token = |name: &str| {
+        let login = json!({"name": name, "password": &name[..1]});
+        member.call("auth/authenticate", login)["token"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
+    let (root, ann) = (token("root"), token("ann"));
+    let alarm = r#"{"action": "ACTIVATE", "memberID": "1", "alarm": "NOSPACE"}"#;
+    let headers = [("Authorization", &root[..])];
+    member
+        .http("POST", "/v3/maintenance/alarm", &headers, alarm)
+        .text();
+    let html = page_with(
+        logged_in(&member, ann),
+        "",
+        "Writes are refused: the alarm NOSPACE",
+    );
+    assert!(!html.contains("0 of 1"));
+}

@@ -1,0 +1,44 @@
+//! Tests with other software: clients, etcd itself, and systems that store their data in etcd.
+//!
+//! Each test declares what it needs, and fails if that is missing. `cargo xtask setup` installs it,
+//! and `cargo xtask interop` runs the tests with optimised programs. Those whose software has fixed
+//! ports need root, for a network of their own.
+
+mod backup;
+mod bootstrap;
+mod clients;
+mod console;
+mod etcd_client;
+mod etcdctl;
+mod examples;
+mod migrate;
+mod monitoring;
+mod python;
+mod snapshot;
+mod systems;
+mod testkit;
+mod tls;
+
+use std::process::Command;
+use std::time::Duration;
+
+use quorate_testkit::os::use_own_network;
+use quorate_testkit::{Member, Port, Process, server, start_all};
+
+/// Runs a script with tests of its own, which must succeed. Prints and returns its output.
+#[track_caller]
+fn run_script(command: &mut Command) -> String {
+    let text = Process::spawn(command)
+        .wait_at_most(Duration::from_mins(20))
+        .success();
+    println!("{text}");
+    text
+}
+
+/// Starts a cluster whose first member has etcd's default port, in a network of its own.
+fn on_default_port(names: [&str; 3]) -> [Member; 3] {
+    use_own_network();
+    let mut members = Member::named(&server(), names);
+    members[0].client = Port::fixed(2379);
+    start_all(members, &[])
+}

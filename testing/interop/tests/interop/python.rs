@@ -1,0 +1,112 @@
+//! Runs the tests of four Python clients, and a client of server-sent events.
+//!
+//! Their packages are pinned in `testdata/clients`. Tests that cannot work here are excluded by
+//! name, with a reason. All others must pass.
+
+use std::path::Path;
+use std::process::Command;
+
+use quorate_testkit::os::use_own_network;
+use quorate_testkit::{cluster, scratch, server, single};
+use quorate_tools::needs::{AETCD, ETCD, ETCD3, ETCD3GW, PYTHON_ETCD, SSECLIENT, needs};
+use quorate_tools::search_path;
+use quorate_tools::workspace::root;
+
+use crate::{on_default_port, run_script};
+
+/// These tests start their own servers, from the first `etcd` in `PATH`, and kill them.
+#[test]
+fn the_integration_tests_of_python_etcd_pass() {
+    let ([venv], dir) = (needs([PYTHON_ETCD]), scratch());
+    use_own_network();
+    std::os::unix::fs::symlink(server(), dir.path().join("etcd")).unwrap();
+    let mut tests = Command::new(venv.join("python"));
+    tests.arg(root().join("testdata/clients/python-etcd/run.py"));
+    tests.arg(venv.with_file_name("source"));
+    tests
+        .env("PATH", search_path(&[dir.path()]))
+        .env("TMPDIR", dir.path());
+    run_script(tests.envs([("ETCD_ENABLE_V2", "true"), ("ETCD_CLIENT_THREADS", "2")]));
+}
+
+/// A client of the JSON gateway.
+#[test]
+fn the_tests_of_etcd3gw_pass() {
+    let ([venv], member) = (needs([ETCD3GW]), single(&server(), &[]));
+    let mut tests = Command::new(venv.join("python"));
+    tests.args(["-m", "unittest"]).current_dir(member.path(""));
+    tests.args(["etcd3gw.tests.test_client", "etcd3gw.tests.test_etcd3gw"]);
+    tests.env("TOOZ_TEST_HTTP_URL", member.url());
+    let text = run_script(tests.env("TOOZ_TEST_ETCD_PORT", member.client.number.to_string()));
+    // Without a server the tests would be skipped, not fail.
+    assert!(
+        text.contains("\nRan ") && text.ends_with("\nOK\n"),
+        "{text}"
+    );
+}
+
+#[test]
+fn the_integration_tests_of_aetcd_pass() {
+    let [venv, _] = needs([AETCD, ETCD]);
+    // The default options measure coverage.
+    let args = ["-o", "addopts=", "tests/integration"];
+    pytest(&venv, "aetcd", &args, &[("TEST_ETCD_HTTP_URL", URL)]);
+}
+
+#[test]
+fn the_tests_of_python_etcd3_pass() {
+    // This test talks to no server, and patches a module by a name that Python 3 does not find.
+    const LEFT_OUT: &str = "--deselect=tests/test_etcd3.py::TestClient::test_user_pwd_auth";
+    let [venv, _] = needs([ETCD3, ETCD]);
+    let variables = [
+        ("PYTHON_ETCD_HTTP_URL", URL),
+        ("TEST_ETCD_VERSION", "v3.7.1"),
+        // Their generated code requires protobuf 3.
+        ("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python"),
+    ];
+    pytest(
+        &venv,
+        "etcd3",
+        &["-p", "of_their_time", "tests", LEFT_OUT],
+        &variables,
+    );
+}
+
+const URL: &str = "http://127.0.0.1:2379";
+
+/// Runs the tests in a client's source against three members.
+fn pytest(venv: &Path, client: &str, args: &[&str], variables: &[(&str, &str)]) {
+    // The tests find members by these names, to pause and resume them.
+    let _members = on_default_port(["pifpaf", "pifpaf1", "pifpaf2"]);
+    let (source, plugins) = (
+        venv.with_file_name("source"),
+        root().join("testdata/clients"),
+    );
+    let mut tests = Command::new(venv.join("python"));
+    tests.args("-m pytest -q -p no:cacheprovider -W ignore".split(' '));
+    tests
+        .args(args)
+        .current_dir(&source)
+        .envs(variables.iter().copied());
+    let path = std::env::join_paths([source, plugins.join(client)]).expect("paths without colons");
+    let text = run_script(
+        tests
+            .env("PYTHONPATH", path)
+            .env("PYTHONDONTWRITEBYTECODE", "1"),
+    );
+    assert!(
+        text.lines()
+            .last()
+            .is_some_and(|line| line.contains(" passed")),
+        "{text}"
+    );
+}
+
+#[test]
+fn a_watch_by_server_sent_events_resumes_like_that_of_a_browser() {
+    const ORIGIN: &str = "http://page.example";
+    let ([venv], [member]) = (needs([SSECLIENT]), cluster(&["--cors", ORIGIN]));
+    let mut script = Command::new(venv.join("python"));
+    script.arg(root().join("testdata/clients/events.py"));
+    run_script(script.args([&member.url(), ORIGIN]));
+}

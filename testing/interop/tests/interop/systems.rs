@@ -1,0 +1,122 @@
+//! Runs Kubernetes, Patroni and other systems that use etcd, with the scripts in `testdata/systems`.
+//!
+//! A soak runs each on etcd, too, and prints the figures of both. docs/systems.md describes them.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use quorate_testkit::os::use_own_network;
+use quorate_testkit::{scratch, server, soak_time};
+use quorate_tools::needs::{
+    APSCHEDULER, COREDNS, ETCD, KUBERNETES, MILVUS, Need, OPENSSL, POSTGRES, SEAWEEDFS, SYSTEMS,
+    TRAEFIK, VAULT, needs,
+};
+use quorate_tools::search_path;
+use quorate_tools::workspace::root;
+
+use crate::run_script;
+
+/// Runs a scenario of `run.py`, with a directory of programs in `PATH`.
+fn run(scenario: &str, programs: &Path) {
+    let ([venv, etcd], dir) = (needs([SYSTEMS, ETCD]), scratch());
+    use_own_network();
+    let mut script = Command::new(venv.join("python"));
+    script
+        .arg("-uB")
+        .arg(root().join("testdata/systems/run.py"));
+    script.arg(scenario).arg(server()).current_dir(dir.path());
+    if soak_time().is_some() || scenario == "kubernetes-migration" {
+        script.arg(std::env::var_os("QUORATE_ETCD").map_or(etcd, PathBuf::from));
+    } else {
+        script.env("ETCD_CLIENT_THREADS", "2");
+    }
+    // The logs of the system are kept if the test fails.
+    let dir = dir.keep();
+    println!("logs: {}", dir.display());
+    run_script(script.env("PATH", search_path(&[programs, &venv])));
+    std::fs::remove_dir_all(dir).expect("its own directory");
+}
+
+fn run_with(scenario: &str, need: Need) {
+    let [programs] = needs([need]);
+    run(scenario, &programs);
+}
+
+/// `QUORATE_KUBERNETES` names a directory with the programs of another version.
+fn run_kubernetes(scenario: &str) {
+    let [programs, _] = needs([KUBERNETES, OPENSSL]);
+    run(
+        scenario,
+        &std::env::var_os("QUORATE_KUBERNETES").map_or(programs, PathBuf::from),
+    );
+}
+
+fn run_patroni(scenario: &str) {
+    let [postgres] = needs([POSTGRES]);
+    run(scenario, &postgres.with_file_name(""));
+}
+
+#[test]
+fn kubernetes_short() {
+    run_kubernetes("kubernetes-short");
+}
+
+#[test]
+fn kubernetes_scale() {
+    run_kubernetes("kubernetes-scale");
+}
+
+#[test]
+fn kubernetes_migration() {
+    run_kubernetes("kubernetes-migration");
+}
+
+#[test]
+fn kubernetes_with_controllers() {
+    run_kubernetes("kubernetes");
+}
+
+#[test]
+fn patroni_v2() {
+    run_patroni("patroni-v2");
+}
+
+#[test]
+fn patroni_v3() {
+    run_patroni("patroni-v3");
+}
+
+#[test]
+fn coredns() {
+    run_with("coredns", COREDNS);
+}
+
+#[test]
+fn traefik() {
+    run_with("traefik", TRAEFIK);
+}
+
+#[test]
+fn vault() {
+    run_with("vault", VAULT);
+}
+
+#[test]
+fn seaweedfs() {
+    run_with("seaweedfs", SEAWEEDFS);
+}
+
+#[test]
+fn tooz() {
+    run_with("tooz", SYSTEMS);
+}
+
+#[test]
+fn milvus() {
+    run_with("milvus", MILVUS);
+}
+
+#[test]
+fn apscheduler() {
+    run_with("apscheduler", APSCHEDULER);
+}

@@ -1,0 +1,118 @@
+//! Runs the commands of the guide on clean systems, in the order of a cluster's life.
+//!
+//! The word before `$` names the system on which a command is typed: m1 to m4, or all for the first three. Without a word,
+//! it is a single server.
+
+use std::fs;
+use std::time::Instant;
+
+use anyhow::{Context, Result};
+
+use quorate_interop::Installation;
+use quorate_testkit::golden::pages::{Typist, console_blocks};
+use quorate_tools::workspace::root;
+
+/// The pages, and what happens before each without the user.
+const PAGES: [(&str, &str); 11] = [
+    ("migrate", ETCD),
+    ("continuous-backup", ""),
+    ("cluster", ""),
+    ("users", CLIENT_IS_NO_MEMBER),
+    ("monitoring", ""),
+    ("tls", ""),
+    ("backup", NO_CLIENT_CERTIFICATES),
+    ("tuning", ""),
+    ("upgrade", NEXT),
+    ("members", ""),
+    ("recovery", LOST),
+];
+
+/// etcd stores a key.
+const ETCD: &str = "\
+$ systemctl enable --now etcd
+…
+$ etcdctl put greeting 'hello from etcd'
+OK";
+
+/// CERTIFICATES-2.
+const CLIENT_IS_NO_MEMBER: &str = "\
+m1$ quorate util certificates cluster eve
+…
+m1$ curl -s --cacert cluster/ca.crt --cert cluster/eve.crt --key cluster/eve.key https://10.0.0.1:2380 || echo refused
+refused";
+
+const NO_CLIENT_CERTIFICATES: &str = "\
+all$ sed -i -E '/^ETCD_(TRUSTED_CA_FILE|CLIENT_CERT_AUTH)/d' /etc/default/quorate
+all$ systemctl restart quorate";
+
+/// There is a new version of the package.
+const NEXT: &str = "\
+all$ rm quorate_*.deb
+all$ ln -s /next/*.deb .";
+
+/// A majority of the members ends.
+const LOST: &str = "\
+m2$ systemctl stop quorate
+m4$ systemctl stop quorate";
+
+/// Returns the number of commands, and how many outputs differ from the documented ones.
+pub(crate) fn run(installation: &Installation) -> Result<(usize, usize)> {
+    let systems = quorate_interop::cluster(installation, 5)?;
+    let (mut commands, mut differences) = (0, 0);
+    for (page, before) in PAGES {
+        let page = format!("docs/guide/{page}.md");
+        let text = fs::read_to_string(root().join(&page)).context(page.clone())?;
+        let (mut typist, began) = (Typist::new(&page), Instant::now());
+        let mut blocks = console_blocks(&page, &text)?;
+        blocks.insert(0, before.to_owned());
+        for (names, script) in blocks.iter().flat_map(|block| scripts(block)) {
+            let named = systems.iter().filter(|system| match names {
+                "all" => ["m1", "m2", "m3"].contains(&&*system.name),
+                "" => system.name == "m5",
+                name => system.name == name,
+            });
+            for system in named {
+                system.with_shell("/root", |shell| typist.run(&script, shell))?;
+            }
+        }
+        println!("{page} took {:.1?}", began.elapsed());
+        commands += typist.commands;
+        differences += typist.differences;
+    }
+    Ok((commands, differences))
+}
+
+/// The commands of a block with their output, and the name before each `$`.
+fn scripts(block: &str) -> Vec<(&str, String)> {
+    let mut scripts: Vec<(&str, String)> = Vec::new();
+    for line in block.lines() {
+        let prompt = line.split_once("$ ");
+        let is_name = |name: &str| name.chars().all(char::is_alphanumeric);
+        if let Some((name, command)) = prompt.filter(|(name, _)| is_name(name)) {
+            scripts.push((name, format!("$ {command}\n")));
+        } else if let Some((_, script)) = scripts.last_mut() {
+            script.push_str(line);
+            script.push('\n');
+        }
+    }
+    scripts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::scripts;
+
+    #[test]
+    fn the_word_before_the_dollar_names_the_system() {
+        let block = "m1$ echo $ a\n$ a\nall$ ls\n$ true";
+        let expected = [
+            ("m1", "$ echo $ a\n"),
+            ("", "$ a\n"),
+            ("all", "$ ls\n"),
+            ("", "$ true\n"),
+        ];
+        let found = scripts(block);
+        let found = Vec::from_iter(found.iter().map(|(name, script)| (*name, &**script)));
+        assert_eq!(found, expected);
+    }
+}

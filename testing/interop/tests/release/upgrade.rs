@@ -1,0 +1,82 @@
+//! Upgrades the members of a released version one by one, then downgrades them, under load.
+//!
+//! Each restarted member leads for a while, so that each version replicates to the other.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use fastrand::Rng;
+use quorate_testkit::chaos::{self, Busy, Cluster, Load, Setup, with_cluster};
+use quorate_testkit::{server, try_wait_for};
+use quorate_tools::needs::{RELEASE, needs};
+use quorate_tools::released;
+
+/// Number of state comparisons to wait for. Members compare their states about once per election timeout.
+const COMPARISONS: u32 = 3;
+
+#[test]
+fn members_are_upgraded_and_downgraded_under_load() -> Result<()> {
+    let [server] = needs([RELEASE]);
+    with_cluster(
+        Setup {
+            server,
+            ..Setup::new(3)
+        },
+        run,
+    )
+}
+
+async fn run(cluster: &mut Cluster, rng: &mut Rng) -> Result<()> {
+    let (old, new) = (cluster.setup.server.clone(), server());
+    let load = Load {
+        calm: cluster.setup.election * COMPARISONS,
+        ..Load::default()
+    };
+    let busy = Busy::start(cluster, Instant::now(), load, rng).await?;
+    let versions = [env!("CARGO_PKG_VERSION"), released::newest().0];
+    for (server, version) in [new, old].into_iter().zip(versions) {
+        server.clone_into(&mut cluster.setup.server);
+        for member in 0..cluster.size() {
+            // Until the version is raised after a release, all members have the same one.
+            let changed = if versions[0] == versions[1] {
+                cluster.size()
+            } else {
+                member
+            };
+            check(cluster, version, changed)?;
+            let what = format!("m{member} restarted as {}", server.display());
+            let replaced = replace(cluster, member, load).await;
+            replaced.with_context(|| what.clone())?;
+            println!("{what}");
+        }
+    }
+    let history = busy.finish(cluster, rng).await?;
+    chaos::judge(&history, cluster).map(drop)
+}
+
+/// Waits until `quoratectl upgrade check` allows the next restart. It must list all members except the `changed` ones.
+fn check(cluster: &Cluster, version: &str, changed: usize) -> Result<()> {
+    let mut text = String::new();
+    let allowed = try_wait_for("a successful check", Duration::from_secs(30), || {
+        let output = cluster.servers[0].ctl(&["upgrade", "check", version]);
+        text = output.text;
+        Ok((output.code == Some(0)).then_some(()))
+    });
+    print!("{text}");
+    allowed?;
+    let is_right = |member| text.contains(&format!("m{member}")) == (member >= changed);
+    ensure!(
+        (0..cluster.size()).all(is_right),
+        "the check lists other members"
+    );
+    Ok(())
+}
+
+async fn replace(cluster: &mut Cluster, member: usize, load: Load) -> Result<()> {
+    cluster.stop(member)?;
+    cluster.start_member(member);
+    cluster.wait_ready();
+    cluster.lead(member).await?;
+    tokio::time::sleep(load.calm).await;
+    cluster.check_processes()
+}

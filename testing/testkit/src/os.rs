@@ -1,0 +1,216 @@
+//! What tests need from the operating system beyond POSIX.
+//!
+//! Facts about processes come from `/proc` on Linux, and from `ps` and `lsof` elsewhere. Namespaces
+//! and mounts need root on Linux.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use quorate_tools::output;
+use rustix::process::{Resource, getrlimit, setrlimit};
+
+const HAS_PROC: bool = cfg!(target_os = "linux");
+
+/// Returns the memory of a process without mapped files, in KiB. Other systems than Linux count
+/// mapped files, too.
+pub fn anonymous_kib(pid: u32) -> Result<u64> {
+    memory_kib(pid, "RssAnon:")
+}
+
+/// Returns the memory of a process including mapped files, in KiB.
+pub fn resident_kib(pid: u32) -> Result<u64> {
+    memory_kib(pid, "VmRSS:")
+}
+
+fn memory_kib(pid: u32, field: &str) -> Result<u64> {
+    if !HAS_PROC {
+        return portable::resident_kib(pid);
+    }
+    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let mut lines = status.lines();
+    let kib = lines.find_map(|line| line.strip_prefix(field)?.strip_suffix(" kB"));
+    Ok(kib.with_context(|| format!("no {field}"))?.trim().parse()?)
+}
+
+/// Returns the number of file descriptors that a process has open.
+pub fn open_files(pid: u32) -> Result<usize> {
+    if !HAS_PROC {
+        return portable::open_files(pid);
+    }
+    Ok(fs::read_dir(format!("/proc/{pid}/fd"))?.count())
+}
+
+/// Lets this program open thousands of files. The usual soft limit is 1,024 or less.
+pub fn raise_open_files_limit() -> Result<()> {
+    let mut limit = getrlimit(Resource::Nofile);
+    // macOS refuses more, although its hard limit is infinite.
+    let files = limit.maximum.unwrap_or(u64::MAX).min(10_240);
+    limit.current = limit.current.map(|current| current.max(files));
+    Ok(setrlimit(Resource::Nofile, limit)?)
+}
+
+/// Whether a process has a TCP connection on loopback from one port to another.
+pub fn has_connection(pid: u32, from: u16, to: u16) -> Result<bool> {
+    if !HAS_PROC {
+        return portable::has_connection(pid, from, to);
+    }
+    let table = fs::read_to_string("/proc/net/tcp").context("the kernel's table of sockets")?;
+    let Some(inode) = socket_inode(&table, from, to) else {
+        return Ok(false);
+    };
+    let socket = PathBuf::from(format!("socket:[{inode}]"));
+    // The process may have ended.
+    let mut files = fs::read_dir(format!("/proc/{pid}/fd"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    Ok(files.any(|file| fs::read_link(file.path()).is_ok_and(|target| target == socket)))
+}
+
+/// The columns of the table are: number, local address, remote address, state, queues, timer,
+/// retransmits, user, timeout, inode.
+fn socket_inode(table: &str, from: u16, to: u16) -> Option<&str> {
+    let (from, to) = (format!(":{from:04X}"), format!(":{to:04X}"));
+    table.lines().find_map(|line| {
+        let mut fields = line.split_whitespace().skip(1);
+        let matches = fields.next()?.ends_with(&from) && fields.next()?.ends_with(&to);
+        matches.then(|| fields.nth(6))?
+    })
+}
+
+/// The functions for other systems than Linux. They work there, too, and an interop test runs them.
+pub mod portable {
+    use super::{Command, Result, output};
+
+    /// See [`super::resident_kib`].
+    pub fn resident_kib(pid: u32) -> Result<u64> {
+        let text = output(Command::new("ps").args(["-o", "rss=", "-p", &pid.to_string()]))?;
+        Ok(text.trim().parse()?)
+    }
+
+    /// See [`super::open_files`].
+    pub fn open_files(pid: u32) -> Result<usize> {
+        let text = lsof(pid, "-Ff")?;
+        let descriptors = text.lines().filter_map(|line| line.strip_prefix('f'));
+        Ok(descriptors
+            .filter(|name| name.parse::<u32>().is_ok())
+            .count())
+    }
+
+    /// See [`super::has_connection`].
+    pub fn has_connection(pid: u32, from: u16, to: u16) -> Result<bool> {
+        let name = format!("n127.0.0.1:{from}->127.0.0.1:{to}");
+        Ok(lsof(pid, "-Fn")?.lines().any(|line| line == name))
+    }
+
+    /// Prints nothing if the process has ended.
+    fn lsof(pid: u32, fields: &str) -> Result<String> {
+        let mut lsof = Command::new("lsof");
+        lsof.args(["-nP", fields, "-p", &pid.to_string()]);
+        Ok(String::from_utf8(lsof.output()?.stdout)?)
+    }
+}
+
+/// Declares that a test needs root.
+///
+/// # Panics
+/// For other users.
+#[track_caller]
+pub fn needs_root() {
+    assert!(rustix::process::geteuid().is_root(), "this test needs root");
+}
+
+/// Moves this thread, and all that it starts, to a network in which every port is free.
+///
+/// # Panics
+/// Unless this is root on Linux.
+#[track_caller]
+pub fn use_own_network() {
+    quorate_tools::needs::needs([quorate_tools::needs::IP]);
+    unshare(Namespace::Network);
+    crate::run(Command::new("ip").args(["link", "set", "lo", "up"])).success();
+}
+
+/// Lets this thread, and all that it starts, mount file systems that nobody else sees.
+///
+/// # Panics
+/// Unless this is root on Linux.
+#[track_caller]
+pub fn use_own_mounts() {
+    unshare(Namespace::Mounts);
+    crate::run(Command::new("mount").args(["--make-rprivate", "/"])).success();
+}
+
+enum Namespace {
+    Network,
+    Mounts,
+}
+
+#[cfg(target_os = "linux")]
+#[track_caller]
+fn unshare(namespace: Namespace) {
+    use nix::sched::CloneFlags;
+    needs_root();
+    let flags = match namespace {
+        Namespace::Network => CloneFlags::CLONE_NEWNET,
+        Namespace::Mounts => CloneFlags::CLONE_NEWNS,
+    };
+    nix::sched::unshare(flags).expect("this test needs the right to create namespaces");
+}
+
+#[cfg(not(target_os = "linux"))]
+#[track_caller]
+fn unshare(_: Namespace) {
+    panic!("this test needs Linux");
+}
+
+/// A mounted file system. It is detached when this is dropped, so that its directory can be deleted.
+#[must_use]
+pub struct Mount(PathBuf);
+
+impl Mount {
+    /// Mounts an empty tmpfs on a directory, which is created. Call [`use_own_mounts`] first.
+    pub fn tmpfs(dir: &Path, mib: u32) -> Result<Self> {
+        fs::create_dir_all(dir)?;
+        Self::new(
+            dir,
+            &["-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs"],
+        )
+    }
+
+    /// Runs `mount ARGUMENTS PATH`. Call [`use_own_mounts`] first.
+    pub fn new(path: &Path, arguments: &[&str]) -> Result<Self> {
+        output(Command::new("mount").args(arguments).arg(path))?;
+        Ok(Self(path.to_owned()))
+    }
+
+    /// Changes the options, such as `ro`.
+    pub fn remount(&self, options: &str) -> Result<()> {
+        let options = format!("remount,{options}");
+        output(Command::new("mount").args(["-o", &options]).arg(&self.0)).map(drop)
+    }
+}
+
+impl Drop for Mount {
+    fn drop(&mut self) {
+        let _ = output(Command::new("umount").arg("--lazy").arg(&self.0));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+
+    use super::has_connection;
+
+    #[test]
+    fn a_connection_belongs_to_the_process_that_opened_it() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let [from, to] = [client.local_addr(), client.peer_addr()].map(|end| end.unwrap().port());
+        assert!(has_connection(std::process::id(), from, to).unwrap());
+        assert!(!has_connection(1, from, to).unwrap());
+    }
+}

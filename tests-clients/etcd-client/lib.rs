@@ -1,1 +1,0 @@
-//! Nothing: this package exists for its tests, which xtask takes from the etcd-client crate.

@@ -1,0 +1,53 @@
+//! Runs the test targets that need optimised programs.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::Result;
+use quorate_tools::{build_release, cargo, run};
+
+/// The programs under test.
+#[derive(clap::Args)]
+pub(crate) struct Programs {
+    /// Test the programs in this directory, instead of those of `cargo build --release`.
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
+}
+
+impl Programs {
+    /// Returns their directory, after building them if none was given.
+    pub(crate) fn directory(&self) -> Result<PathBuf> {
+        self.programs
+            .as_ref()
+            .map_or_else(build_release, |dir| Ok(dir.canonicalize()?))
+    }
+}
+
+#[derive(clap::Args)]
+pub(crate) struct Tests {
+    #[command(flatten)]
+    programs: Programs,
+    /// Arguments for the test program: parts of names, `--skip NAME`, `--list`, `--nocapture`.
+    #[arg(allow_hyphen_values = true)]
+    args: Vec<String>,
+}
+
+impl Tests {
+    pub(crate) fn run(self, target: &str) -> Result<()> {
+        run(command(target, &self.programs.directory()?).args(self.args))
+    }
+}
+
+/// Returns the command that runs the test targets of this name. Further arguments go to the tests.
+pub(crate) fn command(target: &str, programs: &Path) -> Command {
+    let mut command = cargo(&["test", "--no-fail-fast", "--test", target]);
+    if ["interop", "release"].contains(&target) {
+        // Unlike `--package`, this selects the features of `cargo test`, whose build is reused.
+        command.arg("--workspace");
+    }
+    // These tests put clusters under load. With more at once, members would miss their timeouts.
+    let cores = std::thread::available_parallelism().map_or(2, usize::from);
+    command.env("RUST_TEST_THREADS", (cores / 2 + 2).to_string());
+    command.env("QUORATE_PROGRAMS", programs).arg("--");
+    command
+}
