@@ -8,8 +8,8 @@ use anyhow::Result;
 use quorate_load::{Keys, Pace, Until, Work};
 
 use super::against::{self, BEFORE, NOW};
-use super::cases::{KEYS, VALUE_BYTES, put_random};
-use super::pair::{self, HUNDRED, Side};
+use super::cases::{HUNDRED, KEYS, VALUE_BYTES, put_random};
+use super::pair::{self, Side};
 use super::rounds::{self, Length};
 use quorate_testkit::minio::Minio;
 use quorate_testkit::{scratch, try_wait_for};

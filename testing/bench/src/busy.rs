@@ -18,8 +18,8 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::beside::latencies;
-use super::cases::{KEYS, put_random};
-use super::pair::{HUNDRED, Side, fill_all, run};
+use super::cases::{HUNDRED, KEYS, put_random};
+use super::pair::{Side, fill_all, run};
 use super::results::Figures;
 use quorate_testkit::grpc;
 

@@ -6,9 +6,10 @@ use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetU
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{Compare, LeaseGrantRequest, RangeRequest, TxnRequest};
 
-use super::pair::HUNDRED;
 use quorate_testkit::grpc;
 
+/// The clients of most cases, which also fill a server.
+pub(super) const HUNDRED: Spread = Spread::single_clients(100);
 /// Keys that are written and read, in each API version.
 pub(super) const KEYS: u32 = 100_000;
 pub(super) const VALUE_BYTES: usize = 256;

@@ -10,15 +10,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use quorate_load::{Generator, Keys, Report, Spread, Template, Until, Work, cpu};
 
-use super::cases::KEYS;
+use super::cases::{HUNDRED, KEYS};
 use quorate_testkit::{Member, start_all};
 use quorate_tools::workspace;
 
 /// The quota is larger than any case needs. With the default `--bcrypt-cost` of 10, two cores cannot do 20 logins/s: each
 /// takes 50 ms of CPU time in etcd, and 80 ms in Quorate.
 const FLAGS: &[&str] = &["--quota-backend-bytes=8589934592", "--bcrypt-cost=9"];
-/// The clients of most cases, which also fill a server.
-pub(super) const HUNDRED: Spread = Spread::single_clients(100);
 
 /// The name of a server with counters, which it writes only if it is not killed.
 pub(super) const TRAINED: &str = "trained";
