@@ -60,7 +60,8 @@ pub(crate) fn programs() -> Result<PathBuf> {
     Ok(workspace::target().join(tools::host()?).join("dist"))
 }
 
-/// Builds the programs with zig's linker, which can link with an old glibc. Returns their directory.
+/// Builds the programs with zig's linker, which can link with an old glibc. Returns their
+/// directory.
 fn build() -> Result<PathBuf> {
     let [server, clients @ ..] = PROGRAMS.map(|(package, _)| format!("--package={package}"));
     pgo::build(zigbuild()?.arg(server), &programs()?.join("quorate"))?;

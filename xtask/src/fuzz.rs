@@ -1,7 +1,8 @@
 //! Fuzzes every decoder of untrusted input with libFuzzer: the targets in `fuzz/`.
 //!
-//! The pinned compiler builds them with the flags of cargo-fuzz, but without a sanitizer, which it lacks and which safe
-//! code hardly needs. The initial inputs are in `fuzz/corpus`, and failing inputs are written to `fuzz/artifacts`.
+//! The pinned compiler builds them with the flags of cargo-fuzz, but without a sanitizer, which it
+//! lacks and which safe code hardly needs. The initial inputs are in `fuzz/corpus`, and failing
+//! inputs are written to `fuzz/artifacts`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -34,8 +35,8 @@ fn clippy() -> Result<()> {
     )
 }
 
-/// Runs the targets in turn, for `minutes` together, and stops at the first failure. With 0 minutes,
-/// it only checks that they compile without warnings.
+/// Runs the targets in turn, for `minutes` together, and stops at the first failure. With 0
+/// minutes, it only checks that they compile without warnings.
 pub(crate) fn run(minutes: u64) -> Result<()> {
     clippy()?;
     if minutes == 0 {

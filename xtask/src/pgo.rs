@@ -1,4 +1,5 @@
-//! Builds the server with profile-guided optimisation: first with counters, then with the counts of a training run.
+//! Builds the server with profile-guided optimisation: first with counters, then with the counts of
+//! a training run.
 //!
 //! Decision: docs/decisions/012-packages.md.
 
@@ -10,7 +11,8 @@ use anyhow::{Context, Result};
 use quorate_tools::needs::LLVM_PROFDATA;
 use quorate_tools::{self as tools, cargo, workspace};
 
-/// Runs `build` twice, which writes `server`. The counts apply only to the same command: cargo derives the names of symbols from it.
+/// Runs `build` twice, which writes `server`. The counts apply only to the same command: cargo
+/// derives the names of symbols from it.
 pub(crate) fn build(build: &mut Command, server: &Path) -> Result<()> {
     let profdata = profdata()?;
     let mut run =

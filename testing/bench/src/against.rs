@@ -1,7 +1,7 @@
 //! `--against`: compares each case with an earlier build.
 //!
-//! The builds take turns of half a second, so that a change in the machine's speed affects both. The result is the
-//! median of the ratios of adjacent turns.
+//! The builds take turns of half a second, so that a change in the machine's speed affects both.
+//! The result is the median of the ratios of adjacent turns.
 
 use std::time::Duration;
 

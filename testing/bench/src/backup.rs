@@ -1,4 +1,5 @@
-//! Measures the cost and the lag of encrypted backups to MinIO, beside a server without backups, and a restore.
+//! Measures the cost and the lag of encrypted backups to MinIO, beside a server without backups,
+//! and a restore.
 
 use std::path::Path;
 use std::process::Command;

@@ -19,15 +19,15 @@ pub(super) const TEN: Spread = Spread::single_clients(10);
 /// How long the listing clients run before they check whether to stop.
 const LISTING: Duration = Duration::from_millis(100);
 
-/// The name of a figure, and the load that it counts: sends requests until the flag is set, and returns how many per
-/// second were answered.
+/// The name of a figure, and the load that it counts: sends requests until the flag is set, and
+/// returns how many per second were answered.
 pub(super) type Other<'a> = (
     &'static str,
     &'a (dyn Fn(&AtomicBool) -> Result<f64> + Sync),
 );
 
-/// Measures puts beside clients that list without pause. They use all the CPU time that they get, so each server is
-/// measured alone.
+/// Measures puts beside clients that list without pause. They use all the CPU time that they get,
+/// so each server is measured alone.
 pub(super) fn measure(sides: &[Side], length: Length) -> Result<Vec<Figures>> {
     let time = length.round * length.rounds;
     let measure = |side| {
@@ -54,7 +54,8 @@ pub(super) fn puts(
     let (busy, rates) = thread::scope(|scope| {
         let others = others.iter().map(|&(name, other)| {
             scope.spawn(move || {
-                // Only this thread's. It must not take CPU time from the putting clients, whose latency is measured.
+                // Only this thread's. It must not take CPU time from the putting clients, whose
+                // latency is measured.
                 setpriority_process(None, 19)?;
                 Ok((name, other(stop)?))
             })

@@ -1,7 +1,7 @@
 //! Measures put latency at a steady rate, with and without background work on the server.
 //!
-//! Busy: a thread compacts and reads a snapshot every second, and enough is written to trigger checkpoints. Quiet: the
-//! same puts on the same server before that, between two checkpoints.
+//! Busy: a thread compacts and reads a snapshot every second, and enough is written to trigger
+//! checkpoints. Quiet: the same puts on the same server before that, between two checkpoints.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -41,8 +41,8 @@ struct Done {
     snapshot_bytes: u64,
 }
 
-/// Measures a server: quiet for `time`, then busy for five times as long, enough for a snapshot and the purge after a
-/// compaction.
+/// Measures a server: quiet for `time`, then busy for five times as long, enough for a snapshot and
+/// the purge after a compaction.
 pub(super) fn measure(side: &Side, time: Duration) -> Result<Figures> {
     let template = put_random(VALUE_BYTES);
     fill_all(side, template.clone())?;

@@ -34,8 +34,8 @@ const PASSWORD: &str = "correct horse";
 /// Measures a server. Both have the same `--bcrypt-cost`.
 pub(super) fn measure(side: &mut Side, time: Duration) -> Result<Figures> {
     fill_all(side, put())?;
-    // Quorate caches right passwords, also those that it hashed itself. So each login is the first one of its user, and
-    // the server is restarted before: both servers run bcrypt for every login.
+    // Quorate caches right passwords, also those that it hashed itself. So each login is the first
+    // one of its user, and the server is restarted before: both servers run bcrypt for every login.
     let users: Vec<_> = (0..LOGINS_PER_SECOND * time.as_secs() as u32).collect();
     add_users(side, users.clone())?;
     let dir = scratch();
@@ -112,8 +112,8 @@ pub(super) fn config(authority: &Authority) -> Result<ClientConfig> {
     Ok(config)
 }
 
-/// Opens a connection in each interval, at a random time, and sends one request on it. Returns the connections per
-/// second.
+/// Opens a connection in each interval, at a random time, and sends one request on it. Returns the
+/// connections per second.
 fn connect_until(port: u16, config: &Arc<ClientConfig>, stop: &AtomicBool) -> Result<f64> {
     let (start, mut done) = (Instant::now(), 0);
     while !stop.load(Ordering::Relaxed) {

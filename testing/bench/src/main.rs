@@ -1,11 +1,12 @@
 //! `cargo xtask bench`: compares Quorate with etcd on the same machine.
 //!
-//! Both servers run with the same flags and an empty directory each on the same disk, but only one is under load at a
-//! time. The rounds of a case alternate: etcd, Quorate, etcd, Quorate. The load comes from this thread, on the same
-//! cores, so the server's CPU time per operation is the most stable figure; throughput and latency depend on the CPU
-//! time that the load generator leaves.
+//! Both servers run with the same flags and an empty directory each on the same disk, but only one
+//! is under load at a time. The rounds of a case alternate: etcd, Quorate, etcd, Quorate. The load
+//! comes from this thread, on the same cores, so the server's CPU time per operation is the most
+//! stable figure; throughput and latency depend on the CPU time that the load generator leaves.
 //!
-//! Missed targets are printed but are not failures: the exit code is 0 unless a server refused a request or lost data.
+//! Missed targets are printed but are not failures: the exit code is 0 unless a server refused a
+//! request or lost data.
 
 mod against;
 mod backup;
@@ -247,8 +248,8 @@ impl Bench {
         Ok(())
     }
 
-    /// Measures one server after the other, so that background work and disk writes of the first do not affect the
-    /// second.
+    /// Measures one server after the other, so that background work and disk writes of the first do
+    /// not affect the second.
     fn measure_alone(
         &self,
         case: &'static str,

@@ -1,4 +1,5 @@
-//! Measures a migration, beside the time that etcd needs to send the same keys to a client that discards them.
+//! Measures a migration, beside the time that etcd needs to send the same keys to a client that
+//! discards them.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -14,8 +14,8 @@ use super::cases::{HUNDRED, KEYS};
 use quorate_testkit::{Member, start_all};
 use quorate_tools::workspace;
 
-/// The quota is larger than any case needs. With the default `--bcrypt-cost` of 10, two cores cannot do 20 logins/s: each
-/// takes 50 ms of CPU time in etcd, and 80 ms in Quorate.
+/// The quota is larger than any case needs. With the default `--bcrypt-cost` of 10, two cores
+/// cannot do 20 logins/s: each takes 50 ms of CPU time in etcd, and 80 ms in Quorate.
 const FLAGS: &[&str] = &["--quota-backend-bytes=8589934592", "--bcrypt-cost=9"];
 
 /// The name of a server with counters, which it writes only if it is not killed.

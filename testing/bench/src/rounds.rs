@@ -86,7 +86,8 @@ pub(super) fn measure(sides: &[Side], case: &Case, length: Length) -> Result<Vec
     })
 }
 
-/// Measures a load, which runs on the side with this number for this time. Each round follows an unmeasured load.
+/// Measures a load, which runs on the side with this number for this time. Each round follows an
+/// unmeasured load.
 pub(super) fn alternate(
     sides: &[Side],
     length: Length,

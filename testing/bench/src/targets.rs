@@ -2,7 +2,8 @@
 
 use super::results::Results;
 
-/// CPU time of an etcd put, in µs, that the absolute targets assume. Measured times are scaled to it.
+/// CPU time of an etcd put, in µs, that the absolute targets assume. Measured times are scaled to
+/// it.
 const SCALE_US: f64 = 55.0;
 
 /// The targets as rows of a table.

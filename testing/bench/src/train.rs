@@ -1,4 +1,5 @@
-//! Loads for profile-guided optimisation that the benchmark does not have. Code that never runs here is optimised for size.
+//! Loads for profile-guided optimisation that the benchmark does not have. Code that never runs
+//! here is optimised for size.
 
 use std::path::Path;
 use std::sync::Arc;

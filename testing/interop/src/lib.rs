@@ -1,7 +1,8 @@
 //! Clean Debian systems in a network of their own, in which the packages and the guide are tested.
 //!
-//! They are containers with systemd as their first process, so that the server runs under the restrictions of its unit.
-//! All share one installation. What they write is in memory, and lost when they stop.
+//! They are containers with systemd as their first process, so that the server runs under the
+//! restrictions of its unit. All share one installation. What they write is in memory, and lost
+//! when they stop.
 
 use std::fs;
 use std::path::Path;
@@ -20,8 +21,8 @@ use tempfile::TempDir;
 
 const BOOT_LIMIT: Duration = Duration::from_secs(60);
 
-/// Installs Debian in a directory. Root may log in from one system to another, and exported variables are kept for later
-/// commands.
+/// Installs Debian in a directory. Root may log in from one system to another, and exported
+/// variables are kept for later commands.
 const INSTALL: &str = r#"
 mmdebstrap --quiet --variant=minbase --dpkgopt=force-unsafe-io --aptopt='APT::Get::Assume-Yes "true"' \
     --include=systemd,rpm,curl,openssh-server,openssl,etcd-server,etcd-client bookworm "$1"
@@ -64,7 +65,8 @@ impl Installation {
         }
     }
 
-    /// Waits until Debian is installed. `binds` are directories of this machine, with their paths in the systems.
+    /// Waits until Debian is installed. `binds` are directories of this machine, with their paths
+    /// in the systems.
     pub fn finish(&mut self, binds: &[(&Path, &str)]) {
         self.process.wait_at_most(Duration::from_mins(20)).success();
         let binds = binds.iter();

@@ -166,7 +166,8 @@ fn unshare(_: Namespace) {
     panic!("this test needs Linux");
 }
 
-/// A mounted file system. It is detached when this is dropped, so that its directory can be deleted.
+/// A mounted file system. It is detached when this is dropped, so that its directory can be
+/// deleted.
 #[must_use]
 pub struct Mount(PathBuf);
 

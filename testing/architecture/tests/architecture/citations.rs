@@ -1,7 +1,8 @@
 //! Checks that the files and sections cited in comments and documents exist.
 //!
-//! A cited path is relative to the directory of the citing file or to one of its parents, so `testdata/…` may belong to
-//! a crate. A name without a directory, such as `log.md`, may refer to any document.
+//! A cited path is relative to the directory of the citing file or to one of its parents, so
+//! `testdata/…` may belong to a crate. A name without a directory, such as `log.md`, may refer to
+//! any document.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;

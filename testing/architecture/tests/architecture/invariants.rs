@@ -1,6 +1,7 @@
 //! Checks that every invariant has a unique label, and a test or an assertion that names it.
 //!
-//! A module's header declares an invariant: `//! JOURNAL-2: after a failed write …`. It is checked where the label is
+//! A module's header declares an invariant: `//! JOURNAL-2: after a failed write …`. It is checked
+//! where the label is
 //! - in a comment or a string next to an assertion or the start of a test,
 //! - in the name of a test (`journal_2_…`), or
 //! - in a file of test data.
@@ -17,7 +18,8 @@ use quorate_tools::workspace::walk;
 const DECLARED: &str = r"^//! (?P<label>[A-Z]+-\d+): ";
 /// A label that would not be unique, such as `J2.`
 const SHORT: &str = r"^//! [A-Z]\d+\. ";
-/// A label in any text. Matches count only if an invariant with the same word is declared, unlike in UTF-8.
+/// A label in any text. Matches count only if an invariant with the same word is declared, unlike
+/// in UTF-8.
 const LABEL: &str = r"\b(?P<word>[A-Z]+)-\d+\b";
 /// What makes a mention of a label a check, and the maximum distance between them in lines.
 const CHECK: &str = r"assert|expect\(|unreachable!|panic!|#\[(tokio::)?test[\](]";

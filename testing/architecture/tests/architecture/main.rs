@@ -1,8 +1,9 @@
-//! Checks the structure of the repository: crates depend only on what is documented, the modules of a crate do not
-//! import each other in a cycle, invariants have unique labels and are checked, and cited files exist.
+//! Checks the structure of the repository: crates depend only on what is documented, the modules of
+//! a crate do not import each other in a cycle, invariants have unique labels and are checked, and
+//! cited files exist.
 //!
-//! Reads three things: `cargo metadata`; the table headed `| crate | may use |` in ARCHITECTURE.md; and the table
-//! headed `| crate | why | licence |` in `docs/decisions/dependencies.md`.
+//! Reads three things: `cargo metadata`; the table headed `| crate | may use |` in ARCHITECTURE.md;
+//! and the table headed `| crate | why | licence |` in `docs/decisions/dependencies.md`.
 
 mod citations;
 mod invariants;
@@ -188,7 +189,8 @@ fn std_in_source(file: &str, text: &str) -> Vec<String> {
 
 /// Dependencies of the core crates that are not `no_std`.
 fn std_in_dependencies(packages: &[Package]) -> Result<Vec<String>> {
-    // Prints a line such as `bytes v1.12.1` for each. Proc macros run in the compiler, so they may use std.
+    // Prints a line such as `bytes v1.12.1` for each. Proc macros run in the compiler, so they may
+    // use std.
     let mut tree = cargo(&["tree", "--edges=normal,no-proc-macro", "--prefix=none"]);
     tree.args(CORE.iter().flat_map(|name| ["--package", name]));
     let used = output(&mut tree)?;

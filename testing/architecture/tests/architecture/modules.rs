@@ -1,8 +1,8 @@
 //! Finds import cycles between the top-level modules of a crate.
 //!
-//! An import is any path that starts with `crate` or `super`, in a `use` or in code. A name that the crate's root
-//! re-exports counts as an import of its module. Tests may import anything: `#[cfg(test)] mod tests` comes last in a
-//! file, and all of it is ignored.
+//! An import is any path that starts with `crate` or `super`, in a `use` or in code. A name that
+//! the crate's root re-exports counts as an import of its module. Tests may import anything:
+//! `#[cfg(test)] mod tests` comes last in a file, and all of it is ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -154,7 +154,8 @@ impl Sources {
     }
 }
 
-/// Removes the items with `#[cfg(test)]`, and returns the names of those that are modules in their own files.
+/// Removes the items with `#[cfg(test)]`, and returns the names of those that are modules in their
+/// own files.
 fn without_tests(code: &str, test_module: &Regex) -> (String, Vec<String>) {
     let (mut kept, mut tests, mut rest) = (String::new(), Vec::new(), code);
     while let Some((before, item)) = rest.split_once("#[cfg(test)]") {

@@ -1,8 +1,8 @@
-//! Tests of applications that use a cluster, with real processes: machines that reboot under a lock, and a fleet that
-//! distributes work.
+//! Tests of applications that use a cluster, with real processes: machines that reboot under a
+//! lock, and a fleet that distributes work.
 //!
-//! Cluster members are killed meanwhile, one at a time. The checks use only what the machines' own commands leave
-//! behind, never what the tools under test report.
+//! Cluster members are killed meanwhile, one at a time. The checks use only what the machines' own
+//! commands leave behind, never what the tools under test report.
 
 mod fleet;
 mod reboots;

@@ -1,9 +1,9 @@
-//! Writes gigabytes to one member, restarts it, reads everything, deletes half and reclaims the disk space, with
-//! limited memory.
+//! Writes gigabytes to one member, restarts it, reads everything, deletes half and reclaims the
+//! disk space, with limited memory.
 //!
-//! Values are 16 KiB long and derived from their key's number, so that each can be checked. Two thirds of the first
-//! three quarters are deleted: those segments keep a third of their data, so the values must be copied before the
-//! segments can be deleted.
+//! Values are 16 KiB long and derived from their key's number, so that each can be checked. Two
+//! thirds of the first three quarters are deleted: those segments keep a third of their data, so
+//! the values must be copied before the segments can be deleted.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -28,9 +28,11 @@ const MEMORY_MIB: u64 = 160;
 const KEY_BYTES: u64 = 320;
 /// Time limit for reclaiming disk space.
 const ROOM_LIMIT: Duration = Duration::from_secs(1800);
-/// Disk space allowed in addition to live data: for the reserve, prepared or half-full segments, and checkpoints.
+/// Disk space allowed in addition to live data: for the reserve, prepared or half-full segments,
+/// and checkpoints.
 const SLACK_MIB: u64 = 400;
-/// Maximum disk use in percent of the live data. Segments are rewritten once less than half is live.
+/// Maximum disk use in percent of the live data. Segments are rewritten once less than half is
+/// live.
 const SPARSE_PERCENT: u64 = 130;
 
 #[test]

@@ -1,4 +1,5 @@
-//! Clients write faster than the server purges old revisions. The history must stay within its memory limit.
+//! Clients write faster than the server purges old revisions. The history must stay within its
+//! memory limit.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ const PUTS: u32 = 128;
 const KEYS: u32 = 1_000;
 const CLIENTS: Spread = Spread::single_clients(64);
 const BOUND: &str = "--history-memory-bytes=33554432";
-/// Memory limit of the process: the history's limit, its growth between two checks, the index, and requests in flight.
+/// Memory limit of the process: the history's limit, its growth between two checks, the index, and
+/// requests in flight.
 const MEMORY_MIB: u64 = 256;
 
 #[test]

@@ -1,8 +1,9 @@
 //! Sends invalid and hostile input to running servers.
 //!
-//! Each case has a name and prints a line. After each of them the server must still run, answer, and use less memory
-//! than [`MAX_MEMORY_MIB`]. After all of them no connection may be left open, all stored keys must exist, and writes
-//! must work, also after a kill. Responses are compared with etcd's if etcd has one, else with our own error text.
+//! Each case has a name and prints a line. After each of them the server must still run, answer,
+//! and use less memory than [`MAX_MEMORY_MIB`]. After all of them no connection may be left open,
+//! all stored keys must exist, and writes must work, also after a kill. Responses are compared with
+//! etcd's if etcd has one, else with our own error text.
 //!
 //! Source: docs/spec/v3-api.md §2.13, §2.14, §6; docs/spec/v2-api.md §1.5, §1.7.
 
@@ -21,8 +22,8 @@ use tokio::runtime::Runtime;
 use quorate_testkit::grpc::framed;
 use quorate_testkit::{http, os, server, single, try_wait_for};
 
-/// Maximum memory of the process, without mapped files: the limit for all arriving requests, and the same amount for
-/// everything else.
+/// Maximum memory of the process, without mapped files: the limit for all arriving requests, and
+/// the same amount for everything else.
 const MAX_MEMORY_MIB: u64 = 512;
 /// Keys written before the first case.
 const KEYS: usize = 200;

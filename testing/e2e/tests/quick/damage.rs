@@ -1,7 +1,7 @@
 //! Damages the log of a killed server, and checks that the next start detects it.
 //!
-//! Damage in a synced batch must be reported as corruption, with file and offset. The last batch may not have been
-//! synced, so a damaged one is discarded and logged.
+//! Damage in a synced batch must be reported as corruption, with file and offset. The last batch
+//! may not have been synced, so a damaged one is discarded and logged.
 
 use std::fs::File;
 

@@ -5,8 +5,8 @@ use std::io::{Read, Write};
 use anyhow::{Result, ensure};
 use quorate_testkit::{Signal, cluster, http};
 
-/// If the server stops during a long poll, it must close the connection without the final chunk: clients would reject
-/// a complete but empty response.
+/// If the server stops during a long poll, it must close the connection without the final chunk:
+/// clients would reject a complete but empty response.
 #[test]
 fn a_long_poll_is_cut_off_without_a_final_chunk() -> Result<()> {
     let [member] = cluster(&[]);

@@ -1,4 +1,5 @@
-//! A cluster of three backs up to MinIO while both fail. Restores to random moments must equal the recorded states.
+//! A cluster of three backs up to MinIO while both fail. Restores to random moments must equal the
+//! recorded states.
 //!
 //! History is compacted often, so a restore succeeds only if the uploaded log has no gap.
 
@@ -203,7 +204,8 @@ impl Test {
         Ok(())
     }
 
-    /// The restored cluster accepts writes, but may not continue the backup of the old one (BACKUP-4).
+    /// The restored cluster accepts writes, but may not continue the backup of the old one
+    /// (BACKUP-4).
     fn restore_cluster(&mut self) -> Result<()> {
         self.members = self.restore::<3>("latest").into();
         for member in &self.members {

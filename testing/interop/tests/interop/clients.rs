@@ -1,7 +1,9 @@
-//! Runs the programs in docs/guide/clients.md, which print all changes of some keys, on a cluster of three.
+//! Runs the programs in docs/guide/clients.md, which print all changes of some keys, on a cluster
+//! of three.
 //!
-//! First the members are killed one after the other. Each program must print each value once. Then the programs are
-//! paused while all members restart, and changes are compacted that they have not seen. They must read the keys again.
+//! First the members are killed one after the other. Each program must print each value once. Then
+//! the programs are paused while all members restart, and changes are compacted that they have not
+//! seen. They must read the keys again.
 
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -7,8 +7,8 @@ use crate::{on_default_port, run_script};
 
 /// Number of tests that run.
 const TESTS: usize = 24;
-/// The tests of logins need a server with a user and a token TTL of 4 s, `test_cluster` a host named
-/// node4, and `test_move_leader` a header that etcd does not send.
+/// The tests of logins need a server with a user and a token TTL of 4 s, `test_cluster` a host
+/// named node4, and `test_move_leader` a header that etcd does not send.
 const LEFT_OUT: &str = "--skip=test_auth --skip=test_cluster --skip=test_move_leader";
 
 #[test]

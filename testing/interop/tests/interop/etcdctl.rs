@@ -1,8 +1,9 @@
-//! Replays golden scripts with Debian's etcdctl 3.4.23, in both API versions, and with `quoratectl`.
+//! Replays golden scripts with Debian's etcdctl 3.4.23, in both API versions, and with
+//! `quoratectl`.
 //!
-//! The scripts in `testdata/clients/etcdctl/{v2,v3,cluster}` were recorded from etcd and etcdctl 3.4.23. Each runs on a
-//! new server, those of `cluster` (v3) on three members. Scripts for features that only `quoratectl` has are in `ours`, and in
-//! `ours/cluster` for three members.
+//! The scripts in `testdata/clients/etcdctl/{v2,v3,cluster}` were recorded from etcd and etcdctl
+//! 3.4.23. Each runs on a new server, those of `cluster` (v3) on three members. Scripts for
+//! features that only `quoratectl` has are in `ours`, and in `ours/cluster` for three members.
 //!
 //! `quoratectl` follows etcdctl 3.7.1. Where the releases differ, a command has the comment
 //! `# Only etcdctl 3.4.` or `# Only etcdctl 3.7.`. The latter, and the scripts in `v3.7`, were

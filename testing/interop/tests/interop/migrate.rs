@@ -1,8 +1,8 @@
-//! Moves an etcd cluster of three to Quorate and back with `quorate migrate`, under load, while members of both clusters and
-//! the migration itself are killed.
+//! Moves an etcd cluster of three to Quorate and back with `quorate migrate`, under load, while
+//! members of both clusters and the migration itself are killed.
 //!
-//! After each cut-over, both clusters must have the same keys, history, leases and HashKV. A client that has watched through
-//! both changes must have received every event once.
+//! After each cut-over, both clusters must have the same keys, history, leases and HashKV. A client
+//! that has watched through both changes must have received every event once.
 
 mod cases;
 mod clients;
@@ -86,8 +86,8 @@ impl Run {
         })
     }
 
-    /// `has_gap`: etcd compacts revisions that are not copied yet. `has_short_lease`: a lease expires after the first cut-over,
-    /// which depends on timing.
+    /// `has_gap`: etcd compacts revisions that are not copied yet. `has_short_lease`: a lease
+    /// expires after the first cut-over, which depends on timing.
     fn round_trip(mut self, has_gap: bool, has_short_lease: bool) -> Result<()> {
         self.clients.start(&self.runtime, self.chance.u64(..));
         self.clients.await_progress()?;
@@ -125,7 +125,8 @@ impl Run {
         Ok(())
     }
 
-    /// Starts the migration, kills it, starts it again, and kills a member. Each kill has a random time.
+    /// Starts the migration, kills it, starts it again, and kills a member. Each kill has a random
+    /// time.
     fn start_with_kills(&mut self, flags: &[&str]) -> Result<Process> {
         let mut command = command([&self.clusters[ETCD], &self.clusters[QUORATE]], flags);
         let mut killed = Process::spawn(&mut command);
@@ -180,7 +181,8 @@ impl Run {
             .for_each(Member::wait_ready);
     }
 
-    /// Sends requests to one member after the other until they succeed, because any member may be restarting.
+    /// Sends requests to one member after the other until they succeed, because any member may be
+    /// restarting.
     fn ask<T>(&self, cluster: usize, requests: impl AsyncFn(u16) -> Result<T>) -> Result<T> {
         let mut ports = ports(&self.clusters[cluster]);
         let mut last = String::new();

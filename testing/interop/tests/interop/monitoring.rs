@@ -1,7 +1,7 @@
 //! Checks the alert rules and the dashboard in `monitoring/` with Debian's Prometheus.
 //!
-//! `testdata/monitoring/alerts.yaml` makes each alert fire once. Then Prometheus scrapes a cluster of three, and must
-//! know every metric that a rule or a panel uses.
+//! `testdata/monitoring/alerts.yaml` makes each alert fire once. Then Prometheus scrapes a cluster
+//! of three, and must know every metric that a rule or a panel uses.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -72,7 +72,8 @@ fn use_cluster(members: &[Member]) -> Result<()> {
     Ok(())
 }
 
-/// Starts Prometheus, which scrapes the members every second, and waits until it has evaluated all rules.
+/// Starts Prometheus, which scrapes the members every second, and waits until it has evaluated all
+/// rules.
 fn start_prometheus(dir: &Path, members: &[Member], port: u16) -> Result<Process> {
     let targets = members
         .iter()

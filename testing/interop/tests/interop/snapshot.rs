@@ -1,7 +1,7 @@
 //! Transfers snapshots between Quorate and Debian's etcd 3.4.23, and checks them with etcd's tools.
 //!
-//! A restored server must have the same keys, history, leases and HashKV as the original. The data goes from Quorate to
-//! etcd and back, with new writes each time.
+//! A restored server must have the same keys, history, leases and HashKV as the original. The data
+//! goes from Quorate to etcd and back, with new writes each time.
 
 pub(crate) mod client;
 mod killed;

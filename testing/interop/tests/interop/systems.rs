@@ -1,4 +1,5 @@
-//! Runs Kubernetes, Patroni and other systems that use etcd, with the scripts in `testdata/systems`.
+//! Runs Kubernetes, Patroni and other systems that use etcd, with the scripts in
+//! `testdata/systems`.
 //!
 //! A soak runs each on etcd, too, and prints the figures of both. docs/systems.md describes them.
 

@@ -1,7 +1,7 @@
 //! Runs the commands of the guide on clean systems, in the order of a cluster's life.
 //!
-//! The word before `$` names the system on which a command is typed: m1 to m4, or all for the first three. Without a word,
-//! it is a single server.
+//! The word before `$` names the system on which a command is typed: m1 to m4, or all for the first
+//! three. Without a word, it is a single server.
 
 use std::fs;
 use std::time::Instant;

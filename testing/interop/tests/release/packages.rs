@@ -121,7 +121,8 @@ fn repack(packages: &Path, dir: &Path, version: &str, server: Option<&Path>) -> 
     Ok(dir)
 }
 
-/// Runs the commands for containers on the host, but in the system's network, where all ports are free.
+/// Runs the commands for containers on the host, but in the system's network, where all ports are
+/// free.
 fn run_podman(system: &System, dir: &Path, packages: &Path, text: &str) -> Result<(usize, usize)> {
     let write = |name, text: String| -> Result<String> {
         let path: PathBuf = dir.join(name);
@@ -135,7 +136,8 @@ fn run_podman(system: &System, dir: &Path, packages: &Path, text: &str) -> Resul
             "[storage]\ndriver = \"overlay\"\ngraphroot = \"{storage}\"\nrunroot = \"{storage}-run\"\n"
         ),
     )?;
-    // With the defaults, podman needs cgroups v2 and the right to raise limits, which CI does not have.
+    // With the defaults, podman needs cgroups v2 and the right to raise limits, which CI does not
+    // have.
     let settings = write(
         "containers.conf",
         "[containers]\ndefault_ulimits = [\"nofile=1024:1024\", \"nproc=1024:1024\"]\n\

@@ -11,7 +11,8 @@ use quorate_testkit::{server, try_wait_for};
 use quorate_tools::needs::{RELEASE, needs};
 use quorate_tools::released;
 
-/// Number of state comparisons to wait for. Members compare their states about once per election timeout.
+/// Number of state comparisons to wait for. Members compare their states about once per election
+/// timeout.
 const COMPARISONS: u32 = 3;
 
 #[test]
@@ -54,7 +55,8 @@ async fn run(cluster: &mut Cluster, rng: &mut Rng) -> Result<()> {
     chaos::judge(&history, cluster).map(drop)
 }
 
-/// Waits until `quoratectl upgrade check` allows the next restart. It must list all members except the `changed` ones.
+/// Waits until `quoratectl upgrade check` allows the next restart. It must list all members except
+/// the `changed` ones.
 fn check(cluster: &Cluster, version: &str, changed: usize) -> Result<()> {
     let mut text = String::new();
     let allowed = try_wait_for("a successful check", Duration::from_secs(30), || {

@@ -166,7 +166,8 @@ impl Client {
         self
     }
 
-    /// Asks its member for the list of members, and switches to one. Without a response, switches to a known one.
+    /// Asks its member for the list of members, and switches to one. Without a response, switches
+    /// to a known one.
     async fn move_on(&mut self, rng: &mut Rng) -> Result<()> {
         let port = self.shared.endpoints[self.member].client_port;
         let (api, ports) = match &self.dialect {

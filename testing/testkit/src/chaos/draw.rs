@@ -1,6 +1,7 @@
 //! Draws the clients' requests from the seed.
 //!
-//! Every value is written by one request only, so that the checker can identify an unanswered write by it.
+//! Every value is written by one request only, so that the checker can identify an unanswered write
+//! by it.
 
 use bytes::Bytes;
 use fastrand::Rng;
@@ -51,7 +52,8 @@ impl Drawn {
         Blob::new(value.into())
     }
 
-    /// Sometimes a write of a long value, if enabled: these fill segments, which triggers checkpoints.
+    /// Sometimes a write of a long value, if enabled: these fill segments, which triggers
+    /// checkpoints.
     fn long_write(&mut self, rng: &mut Rng) -> Option<(String, Blob)> {
         let is_long = self.longest_value > 0 && rng.u8(..4) == 0;
         is_long.then(|| {

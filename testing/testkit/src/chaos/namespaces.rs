@@ -1,8 +1,8 @@
 //! A network of kernel namespaces: one per member, and one for a router.
 //!
-//! A routing rule drops the packets from one member to another without notifying either. Connections stay open, and TCP
-//! retransmits what was lost, as on a real network. Clients reach members through a forwarder on loopback. Needs root.
-//! Dropping it removes everything.
+//! A routing rule drops the packets from one member to another without notifying either.
+//! Connections stay open, and TCP retransmits what was lost, as on a real network. Clients reach
+//! members through a forwarder on loopback. Needs root. Dropping it removes everything.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,8 +1,8 @@
 //! A network of proxies: one in front of each member's peer port, with a gate for each direction.
 //!
-//! A shut gate holds data back, like a network that drops packets: connections stay open, and the data is delivered
-//! when the gate opens, unless the connections were reset meanwhile. A slow gate delays data, in order. Directions are
-//! those of the data, not of the connection.
+//! A shut gate holds data back, like a network that drops packets: connections stay open, and the
+//! data is delivered when the gate opens, unless the connections were reset meanwhile. A slow gate
+//! delays data, in order. Directions are those of the data, not of the connection.
 //!
 //! Independent of the protocol.
 

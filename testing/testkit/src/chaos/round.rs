@@ -65,7 +65,8 @@ pub(super) async fn run(
     judge(&history, cluster)
 }
 
-/// Only v3 is tested on etcd: its v2 API has a separate store, and resumed v2 watches stop sending events.
+/// Only v3 is tested on etcd: its v2 API has a separate store, and resumed v2 watches stop sending
+/// events.
 fn apis(cluster: &Cluster) -> &'static [Api] {
     if cluster.is_etcd() {
         &[Api::V3]

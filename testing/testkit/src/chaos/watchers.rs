@@ -1,7 +1,7 @@
 //! Watches all keys of the test through both APIs, and resumes broken watches on other members.
 //!
-//! A v3 message contains whole revisions, so a watch resumes after the last one. A v2 stream sends single events, and
-//! may break within a revision, so the last revision is requested again.
+//! A v3 message contains whole revisions, so a watch resumes after the last one. A v2 stream sends
+//! single events, and may break within a revision, so the last revision is requested again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -173,7 +173,8 @@ impl Watcher {
         let http = Http::new(port);
         let mut lines = match tokio::time::timeout(ACCEPTED, http.stream(&path)).await {
             Ok(Ok(stream)) => stream,
-            // Error 401. A quarantined member returns another status, after which the watcher tries again.
+            // Error 401. A quarantined member returns another status, after which the watcher tries
+            // again.
             Ok(Err(error)) if format!("{error:#}").contains("is not streamed: HTTP 400") => {
                 return Err(error.context("the member's history is too short"));
             }

@@ -1,7 +1,8 @@
 //! Replaces the parts of a program's output that differ between runs with placeholders.
 //!
-//! The same id always gets the same placeholder (`<id1>`), and v2 indexes are relative to the start of the script
-//! (`<i+2>`). Both sides of a comparison are normalised, and placeholders stay unchanged.
+//! The same id always gets the same placeholder (`<id1>`), and v2 indexes are relative to the start
+//! of the script (`<i+2>`). Both sides of a comparison are normalised, and placeholders stay
+//! unchanged.
 
 use regex::{Captures, Regex};
 

@@ -1,7 +1,8 @@
 //! Runs the commands on a page of the documentation, and compares their output with the page.
 //!
-//! They are in fenced blocks marked `console`: `$` starts a command, and the following lines are its
-//! output, which is compared after normalisation. `…` matches any output of a command that succeeds.
+//! They are in fenced blocks marked `console`: `$` starts a command, and the following lines are
+//! its output, which is compared after normalisation. `…` matches any output of a command that
+//! succeeds.
 
 use anyhow::{Result, ensure};
 
@@ -16,7 +17,8 @@ pub fn type_all(page: &str, text: &str, shell: &Shell<'_>) -> Result<(usize, usi
     Ok((typist.commands, typist.differences))
 }
 
-/// Runs the commands of a page, perhaps in several shells, and compares their output with the documented one.
+/// Runs the commands of a page, perhaps in several shells, and compares their output with the
+/// documented one.
 pub struct Typist<'a> {
     page: &'a str,
     printed: Normaliser,

@@ -1,7 +1,8 @@
-//! Runs 200 units on 10 agents while killing agents, engines and members, and corrupting assignments.
+//! Runs 200 units on 10 agents while killing agents, engines and members, and corrupting
+//! assignments.
 //!
-//! Each instance holds a kernel file lock for as long as its process lives. One that finds the lock taken records in a
-//! file that it runs twice, so the check does not rely on the fleet's reports.
+//! Each instance holds a kernel file lock for as long as its process lives. One that finds the lock
+//! taken records in a file that it runs twice, so the check does not rely on the fleet's reports.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};

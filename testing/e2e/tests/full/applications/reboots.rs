@@ -1,7 +1,9 @@
-//! Twenty machines reboot in a loop, at most three at a time, while they and the cluster members are killed.
+//! Twenty machines reboot in a loop, at most three at a time, while they and the cluster members
+//! are killed.
 //!
-//! A machine is a thread and its commands. The command appends a line to a shared file when the machine goes down, and
-//! the thread appends another before it releases the lock. At no line may more than three machines be down.
+//! A machine is a thread and its commands. The command appends a line to a shared file when the
+//! machine goes down, and the thread appends another before it releases the lock. At no line may
+//! more than three machines be down.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

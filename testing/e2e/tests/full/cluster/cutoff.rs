@@ -1,6 +1,7 @@
 //! Checks the responses of an isolated member.
 //!
-//! Requests that need the cluster must fail within the server's timeout, with etcd's errors. All others must work.
+//! Requests that need the cluster must fail within the server's timeout, with etcd's errors. All
+//! others must work.
 //!
 //! Source: docs/spec/v3-api.md §3.2 (without quorum, hasleader), docs/spec/v2-api.md §1.13.
 
@@ -37,7 +38,8 @@ const V2_REQUESTS: [(&str, &str, &str); 5] = [
     ("GET", "/v2/keys/cutoff?quorum=true", ""),
 ];
 
-/// A gRPC method, its message, and whether it has the metadata `hasleader`: then it fails at once instead of waiting.
+/// A gRPC method, its message, and whether it has the metadata `hasleader`: then it fails at once
+/// instead of waiting.
 type Request = (&'static str, Vec<u8>, bool);
 
 #[test]

@@ -1,7 +1,8 @@
 //! Measures how long a cluster accepts no writes when its leader stops.
 //!
-//! Other members receive a write every few milliseconds, without waiting for earlier ones. The result is the longest
-//! interval between two accepted writes, since a leader that shuts down may still accept some.
+//! Other members receive a write every few milliseconds, without waiting for earlier ones. The
+//! result is the longest interval between two accepted writes, since a leader that shuts down may
+//! still accept some.
 
 use std::time::{Duration, Instant};
 

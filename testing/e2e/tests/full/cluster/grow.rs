@@ -1,8 +1,8 @@
 //! Adds, removes, moves and replaces members under load, as an operator would.
 //!
-//! 1 → 3 → 5 members; one moves to another address; the leader is removed; 3 members; one is down for long; one
-//! restarts under a leader that it does not know; each is replaced; 1 member. Clients discover new members from the
-//! existing ones. The last member must have the complete history.
+//! 1 → 3 → 5 members; one moves to another address; the leader is removed; 3 members; one is down
+//! for long; one restarts under a leader that it does not know; each is replaced; 1 member. Clients
+//! discover new members from the existing ones. The last member must have the complete history.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -21,8 +21,8 @@ use tonic::transport::Channel;
 use quorate_testkit::chaos::{self, Busy, Cluster, Load, Setup};
 use quorate_testkit::{grpc, http, seed, size};
 
-/// Number of directories and port pairs: for the first member, four that join, three replacements, and an address to
-/// move to.
+/// Number of directories and port pairs: for the first member, four that join, three replacements,
+/// and an address to move to.
 const SLOTS: usize = 9;
 /// Time limit for a change. Generous, because the machine may be busy.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -222,7 +222,8 @@ impl Operator {
         Ok(())
     }
 
-    /// Adds a member while another one is down, and makes it the leader, which the other does not know.
+    /// Adds a member while another one is down, and makes it the leader, which the other does not
+    /// know.
     async fn come_back_to_a_new_leader(&mut self, new: Member) -> Result<()> {
         let away = self.follower().await?;
         let gone = format!("Remote=\"{:x}\"}} 0", self.id(away).await?);
@@ -334,8 +335,8 @@ fn client(port: u16) -> Result<ClusterClient<Channel>> {
     Ok(ClusterClient::new(grpc::channel(port)?))
 }
 
-/// Makes `writes` puts through all of these members in parallel, and returns the revisions. The keys start with `name`,
-/// outside the test's prefix. Each write must be accepted.
+/// Makes `writes` puts through all of these members in parallel, and returns the revisions. The
+/// keys start with `name`, outside the test's prefix. Each write must be accepted.
 pub(super) async fn fill(
     ports: &[u16],
     name: &'static str,

@@ -1,7 +1,8 @@
-//! Damages files of running clusters: members must detect and repair it by themselves, while the history checker judges
-//! everything that clients see.
+//! Damages files of running clusters: members must detect and repair it by themselves, while the
+//! history checker judges everything that clients see.
 //!
-//! Bits are flipped in segments, and a checkpoint gets a wrong value with a correct checksum: docs/formats/log.md.
+//! Bits are flipped in segments, and a checkpoint gets a wrong value with a correct checksum:
+//! docs/formats/log.md.
 
 use std::collections::HashSet;
 use std::fs::{self, File};
@@ -43,7 +44,8 @@ fn corrupt_values_records_and_states_are_repaired_under_load() -> Result<()> {
     })
 }
 
-/// A single member cannot repair a value: the error names the key, the file and the offset, and other keys work.
+/// A single member cannot repair a value: the error names the key, the file and the offset, and
+/// other keys work.
 #[test]
 fn a_single_member_names_a_corrupt_value_and_serves_the_others() -> Result<()> {
     let member = single(&server(), &[]);

@@ -11,8 +11,8 @@ use super::grow::fill;
 /// Writes during the pause.
 const WRITES: usize = 3_200;
 const VALUE_BYTES: usize = 64 << 10;
-/// Maximum growth of the leader's memory, in KiB: messages in flight to one peer (32 MiB), the newest entries (16 MiB),
-/// and slack. A third of the data that is written.
+/// Maximum growth of the leader's memory, in KiB: messages in flight to one peer (32 MiB), the
+/// newest entries (16 MiB), and slack. A third of the data that is written.
 const MAX_GROWTH_KIB: u64 = 64 << 10;
 
 #[test]

@@ -1,5 +1,5 @@
-//! Fills the disk of a kills and restarts the server while the disk is full, and checks that it resumes by
-//! itself once there is space. No acknowledged write may be lost.
+//! Fills the disk of a kills and restarts the server while the disk is full, and checks that it
+//! resumes by itself once there is space. No acknowledged write may be lost.
 //!
 //! The disk is a tmpfs in a mount namespace, so this needs root.
 
@@ -23,7 +23,8 @@ use quorate_testkit::{Member, grpc, http, program, run, start_all, try_wait_for}
 /// Initial and later size of the disk, in MiB.
 const SIZE_MIB: u32 = 480;
 const LARGER_MIB: u32 = 800;
-/// Size of the small disk, in MiB, and the number of values that must fit on it: a third of its space.
+/// Size of the small disk, in MiB, and the number of values that must fit on it: a third of its
+/// space.
 const SMALL_MIB: u32 = 150;
 const SMALL_VALUES: u32 = 250;
 const VALUE_BYTES: usize = 200_000;
@@ -135,8 +136,8 @@ async fn small(full: Full) -> Result<()> {
     full.check_all().await
 }
 
-/// Fills a disk with segments in which a third of the values is live, then only compacts. The server must copy the live
-/// values and free the segments.
+/// Fills a disk with segments in which a third of the values is live, then only compacts. The
+/// server must copy the live values and free the segments.
 async fn reclaims(member: &mut Member, full: Full) -> Result<()> {
     let mut client = grpc::kv(full.port)?;
     let mut revision = 0;
@@ -166,8 +167,8 @@ async fn reclaims(member: &mut Member, full: Full) -> Result<()> {
     full.check_all().await.context("started again")
 }
 
-/// One of three members has a small disk, and all accept writes. Acknowledged writes must fit there, and the member
-/// must resume, also after a crash.
+/// One of three members has a small disk, and all accept writes. Acknowledged writes must fit
+/// there, and the member must resume, also after a crash.
 async fn follower(members: &mut [Member]) -> Result<()> {
     while http::metric(members[2].client.number, "etcd_server_is_leader")? == 1.0 {
         members[2].restart();
@@ -195,7 +196,8 @@ struct Full {
 }
 
 impl Full {
-    /// Writes until the disk is full and nothing more can be reclaimed. Returns the number of acknowledged puts.
+    /// Writes until the disk is full and nothing more can be reclaimed. Returns the number of
+    /// acknowledged puts.
     async fn fill(&self, name: &str) -> Result<usize> {
         let (mut puts, mut client) = (0, grpc::kv(self.port)?);
         for round in 0.. {
@@ -332,8 +334,8 @@ impl Full {
     /// Kills and restarts the member, and checks that its disk is still full.
     async fn restart(&self, member: &mut Member) -> Result<()> {
         member.restart();
-        // Do not wait for the member to be healthy: the alarm prevents that. Wait for the metric instead, because free
-        // space is measured only after the start.
+        // Do not wait for the member to be healthy: the alarm prevents that. Wait for the metric
+        // instead, because free space is measured only after the start.
         member.wait_until("a full disk", || self.is_short().unwrap_or(false));
         let is_full = self.check_full().await;
         is_full.context("started on the full disk")

@@ -14,8 +14,8 @@ use quorate_testkit::{Member, http, program, run, server};
 /// Address of the DNS server. Resolvers always use port 53.
 const DNS: &str = "127.53.53.53:53";
 
-/// A cluster of one forms from an SRV record, and a client finds it by another one. The DNS server serves only these
-/// records; the hosts file contains the address of the host that they name.
+/// A cluster of one forms from an SRV record, and a client finds it by another one. The DNS server
+/// serves only these records; the hosts file contains the address of the host that they name.
 #[test]
 fn a_member_and_a_client_find_their_cluster_by_srv_records() -> Result<()> {
     use_own_network();

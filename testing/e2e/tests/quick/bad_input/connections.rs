@@ -26,8 +26,8 @@ pub(super) fn slow(target: &Target) -> Result<String> {
 /// Connections of each kind.
 const EACH: usize = 20;
 
-/// Connections that send nothing or an incomplete request. The server must close each of them, with an error response
-/// if it received enough HTTP.
+/// Connections that send nothing or an incomplete request. The server must close each of them, with
+/// an error response if it received enough HTTP.
 struct SlowConnections {
     opened: Instant,
     kinds: Vec<(&'static str, &'static str, Vec<TcpStream>)>,
@@ -119,8 +119,8 @@ fn until(stream: &mut TcpStream, words: &str) -> Result<String> {
     loop {
         let count = stream.read(&mut piece)?;
         read.extend_from_slice(&piece[..count]);
-        // gRPC percent-encodes only non-ASCII and control characters. h2 may have Huffman-coded the text, so the end of
-        // the stream also counts.
+        // gRPC percent-encodes only non-ASCII and control characters. h2 may have Huffman-coded the
+        // text, so the end of the stream also counts.
         let text = String::from_utf8_lossy(&read).into_owned();
         if text.contains(words) {
             return Ok(text);
@@ -161,7 +161,8 @@ fn unread(target: &Target) -> Result<String> {
         stream.read_exact(&mut [0])?;
         streams.push(stream);
     }
-    // Without a limit, it would be more than 504 MB. The limit is 256 MiB of responses, whose buffers may be larger.
+    // Without a limit, it would be more than 504 MB. The limit is 256 MiB of responses, whose
+    // buffers may be larger.
     let mib = try_wait_for("memory for others", END_LIMIT, || {
         Ok(Some(os::anonymous_kib(target.pid)? >> 10).filter(|mib| *mib < 450))
     })?;

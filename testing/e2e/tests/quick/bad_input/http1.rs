@@ -171,7 +171,8 @@ fn heads(target: &Target) -> Result<String> {
         ("CONNECT localhost:80 HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n".to_owned(), 400..=405),
     ];
     for (head, statuses) in &cases {
-        // A client that closes its side first may get no response to a valid request: hyper ends such a connection.
+        // A client that closes its side first may get no response to a valid request: hyper ends
+        // such a connection.
         let exchange = match head.contains("Connection: close") {
             true => http::exchange,
             false => http::exchange_and_end,

@@ -1,5 +1,5 @@
-//! HTTP/2 floods. The server must answer, or end the connection with GOAWAY. Its memory use must stay low, and other
-//! connections must work.
+//! HTTP/2 floods. The server must answer, or end the connection with GOAWAY. Its memory use must
+//! stay low, and other connections must work.
 
 use std::io::{Read as _, Write as _};
 use std::time::Duration;

@@ -33,7 +33,8 @@ fn page_with(port: u16, page: &str, text: &str) -> String {
     })
 }
 
-/// Returns the port of a proxy that adds a token to all requests, as the console does after a login.
+/// Returns the port of a proxy that adds a token to all requests, as the console does after a
+/// login.
 fn logged_in(member: &Member, token: String) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let (own, port) = (listener.local_addr().expect("bound"), member.client.number);

@@ -1,4 +1,5 @@
-//! Migrations between single members, without faults: users, leases, v2 keys, large revisions, and what `--back` refuses.
+//! Migrations between single members, without faults: users, leases, v2 keys, large revisions, and
+//! what `--back` refuses.
 
 use std::process::Command;
 use std::slice::from_ref;
@@ -306,7 +307,8 @@ fn v2_and_v3_keys_are_migrated_together() -> Result<()> {
     pair.migrate("--back", Err("directories or TTLs"))
 }
 
-/// A copy of several batches, and revisions with more writes than etcd allows in a transaction. Then a second migration.
+/// A copy of several batches, and revisions with more writes than etcd allows in a transaction.
+/// Then a second migration.
 #[test]
 fn large_revisions_move_in_both_directions() -> Result<()> {
     let pair = Pair::start();

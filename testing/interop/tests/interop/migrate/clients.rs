@@ -20,7 +20,8 @@ use super::LIMIT;
 use quorate_testkit::{grpc, try_wait_for};
 
 const PAUSE: Duration = Duration::from_millis(5);
-/// After this time, the writer connects to another member: etcd needs 5 s to notice that it has lost a request.
+/// After this time, the writer connects to another member: etcd needs 5 s to notice that it has
+/// lost a request.
 const CONNECTION_TIME: Duration = Duration::from_secs(1);
 /// Revisions that count as progress.
 const PROGRESS: i64 = 15;
@@ -90,8 +91,8 @@ impl Clients {
         self.record().events.last().map_or(1, |kv| kv.mod_revision)
     }
 
-    /// The events up to `revision` must have no gap or duplicate, contain all acknowledged puts, and result in `keys`. Returns
-    /// their number.
+    /// The events up to `revision` must have no gap or duplicate, contain all acknowledged puts,
+    /// and result in `keys`. Returns their number.
     pub(super) fn check(&self, revision: i64, keys: &[KeyValue]) -> Result<usize> {
         let record = self.record();
         let (mut live, mut seen, mut last) = (BTreeMap::new(), BTreeMap::new(), 1);

@@ -1,4 +1,5 @@
-//! Moves an etcd cluster that has only v2 keys, under load and kills. Afterwards, both must list the same nodes and indexes.
+//! Moves an etcd cluster that has only v2 keys, under load and kills. Afterwards, both must list
+//! the same nodes and indexes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -52,7 +53,8 @@ fn migrate(run: &mut Run) -> Result<()> {
     run.cut_over(&[FLAGS[0], FLAGS[1], "--cut-over"])
 }
 
-/// Sends a random write. The few names are keys and directories in turn. Returns whether it was acknowledged.
+/// Sends a random write. The few names are keys and directories in turn. Returns whether it was
+/// acknowledged.
 fn write(ports: &[u16], chance: &mut fastrand::Rng) -> bool {
     std::thread::sleep(Duration::from_millis(3));
     let mut path = format!("/v2/keys/{}", ["a", "b", "c", "_h"][chance.usize(..4)]);

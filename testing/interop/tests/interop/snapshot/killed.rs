@@ -30,8 +30,8 @@ impl RoundTrip {
         )
     }
 
-    /// After the import, v2 clients must see the same keys as in etcd. Some writes are in etcd's last snapshot, others
-    /// only in its log.
+    /// After the import, v2 clients must see the same keys as in etcd. Some writes are in etcd's
+    /// last snapshot, others only in its log.
     pub(super) fn killed_with_v2(&self) -> Result<()> {
         let flags = [&ONLY_LOGGED[..], &["--snapshot-count=150"]].concat();
         let mut etcd = self.start_with(&self.etcd, "killed-v2", &flags);
