@@ -13,10 +13,10 @@ mod files;
 
 use std::net::IpAddr;
 
-use axum::body::Body;
-use axum::http::header::{self, HeaderName};
-use axum::http::{HeaderValue, Method, Request, Response, StatusCode};
-use axum::response::IntoResponse;
+use axum_core::body::Body;
+use axum_core::response::IntoResponse;
+use http::header::{self, HeaderName};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
 use quorate_net::CONNECTION;
 use quorate_net::tls::ClientCertificate;
 
@@ -254,8 +254,8 @@ mod tests {
         }
         let client = Some(IpAddr::from([127, 0, 0, 1]));
         for (host, version) in [
-            ("db.example", axum::http::Version::HTTP_11),
-            ("localhost", axum::http::Version::HTTP_10),
+            ("db.example", http::Version::HTTP_11),
+            ("localhost", http::Version::HTTP_10),
         ] {
             let request = Request::get("/ui/").header("host", host).version(version);
             let request = request.header("connection", "close");

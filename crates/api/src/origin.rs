@@ -15,9 +15,9 @@
 
 use std::net::IpAddr;
 
-use axum::body::Body;
-use axum::http::header::{self, HeaderMap, HeaderValue};
-use axum::http::{Method, Request, StatusCode, Version};
+use axum_core::body::Body;
+use http::header::{self, HeaderMap, HeaderValue};
+use http::{Method, Request, StatusCode, Version};
 
 use crate::{AllowList, Config};
 use quorate_net::CONNECTION;

@@ -7,11 +7,11 @@ use std::future::ready;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use axum::BoxError;
-use axum::body::Body;
-use axum::http::header::{CONTENT_TYPE, ORIGIN};
-use axum::http::{Method, Request, Response, Version};
+use axum_core::BoxError;
+use axum_core::body::Body;
 use bytes::Bytes;
+use http::header::{CONTENT_TYPE, ORIGIN};
+use http::{Method, Request, Response, Version};
 use hyper::body::Body as HttpBody;
 use quorate_net::limits::Role;
 use quorate_net::tls::ClientCertificate;

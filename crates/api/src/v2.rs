@@ -34,11 +34,11 @@ pub(crate) mod wire;
 
 use std::fmt::Display;
 
-use axum::body::Body;
-use axum::http::header::{self, HeaderName, HeaderValue};
-use axum::http::{Method, Request, Response, StatusCode, Uri};
-use axum::response::IntoResponse;
+use axum_core::body::Body;
+use axum_core::response::IntoResponse;
 use bytes::Bytes;
+use http::header::{self, HeaderName, HeaderValue};
+use http::{Method, Request, Response, StatusCode, Uri};
 use hyper::body::Body as _;
 
 use crate::gateway::{CallOptions, Gateway};

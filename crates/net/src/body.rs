@@ -7,7 +7,7 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::BoxError;
+use axum_core::BoxError;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use http_body_util::BodyExt;

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 
-use axum::body::Body;
-use axum::http::{Request, Response};
+use axum_core::body::Body;
 use bytes::BytesMut;
 use futures_util::FutureExt;
+use http::{Request, Response};
 use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};

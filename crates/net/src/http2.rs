@@ -27,9 +27,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
-use axum::body::Body;
-use axum::http::{Method, Response, StatusCode};
+use axum_core::body::Body;
 use bytes::Bytes;
+use http::{Method, Response, StatusCode};
 use quorate_http2::{Connection, Event, Limits, Reason, Request};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 

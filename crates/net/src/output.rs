@@ -402,7 +402,7 @@ mod tests {
         let mut context = Context::from_waker(Waker::noop());
         let (mut connection, output) = buffer_output((), Socket::default());
         let pieces = (0..3).map(|_| Ok::<_, io::Error>(bytes::Bytes::from(vec![b'p'; 300_000])));
-        let body = axum::body::Body::from_stream(futures_util::stream::iter(pieces));
+        let body = axum_core::body::Body::from_stream(futures_util::stream::iter(pieces));
         let mut body = Paced::new(body, output.clone());
         for _ in 0..3 {
             let Poll::Ready(Some(Ok(piece))) = Pin::new(&mut body).poll_frame(&mut context) else {

@@ -12,8 +12,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::task::Poll;
 
-use axum::body::Body;
-use axum::http::Response;
+use axum_core::body::Body;
+use http::Response;
 
 use crate::Counters;
 

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use axum::BoxError;
-use axum::body::Body;
-use axum::http::{Request, Response};
+use axum_core::BoxError;
+use axum_core::body::Body;
 use bytes::Bytes;
+use http::{Request, Response};
 use hyper::body::Body as HttpBody;
 use tokio::sync::{Semaphore, watch};
 

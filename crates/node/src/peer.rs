@@ -15,9 +15,9 @@ mod requests;
 mod state;
 mod wire;
 
-use axum::body::Body;
-use axum::http::header::{CONNECTION, HeaderMap, HeaderValue, UPGRADE};
-use axum::http::{Request, Response, StatusCode};
+use axum_core::body::Body;
+use http::header::{CONNECTION, HeaderMap, HeaderValue, UPGRADE};
+use http::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 
 pub(crate) use admission::{Installed, PeerInput, PeerUrls, Peers, StateReadGuard};

@@ -2,10 +2,10 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use axum::body::Body;
-use axum::http::header::{self, HeaderMap};
-use axum::http::{Response, StatusCode};
-use axum::response::IntoResponse;
+use axum_core::body::Body;
+use axum_core::response::IntoResponse;
+use http::header::{self, HeaderMap};
+use http::{Response, StatusCode};
 
 use crate::v2;
 

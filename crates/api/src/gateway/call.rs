@@ -1,9 +1,9 @@
 //! One gRPC call within this process: its frames, status and deadline.
 
-use axum::body::Body;
-use axum::http::header::{CONTENT_TYPE, HeaderValue};
-use axum::http::{HeaderMap, Request};
+use axum_core::body::Body;
 use bytes::{Buf, Bytes, BytesMut};
+use http::header::{CONTENT_TYPE, HeaderValue};
+use http::{HeaderMap, Request};
 use http_body_util::BodyExt;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};

@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use axum::body::Body;
+use axum_core::body::Body;
 use bytes::Bytes;
 use futures_util::stream;
 use prost_reflect::MessageDescriptor;

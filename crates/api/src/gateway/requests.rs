@@ -3,7 +3,7 @@
 //! Buffered text counts as arriving bytes (ARRIVING-1), and the sender of a long message must be
 //! logged in before it is read.
 
-use axum::body::Body;
+use axum_core::body::Body;
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use http_body_util::BodyExt;

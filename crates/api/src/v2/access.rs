@@ -6,11 +6,11 @@
 //!
 //! Source: docs/spec/v2-api.md §3.4, one-store.md M12.
 
-use axum::body::Body;
-use axum::http::header::AUTHORIZATION;
-use axum::http::{Request, Response};
+use axum_core::body::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use http::header::AUTHORIZATION;
+use http::{Request, Response};
 use quorate_store::auth::tree::below;
 use quorate_store::auth::{Refusal, Rights};
 use quorate_store::tree::Event;

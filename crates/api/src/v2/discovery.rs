@@ -9,9 +9,9 @@
 //!
 //! Source: docs/spec/v2-api.md §4.3.
 
-use axum::body::Body;
-use axum::http::uri::Authority;
-use axum::http::{Method, Request, Response, StatusCode};
+use axum_core::body::Body;
+use http::uri::Authority;
+use http::{Method, Request, Response, StatusCode};
 use quorate_store::tree::{Lister, Step};
 
 use super::access::Credentials;

@@ -9,8 +9,8 @@
 
 use std::time::Duration;
 
-use axum::http::HeaderMap;
-use axum::http::header::ACCEPT;
+use http::HeaderMap;
+use http::header::ACCEPT;
 use quorate_store::tree::Event;
 use quorate_store::{Action, Revision};
 

@@ -5,9 +5,9 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::http::{Method, Response, StatusCode};
-use axum::response::IntoResponse;
+use axum_core::body::Body;
+use axum_core::response::IntoResponse;
+use http::{Method, Response, StatusCode};
 use quorate_store::{AlarmKind, KeyRange, command};
 
 use super::form::Form;

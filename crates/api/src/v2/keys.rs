@@ -5,10 +5,10 @@
 use std::fmt::Display;
 use std::time::Instant;
 
-use axum::body::Body;
-use axum::http::header::{self, HeaderValue};
-use axum::http::{Method, Request, Response, StatusCode};
+use axum_core::body::Body;
 use bytes::Bytes;
+use http::header::{self, HeaderValue};
+use http::{Method, Request, Response, StatusCode};
 use hyper::body::Body as _;
 use quorate_store::auth::Rights;
 use quorate_store::command::{Blob, Body as Command};

@@ -3,9 +3,9 @@
 //! The new member must know the token. Any member can check it, since the ids of the first members were derived from it.
 //! If users are enabled, only root may add members, so such a request is refused.
 
-use axum::body::Body;
-use axum::http::header::{HeaderMap, HeaderName};
-use axum::http::{Method, Response, StatusCode};
+use axum_core::body::Body;
+use http::header::{HeaderMap, HeaderName};
+use http::{Method, Response, StatusCode};
 use quorate_net::Url;
 use quorate_store::command::Body as Command;
 use quorate_store::{Refusal, Requester, Store};

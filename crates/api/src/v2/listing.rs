@@ -15,7 +15,7 @@ use quorate_store::auth::Rights;
 use quorate_store::tree::{FileOrDir, Lister, Path, Step, View};
 use quorate_store::{ClusterTime, Revision, Store, ValueError, Values};
 
-use axum::body::Body;
+use axum_core::body::Body;
 
 use super::keys::Content;
 use super::render::Nodes;

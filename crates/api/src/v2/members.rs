@@ -4,10 +4,10 @@
 
 use std::collections::BTreeSet;
 
-use axum::body::Body;
-use axum::http::header::CONTENT_TYPE;
-use axum::http::{Method, Request, Response, StatusCode};
-use axum::response::IntoResponse;
+use axum_core::body::Body;
+use axum_core::response::IntoResponse;
+use http::header::CONTENT_TYPE;
+use http::{Method, Request, Response, StatusCode};
 use quorate_store::{Member, MemberChange, Refusal, Requester, Role, Store};
 use serde_json::Value;
 use serde_json::error::Category;

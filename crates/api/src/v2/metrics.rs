@@ -7,10 +7,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use axum::body::Body;
-use axum::http::header::CONTENT_TYPE;
-use axum::http::{Response, StatusCode};
-use axum::response::IntoResponse;
+use axum_core::body::Body;
+use axum_core::response::IntoResponse;
+use http::header::CONTENT_TYPE;
+use http::{Response, StatusCode};
 use quorate_metrics::{Bounds, Text};
 
 use super::{plain, process};

@@ -5,7 +5,7 @@
 //!
 //! Source: docs/spec/v2-api.md §1.5.
 
-use axum::http::Method;
+use http::Method;
 
 use super::error::{Code, Error};
 use super::form::Form;

@@ -1,8 +1,8 @@
 //! Requests to the peer port that are not connections between members: version, members, leader,
 //! new learners.
 
-use axum::body::Body;
-use axum::http::{Method, Request, Response, StatusCode};
+use axum_core::body::Body;
+use http::{Method, Request, Response, StatusCode};
 
 use super::members::{peer_members, version};
 use super::{learner, method_not_allowed, not_found, plain};

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::http::{Method, Response, StatusCode};
+use axum_core::body::Body;
+use http::{Method, Response, StatusCode};
 use quorate_store::UnixMs;
 
 use super::{json, json_only, method_not_allowed, not_found};

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use axum::body::Body;
-use axum::http::{Method, Request, Response, StatusCode};
+use axum_core::body::Body;
+use http::{Method, Request, Response, StatusCode};
 use quorate_store::auth::tree::{Patterns, Refusal, Write};
 use quorate_store::auth::{self, Change, ROOT, User};
 use quorate_store::command::Body as Command;

@@ -10,10 +10,10 @@
 
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::http::StatusCode;
+use axum_core::body::Body;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use http::StatusCode;
 use quorate_store::tree::{self, Event, Path, Scan, Watch};
 use quorate_store::{Position, Requester, Revision, Store, ValueError, Values};
 use tokio::time::timeout;
@@ -125,7 +125,7 @@ struct WatchBody {
 
 impl WatchBody {
     /// Returns the next lines of the body once there are any, or `None` at its end.
-    async fn next_piece(&mut self) -> Option<Result<Bytes, axum::BoxError>> {
+    async fn next_piece(&mut self) -> Option<Result<Bytes, axum_core::BoxError>> {
         loop {
             if self.done {
                 return None;

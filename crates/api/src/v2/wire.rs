@@ -10,8 +10,8 @@ use std::cell::RefCell;
 use std::io::Write as _;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use axum::body::Body;
-use axum::http::Method;
+use axum_core::body::Body;
+use http::Method;
 
 use super::access::Credentials;
 use super::keys::{self, BodyKind, Content, KeysRequest};
@@ -46,7 +46,7 @@ pub(crate) fn fuzz(input: &[u8]) {
     );
     let uri = request
         .path
-        .and_then(|target| target.parse::<axum::http::Uri>().ok());
+        .and_then(|target| target.parse::<http::Uri>().ok());
     let uri = uri.expect("hyper takes it, too");
     let path = path::unescape(uri.path().as_bytes(), false);
     assert_eq!(

@@ -2,7 +2,7 @@
 //!
 //! Source: docs/spec/v3-api.md §1.3, §2.13.
 
-use axum::http::HeaderMap;
+use http::HeaderMap;
 use tonic::Status;
 
 use super::status;

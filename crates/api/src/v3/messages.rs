@@ -9,10 +9,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use axum::body::Body;
-use axum::http::Response;
+use axum_core::body::Body;
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
+use http::Response;
 use http_body_util::StreamBody;
 use hyper::body::{Body as HttpBody, Frame};
 use prost::Message;

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::http::{HeaderValue, Request, Response};
+use axum_core::body::Body;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use http::{HeaderValue, Request, Response};
 use hyper::body::Body as HttpBody;
 use quorate_net::body::ArrivingBytes;
 use quorate_net::tls::ClientCertificate;
@@ -88,7 +88,7 @@ impl Api {
     pub async fn answer<B>(&self, request: Request<B>) -> Response<Body>
     where
         B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
-        B::Error: Into<axum::BoxError>,
+        B::Error: Into<axum_core::BoxError>,
     {
         let header = |name: &str| request.headers().get(name).map(HeaderValue::as_bytes);
         let path = request.uri().path();
@@ -120,7 +120,7 @@ impl Api {
     ) -> impl Future<Output = Result<Bytes, Status>>
     where
         B: HttpBody<Data = Bytes> + Unpin,
-        B::Error: Into<axum::BoxError>,
+        B::Error: Into<axum_core::BoxError>,
     {
         let network = &self.node.metrics().network;
         let admit_long = move || self.admit_long(method, caller).boxed();
@@ -317,7 +317,7 @@ pub(crate) fn caller<'a>(
 impl<B> Service<Request<B>> for Api
 where
     B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
-    B::Error: Into<axum::BoxError> + Send,
+    B::Error: Into<axum_core::BoxError> + Send,
 {
     type Response = Response<Body>;
     type Error = Infallible;

@@ -7,11 +7,11 @@ use std::convert::Infallible;
 use std::future::ready;
 use std::sync::Arc;
 
-use axum::body::Body;
-use axum::http::header::CONTENT_TYPE;
-use axum::http::{HeaderMap, HeaderValue, Response};
+use axum_core::body::Body;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderValue, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Body as HttpBody;
 use prost::Message;
@@ -38,7 +38,7 @@ pub(super) async fn receive<'a, B>(
 ) -> Result<Bytes, Status>
 where
     B: HttpBody<Data = Bytes> + Unpin,
-    B::Error: Into<axum::BoxError>,
+    B::Error: Into<axum_core::BoxError>,
 {
     let mut received = next(&mut body).await?.unwrap_or_default();
     while received.len() < PREFIX_BYTES {
@@ -107,7 +107,7 @@ async fn gather<B>(
 ) -> Result<Bytes, Status>
 where
     B: HttpBody<Data = Bytes> + Unpin,
-    B::Error: Into<axum::BoxError>,
+    B::Error: Into<axum_core::BoxError>,
 {
     while received.len() <= announced
         && let Some(piece) = next(&mut body).await?
@@ -127,7 +127,7 @@ where
 async fn next<B>(body: &mut B) -> Result<Option<Bytes>, Status>
 where
     B: HttpBody<Data = Bytes> + Unpin,
-    B::Error: Into<axum::BoxError>,
+    B::Error: Into<axum_core::BoxError>,
 {
     match next_frame(body).await {
         Some(Ok(frame)) => Ok(Some(frame.into_data().unwrap_or_default())),

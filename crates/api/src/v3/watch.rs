@@ -10,8 +10,8 @@ mod watcher;
 
 use std::sync::Arc;
 
-use axum::body::Body;
-use axum::http::Response;
+use axum_core::body::Body;
+use http::Response;
 use quorate_net::{Continuous, WakesItself};
 use quorate_proto::etcdserverpb::WatchRequest;
 

@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
-use axum::BoxError;
+use axum_core::BoxError;
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 
@@ -182,7 +182,7 @@ mod tests {
         sender.send(b"x", false);
         counters.arriving_bytes.take(MAX_ARRIVING_BYTES);
         sender.send(b"after a gap", true);
-        let mut body = axum::body::Body::new(receiver);
+        let mut body = axum_core::body::Body::new(receiver);
         for _ in 0..100 {
             assert!(matches!(next_frame(&mut body).await, Some(Ok(_))));
         }

@@ -4,9 +4,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
-use axum::body::Body;
-use axum::http::Response;
+use axum_core::body::Body;
 use bytes::Bytes;
+use http::Response;
 use hyper::body::Body as _;
 use quorate_http2::{Connection, Reason};
 

@@ -2,9 +2,9 @@
 
 use std::time::SystemTime;
 
-use axum::body::Body;
-use axum::http::header::{self, HeaderMap, HeaderName, HeaderValue};
-use axum::http::{Method, Request, Uri, Version, response};
+use axum_core::body::Body;
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::{Method, Request, Uri, Version, response};
 use quorate_http2::hpack::{put_field, put_status};
 
 /// Converts the head of a request. Returns `None` if the method, the path or a header is invalid.

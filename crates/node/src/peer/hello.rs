@@ -3,7 +3,7 @@
 //! A connection begins as an HTTP/1.1 upgrade, so that an etcd member, a proxy or a person gets a readable error. Both
 //! sides identify themselves in headers, and either may refuse the other (P7).
 
-use axum::http::header::{HeaderMap, HeaderName, HeaderValue};
+use http::header::{HeaderMap, HeaderName, HeaderValue};
 use quorate_store::StorageId;
 use sha2::{Digest as _, Sha256};
 

@@ -5,10 +5,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::header::HOST;
-use axum::http::uri::{InvalidUri, PathAndQuery};
-use axum::http::{HeaderMap, Request, Uri, request};
 use bytes::Bytes;
+use http::header::HOST;
+use http::uri::{InvalidUri, PathAndQuery};
+use http::{HeaderMap, Request, Uri, request};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;

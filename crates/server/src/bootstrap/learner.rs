@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use axum::http::{Method, Request};
+use http::{Method, Request};
 use quorate_api::v2::learner::{PATH, PEER_URLS, TOKEN};
 use quorate_net::Url;
 use tokio::time::sleep;

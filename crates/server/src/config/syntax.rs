@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::thread::available_parallelism;
 use std::time::Duration;
 
-use axum::http::Uri;
+use http::Uri;
 use jsonwebtoken::Algorithm;
 use quorate_net::tls::TlsVersion;
 use quorate_proto::duration;

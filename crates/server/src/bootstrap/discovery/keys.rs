@@ -3,10 +3,10 @@
 //!
 //! The requests are JSON to `/v3/`, which etcd serves unless `--enable-grpc-gateway=false`.
 
-use axum::http::header::AUTHORIZATION;
-use axum::http::{Method, Request};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use http::header::AUTHORIZATION;
+use http::{Method, Request};
 use quorate_net::tls::Tls;
 use serde_json::{Value, json};
 use tokio::time::sleep;

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use axum::http::header::CONTENT_TYPE;
-use axum::http::{Method, Request};
+use http::header::CONTENT_TYPE;
+use http::{Method, Request};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use quorate_net::tls::Tls;
 use serde_json::Value;
