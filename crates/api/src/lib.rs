@@ -8,7 +8,6 @@
 mod audit;
 mod config;
 mod console;
-pub mod date;
 #[cfg(fuzzing)]
 pub mod fuzz;
 mod gateway;

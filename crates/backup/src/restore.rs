@@ -104,11 +104,12 @@ pub fn restore<D: Disk>(
 }
 
 fn clock_warning(jump: Duration, revision: Revision) -> String {
+    let (hours, minutes) = (jump.as_secs() / 3600, jump.as_secs() / 60 % 60);
+    let seconds = jump.as_secs() % 60;
     format!(
-        "around that time, a clock of the cluster jumped by {}, or the cluster was down for that \
-         long. Revision {revision} fits its timestamps best: check the restored keys, and if they \
-         are wrong, pass a revision to --at",
-        humantime::format_duration(jump)
+        "around that time, a clock of the cluster jumped by {hours}h {minutes}m {seconds}s, or the \
+         cluster was down for that long. Revision {revision} fits its timestamps best: check the \
+         restored keys, and if they are wrong, pass a revision to --at"
     )
 }
 

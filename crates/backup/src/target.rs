@@ -1,8 +1,8 @@
 //! The moment to restore, and how times are printed.
 
 use std::fmt;
-use std::time::{Duration, UNIX_EPOCH};
 
+use chrono::{DateTime, SecondsFormat};
 use quorate_store::UnixMs;
 
 /// The moment to restore.
@@ -29,5 +29,7 @@ impl fmt::Display for RecoveryTarget {
 
 pub(crate) fn rfc3339(time: UnixMs) -> impl fmt::Display {
     const END_OF_9999: u64 = 253_402_300_799_999;
-    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(time.0.min(END_OF_9999)))
+    DateTime::from_timestamp_millis(time.0.min(END_OF_9999).cast_signed())
+        .expect("chrono supports the year 9999")
+        .to_rfc3339_opts(SecondsFormat::Millis, true)
 }

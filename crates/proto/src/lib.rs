@@ -13,6 +13,9 @@ pub mod convert;
 #[warn(missing_docs, clippy::all)]
 pub mod duration;
 
+#[warn(missing_docs, clippy::all)]
+pub mod time;
+
 /// All of the .proto files as a `FileDescriptorSet`, for the JSON gateway, which finds fields by their names.
 pub const DESCRIPTORS: &[u8] = include_bytes!("../descriptors.binpb");
 

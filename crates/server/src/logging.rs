@@ -29,7 +29,7 @@ use tracing_subscriber::registry::Registry;
 use tracing_subscriber::reload;
 
 use crate::config::{Config, LogFormat, LogOutput};
-use quorate_api::date::rfc3339;
+use quorate_proto::time::rfc3339;
 
 /// Maximum number of lines that wait for each output.
 const MAX_WAITING: usize = 4_096;

@@ -8,8 +8,6 @@ use std::io::Write as _;
 use quorate_store::UnixMs;
 use serde::Serialize;
 
-use crate::date;
-
 /// Encodes a string or a list of strings. Like Go, also escapes the special characters of HTML.
 pub(super) fn encode(value: impl Serialize) -> String {
     let mut text = serde_json::to_string(&value).expect("strings are valid JSON");
@@ -92,7 +90,7 @@ pub(super) fn number(out: &mut Vec<u8>, number: impl std::fmt::Display) {
 
 /// Formats a time as RFC 3339 in UTC, without trailing zeros in its fraction.
 pub(super) fn rfc3339(time: UnixMs) -> String {
-    let text = date::rfc3339(time.0);
+    let text = quorate_proto::time::rfc3339(time.0);
     let text = text.trim_end_matches('Z').trim_end_matches('0');
     format!("{}Z", text.trim_end_matches('.'))
 }

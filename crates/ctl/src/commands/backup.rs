@@ -1,10 +1,11 @@
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use quorate_client::client::Client;
 use quorate_client::failure::Failure;
 use quorate_client::settings::Settings;
 use quorate_proto::etcdserverpb::StatusRequest;
 use quorate_proto::inspect::{BackupCopy, BackupsRequest, BackupsResponse, Member, MembersRequest};
+use quorate_proto::time::rfc3339;
 
 use super::Context;
 use super::doctor::checks;
@@ -124,7 +125,7 @@ fn status(
         ));
         if backup.complete_at > 0 {
             let age_s = status.clock.saturating_sub(backup.complete_at) / 1_000;
-            let (revision, copied_at) = (backup.revision, time(backup.copied_at));
+            let (revision, copied_at) = (backup.revision, rfc3339(backup.copied_at));
             out.line(format_args!(
                 "complete up to revision {revision}, {age_s} s ago"
             ));
@@ -139,7 +140,7 @@ fn show(response: &BackupsResponse, out: &mut Text) {
     out.line(columns(&response.copies, row).trim_end());
     for period in &response.periods {
         let (first, last) = (period.first_revision, period.last_revision);
-        let (from, to) = (time(period.first_at), time(period.last_at));
+        let (from, to) = (rfc3339(period.first_at), rfc3339(period.last_at));
         out.line(format_args!(
             "restorable: revision {first} ({from}) to revision {last} ({to})"
         ));
@@ -148,14 +149,10 @@ fn show(response: &BackupsResponse, out: &mut Text) {
 
 fn row(copy: &BackupCopy) -> Vec<(&'static str, String)> {
     vec![
-        ("FULL COPY", time(copy.taken_at)),
+        ("FULL COPY", rfc3339(copy.taken_at)),
         ("REVISION", copy.revision.to_string()),
         ("SIZE", size(copy.bytes)),
         // BACKUP-2
         ("TRIAL RESTORE", "passed when taken".to_owned()),
     ]
-}
-
-fn time(unix_ms: u64) -> String {
-    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(unix_ms)).to_string()
 }

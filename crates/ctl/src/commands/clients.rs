@@ -1,7 +1,6 @@
-use std::time::{Duration, UNIX_EPOCH};
-
 use quorate_client::failure::Failure;
 use quorate_proto::inspect::{Client, ClientsRequest, CloseClientRequest};
+use quorate_proto::time::rfc1123;
 
 use super::{Context, number};
 use crate::print::size;
@@ -41,14 +40,13 @@ impl Clients {
 }
 
 fn row(client: &Client) -> Vec<(&'static str, String)> {
-    let since = UNIX_EPOCH + Duration::from_millis(client.connected_at);
     let tls = if client.is_tls { " TLS" } else { "" };
     vec![
         ("ID", client.id.to_string()),
         ("ADDRESS", address(client)),
         ("USER", user(client)),
         ("PROTOCOL", format!("{}{tls}", client.protocol)),
-        ("SINCE", httpdate::fmt_http_date(since)),
+        ("SINCE", rfc1123(client.connected_at)),
         ("REQUESTS", client.requests.to_string()),
         ("RECEIVED", size(client.received_bytes)),
         ("SENT", size(client.sent_bytes)),

@@ -1,8 +1,8 @@
 use std::ffi::OsString;
-use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_client::failure::Failure;
 use quorate_proto::inspect::{HistoryRequest, HistoryResponse, Version};
+use quorate_proto::time::rfc1123;
 use similar::{ChangeTag, TextDiff};
 
 use super::{Context, bytes};
@@ -74,8 +74,7 @@ impl History {
 fn show(out: &mut Text, version: &Version, previous: Option<&Version>) {
     let mut line = format!("revision {}", version.revision);
     if version.written_at > 0 {
-        let time = UNIX_EPOCH + Duration::from_millis(version.written_at);
-        line += &format!(", {}", httpdate::fmt_http_date(time));
+        line += &format!(", {}", rfc1123(version.written_at));
     }
     if version.is_deletion {
         return out.line(line + ", deleted");

@@ -4,7 +4,7 @@ use std::os::fd::OwnedFd;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::process::Command;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use quorate_client::client::Client;
@@ -13,6 +13,7 @@ use quorate_client::session::execute;
 use quorate_client::watcher::Watcher;
 use quorate_client::{machine_id, note};
 use quorate_proto::etcdserverpb::WatchCreateRequest;
+use quorate_proto::time::rfc1123;
 use quorate_recipes::{Semaphore, SemaphoreError, TxnResponse};
 
 use super::Context;
@@ -107,8 +108,8 @@ async fn status(Context { print, .. }: &Context, places: &Places<'_>) -> Result<
         print.line("\nMACHINE ID")?;
     }
     for (holder, since) in holders {
-        let since = since.and_then(|s| UNIX_EPOCH.checked_add(Duration::from_secs(s)));
-        let since = since.map_or("an unknown time".to_owned(), httpdate::fmt_http_date);
+        let since = since.and_then(|s| s.checked_mul(1000));
+        let since = since.map_or("an unknown time".to_owned(), rfc1123);
         print.line(format_args!("{holder}  since {since}"))?;
     }
     Ok(())
