@@ -22,11 +22,11 @@ cp ../LICENSE "$share/doc/quorate/copyright"
 gzip -9nc ../CHANGELOG.md > "$share/doc/quorate/changelog.gz"
 for name in quorate quoratectl quorate-fleet; do
     strip -o "$root/usr/bin/$name" "$programs/$name"
+    ./manual.sh "$root/usr/bin/$name" "$2" "$share/man/man1"
     command=("$root/usr/bin/$name")
     if [ $name = quorate ]; then
         command+=(util)
     fi
-    "${command[@]}" man "$share/man/man1"
     for entry in "${completion[@]}"; do
         file=$share/${entry#*=}
         file=${file/@/$name}

@@ -26,8 +26,8 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser};
 use quorate_client::client::Client;
+use quorate_client::completion::Completion;
 use quorate_client::failure::Failure;
-use quorate_client::manual::Manual;
 use quorate_client::runtime;
 use quorate_client::settings::{Settings, flags_from_variables, with_global_flags};
 
@@ -71,9 +71,10 @@ enum Command {
         unit: String,
     },
     /// Print the end of an instance's output: `web/2`, or `web` for the first instance.
-    Journal { instance: Instance },
-    #[command(flatten)]
-    Manual(Manual),
+    Journal {
+        instance: Instance,
+    },
+    Completion(Completion),
     /// Run a command for an agent.
     #[command(hide = true)]
     Keep,
@@ -108,9 +109,9 @@ fn main() -> ExitCode {
     let Cli { settings, command } = cli.unwrap_or_else(|error| error.exit());
     let done = match command {
         Command::Keep => return keeper::keep().into(),
-        Command::Manual(manual) => manual
-            .render(command_line())
-            .and_then(|text| Ok(std::io::stdout().write_all(&text)?)),
+        Command::Completion(completion) => std::io::stdout()
+            .write_all(&completion.script(command_line()))
+            .map_err(Failure::from),
         command => runtime().and_then(|runtime| runtime.block_on(run(settings, command))),
     };
     done.map_or_else(|failure| failure.report(), |()| ExitCode::SUCCESS)
@@ -129,7 +130,7 @@ async fn run(settings: Settings, command: Command) -> Result<(), Failure> {
         Command::ListMachines => commands::list_machines(&client).await,
         Command::Status { unit } => commands::status(&client, &unit).await,
         Command::Journal { instance } => commands::journal(&client, &instance).await,
-        Command::Manual(_) | Command::Keep => Ok(()),
+        Command::Completion(_) | Command::Keep => Ok(()),
     }
 }
 

@@ -8,9 +8,9 @@
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
 pub mod client;
+pub mod completion;
 mod discovery;
 pub mod failure;
-pub mod manual;
 pub mod session;
 pub mod settings;
 pub mod terminal;

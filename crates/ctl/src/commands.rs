@@ -39,8 +39,8 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use bytes::Bytes;
 use quorate_client::client::Client;
+use quorate_client::completion::Completion;
 use quorate_client::failure::Failure;
-use quorate_client::manual::Manual;
 use quorate_client::prefix_end;
 use quorate_client::settings::Settings;
 use quorate_proto::Unary;
@@ -148,8 +148,7 @@ pub(crate) enum Command {
     Check(check::Check),
     /// Print the version.
     Version,
-    #[command(flatten)]
-    Manual(Manual),
+    Completion(Completion),
     /// List the global flags.
     Options,
 }
@@ -163,7 +162,7 @@ impl Command {
     ) -> Option<Result<(), Failure>> {
         match self {
             Self::Version => Some(program::version(print, &root())),
-            Self::Manual(manual) => Some(manual.render(root()).and_then(|text| print.bytes(&text))),
+            Self::Completion(completion) => Some(print.bytes(&completion.script(root()))),
             Self::Options => Some(program::options(print)),
             Self::Snapshot(snapshot) => snapshot.run_locally(),
             _ => None,
@@ -202,7 +201,7 @@ impl Command {
             Self::User(user) => user.run(context).await,
             Self::Role(role) => role.run(context).await,
             Self::Check(check) => check.run(context).await,
-            Self::Version | Self::Manual(_) | Self::Options => Ok(()),
+            Self::Version | Self::Completion(_) | Self::Options => Ok(()),
         }
     }
 }

@@ -53,10 +53,6 @@ fn execute(command: &UtilCommand) -> Done {
             clap_complete::generate(*shell, &mut command, "quorate", &mut script);
             print(String::from_utf8_lossy(&script))
         }
-        UtilCommand::Man { directory } => {
-            clap_mangen::generate_to(config::command_line(), directory)?;
-            Ok(true)
-        }
     }
 }
 

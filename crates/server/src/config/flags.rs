@@ -75,7 +75,7 @@ pub(super) fn variable(name: &str) -> String {
 }
 
 impl Kind {
-    /// The placeholder for a value in the manual page and in `docs/configuration.md`.
+    /// The placeholder for a value in completion scripts and in `docs/configuration.md`.
     pub(super) fn value_name(self) -> &'static str {
         match self {
             Self::Text | Self::Format(_) => "TEXT",

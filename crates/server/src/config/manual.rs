@@ -1,4 +1,4 @@
-//! Describes the command line to `clap`, which generates the manual page and the completion scripts from it.
+//! Describes the command line to `clap`, which generates the completion scripts from it.
 //!
 //! It does not parse the command line: see [`super`].
 
@@ -10,15 +10,6 @@ use super::migrate::Migrate;
 use super::table::GROUPS;
 use super::util::Util;
 use super::version::QUORATE_VERSION;
-
-const DESCRIPTION: &str = "\
-Runs a server, which is one member of a cluster. Without flags, it is the only member, and serves programs on this \
-machine.
-
-Each flag is also an environment variable: --data-dir is ETCD_DATA_DIR. The service quorate.service reads these \
-variables from /etc/default/quorate.
-
-Further flags of etcd are accepted, but have no effect. 'quorate --help' lists them.";
 
 /// The flags that have an effect, and `quorate util`.
 #[must_use]
@@ -34,12 +25,10 @@ pub fn command_line() -> Command {
             .help(help)
     };
     Command::new("quorate")
-        .override_usage("quorate [--FLAG[=VALUE]]...\nquorate demo [--FLAG[=VALUE]]...\nquorate migrate --from=<URLS>\nquorate restore --from=<URL>\nquorate util <COMMAND>")
         .disable_help_flag(true)
         .disable_version_flag(true)
         .version(QUORATE_VERSION)
         .about("A distributed key-value store with etcd's APIs")
-        .long_about(DESCRIPTION)
         .arg(print("help", "Print all flags.").short('h'))
         .arg(print("version", "Print the versions."))
         .args(flags)

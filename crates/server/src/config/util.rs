@@ -65,11 +65,6 @@ pub enum UtilCommand {
         /// The shell.
         shell: Shell,
     },
-    /// Write the manual pages.
-    Man {
-        /// The target directory.
-        directory: PathBuf,
-    },
 }
 
 /// A command of `quorate util snapshot`.

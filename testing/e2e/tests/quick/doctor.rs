@@ -133,7 +133,7 @@ fn the_help_lists_all_commands() {
         "import",
         "export",
     ];
-    for command in util.iter().chain(&["certificates", "completion", "man"]) {
+    for command in util.iter().chain(&["certificates", "completion"]) {
         assert!(
             help.contains(&format!("quorate util {command} ")),
             "{command}"
