@@ -13,10 +13,10 @@
 
 mod backup;
 mod cluster;
+mod completion;
 mod demo;
 mod flags;
 mod help;
-mod manual;
 mod migrate;
 #[cfg(test)]
 mod reference;
@@ -44,9 +44,9 @@ pub use backup::RestoreBackup;
 pub use cluster::{
     ClusterState, InitialCluster, KeyRegistry, PeerUrls, parse_peer_urls, peer_urls_text,
 };
+pub use completion::command_line;
 pub use demo::Demo;
 pub use flags::{Flag, Kind};
-pub use manual::command_line;
 pub use migrate::Migrate;
 pub use quorate_api::{AllowList, Console, version};
 pub use quorate_member::AutoCompaction;
