@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, FuturesUnordered};
-use nix::sys::prctl::set_dumpable;
 use nix::unistd::geteuid;
 use quorate_client::client::Client;
 use quorate_client::failure::Failure;
@@ -90,7 +89,9 @@ impl Agent {
         if !geteuid().is_root() {
             note!("warning: units run as this agent's user; as root, it would give each its own");
             // Otherwise units could read the password from this process's environment and memory.
-            set_dumpable(false).map_err(io::Error::from)?;
+            if !quorate_os::hide_memory()? {
+                note!("warning: on this system, units can read this agent's environment");
+            }
         }
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;

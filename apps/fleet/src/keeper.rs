@@ -21,9 +21,9 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use nix::sys::signal::{SigSet, Signal, killpg};
-use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::time::{ClockId, clock_gettime};
 use nix::unistd::{Pid, getpgrp};
+use rustix::process::{WaitId, WaitIdOptions, waitid};
 
 use crate::launch::Launch;
 use crate::unit::json;
@@ -42,8 +42,7 @@ pub(crate) struct Keeper(ChildStdin);
 impl Keeper {
     /// Starts a keeper. The command starts with the first call of [`Self::extend`].
     pub(crate) fn start(launch: &Launch, output: &File) -> io::Result<(Self, Child, ChildStdout)> {
-        // Runs the same program version, even if the file on disk was replaced.
-        let mut child = Command::new("/proc/self/exe")
+        let mut child = Command::new(quorate_os::own_program()?)
             .arg0("quorate-fleet")
             .arg("keep")
             .env_clear()
@@ -91,7 +90,8 @@ pub(crate) fn wait_for_start(report: ChildStdout) -> io::Result<()> {
 pub(crate) fn wait(mut keeper: Child) -> u8 {
     let pid = Pid::from_raw(keeper.id().cast_signed());
     // Reap the keeper only after the group is killed, so that its process id cannot be reused before.
-    let _ = waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT);
+    let id = WaitId::Pid(rustix::process::Pid::from_child(&keeper));
+    let _ = waitid(id, WaitIdOptions::EXITED | WaitIdOptions::NOWAIT);
     let _ = killpg(pid, Signal::SIGKILL);
     keeper.wait().map_or(255, code)
 }

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit};
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 
@@ -75,12 +75,7 @@ pub fn max_open_files() -> Option<u64> {
 
 /// Lets this process open as many files as the system allows, as Go's runtime does for etcd.
 pub fn raise_max_open_files() {
-    let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit {
-        current: limit.maximum,
-        ..limit
-    };
-    if let Err(error) = setrlimit(Resource::Nofile, raised) {
+    if let Err(error) = quorate_os::raise_open_file_limit() {
         tracing::debug!(%error, "could not raise the limit of open files");
     }
 }

@@ -7,7 +7,6 @@ mod files;
 mod fs;
 mod lock;
 mod log_thread;
-mod memory;
 mod segments;
 mod sigbus;
 
@@ -16,5 +15,4 @@ pub use files::ReserveOptions;
 pub use fs::FsDisk;
 pub use lock::{DirLock, LockError};
 pub use log_thread::{LogQueue, LogThread};
-pub(crate) use memory::available_bytes;
 pub use segments::{Fetched, Reader, Segments};

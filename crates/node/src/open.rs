@@ -28,9 +28,7 @@ use crate::auth::{Identities, KeyError};
 use crate::backup::{Backlog, BackupThread, Backups};
 use crate::config::Config;
 use crate::data_dir::{NotDataDir, WipeAdvice};
-use crate::disk::{
-    DirLock, FsDisk, LockError, LogQueue, LogThread, ReserveOptions, Segments, available_bytes,
-};
+use crate::disk::{DirLock, FsDisk, LockError, LogQueue, LogThread, ReserveOptions, Segments};
 use crate::metrics::DiskTimes;
 use crate::random;
 pub use force::ForceError;
@@ -154,7 +152,7 @@ impl Running {
         } = dir;
         let mut identity = identity.expect("the caller has created a member");
         // Half of the memory is expected to cache the log. The other half is for the index and for requests.
-        let resident_bytes = available_bytes() / 2;
+        let resident_bytes = quorate_os::memory_limit_bytes() / 2;
         let segments = Segments::open(&disk, resident_bytes).map_err(LogError::from)?;
 
         let directory = identity.directory;

@@ -11,7 +11,6 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use quorate::util::{Done, print};
-use rustix::process::{Signal, set_parent_process_death_signal};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use tokio::sync::mpsc;
 
@@ -45,7 +44,7 @@ const SAMPLES: &[(&str, &str)] = &[
 pub(crate) fn end_with_parent() {
     if std::env::var_os(MEMBER).is_some() {
         // On failure, the demo still stops the member itself.
-        let _ = set_parent_process_death_signal(Some(Signal::TERM));
+        let _ = quorate_os::terminate_with_parent();
     }
 }
 

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use mimalloc as _;
-use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
+use quorate_os::{anonymous_bytes, set_huge_pages};
 
 /// How often unused memory is returned to the system.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(2);
-/// Anonymous memory from which on huge pages are used, in KiB.
-const LARGE_KIB: u64 = 48 << 10;
+/// Anonymous memory from which on huge pages are used.
+const LARGE_BYTES: u64 = 48 << 20;
 
 #[allow(unsafe_code)]
 unsafe extern "C" {
@@ -28,23 +28,16 @@ pub async fn return_unused() {
 /// Disables transparent huge pages until the process is large. They make a search in many keys faster, but a small member
 /// would need three times the memory.
 pub fn delay_huge_pages() {
-    if transparent_huge_pages_are_disabled() != Ok(false) {
+    if !set_huge_pages(false) {
         return;
     }
-    let _ = disable_transparent_huge_pages(true);
     std::thread::spawn(|| {
         // Short at first, because a start may load millions of keys.
         let mut pause = Duration::from_millis(5);
-        while anonymous_kib().is_some_and(|kib| kib < LARGE_KIB) {
+        while anonymous_bytes().is_some_and(|bytes| bytes < LARGE_BYTES) {
             std::thread::sleep(pause);
             pause = COLLECT_INTERVAL.min(pause * 9 / 8);
         }
-        let _ = disable_transparent_huge_pages(false);
+        set_huge_pages(true);
     });
-}
-
-fn anonymous_kib() -> Option<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let (_, rest) = status.split_once("RssAnon:")?;
-    rest.split_whitespace().next()?.parse().ok()
 }

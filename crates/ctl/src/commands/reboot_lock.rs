@@ -1,8 +1,5 @@
 use std::ffi::OsString;
-use std::io::ErrorKind;
 use std::os::fd::OwnedFd;
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::net::{SocketAddr, UnixListener};
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -140,17 +137,10 @@ async fn run(
 /// Takes a lock on this machine, so that `reboot-lock unlock` fails while a command runs with the place. The command
 /// holds it too, because it may outlive this process.
 fn lock_locally(machine: &str) -> Result<OwnedFd, Failure> {
-    let name = SocketAddr::from_abstract_name(format!("quorate-reboot-lock/{machine}"))?;
-    let socket = UnixListener::bind_addr(&name).map_err(|error| match error.kind() {
-        ErrorKind::AddrInUse => {
-            let text =
-                format!("a command still runs with the place of {machine}: wait, or stop it");
-            Failure::error(text)
-        }
-        _ => error.into(),
-    })?;
-    // Child processes inherit this copy, but not `socket`, which is closed on exec.
-    Ok(rustix::io::dup(socket).map_err(std::io::Error::from)?)
+    quorate_os::try_machine_lock(&format!("quorate-reboot-lock/{machine}"))?.ok_or_else(|| {
+        let text = format!("a command still runs with the place of {machine}: wait, or stop it");
+        Failure::error(text)
+    })
 }
 
 /// The places of a group: one document in the cluster, which all machines share.

@@ -14,9 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use quorate_log::{Disk, DiskError, DiskErrorKind};
-use rustix::fs::{
-    AtFlags, Dir, FallocateFlags, Mode, OFlags, StatxFlags, openat, renameat, statx, unlinkat,
-};
+use rustix::fs::{AtFlags, Dir, Mode, OFlags, openat, renameat, unlinkat};
 use rustix::io::Errno;
 
 use super::WriteStats;
@@ -141,10 +139,8 @@ impl FsDisk {
         if leads_here(path) || is_deleted || has_logged.swap(true, Ordering::Relaxed) {
             return;
         }
-        let descriptor = std::os::fd::AsRawFd::as_raw_fd(directory);
-        let current = std::fs::read_link(format!("/proc/self/fd/{descriptor}"));
         // The kernel also reports a path for a directory that is covered by a mount, or unmounted.
-        match current.ok().filter(|current| leads_here(current)) {
+        match quorate_os::directory_path(directory).filter(|current| leads_here(current)) {
             Some(current) => tracing::error!(
                 data_dir = %path.display(),
                 moved_to = %current.display(),
@@ -232,14 +228,6 @@ fn keep(files: &mut Vec<OpenFile>, open: OpenFile) {
     files.push(open);
 }
 
-/// Does not ask for the file's times. Since Linux 6.13, the next write would then update them, and the inode with them.
-fn is_deleted(file: &File) -> io::Result<bool> {
-    match statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::NLINK) {
-        Err(Errno::NOSYS) => Ok(file.metadata()?.nlink() == 0),
-        found => Ok(found?.stx_nlink == 0),
-    }
-}
-
 fn is_read_only(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -314,15 +302,7 @@ impl Disk for FsDisk {
     }
 
     fn allocate(&self, name: &str, bytes: u64) -> Result<(), DiskError> {
-        let allocate = || -> io::Result<()> {
-            let file = self.file(name, Use::Writing)?;
-            let len = file.metadata()?.len();
-            match rustix::fs::fallocate(&*file, FallocateFlags::empty(), 0, bytes) {
-                // Write zeros instead.
-                Err(Errno::OPNOTSUPP) => write_zeros(&file, len, bytes),
-                other => Ok(other?),
-            }
-        };
+        let allocate = || quorate_os::allocate(&*self.file(name, Use::Writing)?, bytes);
         allocate().map_err(|error| refused("allocate", name, &error))
     }
 
@@ -330,7 +310,7 @@ impl Disk for FsDisk {
         let start = Instant::now();
         let sync = || {
             let file = self.file(name, Use::Syncing)?;
-            if is_deleted(&file)? {
+            if quorate_os::is_deleted(&file)? {
                 return Err(io::Error::other("the file was deleted"));
             }
             file.sync_data()
@@ -370,17 +350,6 @@ impl Disk for FsDisk {
             .sync_all()
             .map_err(|error| refused("sync", ".", &error))
     }
-}
-
-fn write_zeros(file: &File, from: u64, to: u64) -> io::Result<()> {
-    let zeros = [0; 1 << 16];
-    let mut offset = from;
-    while offset < to {
-        let count = (to - offset).min(zeros.len() as u64);
-        file.write_all_at(&zeros[..count as usize], offset)?;
-        offset += count;
-    }
-    Ok(())
 }
 
 fn refused(operation: &'static str, name: &str, error: &io::Error) -> DiskError {

@@ -295,7 +295,6 @@ mod tests {
         queue.request(LogRequest::Free(vec![position.clone(), position]));
         thread.stop().unwrap();
 
-        let maps = std::fs::read_to_string("/proc/self/maps").unwrap();
         let path = |number| directory.path().join(segment_name(number));
         for number in 1..=last {
             let is_kept = number == 2 || number == last;
@@ -307,8 +306,8 @@ mod tests {
             };
             let is_mapped = segments.reader().bytes(value).is_ok();
             assert_eq!(is_mapped, is_kept, "segment {number}");
-            let is_in_maps = maps.contains(path(number).to_str().unwrap());
-            assert_eq!(is_in_maps, is_kept, "segment {number}");
+            let is_in_maps = quorate_os::is_mapped(&path(number));
+            assert_ne!(is_in_maps, Some(!is_kept), "segment {number}");
             assert_eq!(path(number).exists(), is_kept, "segment {number}");
         }
     }

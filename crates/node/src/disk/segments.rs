@@ -281,7 +281,7 @@ fn is_resident(map: &MmapRaw, offset: usize, len: usize) -> bool {
         // `pages` is written.
         let answered = unsafe {
             let address = map.as_mut_ptr().add(start);
-            libc::mincore(address.cast(), asked, pages.as_mut_ptr())
+            libc::mincore(address.cast(), asked, pages.as_mut_ptr().cast())
         };
         let pages = &pages[..asked.div_ceil(page)];
         if answered == 0 && pages.iter().any(|page| page & 1 == 0) {
@@ -328,11 +328,6 @@ mod tests {
         }
     }
 
-    fn is_mapped(path: &Path) -> bool {
-        let maps = std::fs::read_to_string("/proc/self/maps").unwrap();
-        maps.contains(path.to_str().unwrap())
-    }
-
     fn write(path: &Path, bytes: &[u8], offset: u64) {
         let file = std::fs::OpenOptions::new().write(true).open(path).unwrap();
         std::os::unix::fs::FileExt::write_all_at(&file, bytes, offset).unwrap();
@@ -366,11 +361,12 @@ mod tests {
         std::thread::scope(|scope| {
             let unmapping = scope.spawn(|| segments.unmap(&[3]));
             assert!(segments.table.try_write().is_err());
-            assert!(!unmapping.is_finished() && is_mapped(&path));
+            assert!(!unmapping.is_finished());
+            assert_ne!(quorate_os::is_mapped(&path), Some(false));
             assert_eq!(reader.bytes(span(3, 5000, 5)), Ok(&b"value"[..]));
             drop(reader);
         });
-        assert!(!is_mapped(&path));
+        assert_ne!(quorate_os::is_mapped(&path), Some(true));
         let gone = segments.reader().bytes(span(3, 5000, 5)).is_err();
         assert!(gone);
     }
@@ -393,13 +389,17 @@ mod tests {
         let _second = segments.reader();
     }
 
-    /// Three sparse segments of 1 MiB without data: pages that were never read are not in memory.
+    fn segment_bytes() -> u64 {
+        256 * page_bytes() as u64
+    }
+
+    /// Three sparse segments without data: pages that were never read are not in memory.
     fn cold(resident_bytes: u64) -> (tempfile::TempDir, Arc<Segments>) {
         let directory = tempfile::tempdir().unwrap();
         for number in 1..=3 {
             let path = directory.path().join(segment_name(number));
             let file = File::create(path).unwrap();
-            file.set_len(1 << 20).unwrap();
+            file.set_len(segment_bytes()).unwrap();
         }
         let disk = FsDisk::open(directory.path()).unwrap();
         let segments = Segments::open(&disk, resident_bytes).unwrap();
@@ -409,22 +409,26 @@ mod tests {
     #[test]
     fn a_prompt_reader_names_what_it_would_wait_for_and_has_what_was_fetched() {
         let (directory, segments) = cold(0);
+        let page = page_bytes() as u32;
         // Half a page, 65 whole pages, and half a page.
         let first = directory.path().join(segment_name(1));
-        write(&first, &[5; 70 * 4096], 0);
-        let warm = span(1, 2048, 66 * 4096);
-        let over_the_edge = span(1, 69 * 4096, 4097);
+        write(&first, &vec![5; 70 * page_bytes()], 0);
+        let warm = span(1, page / 2, 66 * page);
+        let over_the_edge = span(1, 69 * page, page + 1);
         let mut fetched = Fetched::new();
         {
             let reader = segments.nonblocking_reader(&fetched);
-            assert_eq!(reader.bytes(warm).map(<[u8]>::len), Ok(66 * 4096));
+            assert_eq!(reader.bytes(warm).map(<[u8]>::len), Ok(66 * page_bytes()));
             assert_eq!(reader.wanted(), None);
             assert_eq!(reader.bytes(over_the_edge), Err(BytesError::NotResident));
             assert_eq!(reader.wanted(), Some(over_the_edge));
-            assert_eq!(reader.bytes(span(1, 1 << 20, 1)), Err(BytesError::Missing));
+            assert_eq!(
+                reader.bytes(span(1, 256 * page, 1)),
+                Err(BytesError::Missing)
+            );
         }
         fetched.insert(over_the_edge, segments.fetch(over_the_edge));
-        let expected = [&[5; 4096][..], &[0]].concat();
+        let expected = [vec![5; page_bytes()], vec![0]].concat();
         let reader = segments.nonblocking_reader(&fetched);
         assert_eq!(reader.bytes(over_the_edge), Ok(&expected[..]));
         drop(reader);
@@ -434,7 +438,7 @@ mod tests {
 
     #[test]
     fn only_what_the_bound_leaves_out_is_asked_for() {
-        let (directory, segments) = cold(2 << 20);
+        let (directory, segments) = cold(2 * segment_bytes());
         let fetched = Fetched::new();
         let cold_ones = |segments: &Segments| {
             let reader = segments.nonblocking_reader(&fetched);
@@ -445,7 +449,10 @@ mod tests {
         };
         assert_eq!(cold_ones(&segments), [1]);
         let path = directory.path().join(segment_name(4));
-        File::create(path).unwrap().set_len(1 << 20).unwrap();
+        File::create(path)
+            .unwrap()
+            .set_len(segment_bytes())
+            .unwrap();
         segments.map(4);
         assert_eq!(cold_ones(&segments), [1, 2]);
         segments.unmap(&[4, 1]);

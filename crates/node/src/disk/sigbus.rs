@@ -81,7 +81,7 @@ pub(super) fn install() {
 extern "C" fn report_fault(_: libc::c_int, info: *mut libc::siginfo_t, _: *mut libc::c_void) {
     #[allow(unsafe_code)]
     // SAFETY: With SA_SIGINFO, the kernel passes a valid `siginfo_t`; for SIGBUS it contains an address.
-    let (address, code) = unsafe { ((*info).si_addr().addr(), (*info).si_code) };
+    let address = unsafe { (*info).si_addr().addr() };
     let (text, len) = message(address);
     let mut stderr = libc::pollfd {
         fd: libc::STDERR_FILENO,
@@ -89,17 +89,14 @@ extern "C" fn report_fault(_: libc::c_int, info: *mut libc::siginfo_t, _: *mut l
         revents: 0,
     };
     #[allow(unsafe_code)]
-    // SAFETY: `stderr` is one `pollfd`, and the text's bytes are valid. SA_RESETHAND has restored the default action:
-    // returning retries the read, which ends the process. A signal that a process sent (a code of 0 or less) is raised
-    // again.
+    // SAFETY: `stderr` is one `pollfd`, and the text's bytes are valid. SA_RESETHAND has restored
+    // the default action, so raising the signal again ends the process.
     unsafe {
         // The process must end even if standard error is blocked.
         if libc::poll(&raw mut stderr, 1, 0) == 1 {
             libc::write(libc::STDERR_FILENO, text.as_ptr().cast(), len);
         }
-        if code <= 0 {
-            libc::raise(libc::SIGBUS);
-        }
+        libc::raise(libc::SIGBUS);
     }
 }
 

@@ -3,8 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-/// The smallest of the machine's memory and the limits of the process's control groups, in bytes.
-pub(crate) fn available_bytes() -> u64 {
+/// The smallest of the machine's memory and the limits of the process's control groups, in bytes;
+/// `u64::MAX` if they are unknown.
+pub fn memory_limit_bytes() -> u64 {
     let machine = fs::read_to_string("/proc/meminfo").ok();
     let machine = machine.as_deref().and_then(total_bytes);
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
@@ -57,7 +58,7 @@ mod tests {
     fn the_machine_and_each_group_above_may_set_the_limit() {
         let meminfo = "MemTotal:       16384256 kB\nMemFree:          263036 kB\n";
         assert_eq!(total_bytes(meminfo), Some(16_384_256 << 10));
-        assert!(available_bytes() < 1 << 50);
+        assert!(memory_limit_bytes() < 1 << 50);
 
         let root = tempfile::tempdir().unwrap();
         let inner = root.path().join("system.slice/quorate.service");

@@ -1,0 +1,23 @@
+//! System calls that only Linux has, and their replacements on other Unix systems such as macOS.
+//!
+//! The modules `linux` and `portable` have the same functions, and this crate exports those of
+//! one of them. On Linux, the tests run against both. No other product crate tests the target.
+//!
+//! Syncing needs no replacement. [`File::sync_all`](std::fs::File::sync_all) and `sync_data` use
+//! `F_FULLFSYNC` on macOS, where `fsync` leaves data in the drive's cache. `clippy.toml` therefore
+//! forbids the `fsync` and `fdatasync` of rustix and libc.
+
+#[cfg(target_os = "linux")]
+mod linux;
+#[cfg(any(test, not(target_os = "linux")))]
+#[cfg_attr(target_os = "linux", allow(unreachable_pub))]
+mod portable;
+mod shared;
+#[cfg(test)]
+mod tests;
+
+#[cfg(target_os = "linux")]
+pub use linux::*;
+#[cfg(not(target_os = "linux"))]
+pub use portable::*;
+pub use shared::Usage;

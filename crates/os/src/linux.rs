@@ -1,0 +1,124 @@
+//! The implementation for Linux.
+
+mod memory;
+mod usage;
+
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::net::{SocketAddr, UnixListener};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{AtFlags, FallocateFlags, StatxFlags, fallocate, statx};
+use rustix::io::Errno;
+use rustix::process::{
+    DumpableBehavior, Resource, Signal, getrlimit, set_dumpable_behavior,
+    set_parent_process_death_signal,
+};
+use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
+
+use crate::shared::{extend_with_zeros, set_open_file_limit};
+
+pub use memory::memory_limit_bytes;
+pub use usage::{anonymous_bytes, usage};
+
+/// Allocates disk space for a file, and extends it with zeros to at least `len` bytes.
+///
+/// # Errors
+/// If the disk is full or fails.
+pub fn allocate(file: &File, len: u64) -> io::Result<()> {
+    match fallocate(file, FallocateFlags::empty(), 0, len) {
+        Err(Errno::OPNOTSUPP) => extend_with_zeros(file, len),
+        other => Ok(other?),
+    }
+}
+
+/// Whether an open file has no name any more.
+///
+/// # Errors
+/// If its metadata cannot be read.
+pub fn is_deleted(file: &File) -> io::Result<bool> {
+    // Do not query the times: since Linux 6.13, the next write would then update the inode.
+    match statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::NLINK) {
+        Err(Errno::NOSYS) => Ok(file.metadata()?.nlink() == 0),
+        status => Ok(status?.stx_nlink == 0),
+    }
+}
+
+/// The current path of an open directory, even if it was moved.
+pub fn directory_path(directory: &File) -> Option<PathBuf> {
+    fs::read_link(format!("/proc/self/fd/{}", directory.as_raw_fd())).ok()
+}
+
+/// Whether this process has mapped the file at an absolute path; `None` if that is unknown.
+pub fn is_mapped(path: &Path) -> Option<bool> {
+    let maps = fs::read_to_string("/proc/self/maps").ok()?;
+    Some(maps.contains(path.to_str()?))
+}
+
+/// Raises the limit of open files as far as the system allows.
+///
+/// # Errors
+/// If the system refuses.
+pub fn raise_open_file_limit() -> io::Result<()> {
+    set_open_file_limit(getrlimit(Resource::Nofile).maximum)
+}
+
+/// Enables or disables transparent huge pages for this process. Returns whether that changed.
+pub fn set_huge_pages(is_enabled: bool) -> bool {
+    transparent_huge_pages_are_disabled() == Ok(is_enabled)
+        && disable_transparent_huge_pages(!is_enabled).is_ok()
+}
+
+/// Arranges that this process receives SIGTERM when its parent exits.
+///
+/// # Errors
+/// If the system refuses.
+pub fn terminate_with_parent() -> io::Result<()> {
+    Ok(set_parent_process_death_signal(Some(Signal::TERM))?)
+}
+
+/// Hides the memory and the environment of this process from other processes of its user.
+/// Returns whether the system supports that.
+///
+/// # Errors
+/// If the system refuses.
+pub fn hide_memory() -> io::Result<bool> {
+    set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
+    Ok(true)
+}
+
+/// A path that starts this program, in this version even if its file was replaced.
+///
+/// # Errors
+/// Never on Linux.
+pub fn own_program() -> io::Result<PathBuf> {
+    Ok("/proc/self/exe".into())
+}
+
+/// Takes a lock that all users of this machine share; `None` if it is taken. Child processes
+/// inherit the descriptor, and the lock ends when all copies are closed.
+///
+/// # Errors
+/// If the name is too long, or the system refuses.
+pub fn try_machine_lock(name: &str) -> io::Result<Option<OwnedFd>> {
+    match UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?) {
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse => Ok(None),
+        // Unlike the original, the copy is not closed on exec.
+        socket => Ok(Some(rustix::io::dup(socket?)?)),
+    }
+}
+
+/// Parses the address of a Unix socket as systemd writes it: a path, or `@` and an abstract name.
+///
+/// # Errors
+/// If it is too long.
+pub fn socket_address(text: &OsStr) -> io::Result<SocketAddr> {
+    match text.as_encoded_bytes().strip_prefix(b"@") {
+        Some(name) => SocketAddr::from_abstract_name(name),
+        None => SocketAddr::from_pathname(text),
+    }
+}
