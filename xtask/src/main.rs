@@ -66,7 +66,7 @@ fn main() -> Result<()> {
         Task::Interop(tests) => tests.run("interop"),
         Task::Soak(soak) => soak.run(),
         Task::Sim(sim) => sim.run(),
-        Task::Bench { options } => run(pgo::bench().args(options)),
+        Task::Bench { options } => run(pgo::bench()?.args(options)),
         Task::Dist(dist) => dist.run(),
         Task::Release => release::run(),
         Task::Book => book::build().map(|page| println!("{}", page.display())),

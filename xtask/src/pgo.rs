@@ -21,7 +21,7 @@ pub(crate) fn build(build: &mut Command, server: &Path) -> Result<()> {
     // zig cannot link the library that writes the counters.
     run(&["-Cprofile-generate", "-Clinker=cc"])?;
     let counts = workspace::empty_dir("pgo")?;
-    let mut train = bench();
+    let mut train = bench()?;
     train.args(["--train", "--server"]).arg(server);
     tools::run(train.env("LLVM_PROFILE_FILE", counts.join("%m.profraw")))?;
     let profile = counts.join("server.profdata");
@@ -32,9 +32,18 @@ pub(crate) fn build(build: &mut Command, server: &Path) -> Result<()> {
     run(&[&format!("-Cprofile-use={}", profile.display())])
 }
 
-/// Returns the command that runs the benchmark. Unoptimised, its load would use too much CPU time.
-pub(crate) fn bench() -> Command {
-    cargo(&["run", "--release", "--package=quorate-bench", "--"])
+/// Builds the benchmark, and returns its command. Unoptimised, its load would use too much CPU time.
+pub(crate) fn bench() -> Result<Command> {
+    // Unlike `--package`, this reuses the dependencies of the README's build.
+    tools::run(&mut cargo(&[
+        "build",
+        "--release",
+        "--workspace",
+        "--bin=quorate-bench",
+    ]))?;
+    Ok(Command::new(
+        workspace::target().join("release/quorate-bench"),
+    ))
 }
 
 /// Finds or installs the `llvm-profdata` of the compiler's version of LLVM.
