@@ -100,6 +100,28 @@ fn the_core_does_not_use_std() -> Result<()> {
 }
 
 #[test]
+fn the_packages_have_no_crate_with_a_low_opt_level() -> Result<()> {
+    let manifest = fs::read_to_string(root().join("Cargo.toml"))?;
+    let table = |profile: &str| {
+        let heading = format!("[profile.{profile}.package]");
+        let lines = manifest.lines().skip_while(|line| *line != heading).skip(1);
+        Vec::from_iter(lines.take_while(|line| !line.is_empty()))
+    };
+    ensure!(
+        manifest.matches("[profile.release.").count() == 1,
+        "the overrides are in one table"
+    );
+    let restored = |line: &str| format!("{}.opt-level = 3", line.split('.').next().unwrap_or(line));
+    let mut missing = Vec::from_iter(table("release").into_iter().map(restored));
+    missing.retain(|line| !table("dist").contains(&line.as_str()));
+    expect_none(
+        missing
+            .iter()
+            .map(|line| format!("[profile.dist.package] lacks {line}")),
+    )
+}
+
+#[test]
 fn cited_files_and_sections_exist() -> Result<()> {
     expect_none(citations::broken(root())?)
 }
