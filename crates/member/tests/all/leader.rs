@@ -1,7 +1,5 @@
 //! When a member may lead, to which members it may transfer leadership when it stops, and which appends it delays.
 
-mod common;
-
 use bytes::Bytes;
 use quorate_log::EntryAt;
 use quorate_member::{Effect, Input, Monotonic, Now, Persisted, Replica};
@@ -70,7 +68,7 @@ fn answer(from: u64, kind: u8, index: u64) -> Input {
 
 /// Member 1 after its election timeout, and the time.
 fn campaigning(voters: u64) -> (Replica, Now) {
-    let mut replica = common::replica(voters);
+    let mut replica = crate::common::replica(voters);
     let mut now = Now::default();
     for _ in 0..30 {
         now.monotonic = Monotonic(now.monotonic.0 + 100);

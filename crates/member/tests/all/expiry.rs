@@ -1,7 +1,5 @@
 //! P5 with many leases and v2 TTLs, on a single member in virtual time.
 
-mod common;
-
 use std::collections::VecDeque;
 
 use bytes::Bytes;
@@ -30,7 +28,7 @@ struct Leader {
 
 impl Leader {
     fn start() -> Self {
-        let replica = common::replica(1);
+        let replica = crate::common::replica(1);
         let mut leader = Self {
             machine: Machine::genesis(replica.members().to_vec()),
             replica,

@@ -1,7 +1,5 @@
 //! Forged messages: anyone who reaches an open peer port can send them, and the Raft library trusts every number.
 
-mod common;
-
 use bytes::Bytes;
 use quorate_log::EntryAt;
 use quorate_member::transfer::Receiving;
@@ -89,7 +87,7 @@ fn forged_numbers_reach_neither_raft_nor_the_disk() {
         monotonic: Monotonic(1),
         ..Now::default()
     };
-    let mut replica = common::replica(3);
+    let mut replica = crate::common::replica(3);
     let mut hear = |frame| {
         let mut effects = Vec::new();
         let from = UNKNOWN;
@@ -118,7 +116,7 @@ fn forged_numbers_reach_neither_raft_nor_the_disk() {
 
 #[test]
 fn no_member_raises_the_term_by_more_elections_than_there_can_be() {
-    let mut replica = common::replica(3);
+    let mut replica = crate::common::replica(3);
     for (term, kept) in [((1 << 62) - 1, 1), (1_000_000, 1_000_000)] {
         let (from, frame) = (2, heartbeat(0, term, 1));
         let stepped = replica.step(Now::default(), Input::Peer { from, frame }, &mut Vec::new());
@@ -144,10 +142,10 @@ fn entries_that_no_member_could_apply_do_not_reach_the_log() {
         ("a time in a thousand years", (1, 1), &command(1 << 45)),
         ("behind a gap", (100, 0), &command(5)),
     ] {
-        let heard = hear(&mut common::replica(3), append(2, after, entry));
+        let heard = hear(&mut crate::common::replica(3), append(2, after, entry));
         assert_eq!(heard, (1, 1), "{what}");
     }
-    let mut replica = common::replica(3);
+    let mut replica = crate::common::replica(3);
     assert_eq!(hear(&mut replica, append(2, (1, 1), &command(5))), (2, 2));
     let stepped_back = append(3, (2, 2), &command(4));
     assert_eq!(hear(&mut replica, stepped_back), (2, 2));
@@ -158,7 +156,7 @@ fn entries_that_no_member_could_apply_do_not_reach_the_log() {
 
 #[test]
 fn an_unknown_leader_does_not_move_the_time_by_which_leases_end() {
-    let mut replica = common::replica(3);
+    let mut replica = crate::common::replica(3);
     let (from, frame) = (UNKNOWN, heartbeat(1 << 35, 2, 1));
     let stepped = replica.step(Now::default(), Input::Peer { from, frame }, &mut Vec::new());
     stepped.expect("nobody stops a member by a message");
@@ -168,7 +166,7 @@ fn an_unknown_leader_does_not_move_the_time_by_which_leases_end() {
 
 #[test]
 fn an_append_that_only_commits_is_answered_only_if_it_is_repeated() {
-    let mut replica = common::replica(3);
+    let mut replica = crate::common::replica(3);
     let mut step = |input| {
         let mut effects = Vec::new();
         replica
@@ -234,7 +232,7 @@ fn extreme_numbers_in_any_frame_cause_no_panic() {
             frames.extend([frame.slice(..9), frame]);
         }
         for frame in frames {
-            let (mut replica, mut now) = (common::replica(3), Now::default());
+            let (mut replica, mut now) = (crate::common::replica(3), Now::default());
             for frame in [heartbeat(0, 2, 1), frame, heartbeat(0, 2, 1)] {
                 now.monotonic.0 += 100;
                 let inputs = [Input::Peer { from: 2, frame }, Input::Tick];

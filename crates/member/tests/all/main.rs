@@ -1,0 +1,7 @@
+//! Tests one member's state machines through their inputs and effects.
+
+mod common;
+mod expiry;
+mod forged;
+mod leader;
+mod mirror;
