@@ -3,13 +3,12 @@
 //! The tests write each extreme value at every offset of the golden samples, so they cover every
 //! field of every kind, including future ones.
 
-mod support;
-
 use bytes::Bytes;
 use quorate_store::codec::Write as _;
 use quorate_store::command::{Blob, Body, DeleteRange, Draft, Put, RequestId};
 use quorate_store::{ClusterTime, Command, KeyRange, Requester, Revision, UnixMs, auth, mirror};
-use support::{World, load, rows};
+
+use crate::support::{World, load, rows};
 
 const EXTREMES: [u64; 12] = [
     0,

@@ -7,7 +7,7 @@ use quorate_model::{File, Model, Name, key_value};
 use quorate_store::command::Range;
 use quorate_store::{ClusterTime, KeyRange, ReadError, Revision, Store};
 
-use crate::Segments;
+use super::Segments;
 use crate::support::generate::Generator;
 use crate::support::{Rng, World};
 

@@ -1,14 +1,9 @@
 //! Bytes that nobody wrote: decoded into something valid or refused, without a panic and without
 //! taking more memory than they are worth. What a loader accepts is a store that goes on working.
 
-mod support;
-
-use std::alloc::System;
 use std::borrow::Cow;
-use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
-use cap::Cap;
 use quorate_store::command::{
     Blob, Body, Compare, DecodeError, DeleteRange, Draft, FORMAT, Limits, Op, Operand, Put, Range,
     Relation, RequestId, SortTarget, Txn,
@@ -17,31 +12,21 @@ use quorate_store::{
     BytesError, ClusterTime, Command, KeyRange, Loader, ReadError, Refusal, Revision, Store,
     UnixMs, ValueAt, ValueError, Values, mirror, tree,
 };
-use support::generate::Generator;
-use support::{FakeLog, Rng, World, load, rows};
 
-#[global_allocator]
-static MEMORY: Cap<System> = Cap::new(System, usize::MAX);
-/// One test at a time, or they would count each other's memory.
-static ALONE: Mutex<()> = Mutex::new(());
+use crate::allocator::measure_peak;
+use crate::support::generate::Generator;
+use crate::support::{FakeLog, Rng, World, load, rows};
 
 const CASES: u64 = 100_000;
 /// What a byte may take when decoded, and what anything may.
 const BYTES_A_BYTE: usize = 64;
 const BYTES_ANYWAY: usize = 64 << 10;
 
-fn alone() -> MutexGuard<'static, ()> {
-    ALONE
-        .lock()
-        .unwrap_or_else(|poisoned| poisoned.into_inner())
-}
-
-/// Runs `decode`; the process ends if it allocates more than `len` bytes of input are worth.
+/// Runs `decode`, and asserts that its memory is proportional to the `len` bytes of input.
 fn within_bounds<T>(len: usize, decode: impl FnOnce() -> T) -> T {
-    let bound = MEMORY.allocated() + len * BYTES_A_BYTE + BYTES_ANYWAY;
-    MEMORY.set_limit(bound).expect("the limit lies above");
-    let decoded = decode();
-    MEMORY.set_limit(usize::MAX).expect("no limit");
+    let (decoded, peak_bytes) = measure_peak(decode);
+    let max_bytes = len * BYTES_A_BYTE + BYTES_ANYWAY;
+    assert!(peak_bytes <= max_bytes, "{len} bytes took {peak_bytes}");
     decoded
 }
 
@@ -56,7 +41,7 @@ fn lived(seed: u64, commands: usize) -> (World, Vec<Bytes>) {
         let body = Generator { rng, revision }.body();
         if body.check(Limits { max_txn_ops: 128 }).is_ok() {
             let entry = world.append(&body);
-            support::apply(&mut world.store, &entry, &world.log);
+            crate::support::apply(&mut world.store, &entry, &world.log);
             entries.push(entry.1);
         }
     }
@@ -69,7 +54,7 @@ fn lived(seed: u64, commands: usize) -> (World, Vec<Bytes>) {
         };
         let op = tree::Op::Set { dir: true, write };
         let entry = world.append(&Body::Tree(tree::Request { path, op }));
-        support::apply(&mut world.store, &entry, &world.log);
+        crate::support::apply(&mut world.store, &entry, &world.log);
         entries.push(entry.1);
     }
     entries.push(world.append(&mirror_write()).1);
@@ -132,7 +117,6 @@ fn noise(rng: &mut Rng) -> Bytes {
 
 #[test]
 fn commands_are_decoded_or_refused() {
-    let _alone = alone();
     let mut rng = Rng(1);
     let (_, entries) = lived(1, 2000);
     let mut decoded = 0;
@@ -160,7 +144,6 @@ fn commands_are_decoded_or_refused() {
 
 #[test]
 fn rows_are_loaded_or_refused() {
-    let _alone = alone();
     let mut rng = Rng(2);
     let (world, _) = lived(2, 300);
     let rows = rows(&world.store, 10);
@@ -183,7 +166,6 @@ fn rows_are_loaded_or_refused() {
 
 #[test]
 fn what_was_loaded_goes_on_working() {
-    let _alone = alone();
     let mut rng = Rng(3);
     let mut loaded = 0;
     for case in 0..3000 {
@@ -304,7 +286,6 @@ impl Values for CorruptValue<'_> {
 
 #[test]
 fn rotten_values_are_never_an_answer() {
-    let _alone = alone();
     let value = Bytes::from(vec![b'v'; 100]);
     let mut large = put("k");
     large.value = Blob::new(value.clone());
@@ -352,7 +333,6 @@ fn rotten_values_are_never_an_answer() {
 
 #[test]
 fn deepest_txn_fits_a_thread_and_deeper_ones_are_refused() {
-    let _alone = alone();
     let mut world = World::default();
     let deepest = nested(128);
     let limits = Limits { max_txn_ops: 2000 };
@@ -369,7 +349,6 @@ fn deepest_txn_fits_a_thread_and_deeper_ones_are_refused() {
 
 #[test]
 fn newer_formats_ask_for_an_upgrade() {
-    let _alone = alone();
     let entry = Draft::new(RequestId::default(), UnixMs(0), &Body::Tick).stamp(ClusterTime(0));
     for (at, newer) in [(0, FORMAT + 1), (2, 1), (3, 1)] {
         let mut bytes = entry.to_vec();

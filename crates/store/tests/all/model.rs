@@ -3,11 +3,9 @@
 //! Every answer is compared, and from time to time also everything that can be read, history, leases, live bytes and
 //! needed segments. Purges happen at random times. So do walks, with commands between their chunks: the loaded store
 //! must have the state from the start of the walk, and reach the present state by the commands since. Replay one seed:
-//! `SEED=n cargo nextest run -p quorate-store model`.
+//! `SEED=n cargo test -p quorate-store model`.
 
 mod check;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::collections::BTreeMap;
 
@@ -15,8 +13,9 @@ use bytes::Bytes;
 use quorate_model::{Model, Times};
 use quorate_store::command::{Body, Command, Limits};
 use quorate_store::{ClusterTime, Cursor, Outcome, Reply};
-use support::generate::Generator;
-use support::{Entry, Rng, World, apply, load};
+
+use crate::support::generate::Generator;
+use crate::support::{Entry, Rng, World, apply, load};
 
 const SEEDS: u64 = 200;
 const COMMANDS: usize = 300;

@@ -20,7 +20,7 @@ use quorate_store::mirror::{Batch, Change, V2Batch, V2Node, V2Tree, V2Write, Wri
 use quorate_store::tree::Path;
 use quorate_store::{Auth, Revision};
 
-use crate::parse::{Read, Words, number, wrong};
+use super::parse::{Read, Words, number, wrong};
 
 pub(crate) fn change(words: &mut Words<'_>, lines: &mut &[&str]) -> Read<Change> {
     Ok(match words.next()? {

@@ -1,8 +1,6 @@
 //! A mirror of any store answers like it, also if it was interrupted for so long that the source has compacted changes
 //! which it does not have.
 
-mod support;
-
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
@@ -11,8 +9,9 @@ use quorate_store::command::{Blob, Body, Limits, Range};
 use quorate_store::mirror::{Batch, Change, V2Batch, V2Node, V2Tree, V2Write, Write};
 use quorate_store::tree::{Path, View, ancestors};
 use quorate_store::{FileVersion, Key, KeyRange, Revision, Store, file_versions};
-use support::generate::Generator;
-use support::{FakeLog, Rng, World, print, rows};
+
+use crate::support::generate::Generator;
+use crate::support::{FakeLog, Rng, World, print, rows};
 
 const SEEDS: u64 = 100;
 const ROUNDS: usize = 12;

@@ -22,7 +22,7 @@ use quorate_store::auth::{Access, Change, Login};
 use quorate_store::command::Body;
 use quorate_store::{Auth, KeyEnd, KeyRange, Requester};
 
-use crate::parse::{Read, Words, key_range, wrong};
+use super::parse::{Read, Words, key_range, wrong};
 use crate::support::print;
 
 /// Who asks from now on, without a revision at the present one.

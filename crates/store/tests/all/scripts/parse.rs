@@ -34,7 +34,7 @@ use quorate_store::{
     tree,
 };
 
-use crate::{mirror, users};
+use super::{mirror, users};
 
 /// What a line asks for.
 pub(crate) enum Command {

@@ -8,8 +8,6 @@
 mod mirror;
 mod parse;
 mod session;
-#[path = "../support/mod.rs"]
-mod support;
 mod users;
 
 use std::fmt::Write as _;

@@ -1,7 +1,5 @@
 //! A store with a log beside it, as a member has them, and all that it can be asked, as text.
 
-#![allow(dead_code)] // Each test binary uses a part.
-
 pub(crate) mod generate;
 pub(crate) mod print;
 

@@ -5,8 +5,6 @@
 //! A member of any later version must read them, so a line there is never changed; `UPDATE=1` adds those
 //! that are missing.
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
@@ -21,7 +19,8 @@ use quorate_store::{
     Alarm, AlarmBy, AlarmKind, ClusterTime, Command, KeyRange, MemberChange, Requester, Revision,
     Role, StorageId, UnixMs, mirror, tree,
 };
-use support::{World, everything, load, rows};
+
+use crate::support::{World, everything, load, rows};
 
 const ID: RequestId = RequestId {
     member: 1,

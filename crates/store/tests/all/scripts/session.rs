@@ -6,9 +6,9 @@ use bytes::Bytes;
 use quorate_store::command::{Body, Limits};
 use quorate_store::{AlarmBy, ClusterTime, Cursor, Refusal, Revision, Store};
 
-use crate::parse::{self, Command, Parsed};
+use super::parse::{self, Command, Parsed};
+use super::users;
 use crate::support::{World, everything, load, print};
-use crate::users;
 
 /// A script's state.
 pub(crate) struct Session {

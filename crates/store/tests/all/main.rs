@@ -1,0 +1,10 @@
+//! Tests the store through its commands, its reads and its encodings.
+
+mod allocator;
+mod extremes;
+mod formats;
+mod hostile;
+mod mirror;
+mod model;
+mod scripts;
+mod support;
