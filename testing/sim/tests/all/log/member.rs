@@ -3,8 +3,6 @@
 //! The model knows nothing about the file format. It keeps all possible states after a crash: the last durable state,
 //! and the state after each record appended since then.
 
-#![allow(dead_code, reason = "each test file uses a part")]
-
 use std::collections::BTreeMap;
 
 use bytes::Bytes;

@@ -1,14 +1,13 @@
 //! Corruption: damage to synced data is detected, with file and offset, if a valid batch follows it.
 
-mod log_member;
-
 use std::collections::BTreeSet;
 
-use log_member::{Member, Model, Rng, Step, check, entry};
 use quorate_log::{
     Config, Corrupt, Disk, Entry, HardState, Identity, Journal, LogError, segment_name, verify,
 };
 use quorate_sim::disk::{Crash, SimDisk};
+
+use super::member::{Member, Model, Rng, Step, check, entry};
 
 const CONFIG: Config = Config {
     segment_bytes: 2048,

@@ -1,10 +1,9 @@
 //! Power failures while the checkpoint of a received snapshot replaces older ones.
 
-mod log_member;
-
-use log_member::{Member, Model, Step, entry};
 use quorate_log::{CheckpointWriter, Config, Disk, HardState};
 use quorate_sim::disk::{Crash, SimDisk};
+
+use super::member::{Member, Model, Step, entry};
 
 const CONFIG: Config = Config {
     segment_bytes: 2048,

@@ -1,11 +1,10 @@
 //! Crashes at every disk operation of scripted runs, with each kind of crash, and again at every disk operation of
 //! the recovery.
 
-mod log_member;
-
-use log_member::{Member, Model, RecoveredState, Step, check, entry, script};
 use quorate_log::{Config, DiskErrorKind, HardState, LogError, verify};
 use quorate_sim::disk::{Crash, SimDisk};
+
+use super::member::{Member, Model, RecoveredState, Step, check, entry, script};
 
 /// Runs `steps` until they are complete or the power fails. Returns the possible states after recovery.
 fn run(disk: &SimDisk, config: Config, steps: &[Step]) -> Model {

@@ -1,19 +1,18 @@
 //! Reference files of each format version: every version must stay readable.
 //!
-//! `ACCEPT=1 cargo nextest run -p quorate-sim log_golden` writes the files of the current version. Those of released
+//! `ACCEPT=1 cargo test -p quorate-sim log::golden` writes the files of the current version. Those of released
 //! versions are never written again.
-
-mod log_member;
 
 use std::fmt::Write as _;
 use std::fs;
 use std::path::PathBuf;
 
-use log_member::{Member, Model, Step, entry};
 use quorate_log::{
     Config, CopiedValue, Disk, HardState, Identity, Journal, newest_checkpoint, verify,
 };
 use quorate_sim::disk::SimDisk;
+
+use super::member::{Member, Model, Step, entry};
 
 const CONFIG: Config = Config {
     segment_bytes: 2048,

@@ -1,0 +1,7 @@
+//! The log on a simulated disk.
+
+mod crash_points;
+mod golden;
+mod member;
+mod received;
+mod rot;

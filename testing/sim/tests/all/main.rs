@@ -1,0 +1,5 @@
+//! Tests the log, a single member and clusters in the simulator.
+
+mod cluster;
+mod log;
+mod member;

@@ -1,0 +1,7 @@
+//! A single member.
+
+mod crash_points;
+mod full_disk;
+mod moved;
+mod swarm;
+mod time;
