@@ -1,0 +1,476 @@
+//! Members without data get their cluster from a real server, which runs in this process: as the cluster to join, and
+//! as the discovery service.
+
+use std::ffi::OsString;
+use std::net::SocketAddr;
+
+use quorate::bootstrap::{self, BootError, DiscoveryError};
+use quorate::config::{self, Config, Invocation};
+use quorate::serve;
+use quorate_net::tls::Tls;
+use quorate_node::Plan;
+use quorate_store::command::{Blob, Body, Put};
+use quorate_store::{MemberChange, Requester, Role};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+
+use crate::ports::{free_port, listen};
+
+struct Running {
+    client: SocketAddr,
+    peer: SocketAddr,
+    _stop: oneshot::Sender<()>,
+    _directory: tempfile::TempDir,
+}
+
+impl Running {
+    async fn start() -> Self {
+        let [client, peer] = [(); 2].map(|()| listen(free_port()));
+        let (client_address, peer_address) = (client.address, peer.address);
+        let directory = tempfile::tempdir().expect("a directory");
+        let line = format!(
+            "--name first --data-dir {} --listen-client-urls {client} --advertise-client-urls \
+             {client} --listen-peer-urls {peer} --initial-advertise-peer-urls {peer}",
+            directory.path().join("member").display(),
+            client = client.url,
+            peer = peer.url,
+        );
+        Self {
+            client: client_address,
+            peer: peer_address,
+            _stop: start(&line).await,
+            _directory: directory,
+        }
+    }
+
+    async fn put(&self, key: &str, value: &str) {
+        let answer = self.ask(&format!("PUT /v2/keys{key}?value={value}")).await;
+        assert!(answer.starts_with("HTTP/1.1 201"), "{answer}");
+    }
+
+    async fn new_token(&self, size: usize) -> String {
+        let answer = self.ask(&format!("GET /new?size={size}")).await;
+        let body = answer.split_once("\r\n\r\n").expect("a body").1;
+        assert!(
+            body.starts_with(&format!("http://{}/", self.client)),
+            "{answer}"
+        );
+        body.to_owned()
+    }
+
+    async fn ask(&self, line: &str) -> String {
+        let stream = TcpStream::connect(self.client).await.expect("it listens");
+        ask(stream, &self.client.to_string(), line).await
+    }
+
+    /// The v2 URL of a key.
+    fn directory(&self, key: &str) -> String {
+        format!("http://{}/v2/keys{key}", self.client)
+    }
+
+    async fn join(&self, key: &str, name: &str, port: u16) -> Result<Plan, DiscoveryError> {
+        join(&self.directory(key), name, port).await
+    }
+}
+
+/// Starts a member, and waits until it serves.
+async fn start(line: &str) -> oneshot::Sender<()> {
+    let (stop, stopped) = oneshot::channel::<()>();
+    let (ready, started) = oneshot::channel();
+    let mut settings = settings(line);
+    settings.client_threads = crate::ports::CLIENT_THREADS;
+    tokio::spawn(async move {
+        let stopped = async { drop(stopped.await) };
+        let served = serve::run(&settings, stopped, |_| {
+            ready.send(()).expect("the test waits");
+        })
+        .await;
+        served.expect("it serves until it is told to stop");
+    });
+    started.await.expect("the member starts");
+    stop
+}
+
+async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin, host: &str, line: &str) -> String {
+    let request = format!("{line} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+    let written = stream.write_all(request.as_bytes()).await;
+    written.expect("it reads");
+    let mut answer = String::new();
+    let read = stream.read_to_string(&mut answer).await;
+    read.expect("it answers");
+    answer
+}
+
+/// Settings of the member `name`, with its own peer URL, that joins by a token or fails.
+fn member(token: &str, name: &str, port: u16) -> Config {
+    settings(&format!(
+        "--name {name} --initial-advertise-peer-urls http://127.0.0.1:{port} --discovery {token} \
+         --discovery-fallback=exit"
+    ))
+}
+
+async fn join(token: &str, name: &str, port: u16) -> Result<Plan, DiscoveryError> {
+    match bootstrap::plan(&member(token, name, port), false, &Tls::anonymous()).await {
+        Ok(plan) => Ok(plan),
+        Err(BootError::Discovery(error)) => Err(error),
+        Err(error) => panic!("{error}"),
+    }
+}
+
+fn settings(line: &str) -> Config {
+    let args = line.split_whitespace().map(OsString::from);
+    match config::parse(args, [], |_| panic!("no file is named")) {
+        Ok(Invocation::Serve(config, _)) => *config,
+        other => panic!("{line}: {other:?}"),
+    }
+}
+
+fn block_on<T>(test: impl Future<Output = T>) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    runtime.expect("a runtime").block_on(test)
+}
+
+#[test]
+fn three_members_find_one_another_and_a_fourth_one_is_too_late() {
+    block_on(async {
+        let store = Running::start().await;
+        let token = store.new_token(3).await;
+        let mut joining = JoinSet::new();
+        for (port, name) in (1_u16..).zip(["a", "b", "c"]) {
+            let settings = member(&token, name, port);
+            joining
+                .spawn(async move { bootstrap::plan(&settings, false, &Tls::anonymous()).await });
+        }
+        let plans = joining.join_all().await;
+        let plans: Vec<_> = plans
+            .into_iter()
+            .map(|plan| plan.expect("a plan"))
+            .collect();
+        let mut own: Vec<_> = plans.iter().map(|plan| plan.member_id).collect();
+        own.sort_unstable();
+        for plan in &plans {
+            assert_eq!(plan.members, plans[0].members);
+            assert_eq!(plan.cluster_id, plans[0].cluster_id);
+            let ids: Vec<_> = plan.members.iter().map(|one| one.id).collect();
+            assert_eq!(ids, own);
+        }
+        let mut members: Vec<_> = plans[0]
+            .members
+            .iter()
+            .map(|one| format!("{}={}", one.name, one.peer_urls.join(",")))
+            .collect();
+        members.sort();
+        assert_eq!(
+            members,
+            [
+                "a=http://127.0.0.1:1",
+                "b=http://127.0.0.1:2",
+                "c=http://127.0.0.1:3"
+            ]
+        );
+        let late = join(&token, "d", 4).await;
+        assert!(matches!(late, Err(DiscoveryError::Full(_))), "{late:?}");
+        let again = join(&token, "b", 2).await;
+        assert_eq!(again, Err(DiscoveryError::DuplicateId));
+        let cut_short = bootstrap::plan(&member(&token, "b", 2), true, &Tls::anonymous()).await;
+        // The plans are in the order in which the members finished.
+        let cut_short = cut_short.expect("a plan");
+        let own = cut_short.members.iter().find(|one| one.name == "b");
+        assert_eq!(own.map(|one| one.id), Some(cut_short.member_id));
+        assert!(plans.contains(&cut_short));
+    });
+}
+
+#[test]
+fn a_cluster_and_its_clients_may_meet_at_unix_sockets() {
+    block_on(async {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = |file: &str| directory.path().join(file).display().to_string();
+        let (a, b) = (path("a.peer"), path("b.peer"));
+        let line = |name: &str| {
+            let (data, client, peer) = (
+                path(name),
+                path(&format!("{name}.client")),
+                path(&format!("{name}.peer")),
+            );
+            format!(
+                "--name {name} --data-dir {data} --initial-cluster a=unix://{a},b=unix://{b} \
+                 --listen-peer-urls unix://{peer} --initial-advertise-peer-urls unix://{peer} \
+                 --listen-client-urls unix://{client} --advertise-client-urls unix://{client}"
+            )
+        };
+        let (first, second) = (line("a"), line("b"));
+        let _running = tokio::join!(start(&first), start(&second));
+        let ask_at = async |file: &str, line: &str| {
+            let stream = UnixStream::connect(path(file)).await.expect("it listens");
+            ask(stream, "localhost", line).await
+        };
+        let put = ask_at("a.client", "PUT /v2/keys/x?value=1").await;
+        assert!(put.starts_with("HTTP/1.1 201"), "{put}");
+        let read = ask_at("b.client", "GET /v2/keys/x?quorum=true").await;
+        assert!(read.contains("\"value\":\"1\""), "{read}");
+    });
+}
+
+#[test]
+fn members_find_one_another_among_v3_keys() {
+    block_on(async {
+        let store = Running::start().await;
+        let endpoint = store.client;
+        let member = |token: &str, name: &str, port: u16| {
+            settings(&format!(
+                "--name {name} --initial-advertise-peer-urls http://127.0.0.1:{port} \
+                 --discovery-token {token} --discovery-endpoints 127.0.0.1:1,{endpoint}"
+            ))
+        };
+        // v2 and v3 share their keys, so this is `etcdctl put /_etcd/registry/t/_config/size 2`.
+        store.put("/_etcd/registry/t/_config/size", "2").await;
+        let tls = Tls::anonymous();
+        let (a, b) = (member("t", "a", 1), member("t", "b", 2));
+        let both = tokio::join!(
+            bootstrap::plan(&a, false, &tls),
+            bootstrap::plan(&b, false, &tls)
+        );
+        let (a, again) = (both.0.expect("a plan"), member("t", "b", 2));
+        let b = both.1.expect("a plan");
+        assert_eq!((&a.members, a.cluster_id), (&b.members, b.cluster_id));
+        assert_eq!(a.members.len(), 2);
+        let refused = |plan: Result<Plan, BootError>| match plan {
+            Err(BootError::Discovery(error)) => error,
+            other => panic!("{other:?}"),
+        };
+        let late = refused(bootstrap::plan(&member("t", "c", 3), false, &tls).await);
+        assert!(matches!(late, DiscoveryError::Full(_)), "{late:?}");
+        let twice = refused(bootstrap::plan(&again, false, &tls).await);
+        assert_eq!(twice, DiscoveryError::DuplicateId);
+        assert_eq!(
+            bootstrap::plan(&again, true, &tls).await.expect("a plan"),
+            b
+        );
+        let missing = refused(bootstrap::plan(&member("none", "a", 1), false, &tls).await);
+        let place = "/_etcd/registry/none".to_owned();
+        assert_eq!(missing, DiscoveryError::SizeNotFound(place));
+    });
+}
+
+#[test]
+fn a_discovery_service_may_have_made_its_own_certificate() {
+    block_on(async {
+        let [client, peer] = [(); 2].map(|()| listen(free_port()).url);
+        let client = client.to_string().replace("http:", "https:");
+        let directory = tempfile::tempdir().expect("a directory");
+        let _running = start(&format!(
+            "--data-dir {} --auto-tls --listen-client-urls {client} --advertise-client-urls {client} \
+             --listen-peer-urls {peer} --initial-advertise-peer-urls {peer}",
+            directory.path().join("member").display()
+        ))
+        .await;
+        let member = settings(&format!(
+            "--discovery-token t --discovery-endpoints {client} --discovery-insecure-skip-tls-verify"
+        ));
+        // The server responds, but has no such token.
+        let refused = bootstrap::plan(&member, false, &Tls::anonymous()).await;
+        let missing = DiscoveryError::SizeNotFound("/_etcd/registry/t".to_owned());
+        assert_eq!(
+            refused.expect_err("no token").to_string(),
+            BootError::Discovery(missing).to_string()
+        );
+    });
+}
+
+#[test]
+fn a_token_that_makes_no_cluster_is_refused() {
+    block_on(async {
+        let store = Running::start().await;
+        let missing = store.join("/none", "a", 1).await;
+        let url = store.directory("/none");
+        assert_eq!(missing, Err(DiscoveryError::SizeNotFound(url)));
+        for bad in ["three", "0", "-1"] {
+            let token = format!("/{bad}");
+            store.put(&format!("{token}/_config/size"), bad).await;
+            let refused = store.join(&token, "a", 1).await;
+            assert_eq!(refused, Err(DiscoveryError::BadSize(bad.to_owned())));
+        }
+        // Registered by hand: the same name with another URL, and no URL at all.
+        for (token, value) in [
+            ("/twice", "a%3Dhttp://127.0.0.1:9"),
+            ("/none-such", "b%3D9"),
+        ] {
+            store.put(&format!("{token}/_config/size"), "2").await;
+            store.put(&format!("{token}/77"), value).await;
+        }
+        let twice = store.join("/twice", "a", 1).await;
+        assert_eq!(twice, Err(DiscoveryError::DuplicateName("a".to_owned())));
+        let entry = store.join("/none-such", "a", 1).await;
+        assert!(
+            matches!(entry, Err(DiscoveryError::InvalidEntry(_))),
+            "{entry:?}"
+        );
+        let elsewhere = settings(&format!("--discovery http://{}/version", store.peer));
+        let elsewhere = bootstrap::plan(&elsewhere, false, &Tls::anonymous())
+            .await
+            .expect_err("no such service");
+        let text = elsewhere.to_string();
+        let start = "failed to join discovery cluster (discovery: bad discovery endpoint: status ";
+        assert!(text.starts_with(start), "{text}");
+    });
+}
+
+#[test]
+fn only_a_cluster_that_began_by_the_token_takes_in_who_comes_too_late() {
+    block_on(async {
+        let store = Running::start().await;
+        store.put("/full/_config/size", "1").await;
+        // Registered by hand: a member that did not use discovery.
+        let entry = format!("first%3Dhttp://{}", store.peer);
+        store.put("/full/77", &entry).await;
+        let late = settings(&format!(
+            "--initial-advertise-peer-urls http://127.0.0.1:1 --discovery {}",
+            store.directory("/full")
+        ));
+        let late = bootstrap::plan(&late, false, &Tls::anonymous()).await;
+        let text = late.expect_err("refused").to_string();
+        let why = "refuses this member as a learner: the cluster was not created with this token";
+        assert!(text.contains(why), "{text}");
+    });
+}
+
+#[test]
+fn a_running_member_tells_what_cluster_it_is_in() {
+    block_on(async {
+        let first = Running::start().await;
+        let line = format!(
+            "--initial-advertise-peer-urls http://127.0.0.1:1 \
+             --initial-cluster first=http://{},default=http://127.0.0.1:1",
+            first.peer
+        );
+        let existing = settings(&format!("{line} --initial-cluster-state existing"));
+        let error = bootstrap::plan(&existing, false, &Tls::anonymous())
+            .await
+            .expect_err("nobody added it");
+        let text = error.to_string();
+        let parts = [
+            "member count is unequal: --initial-cluster has 2, the cluster at",
+            "does not know this member's peer URLs http://127.0.0.1:1: add it first",
+        ];
+        assert!(parts.iter().all(|part| text.contains(part)), "{text}");
+        let error = bootstrap::plan(&settings(&line), false, &Tls::anonymous()).await;
+        let error = error.expect_err("a cluster runs there");
+        assert!(matches!(error, BootError::OtherCluster { .. }), "{error}");
+    });
+}
+
+/// Restarts the only member of a cluster with these settings, and executes the commands. Returns the warning about its
+/// data, or why it must not start.
+async fn restart(line: &str, commands: &[Body]) -> Result<String, String> {
+    let settings = settings(line);
+    let running = serve::start(&settings).await.expect("a member");
+    running.publish().await.expect("a leader");
+    let warning = bootstrap::check_alone(&settings, &running.node);
+    for command in commands {
+        let outcome = running.node.propose(&Requester::Member, command.clone());
+        outcome.await.expect("a leader").result.expect("valid");
+    }
+    running.stop().await;
+    let warning = warning.map_err(|error| error.to_string())?;
+    Ok(warning.unwrap_or_default())
+}
+
+#[test]
+fn a_member_that_ran_before_it_was_configured_does_not_serve_a_cluster_of_its_own() {
+    block_on(async {
+        let directory = tempfile::tempdir().expect("a directory");
+        let data = directory.path().join("member").display().to_string();
+        let alone =
+            format!("--name m1 --data-dir {data} --initial-advertise-peer-urls http://127.0.0.1:1");
+        let three = |own: u16| {
+            format!(
+                "--name m1 --data-dir {data} --initial-advertise-peer-urls http://127.0.0.1:{own} \
+                 --initial-cluster m1=http://127.0.0.1:{own},m2=http://127.0.0.1:2,m3=http://127.0.0.1:3"
+            )
+        };
+        let joining = |own| format!("{} --initial-cluster-state=existing", three(own));
+        let silent = Ok(String::new());
+        assert_eq!(restart(&alone, &[]).await, silent);
+        assert_eq!(restart(&alone, &[]).await, silent);
+        for line in [three(1), three(9), joining(9)] {
+            let refused = restart(&line, &[]).await.expect_err(&line);
+            let advice = format!("run `rm -r {data}`, and start the server again");
+            assert!(refused.contains(&advice), "{refused}");
+            assert!(refused.contains("m1=http://127.0.0.1:1, but"), "{refused}");
+        }
+        // The cluster may be about to grow.
+        let warning = restart(&joining(1), &[]).await.expect("it starts");
+        assert!(warning.contains("quoratectl member add"), "{warning}");
+        let [client, peer] = [(); 2].map(|()| listen(free_port()).url);
+        let listening = settings(&format!(
+            "{} --listen-client-urls {client} --advertise-client-urls {client} --listen-peer-urls {peer}",
+            three(1)
+        ));
+        let served = serve::run(&listening, std::future::pending(), |_| panic!("it serves"));
+        let refused = served.await.expect_err("other data").to_string();
+        assert!(refused.contains("created for another cluster"), "{refused}");
+    });
+}
+
+#[test]
+fn a_member_with_data_may_grow_into_a_cluster() {
+    block_on(async {
+        let directory = tempfile::tempdir().expect("a directory");
+        let alone = format!(
+            "--name m1 --data-dir {} --initial-advertise-peer-urls http://127.0.0.1:1",
+            directory.path().join("member").display()
+        );
+        let two = format!("{alone} --initial-cluster m1=http://127.0.0.1:1,m2=http://127.0.0.1:2");
+        let put = Body::Put(Put {
+            key: "a".into(),
+            value: Blob::new("1".into()),
+            lease: 0,
+            prev_kv: false,
+            ignore_value: false,
+            ignore_lease: false,
+        });
+        assert_eq!(restart(&alone, &[put]).await, Ok(String::new()));
+        let change = MemberChange::Add {
+            peer_urls: vec!["http://127.0.0.1:2".to_owned()],
+            role: Role::Learner,
+            max_learners: 1,
+        };
+        let add = Body::Member { id: 2, change };
+        let warning = restart(&two, &[add]).await.expect("it has data");
+        assert!(warning.contains("quoratectl member add"), "{warning}");
+        // From now on, it has another member.
+        assert_eq!(restart(&two, &[]).await, Ok(String::new()));
+    });
+}
+
+#[test]
+fn a_corrected_address_of_another_member_needs_new_data() {
+    block_on(async {
+        let directory = tempfile::tempdir().expect("a directory");
+        let start = async |other: u16| {
+            let settings = settings(&format!(
+                "--name m2 --data-dir {} --initial-advertise-peer-urls http://127.0.0.1:1 \
+                 --initial-cluster m2=http://127.0.0.1:1,m3=http://127.0.0.1:{other}",
+                directory.path().join("member").display()
+            ));
+            let running = serve::start(&settings).await.expect("a member");
+            let warning = bootstrap::check_first_settings(&settings, &running.node);
+            running.stop().await;
+            warning
+        };
+        assert_eq!(start(2).await, None);
+        assert_eq!(start(2).await, None);
+        let warning = start(3).await.expect("other settings");
+        let parts = [
+            "created with other settings",
+            "http://127.0.0.1:2",
+            "`rm -r ",
+        ];
+        assert!(parts.iter().all(|part| warning.contains(part)), "{warning}");
+    });
+}

@@ -1,0 +1,137 @@
+//! PANICS-1, with a handler that panics in the step that the request's path names.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::http::{Request, Response};
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use quorate_net::limits::Role;
+use quorate_net::tls::{ClientCertificate, Tls};
+use quorate_net::{CallResponse, ClientThreads, Counters, Handler, Listener, Parsed, Port};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tonic::{Code, Status};
+
+use super::http2::grpc;
+use super::member::block_on;
+use crate::ports::{free_port, listen};
+
+struct Faulty;
+
+impl Handler for Faulty {
+    type Method = bool;
+    type Plain = ();
+
+    async fn answer<B>(&self, request: Request<B>) -> Response<Body> {
+        let path = request.uri().path().to_owned();
+        assert_ne!(path, "/head");
+        let pieces = stream::iter(["first", "second"]).map(move |piece| {
+            assert_ne!((&*path, piece), ("/body", "second"));
+            Ok::<_, std::io::Error>(piece)
+        });
+        Response::new(Body::from_stream(pieces))
+    }
+
+    fn method(path: &[u8]) -> Option<bool> {
+        path.starts_with(b"/call").then_some(path == b"/call/begin")
+    }
+
+    fn is_write(_: bool) -> bool {
+        true
+    }
+
+    fn call(
+        self: &Arc<Self>,
+        panics_at_once: bool,
+        _: &quorate_http2::Request,
+        _: Option<&ClientCertificate>,
+        _: Bytes,
+    ) -> impl Future<Output = CallResponse> + Send + use<> {
+        assert!(!panics_at_once);
+        async { panic!("a bug") }
+    }
+
+    fn read_plain(&self, input: &[u8]) -> Parsed<()> {
+        if input.starts_with(b"GET /plain") {
+            return Parsed::Plain((), input.len());
+        }
+        Parsed::Other
+    }
+
+    async fn answer_plain(
+        &self,
+        (): (),
+        _: Option<&ClientCertificate>,
+        _: impl Fn() -> bool + Send,
+    ) -> (Vec<u8>, Option<Body>) {
+        panic!("a bug")
+    }
+}
+
+/// Serves [`Faulty`] while `test` runs with its port, and returns the number of panics.
+fn count_panics(test: impl AsyncFnOnce(u16)) -> u64 {
+    block_on(async {
+        let (number, counters) = (free_port(), Arc::<Counters>::default());
+        let listener = Listener::bind(&[listen(number)], false)
+            .expect("a free port")
+            .remove(0);
+        let port = Port::new(
+            Role::Client,
+            Faulty,
+            Tls::anonymous(),
+            counters.clone(),
+            100,
+        );
+        let (_stop, stopping) = watch::channel(false);
+        let threads = Arc::new(ClientThreads::default());
+        tokio::spawn(quorate_net::accept(listener, port, threads, stopping));
+        test(number).await;
+        counters.panics.get()
+    })
+}
+
+/// PANICS-1
+#[test]
+fn a_panic_fails_only_its_own_call_of_an_http2_connection() {
+    let panics = count_panics(async |port| {
+        let socket = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+        let (mut sender, connection) = h2::client::handshake(socket).await.unwrap();
+        tokio::spawn(connection);
+        let mut call = async |path| {
+            let (response, mut body) = sender.send_request(grpc(path), false).unwrap();
+            body.send_data(Bytes::from_static(&[0; 5]), true).unwrap();
+            let (head, mut body) = response.await?.into_parts();
+            while body.data().await.transpose()?.is_some() {}
+            Ok::<_, h2::Error>(Status::from_header_map(&head.headers).map(|status| status.code()))
+        };
+        for path in ["/head", "/call/begin", "/call/poll"] {
+            assert_eq!(call(path).await.unwrap(), Some(Code::Internal), "{path}");
+        }
+        let reset = call("/body").await.unwrap_err();
+        assert_eq!(reset.reason(), Some(h2::Reason::INTERNAL_ERROR));
+        assert_eq!(call("/healthy").await.unwrap(), None);
+    });
+    assert_eq!(panics, 4);
+}
+
+#[test]
+fn a_panic_is_a_server_error_over_http1() {
+    let panics = count_panics(async |port| {
+        let get = async |path| {
+            let mut socket = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+            let request = format!("GET {path} HTTP/1.1\r\nConnection: close\r\n\r\n");
+            socket.write_all(request.as_bytes()).await.unwrap();
+            let mut response = String::new();
+            let _ = socket.read_to_string(&mut response).await;
+            response
+        };
+        for path in ["/head", "/plain"] {
+            assert!(get(path).await.starts_with("HTTP/1.1 500"), "{path}");
+        }
+        assert!(!get("/body").await.ends_with("0\r\n\r\n"));
+        assert!(get("/healthy").await.ends_with("second\r\n0\r\n\r\n"));
+    });
+    assert_eq!(panics, 3);
+}
