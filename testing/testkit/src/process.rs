@@ -138,8 +138,17 @@ impl Process {
     /// Starts a command in a process group of its own.
     #[track_caller]
     pub fn spawn(command: &mut Command) -> Self {
+        Self::spawn_with(command, |command| command)
+    }
+
+    /// Like [`Self::spawn`], but `redirect` may replace an output, which then is not logged.
+    #[track_caller]
+    pub fn spawn_with(
+        command: &mut Command,
+        redirect: impl FnOnce(&mut Command) -> &mut Command,
+    ) -> Self {
         let group = ProcessGroup::default();
-        let mut process = Self::spawn_in(&group, command);
+        let mut process = Self::start(&group, command, redirect);
         process.group = Some(group);
         process
     }
@@ -147,11 +156,20 @@ impl Process {
     /// Starts a command whose children may run for as long as `group` exists.
     #[track_caller]
     pub fn spawn_in(group: &ProcessGroup, command: &mut Command) -> Self {
+        Self::start(group, command, |command| command)
+    }
+
+    #[track_caller]
+    fn start(
+        group: &ProcessGroup,
+        command: &mut Command,
+        redirect: impl FnOnce(&mut Command) -> &mut Command,
+    ) -> Self {
         let log = NamedTempFile::with_prefix("quorate-").expect("a log file");
         let file = || log.as_file().try_clone().expect("a descriptor");
         command.stdin(Stdio::piped()).stdout(file()).stderr(file());
         let name = Path::new(command.get_program()).display().to_string();
-        match group.add(command).spawn() {
+        match group.add(redirect(command)).spawn() {
             Ok(child) => Self {
                 child,
                 status: None,

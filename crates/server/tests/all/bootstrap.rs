@@ -13,35 +13,23 @@ use quorate_store::command::{Blob, Body, Put};
 use quorate_store::{MemberChange, Requester, Role};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixStream};
-use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-use crate::ports::{free_port, listen};
+use crate::member::{Member, ReservedUrl, block_on, with_node};
 
 struct Running {
     client: SocketAddr,
     peer: SocketAddr,
-    _stop: oneshot::Sender<()>,
-    _directory: tempfile::TempDir,
+    _member: Member,
 }
 
 impl Running {
     async fn start() -> Self {
-        let [client, peer] = [(); 2].map(|()| listen(free_port()));
-        let (client_address, peer_address) = (client.address, peer.address);
-        let directory = tempfile::tempdir().expect("a directory");
-        let line = format!(
-            "--name first --data-dir {} --listen-client-urls {client} --advertise-client-urls \
-             {client} --listen-peer-urls {peer} --initial-advertise-peer-urls {peer}",
-            directory.path().join("member").display(),
-            client = client.url,
-            peer = peer.url,
-        );
+        let member = start("--name first").await;
         Self {
-            client: client_address,
-            peer: peer_address,
-            _stop: start(&line).await,
-            _directory: directory,
+            client: member.client.address,
+            peer: member.peer.address,
+            _member: member,
         }
     }
 
@@ -75,22 +63,21 @@ impl Running {
     }
 }
 
-/// Starts a member, and waits until it serves.
-async fn start(line: &str) -> oneshot::Sender<()> {
-    let (stop, stopped) = oneshot::channel::<()>();
-    let (ready, started) = oneshot::channel();
-    let mut settings = settings(line);
-    settings.client_threads = crate::ports::CLIENT_THREADS;
-    tokio::spawn(async move {
-        let stopped = async { drop(stopped.await) };
-        let served = serve::run(&settings, stopped, |_| {
-            ready.send(()).expect("the test waits");
-        })
-        .await;
-        served.expect("it serves until it is told to stop");
+/// Starts a member that advertises the URLs on which it listens, unless `flags` override them.
+async fn start(flags: &str) -> Member {
+    let member = Member::start_with(|config| {
+        let (client, peer) = (&config.listen_client_urls[0], &config.listen_peer_urls[0]);
+        *config = settings(&format!(
+            "--data-dir {} --client-threads {} --listen-client-urls {client} \
+             --advertise-client-urls {client} --listen-peer-urls {peer} \
+             --initial-advertise-peer-urls {peer} {flags}",
+            config.member.data_dir.display(),
+            config.client_threads,
+            client = client.url,
+            peer = peer.url,
+        ));
     });
-    started.await.expect("the member starts");
-    stop
+    member.await
 }
 
 async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin, host: &str, line: &str) -> String {
@@ -125,13 +112,6 @@ fn settings(line: &str) -> Config {
         Ok(Invocation::Serve(config, _)) => *config,
         other => panic!("{line}: {other:?}"),
     }
-}
-
-fn block_on<T>(test: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    runtime.expect("a runtime").block_on(test)
 }
 
 #[test]
@@ -260,13 +240,10 @@ fn members_find_one_another_among_v3_keys() {
 #[test]
 fn a_discovery_service_may_have_made_its_own_certificate() {
     block_on(async {
-        let [client, peer] = [(); 2].map(|()| listen(free_port()).url);
-        let client = client.to_string().replace("http:", "https:");
-        let directory = tempfile::tempdir().expect("a directory");
+        let reserved = ReservedUrl::new();
+        let client = format!("https://{}", reserved.address);
         let _running = start(&format!(
-            "--data-dir {} --auto-tls --listen-client-urls {client} --advertise-client-urls {client} \
-             --listen-peer-urls {peer} --initial-advertise-peer-urls {peer}",
-            directory.path().join("member").display()
+            "--auto-tls --listen-client-urls {client} --advertise-client-urls {client}"
         ))
         .await;
         let member = settings(&format!(
@@ -368,14 +345,16 @@ fn a_running_member_tells_what_cluster_it_is_in() {
 /// data, or why it must not start.
 async fn restart(line: &str, commands: &[Body]) -> Result<String, String> {
     let settings = settings(line);
-    let running = serve::start(&settings).await.expect("a member");
-    running.publish().await.expect("a leader");
-    let warning = bootstrap::check_alone(&settings, &running.node);
-    for command in commands {
-        let outcome = running.node.propose(&Requester::Member, command.clone());
-        outcome.await.expect("a leader").result.expect("valid");
-    }
-    running.stop().await;
+    let warning = with_node(&settings, async |running| {
+        running.publish().await.expect("a leader");
+        let warning = bootstrap::check_alone(&settings, &running.node);
+        for command in commands {
+            let outcome = running.node.propose(&Requester::Member, command.clone());
+            outcome.await.expect("a leader").result.expect("valid");
+        }
+        warning
+    })
+    .await;
     let warning = warning.map_err(|error| error.to_string())?;
     Ok(warning.unwrap_or_default())
 }
@@ -406,7 +385,8 @@ fn a_member_that_ran_before_it_was_configured_does_not_serve_a_cluster_of_its_ow
         // The cluster may be about to grow.
         let warning = restart(&joining(1), &[]).await.expect("it starts");
         assert!(warning.contains("quoratectl member add"), "{warning}");
-        let [client, peer] = [(); 2].map(|()| listen(free_port()).url);
+        let reserved = [(); 2].map(|()| ReservedUrl::new());
+        let [client, peer] = reserved.each_ref().map(|one| &one.url);
         let listening = settings(&format!(
             "{} --listen-client-urls {client} --advertise-client-urls {client} --listen-peer-urls {peer}",
             three(1)
@@ -458,10 +438,10 @@ fn a_corrected_address_of_another_member_needs_new_data() {
                  --initial-cluster m2=http://127.0.0.1:1,m3=http://127.0.0.1:{other}",
                 directory.path().join("member").display()
             ));
-            let running = serve::start(&settings).await.expect("a member");
-            let warning = bootstrap::check_first_settings(&settings, &running.node);
-            running.stop().await;
-            warning
+            with_node(&settings, async |running| {
+                bootstrap::check_first_settings(&settings, &running.node)
+            })
+            .await
         };
         assert_eq!(start(2).await, None);
         assert_eq!(start(2).await, None);

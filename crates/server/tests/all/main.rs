@@ -2,11 +2,9 @@
 
 mod bootstrap;
 mod config;
-mod load;
+mod member;
 mod metrics;
+mod panic_check;
 mod plain;
-mod ports;
-mod process;
-mod traces;
 mod v2_golden;
 mod v3;

@@ -1,9 +1,9 @@
 //! Tests what a member reports about itself and its cluster: `/metrics`, `/health`, `/livez`, `/readyz`,
 //! `/v2/stats/store`, `/debug/vars`, `/config/local/log` and the Inspect service.
 
+mod client;
 mod cluster;
 mod inspect;
-mod member;
 mod peers;
 mod reference;
 mod space;
@@ -13,7 +13,6 @@ mod undo;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use member::{Member, block_on};
 use quorate_proto::etcdserverpb::{
     AlarmRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest,
     PutRequest, RangeRequest, RequestOp, SnapshotRequest, TxnRequest, WatchCreateRequest,
@@ -23,6 +22,8 @@ use quorate_proto::etcdserverpb::{
 };
 use text::Scrape;
 use tokio_stream::StreamExt as _;
+
+use crate::member::{Member, block_on};
 
 /// Metrics of etcd 3.4 that this server omits, for the reasons in docs/compat.md.
 const LEFT_OUT: &[&str] = &[

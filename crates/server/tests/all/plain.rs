@@ -1,6 +1,5 @@
 //! Tests PLAIN-1 of `v2::wire`: a plain request gets the same bytes as it would through hyper.
 
-use std::ffi::OsString;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Waker};
@@ -17,13 +16,13 @@ use tokio::sync::watch;
 
 use axum::body::Body;
 use axum::http::Request;
-use quorate::config::{self, Invocation};
-use quorate::serve;
 use quorate_api::{Config, Routes, v2, v3};
 use quorate_net::limits::Role;
 use quorate_net::timeouts::{HeadTimeout, Stage};
 use quorate_net::{Handler as _, Parsed, Unread, http1_builder, plain};
-use quorate_node::{Node, Running};
+use quorate_node::Node;
+
+use crate::member::Member;
 
 /// Requests, and whether they are plain. An empty line separates the head from the body.
 const ODD: &[(&str, bool)] = &[
@@ -93,21 +92,6 @@ const ODD: &[(&str, bool)] = &[
         false,
     ),
 ];
-
-async fn member() -> (tempfile::TempDir, Running) {
-    let directory = tempfile::tempdir().expect("a directory");
-    let args = [
-        OsString::from("--data-dir"),
-        directory.path().join("member").into(),
-    ];
-    let invocation = config::parse(args, [], |_| unreachable!("no file of settings"));
-    let Ok(Invocation::Serve(config, _)) = invocation else {
-        panic!("{invocation:?}")
-    };
-    let running = serve::start(&config).await.expect("a member");
-    running.publish().await.expect("it makes itself known");
-    (directory, running)
-}
 
 fn routes(node: &Node) -> Routes {
     let v3 = v3::Api::new(node.clone(), Duration::MAX);
@@ -233,7 +217,7 @@ fn recorded() -> Vec<Vec<u8>> {
 
 #[tokio::test]
 async fn plain_requests_are_answered_as_hyper_does() {
-    let ((_one, plain), (_other, hyper)) = tokio::join!(member(), member());
+    let (plain, hyper) = tokio::join!(Member::start(), Member::start());
     let plain_routes = routes(&plain.node);
     let is_plain = |request: &[u8]| {
         let next = plain_routes.read_plain(request);
@@ -279,7 +263,7 @@ async fn plain_requests_are_answered_as_hyper_does() {
 
 #[tokio::test]
 async fn requests_may_come_in_pieces_and_together() {
-    let (_directory, member) = member().await;
+    let member = Member::start().await;
     let requests = b"PUT /v2/keys/none?prevExist=true HTTP/1.1\r\nContent-Length: 7\r\n\
         Content-Type: application/x-www-form-urlencoded\r\n\r\nvalue=xGET /v2/keys/no HTTP/1.1\r\n\r\n";
     let whole = alike(&plainly(&member.node, &[requests], false).await);
@@ -296,7 +280,7 @@ async fn requests_may_come_in_pieces_and_together() {
 
 #[tokio::test]
 async fn the_last_answer_says_that_it_is_the_last() {
-    let (_directory, member) = member().await;
+    let member = Member::start().await;
     let requests = b"GET /v2/keys HTTP/1.1\r\n\r\n".repeat(2);
     let ours = plainly(&member.node, &[&requests], true).await;
     assert!(ours.contains("\r\nConnection: close\r\n"), "{ours}");
@@ -307,7 +291,7 @@ async fn the_last_answer_says_that_it_is_the_last() {
 
 #[tokio::test]
 async fn a_head_that_hyper_is_given_has_its_own_time() {
-    let (_directory, member) = member().await;
+    let member = Member::start().await;
     let (mut client, mut server) = duplex(1 << 10);
     let (_closing, closed) = watch::channel(false);
     let routes = routes(&member.node);
@@ -364,7 +348,7 @@ async fn ask(node: &Node, requests: impl IntoIterator<Item = String>) -> Vec<Str
 #[tokio::test]
 async fn what_is_not_understood_or_not_whole_writes_nothing() {
     const FORM: &str = "Content-Type: application/x-www-form-urlencoded\n";
-    let (_directory, member) = member().await;
+    let member = Member::start().await;
     let node = &member.node;
     let kept = "PUT /v2/keys/a?value=kept&ttl=1000 HTTP/1.1\r\n\r\n";
     plainly(node, &[kept.as_bytes()], false).await;

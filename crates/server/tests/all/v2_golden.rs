@@ -24,6 +24,8 @@ use std::thread;
 
 use session::Session;
 
+use crate::member::block_on;
+
 /// Scripts that run in parallel: some only wait for a TTL.
 const AT_ONCE: usize = 4;
 
@@ -42,10 +44,7 @@ fn v2_alone() {
 /// CPU time.
 #[test]
 fn ten_thousand_requests_of_a_user_cost_no_comparison() {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    runtime.expect("a runtime").block_on(async {
+    block_on(async {
         let mut session = Session::start().await;
         for request in [
             r#"v2 PUT /v2/auth/users/root json={"user":"root","password":"pw"}"#,
@@ -74,10 +73,7 @@ fn ten_thousand_requests_of_a_user_cost_no_comparison() {
 /// DISCOVERY-1, DISCOVERY-2.
 #[test]
 fn discovery_tokens_end_and_are_bounded() {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    runtime.expect("a runtime").block_on(async {
+    block_on(async {
         let mut session = Session::start().await;
         let crowd = (0..1000).map(|_| v2::answer_once(&session, "GET /new"));
         for answer in futures_util::future::join_all(crowd).await {
@@ -96,10 +92,7 @@ fn discovery_tokens_end_and_are_bounded() {
 /// others are added and taken.
 #[test]
 fn no_job_of_a_queue_starves() {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    runtime.expect("a runtime").block_on(async {
+    block_on(async {
         let mut session = Session::start().await;
         for (queue, takes_last) in [("last", true), ("first", false)] {
             let put = format!("v2 POST /v2/keys/{queue} value=job");
@@ -164,10 +157,7 @@ fn next<'a>(left: &Mutex<std::slice::Iter<'a, PathBuf>>) -> Option<&'a PathBuf> 
 /// Returns the differences of a script, if any.
 fn check(script: &Path) -> Option<String> {
     let expected = std::fs::read_to_string(script).expect("a script");
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let printed = runtime.expect("a runtime").block_on(replay(&expected));
+    let printed = block_on(replay(&expected));
     if printed == expected {
         return None;
     }

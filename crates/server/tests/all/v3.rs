@@ -13,7 +13,6 @@ mod large;
 mod listing;
 mod locks;
 mod maintenance;
-mod member;
 mod mirror;
 mod overload;
 mod pages;

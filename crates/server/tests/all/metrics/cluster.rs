@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::config::{ClusterState, Config, InitialCluster, parse_peer_urls};
-use quorate_net::ListenUrl;
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, MemberAddRequest, MemberListRequest,
     MemberPromoteRequest, MemberRemoveRequest, PutRequest, RangeRequest, StatusRequest,
@@ -18,15 +17,14 @@ use tokio::net::TcpStream;
 use tokio_stream::StreamExt as _;
 use tonic::{Code, Request, Status};
 
-use super::member::{Member, block_on};
-use crate::ports::{free_port, listen};
+use crate::member::{Member, ReservedUrl, block_on};
 
 const NO_LEADER: &str = "etcdserver: no leader";
 const NOT_FOR_LEARNER: &str = "etcdserver: rpc not supported for learner";
 
 /// Members named `m1` and so on.
 pub(crate) struct Cluster {
-    pub(crate) peers: Vec<ListenUrl>,
+    pub(crate) peers: Vec<ReservedUrl>,
     pub(crate) members: Vec<Member>,
     pub(crate) replication_delay: Duration,
 }
@@ -37,7 +35,7 @@ impl Cluster {
     }
 
     async fn with_delay(count: usize, replication_delay: Duration) -> Self {
-        let peers: Vec<_> = (0..count).map(|_| listen(free_port())).collect();
+        let peers: Vec<_> = (0..count).map(|_| ReservedUrl::new()).collect();
         let mut cluster = Self {
             peers,
             members: Vec::new(),
@@ -54,7 +52,7 @@ impl Cluster {
         let all = parse_peer_urls(&Vec::from_iter(urls).join(",")).expect("URLs");
         Member::start_with(|config: &mut Config| {
             config.member.name = format!("m{}", at + 1);
-            config.listen_peer_urls = vec![self.peers[at].clone()];
+            config.listen_peer_urls = vec![self.peers[at].to_listen_url()];
             config.member.advertise_peer_urls = vec![self.peers[at].url.clone()];
             config.initial_cluster = InitialCluster::Static(all);
             config.initial_cluster_state = state;
@@ -205,7 +203,7 @@ async fn crowd(address: SocketAddr) -> Vec<TcpStream> {
 fn silent_connections_keep_neither_members_nor_scrapers_out() {
     block_on(async {
         let mut cluster = Cluster::start(1).await;
-        cluster.peers.push(listen(free_port()));
+        cluster.peers.push(ReservedUrl::new());
         let mut members = ClusterClient::new(cluster.members[0].channel().await);
         let request = MemberAddRequest {
             peer_ur_ls: vec![cluster.peers[1].url.to_string()],
@@ -213,7 +211,7 @@ fn silent_connections_keep_neither_members_nor_scrapers_out() {
         };
         members.member_add(request).await.expect("it is added");
         let _at_peers = crowd(cluster.peers[0].address).await;
-        let _at_metrics = crowd(cluster.members[0].metrics).await;
+        let _at_metrics = crowd(cluster.members[0].metrics.address).await;
         let scraped = cluster.members[0].ask_metrics("/metrics").await;
         assert_eq!(scraped.status, 200);
         let added = cluster.start_member(1, ClusterState::Existing).await;
@@ -230,8 +228,9 @@ fn a_voter_is_added_as_one() {
     block_on(async {
         let mut cluster = Cluster::start(1).await;
         let mut members = ClusterClient::new(cluster.members[0].channel().await);
+        let peer = ReservedUrl::new();
         let request = MemberAddRequest {
-            peer_ur_ls: vec![listen(free_port()).url.to_string()],
+            peer_ur_ls: vec![peer.url.to_string()],
             is_learner: false,
         };
         let added = members.member_add(request).await.expect("it is added");
@@ -249,8 +248,9 @@ fn a_member_can_be_removed_and_added_again_within_a_second() {
     block_on(async {
         let mut cluster = Cluster::start(1).await;
         let mut members = ClusterClient::new(cluster.members[0].channel().await);
+        let peer = ReservedUrl::new();
         let add = MemberAddRequest {
-            peer_ur_ls: vec![listen(free_port()).url.to_string()],
+            peer_ur_ls: vec![peer.url.to_string()],
             is_learner: false,
         };
         for _ in 0..3 {
@@ -269,7 +269,7 @@ fn a_member_can_be_removed_and_added_again_within_a_second() {
 fn a_learner_answers_what_a_learner_may_until_it_is_promoted() {
     block_on(async {
         let mut cluster = Cluster::start(1).await;
-        cluster.peers.push(listen(free_port()));
+        cluster.peers.push(ReservedUrl::new());
         let mut members = ClusterClient::new(cluster.members[0].channel().await);
         let request = MemberAddRequest {
             peer_ur_ls: vec![cluster.peers[1].url.to_string()],

@@ -17,7 +17,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request};
 
 use super::cluster::Cluster;
-use super::member::{Member, block_on};
+use crate::member::{Member, block_on};
 
 pub(crate) fn put(key: &str, value: &str) -> PutRequest {
     PutRequest {

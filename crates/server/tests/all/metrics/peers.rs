@@ -9,8 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::cluster::Cluster;
-use super::member::{Member, block_on};
-use crate::ports::{free_port, listen};
+use crate::member::{Member, ReservedUrl, block_on};
 
 /// Opens a peer connection as `member`, and returns the response headers.
 async fn greet(address: SocketAddr, node: &Node, member: u64, urls: &str) -> String {
@@ -38,7 +37,7 @@ async fn read_head(stream: &mut TcpStream) -> String {
 /// The first of two members, which waits for the other one.
 async fn start_first() -> (Cluster, Member) {
     let cluster = Cluster {
-        peers: vec![listen(free_port()), listen(free_port())],
+        peers: vec![ReservedUrl::new(), ReservedUrl::new()],
         members: Vec::new(),
         replication_delay: Default::default(),
     };

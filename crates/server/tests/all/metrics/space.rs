@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb::{
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::member::{Member, block_on};
+use crate::member::{Member, block_on};
 
 const QUOTA: u64 = 1_000_000;
 /// Ten of these exceed the quota.

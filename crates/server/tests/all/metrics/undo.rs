@@ -14,7 +14,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::inspect::{add_users, by, log_in, put};
-use super::member::{Member, block_on};
+use crate::member::{Member, block_on};
 
 struct Session {
     member: Member,

@@ -8,15 +8,13 @@ use quorate_store::command::{Blob, Body as Command, DeleteRange, Put};
 use quorate_store::{KeyRange, Requester, Revision};
 
 use super::session::Session;
+use crate::member::block_on;
 
 /// More than is read or written under one lock.
 const MANY: usize = 5000;
 
 fn run(test: impl AsyncFnOnce(Session) -> Session) {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    runtime.expect("a runtime").block_on(async {
+    block_on(async {
         let session = Session::start().await;
         test(session).await.stop().await;
     });

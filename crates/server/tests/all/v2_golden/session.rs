@@ -1,40 +1,31 @@
 //! A member with a client of both APIs.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 
-use quorate::config::{self, Invocation};
-use quorate::serve;
-use quorate_node::{Node, Running};
+use quorate::config::Config;
+use quorate_node::Node;
 
 use super::v2::Lines;
+use crate::member::Member;
 
 pub(super) struct Session {
     pub(super) node: Node,
     pub(super) watches: BTreeMap<String, Lines>,
-    running: Running,
-    directory: tempfile::TempDir,
+    member: Member,
 }
 
 impl Session {
     pub(super) async fn start() -> Self {
-        let directory = tempfile::tempdir().expect("a directory");
-        let args = [
-            OsString::from("--data-dir"),
-            directory.path().join("member").into(),
-            OsString::from("--bcrypt-cost=4"),
-        ];
-        let invocation = config::parse(args, [], |_| unreachable!("no file of settings"));
-        let Ok(Invocation::Serve(config, _)) = invocation else {
-            panic!("{invocation:?}")
-        };
-        let running = serve::start(&config).await.expect("a member");
-        running.publish().await.expect("it makes itself known");
+        let member = Member::start_with(|config| {
+            config.member.logins.bcrypt_cost = 4;
+            // A script prints them.
+            config.member.advertise_client_urls = Config::default().member.advertise_client_urls;
+        })
+        .await;
         Self {
-            node: running.node.clone(),
+            node: member.node.clone(),
             watches: BTreeMap::new(),
-            running,
-            directory,
+            member,
         }
     }
 
@@ -51,8 +42,7 @@ impl Session {
 
     pub(super) async fn stop(self) {
         drop(self.watches);
-        self.running.stop().await;
-        self.directory.close().expect("its directory");
+        self.member.stop().await;
     }
 }
 

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 
 use super::http2::{framed, grpc};
-use super::member::{Member, block_on};
+use crate::member::{Member, block_on};
 
 const VALUE_BYTES: usize = 1_000_000;
 const ASKED: usize = 40;

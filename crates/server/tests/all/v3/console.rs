@@ -7,7 +7,7 @@ use quorate_proto::etcdserverpb::kv_client::KvClient;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::member::{Member, block_on};
+use crate::member::{Member, block_on};
 
 /// Sends a request without a body, or a call with JSON, and returns the response.
 async fn send(member: &Member, line: &str, json: &str) -> String {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-use super::member::{Member, block_on};
+use crate::member::{Member, block_on};
 
 /// An HTTP connection that is read by lines.
 struct Http(BufReader<TcpStream>);

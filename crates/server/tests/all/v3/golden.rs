@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use prost_reflect::{DynamicMessage, MethodDescriptor, Value};
 use tonic::Status;
 
-use super::member::Member;
 use super::wire::{Stream, Wire, method};
+use crate::member::Member;
 
 /// Id of the watcher that marks the end of a response.
 const BARRIER: i64 = 1 << 60;
@@ -36,7 +36,7 @@ fn golden_scripts() {
     let mut wrong = Vec::new();
     for script in &scripts {
         let expected = std::fs::read_to_string(script).expect("a script");
-        let printed = super::member::block_on(replay(&expected));
+        let printed = crate::member::block_on(replay(&expected));
         if printed == expected {
             continue;
         }

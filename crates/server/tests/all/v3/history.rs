@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
 
-use super::member::{Member, block_on};
+use crate::member::{Member, block_on};
 
 #[test]
 fn history_that_reaches_its_bound_is_compacted_and_the_newest_stays_readable() {

@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb::{
 use tokio::net::TcpStream;
 use tokio::task::{JoinHandle, yield_now};
 
-use super::member::{Member, block_on};
+use crate::member::{Member, block_on};
 
 type Ended = JoinHandle<Result<(), h2::Error>>;
 

@@ -4,7 +4,7 @@ use quorate_node::MAX_RENEWALS;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
 
-use super::member::{Member, block_on};
+use crate::member::{Member, block_on};
 
 #[test]
 fn responses_to_a_hundred_batches_of_keepalives_keep_their_order() {

@@ -21,7 +21,7 @@ use quorate_store::Requester;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-use super::member::{Member, block_on};
+use crate::member::{Member, block_on};
 
 fn key(number: usize) -> Bytes {
     format!("/k/{number:06}").into()

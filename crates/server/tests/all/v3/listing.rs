@@ -24,8 +24,8 @@ use tonic::Code;
 use tonic::transport::Channel;
 use tower::Service;
 
-use super::member::{Member, block_on};
 use super::wire::{Wire, method};
+use crate::member::{Member, block_on};
 
 const KEYS: usize = 20_000;
 const PREFIX_BYTES: usize = 5;

@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::member::{Member, block_on};
+use crate::member::{Member, block_on};
 
 /// A client with its own connection, and a lease with this id.
 struct Client {

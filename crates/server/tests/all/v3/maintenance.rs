@@ -14,7 +14,7 @@ use quorate_proto::etcdserverpb::{
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-use super::member::{Member, block_on};
+use crate::member::{Member, block_on};
 
 fn put(key: &str, value: &str) -> PutRequest {
     PutRequest {

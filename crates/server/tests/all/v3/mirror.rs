@@ -17,7 +17,7 @@ use quorate_proto::mvccpb::KeyValue;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::member::{Member, block_on};
+use crate::member::{Member, block_on};
 
 const ID: i64 = 7;
 

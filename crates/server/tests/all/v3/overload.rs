@@ -5,7 +5,7 @@ use quorate_node::{MAX_WAITING, Node, Unavailable};
 use quorate_store::command::{Blob, Op, Put, Range, Txn};
 use quorate_store::{Body, KeyRange, Requester};
 
-use super::member::{Member, block_on};
+use crate::member::{Member, block_on};
 
 fn put(value_bytes: usize) -> Body {
     Body::Put(Put {

@@ -1,15 +1,13 @@
 //! Requests as browsers send them: web pages must change nothing, on any port, unless `--cors` allows it.
 
 use quorate::config::AllowList;
-use quorate_net::ListenUrl;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::member::{Member, block_on};
-use crate::ports::{free_port, listen};
+use crate::member::{Member, ReservedUrl, block_on};
 
 /// Sends a form, which browsers allow pages to do without a preflight request. Returns the status.
-async fn status(port: &ListenUrl, line: &str, headers: &str) -> u16 {
+async fn status(port: &ReservedUrl, line: &str, headers: &str) -> u16 {
     let mut stream = TcpStream::connect(port.address).await.expect("it listens");
     let request = format!(
         "{line} HTTP/1.1\r\n{headers}\r\nConnection: close\r\nContent-Length: 7\r\n\r\nvalue=x"
@@ -27,19 +25,9 @@ async fn status(port: &ListenUrl, line: &str, headers: &str) -> u16 {
 #[test]
 fn pages_of_other_sites_are_kept_out_of_every_port() {
     block_on(async {
-        let metrics = listen(free_port());
-        let mut ports = Vec::new();
-        let member = Member::start_with(|config| {
-            config.listen_metrics_urls = vec![metrics.clone()];
-            let all = [&config.listen_client_urls, &config.listen_peer_urls];
-            ports = all.into_iter().flatten().cloned().collect();
-            ports.push(metrics);
-        })
-        .await;
+        let member = Member::start().await;
         let before = member.node.machine().store().revision();
-        let [client, peer, metrics] = &ports[..] else {
-            panic!("{ports:?}");
-        };
+        let (client, peer, metrics) = (&member.client, &member.peer, &member.metrics);
         let grpc = "Content-Type: application/grpc\r\nHost: ";
         for (port, line) in [
             (client, "PUT /v2/keys/a"),
@@ -122,15 +110,12 @@ fn pages_of_other_sites_are_kept_out_of_every_port() {
 #[test]
 fn hosts_and_origins_can_be_allowed() {
     block_on(async {
-        let mut client = None;
         let allow = |name: &str| AllowList::Only([name.to_owned()].into());
         let member = Member::start_with(|config| {
             config.host_whitelist = allow("DB.example");
             config.cors = allow("HTTP://page.example");
-            client = config.listen_client_urls.first().cloned();
         })
         .await;
-        let client = client.expect("a port");
         for (headers, expected) in [
             ("Host: db.example:1", 200),
             ("Host: localhost", 200),
@@ -139,7 +124,7 @@ fn hosts_and_origins_can_be_allowed() {
             ("Host: localhost\r\nOrigin: https://page.example", 403),
         ] {
             assert_eq!(
-                status(&client, "GET /v2/keys", headers).await,
+                status(&member.client, "GET /v2/keys", headers).await,
                 expected,
                 "{headers}"
             );

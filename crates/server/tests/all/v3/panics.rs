@@ -15,8 +15,7 @@ use tokio::sync::watch;
 use tonic::{Code, Status};
 
 use super::http2::grpc;
-use super::member::block_on;
-use crate::ports::{free_port, listen};
+use crate::member::{ReservedUrl, block_on};
 
 struct Faulty;
 
@@ -73,8 +72,8 @@ impl Handler for Faulty {
 /// Serves [`Faulty`] while `test` runs with its port, and returns the number of panics.
 fn count_panics(test: impl AsyncFnOnce(u16)) -> u64 {
     block_on(async {
-        let (number, counters) = (free_port(), Arc::<Counters>::default());
-        let listener = Listener::bind(&[listen(number)], false)
+        let (url, counters) = (ReservedUrl::new(), Arc::<Counters>::default());
+        let listener = Listener::bind(&[url.to_listen_url()], false)
             .expect("a free port")
             .remove(0);
         let port = Port::new(
@@ -87,7 +86,7 @@ fn count_panics(test: impl AsyncFnOnce(u16)) -> u64 {
         let (_stop, stopping) = watch::channel(false);
         let threads = Arc::new(ClientThreads::default());
         tokio::spawn(quorate_net::accept(listener, port, threads, stopping));
-        test(number).await;
+        test(url.address.port()).await;
         counters.panics.get()
     })
 }

@@ -6,8 +6,8 @@ use prost_reflect::{DynamicMessage, MethodDescriptor, SerializeOptions};
 use serde_json::{Value, json};
 use tonic::Status;
 
-use super::member::{Member, block_on};
 use super::wire::{Wire, method};
+use crate::member::{Member, block_on};
 
 /// The gateway's paths of the implemented methods.
 const METHODS: &[(&str, &str)] = &[

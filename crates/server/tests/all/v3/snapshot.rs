@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::transport::Channel;
 
-use super::member::{Member, block_on};
+use crate::member::{Member, block_on};
 
 /// Returns the body.
 async fn http(member: &Member, method: &str, path: &str, form: &str) -> String {
@@ -192,7 +192,7 @@ fn a_snapshot_restored_here_loses_nothing() {
             assert_eq!(found, wanted);
         }
         save(&channel, &again).await;
-        restored.stop_and_keep().await;
+        restored.stop().await;
     });
     // An offline export must write the same bytes.
     let export = UtilCommand::Export {
@@ -259,7 +259,7 @@ fn a_snapshot_is_of_one_revision_while_writes_and_compactions_go_on() {
             assert_eq!(found.kvs[0].value.len(), 1_000 + n);
             assert_eq!(found.header.expect("a header").revision, 1_001);
         }
-        restored.stop_and_keep().await;
+        restored.stop().await;
     });
 }
 

@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::member::{Member, block_on};
+use crate::member::{Member, block_on};
 
 /// WATCHER-1.
 #[test]

@@ -26,7 +26,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 
 use super::http2::{connect, framed, grpc, send_cut};
-use super::member::{Member, block_on};
+use crate::member::{Member, block_on};
 
 const SECRET: &str = "known to all members";
 /// bcrypt's hash of "pw" in base64. Its cost takes about 50 ms in a debug build.

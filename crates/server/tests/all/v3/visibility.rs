@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_store::{AlarmKind, Body, Requester};
 use tokio::sync::oneshot;
 
-use super::member::{Member, block_on};
+use crate::member::{Member, block_on};
 
 /// A waker that runs a function on the thread that wakes it.
 struct Probe(Mutex<Option<Box<dyn FnOnce() + Send>>>);

@@ -1,19 +1,12 @@
-//! Tests the load generator of `cargo xtask bench` against a member: its counts must be correct.
-//!
-//! The `load` crate must not depend on a member, so its test is here.
+//! Tests the load generator against a member: its counts must be correct.
 
-use std::sync::mpsc;
 use std::time::Duration;
 
 use prost::Message;
-use quorate::config::Config;
-use quorate::serve;
 use quorate_load::{DIGITS, Generator, Keys, Pace, Spread, TIME, Template, Until, Work};
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest, WatchRequest};
-use tokio::sync::oneshot;
-
-use crate::ports::{free_port, listen};
+use quorate_testkit::cluster;
 
 const TEN: Spread = Spread {
     connections: 5,
@@ -24,35 +17,11 @@ const TEN_CONNECTIONS: Spread = Spread {
     clients: 1,
 };
 
-/// Starts a member on another thread, and calls `test` with its client port and its revision.
+/// Starts a member, and calls `test` with its client port and its revision.
 fn with_member(test: impl FnOnce(u16, &dyn Fn() -> i64)) {
-    let (client, peer) = (free_port(), free_port());
-    let directory = tempfile::tempdir().expect("a directory");
-    let urls = listen(client);
-    let mut config = Config {
-        listen_client_urls: vec![urls],
-        listen_peer_urls: vec![listen(peer)],
-        client_threads: crate::ports::CLIENT_THREADS,
-        ..Config::default()
-    };
-    config.member.data_dir = directory.path().join("data");
-    config.member.advertise_client_urls = vec![config.listen_client_urls[0].url.clone()];
-    let (stop, stopped) = oneshot::channel::<()>();
-    let (ready, started) = mpsc::channel();
-    let serving = std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build();
-        let stopped = async { drop(stopped.await) };
-        let served = serve::run(&config, stopped, |node| drop(ready.send(node.clone())));
-        runtime.expect("a runtime").block_on(served)
-    });
-    let node = started.recv().expect("it starts");
-    test(client, &|| node.machine().store().revision().to_wire());
-    assert_eq!(node.metrics().network.panics.get(), 0, "a handler panicked");
-    drop(node);
-    stop.send(()).expect("it runs");
-    serving.join().expect("no panic").expect("it stops cleanly");
+    let [mut member] = cluster(&[]);
+    test(member.client.number, &|| member.revision());
+    member.stop().success();
 }
 
 fn put(value: &str) -> Template {

@@ -1,9 +1,7 @@
 //! Traces of requests, as a collector receives them from the server's process.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead as _, BufReader};
 use std::net::SocketAddr;
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
@@ -18,14 +16,13 @@ use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{
     PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request as Op,
 };
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use quorate_testkit::{Member, Port};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
-use tonic::transport::{Channel, Endpoint, Server};
+use tonic::transport::{Channel, Server};
 use tonic::{Request, Response, Status};
 
-use crate::ports;
+use crate::{kv_client, new_member};
 
 /// The number of spans that a member keeps for the collector.
 const QUEUE: usize = 50;
@@ -68,10 +65,10 @@ fn text(text: &str) -> Value {
 }
 
 impl Collector {
-    fn start(port: u16) -> Self {
+    fn start(port: &Port) -> Self {
         let (sender, received) = unbounded_channel();
         let server = Server::builder().add_service(TraceServiceServer::new(Sink(sender)));
-        let serving = server.serve(SocketAddr::from(([127, 0, 0, 1], port)));
+        let serving = server.serve(SocketAddr::from(([127, 0, 0, 1], port.number)));
         let (stop, stopped) = oneshot::channel::<()>();
         // Dropping its runtime closes its connections.
         std::thread::spawn(move || {
@@ -106,75 +103,28 @@ impl Collector {
     }
 }
 
-/// A member whose traces reach the collector without delay. It is killed when this is dropped.
-struct Member {
-    process: Child,
-    port: u16,
-    _directory: tempfile::TempDir,
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
-impl Member {
-    async fn start(collector: u16, sampling_rate: u32) -> (Self, KvClient<Channel>) {
-        let directory = tempfile::tempdir().expect("a directory");
-        let port = ports::free_port();
-        let client = format!("http://127.0.0.1:{port}");
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-        command
-            .arg("--data-dir")
-            .arg(directory.path())
-            .arg(format!("--listen-client-urls={client}"))
-            .arg(format!("--advertise-client-urls={client}"))
-            .arg(format!(
-                "--listen-peer-urls=http://127.0.0.1:{}",
-                ports::free_port()
-            ))
-            .arg(format!("--client-threads={}", ports::CLIENT_THREADS))
-            .arg("--enable-distributed-tracing")
-            .arg(format!(
-                "--distributed-tracing-address=127.0.0.1:{collector}"
-            ))
-            .arg("--distributed-tracing-service-name=database")
-            .arg("--distributed-tracing-instance-id=m1")
-            .arg(format!(
-                "--distributed-tracing-sampling-rate={sampling_rate}"
-            ))
-            .env("OTEL_BSP_SCHEDULE_DELAY", "10")
-            .env("OTEL_BSP_MAX_QUEUE_SIZE", QUEUE.to_string())
-            .env("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", QUEUE.to_string())
-            .stderr(Stdio::piped());
-        let member = Self {
-            process: command.spawn().expect("the binary"),
-            port,
-            _directory: directory,
-        };
-        let endpoint = Endpoint::from_shared(client).expect("a URL");
-        loop {
-            if let Ok(channel) = endpoint.connect().await {
-                return (member, KvClient::new(channel));
-            }
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    }
-
-    async fn http(&self, request: &str, headers: &str, body: &str) -> String {
-        let length = body.len();
-        let request = format!(
-            "{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}Content-Length: {length}\r\n\r\n{body}"
-        );
-        let stream = TcpStream::connect(("127.0.0.1", self.port)).await;
-        let mut stream = stream.expect("it listens");
-        stream.write_all(request.as_bytes()).await.expect("sent");
-        let mut response = String::new();
-        stream.read_to_string(&mut response).await.expect("text");
-        response
-    }
+/// Starts a member whose traces reach the collector without delay.
+async fn start_member(collector: &Port, sampling_rate: u32) -> (Member, KvClient<Channel>) {
+    let mut member = new_member();
+    let mut command = member.command(&[
+        "--enable-distributed-tracing",
+        &format!(
+            "--distributed-tracing-address=127.0.0.1:{}",
+            collector.number
+        ),
+        "--distributed-tracing-service-name=database",
+        "--distributed-tracing-instance-id=m1",
+        &format!("--distributed-tracing-sampling-rate={sampling_rate}"),
+    ]);
+    command
+        .env("OTEL_BSP_SCHEDULE_DELAY", "10")
+        .env("OTEL_BSP_MAX_QUEUE_SIZE", QUEUE.to_string())
+        .env("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", QUEUE.to_string());
+    member.spawn(&mut command);
+    // A request for its health could be traced.
+    member.process().wait_for_log("ready to serve");
+    let client = kv_client(&member).await;
+    (member, client)
 }
 
 /// The header of a client's span in trace `trace`.
@@ -220,9 +170,9 @@ fn assert_traced((span, steps): &(Span, Vec<Span>), trace: u8, name: &str, wante
 #[tokio::test]
 async fn requests_continue_the_traces_of_their_clients() {
     const WRITE: [&str; 3] = ["log sync", "quorum", "apply"];
-    let port = ports::free_port();
-    let mut collector = Collector::start(port);
-    let (member, mut kv) = Member::start(port, 0).await;
+    let port = Port::reserve();
+    let mut collector = Collector::start(&port);
+    let (member, mut kv) = start_member(&port, 0).await;
     // Neither of these may arrive before the others.
     kv.put(put()).await.expect("done");
     kv.put(traced(put(), 1, false)).await.expect("done");
@@ -267,10 +217,11 @@ async fn requests_continue_the_traces_of_their_clients() {
         "it is the client's mistake"
     );
 
-    let parent = format!("Traceparent: {}\r\n", traceparent(6, true));
-    let form = format!("{parent}Content-Type: application/x-www-form-urlencoded\r\n");
-    let response = member.http("PUT /v2/keys/x", &form, "value=secret").await;
-    assert!(response.starts_with("HTTP/1.1 201"), "{response}");
+    let parent = traceparent(6, true);
+    let form = ("Content-Type", "application/x-www-form-urlencoded");
+    let headers = [("Traceparent", &*parent), form];
+    let response = member.http("PUT", "/v2/keys/x", &headers, "value=secret");
+    assert_eq!(response.status, 201, "{}", response.head);
     let span = collector.request().await;
     assert_traced(&span, 6, "PUT /v2/keys", &WRITE);
     let found = attributes(&span.0.attributes);
@@ -279,18 +230,18 @@ async fn requests_continue_the_traces_of_their_clients() {
     assert_eq!(found["http.response.status_code"], Value::IntValue(201));
 
     let json = r#"{"key": "YQ=="}"#;
-    let parent = format!("traceparent: {}\r\n", traceparent(7, true));
-    let response = member.http("POST /v3/kv/range", &parent, json).await;
-    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    let parent = traceparent(7, true);
+    let response = member.http("POST", "/v3/kv/range", &[("traceparent", &parent)], json);
+    assert_eq!(response.status, 200, "{}", response.head);
     let span = collector.request().await;
     assert_traced(&span, 7, "etcdserverpb.KV/Range", &["read"]);
 }
 
 #[tokio::test]
 async fn the_sampling_rate_selects_requests_without_a_traced_client() {
-    let port = ports::free_port();
-    let mut collector = Collector::start(port);
-    let (_member, mut kv) = Member::start(port, 1_000_000).await;
+    let port = Port::reserve();
+    let mut collector = Collector::start(&port);
+    let (_member, mut kv) = start_member(&port, 1_000_000).await;
     kv.put(traced(put(), 1, false)).await.expect("done");
     kv.put(put()).await.expect("done");
     let (span, steps) = collector.request().await;
@@ -302,9 +253,9 @@ async fn the_sampling_rate_selects_requests_without_a_traced_client() {
 #[tokio::test]
 async fn a_collector_may_fail_and_return() {
     const LOST: &str = "cannot send traces; requests are not affected";
-    let port = ports::free_port();
-    let mut collector = Collector::start(port);
-    let (mut member, mut kv) = Member::start(port, 1_000_000).await;
+    let port = Port::reserve();
+    let mut collector = Collector::start(&port);
+    let (mut member, mut kv) = start_member(&port, 1_000_000).await;
     kv.put(put()).await.expect("done");
     collector.request().await;
     drop(collector);
@@ -312,18 +263,16 @@ async fn a_collector_may_fail_and_return() {
     for _ in 0..QUEUE {
         kv.put(put()).await.expect("done");
     }
-    let stderr = member.process.stderr.take().expect("piped");
-    let mut log = BufReader::new(stderr).lines();
-    let mut is_failure = |line: std::io::Result<String>| line.is_ok_and(|line| line.contains(LOST));
-    assert!(log.any(&mut is_failure), "it is logged");
+    member.process().wait_for_log(LOST);
 
-    let mut collector = Collector::start(port);
+    let mut collector = Collector::start(&port);
     let mut has_returned = false;
     while !has_returned {
         kv.put(put()).await.expect("done");
         let next = tokio::time::timeout(Duration::from_millis(50), collector.request());
         has_returned = next.await.is_ok();
     }
-    drop(member);
-    assert!(!log.any(is_failure), "it is logged once a minute");
+    member.kill();
+    let lines = member.log().matches(LOST).count();
+    assert_eq!(lines, 1, "it is logged once a minute");
 }

@@ -1,0 +1,208 @@
+//! What stops the server's process, and what must not.
+
+use std::fs::File;
+use std::io::{ErrorKind, PipeWriter, Write};
+use std::os::fd::AsFd;
+use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
+use std::process::Command;
+
+use quorate_testkit::{Output, Process, Response, Signal, request, wait_until};
+use rustix::io::ioctl_fionbio;
+
+use crate::{new_member, quorate};
+
+/// Long enough to be stored in the log, not in the index.
+const VALUE: &str = "a value of which the index holds no more than its place in the log";
+
+/// A truncated segment file simulates a disk with unreadable pages.
+#[test]
+fn a_page_that_cannot_be_read_ends_the_member_and_is_named() {
+    let mut member = new_member();
+    member.start(&[]);
+    member.wait_ready();
+    let put = member.v2("PUT", "keys/a", &format!("value={VALUE}")).text();
+    assert!(put.contains(VALUE), "{put}");
+    let segment = member.data_dir().join("0000000001.segment");
+    let segment = File::options().write(true).open(segment);
+    let segment = segment.expect("a segment");
+    // The member may extend the file again with zeros. Reads then return an error.
+    while member.process().is_running() {
+        segment.set_len(0).expect("cut");
+        let response = request(member.client.number, "GET", "/v2/keys/a", &[], b"");
+        let text = response.map(Response::text).unwrap_or_default();
+        assert!(!text.contains(VALUE), "{text}");
+    }
+    let status = member.process().status().expect("it has ended");
+    assert_eq!(status.signal(), Some(Signal::BUS.as_raw()));
+    let log = member.log();
+    assert!(
+        log.contains("SIGBUS") && log.contains("of segment 1; this member must stop"),
+        "{log}"
+    );
+}
+
+/// Asserts that a server serves and stops cleanly if both of its outputs go to `output`.
+fn check_serves_with(output: impl AsFd) {
+    let member = new_member();
+    let copy = || output.as_fd().try_clone_to_owned().expect("a descriptor");
+    let mut process = Process::spawn_with(&mut member.command(&[]), |command| {
+        command.stdout(copy()).stderr(copy())
+    });
+    wait_until("a healthy member", || {
+        assert!(process.is_running(), "it keeps running");
+        let health = request(member.client.number, "GET", "/health", &[], b"");
+        health.is_ok_and(|response| response.text().contains("true"))
+    });
+    process.signal(Signal::TERM);
+    process.wait().success();
+}
+
+fn broken_pipe() -> PipeWriter {
+    std::io::pipe().expect("a pipe").1
+}
+
+#[test]
+fn a_full_pipe_does_not_block_the_server() {
+    let (_reader, mut writer) = std::io::pipe().expect("a pipe");
+    ioctl_fionbio(&writer, true).expect("a pipe that does not block");
+    let error = std::iter::repeat_with(|| writer.write(b"\n")).find_map(Result::err);
+    assert_eq!(error.map(|error| error.kind()), Some(ErrorKind::WouldBlock));
+    ioctl_fionbio(&writer, false).expect("a pipe that blocks");
+    check_serves_with(writer);
+}
+
+#[test]
+fn a_broken_pipe_does_not_end_the_server() {
+    check_serves_with(broken_pipe());
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn an_output_without_space_does_not_end_the_server() {
+    check_serves_with(File::create("/dev/full").expect("a device"));
+}
+
+/// As the releases left them, without the zeros at the segment's end.
+#[test]
+fn data_directories_of_every_release_open() {
+    const SEGMENT_BYTES: u64 = 64 << 20;
+    let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/released");
+    for release in released.read_dir().expect("directories") {
+        let release = release.expect("a directory").path();
+        let mut member = new_member();
+        let directory = member.data_dir();
+        std::fs::create_dir(&directory).expect("a directory");
+        for file in release.read_dir().expect("files") {
+            let file = file.expect("a file");
+            std::fs::copy(file.path(), directory.join(file.file_name())).expect("a copy");
+        }
+        let segment = directory.join("0000000001.segment");
+        let segment = File::options().write(true).open(segment);
+        segment
+            .expect("a segment")
+            .set_len(SEGMENT_BYTES)
+            .expect("room");
+        member.start(&[]);
+        member.wait_ready();
+        let keys = member.v2("GET", "keys/?recursive=true&sorted=true", "");
+        let keys = keys.text();
+        let expected = std::fs::read_to_string(release.join("keys.json")).expect("its keys");
+        assert!(keys.contains(&expected), "{release:?}: {keys}");
+    }
+}
+
+/// Runs each command that only prints, with `stdout` as its standard output.
+fn print_to(stdout: impl AsFd) -> [Output; 3] {
+    [&["--help"][..], &["--version"], &["util", "--help"]].map(|arguments| {
+        let stdout = stdout.as_fd().try_clone_to_owned().expect("a descriptor");
+        Process::spawn_with(quorate().args(arguments), |command| command.stdout(stdout)).wait()
+    })
+}
+
+#[test]
+fn what_is_printed_may_have_no_reader() {
+    for output in print_to(broken_pipe()) {
+        assert_eq!(output.success(), "");
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn printing_fails_if_the_output_has_no_space() {
+    for Output { code, text, .. } in print_to(File::create("/dev/full").expect("a device")) {
+        assert_eq!(code, Some(1), "{text}");
+        let start = "quorate: standard output: No space";
+        assert!(text.starts_with(start), "{text}");
+    }
+}
+
+/// Runs a command that must fail with code 1 and without standard output. Returns its errors.
+fn errors_of(command: &mut Command) -> String {
+    let stdout = tempfile::NamedTempFile::new().expect("a file");
+    let file = stdout.reopen().expect("a descriptor");
+    let output = Process::spawn_with(command, |command| command.stdout(file)).wait();
+    assert_eq!(output.code, Some(1), "{command:?}: {}", output.text);
+    assert_eq!(std::fs::read_to_string(stdout).expect("text"), "");
+    output.text
+}
+
+#[test]
+fn an_error_at_the_start_is_said_once_and_secrets_never() {
+    let member = new_member();
+    let _taken = std::net::TcpListener::bind(("127.0.0.1", member.client.number)).expect("a port");
+    let log = errors_of(member.command(&[]).env("ETCD_ROOT_PASSWORD", "secret"));
+    assert_eq!(log.matches("cannot listen on").count(), 1, "{log}");
+    assert!(
+        log.contains("ETCD_ROOT_PASSWORD") && !log.contains("secret"),
+        "{log}"
+    );
+}
+
+#[test]
+fn util_refuses_what_is_no_data_directory() {
+    let parent = tempfile::tempdir().expect("a directory");
+    for (made, expected) in [
+        ("photos/june", "is not a Quorate data directory"),
+        (
+            "etcd/member/snap",
+            "is etcd's data directory, not Quorate's",
+        ),
+        ("killed/importing", "did not finish: run it again"),
+    ] {
+        std::fs::create_dir_all(parent.path().join(made)).expect("made");
+        let data_dir = parent.path().join(made.split('/').next().expect("a name"));
+        for verb in ["verify", "export"] {
+            let mut command = quorate();
+            command.args(["util", verb]).arg(&data_dir);
+            if verb == "export" {
+                command.arg(parent.path().join("exported"));
+            }
+            let text = errors_of(&mut command);
+            assert!(text.contains(expected), "{verb} {made}: {text}");
+            assert!(text.contains(&*data_dir.to_string_lossy()), "{text}");
+        }
+    }
+}
+
+#[test]
+fn the_demo_survives_a_dead_leader_and_leaves_nothing() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut demo = Process::spawn(quorate().arg("demo").env("TMPDIR", directory.path()));
+    let mut lines_read = 0;
+    // The numbers of leaders, followers and dead members to wait for, and the key to press then.
+    for (expected, key) in [([1, 2, 0], "k"), ([1, 1, 1], "r"), ([1, 2, 0], "q")] {
+        let roles = ["leads", "follows", "is down"];
+        let has_status = |line: &str| roles.map(|role| line.matches(role).count()) == expected;
+        wait_until(&format!("the status {expected:?}"), || {
+            assert!(demo.is_running(), "the demo ended before {expected:?}");
+            let position = demo.log().lines().skip(lines_read).position(has_status);
+            lines_read += position.map_or(0, |position| position + 1);
+            position.is_some()
+        });
+        demo.write(key);
+    }
+    demo.wait().success();
+    let mut left = directory.path().read_dir().expect("a directory");
+    assert!(left.next().is_none(), "the data is deleted");
+}
