@@ -16,6 +16,14 @@ macro_rules! bugs {
             /// All bugs, in declaration order.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
         }
+
+        /// Invokes a macro with the name of each bug.
+        #[macro_export]
+        macro_rules! for_each_bug {
+            ($callback:ident) => {
+                $($callback!($name);)*
+            };
+        }
     };
 }
 

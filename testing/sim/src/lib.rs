@@ -28,8 +28,8 @@ mod world;
 pub use cluster::{ClusterPlan, ClusterStats, cluster};
 pub use plan::Plan;
 pub use runs::{
-    Budget, CrashPointStats, KINDS, any, crash_points, full_disk, last_detecting_seed,
-    reserve_used_up, swarm,
+    Budget, CrashPointStats, KINDS, any, crash_points, full_disk, regression_seeds,
+    reserve_used_up, seeds_for, swarm,
 };
 pub use tally::{Fault, Tally};
 pub use trace::Trace;

@@ -1,7 +1,6 @@
 //! Runs seeds on all cores until one breaks a promise, then finds out which injected faults the failure needs.
 
 use std::cell::RefCell;
-use std::iter;
 use std::num::NonZero;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -13,14 +12,12 @@ use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum as _};
 use quorate_planted::{Bug, plant};
-use quorate_sim::{Fault, KINDS, Tally, Trace, any, last_detecting_seed};
+use quorate_sim::{Fault, Tally, Trace, any, regression_seeds, seeds_for};
 
 /// Interval between progress lines.
 const PROGRESS: Duration = Duration::from_secs(10);
 /// Time limit for finding one planted bug.
 const BUG_TIME: Duration = Duration::from_secs(600);
-/// Number of seeds to try first for a planted bug: those of the same kind as the seed that last detected it.
-const FITTING_SEEDS: usize = 600;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -112,7 +109,7 @@ fn main() -> ExitCode {
     }
     let known = match arguments.seed {
         Some(_) => Vec::new(),
-        None => known_seeds(),
+        None => regression_seeds(),
     };
     let (tally, failure) = run_all(known.into_iter().chain(seeds), time, without, bug, true);
     println!("{}", line(&tally, start.elapsed()));
@@ -142,15 +139,6 @@ fn run(seed: u64, without: &[Fault], bug: Option<Bug>, trace: Trace) -> Result<T
         seed,
         message: PANIC.take(),
     })
-}
-
-/// Seeds that found a bug in the past.
-fn known_seeds() -> Vec<u64> {
-    let lines = include_str!("../seeds.txt").lines();
-    let lines = lines.filter(|line| !line.starts_with('#'));
-    let seeds = lines.filter_map(|line| line.split_whitespace().next());
-    let seeds = seeds.map(|seed| seed.parse().expect("a seed is a number"));
-    seeds.collect()
 }
 
 /// Runs seeds on all cores until all are done, the time is up, or one breaks a promise. Of several failures, returns
@@ -254,11 +242,8 @@ fn find_bugs() -> ExitCode {
     let mut code = ExitCode::SUCCESS;
     println!("| bug | detected by seed | after | message |\n|---|---:|---:|---|");
     for bug in Bug::ALL {
-        let seed = last_detecting_seed(*bug);
-        let kind = (seed % KINDS..).step_by(KINDS as usize);
-        let seeds = iter::once(seed).chain(kind.take(FITTING_SEEDS)).chain(0..);
         let start = Instant::now();
-        let (_, failure) = run_all(seeds, Some(BUG_TIME), &[], Some(*bug), false);
+        let (_, failure) = run_all(seeds_for(*bug), Some(BUG_TIME), &[], Some(*bug), false);
         let took = start.elapsed().as_secs_f64();
         if let Some(failure) = failure {
             let text: String = failure.text().chars().take(90).collect();

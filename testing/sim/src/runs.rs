@@ -28,8 +28,24 @@ pub fn any(seed: u64, without: &[Fault], trace: Trace) -> Tally {
 /// Number of kinds of runs. A seed's kind is `seed % KINDS`.
 pub const KINDS: u64 = 16;
 
-/// The seed that last detected a bug. Seeds of the same kind are the next best candidates.
-pub fn last_detecting_seed(bug: Bug) -> u64 {
+/// Returns the seeds that found a bug in the past.
+pub fn regression_seeds() -> Vec<u64> {
+    let lines = include_str!("../seeds.txt").lines();
+    let lines = lines.filter(|line| !line.starts_with('#'));
+    let seeds = lines.filter_map(|line| line.split_whitespace().next());
+    let seeds = seeds.map(|seed| seed.parse().expect("a seed is a number"));
+    seeds.collect()
+}
+
+/// Returns the seeds to try for a planted bug: the one that last detected it, 600 of the same kind,
+/// and then all seeds, without end.
+pub fn seeds_for(bug: Bug) -> impl Iterator<Item = u64> {
+    let last = last_detecting_seed(bug);
+    let same_kind = (last % KINDS..).step_by(KINDS as usize).take(600);
+    std::iter::once(last).chain(same_kind).chain(0..)
+}
+
+fn last_detecting_seed(bug: Bug) -> u64 {
     match bug {
         Bug::LyingDisk | Bug::FastClock => 0,
         Bug::LeadsBeforeSync => 66,

@@ -3,3 +3,4 @@
 mod cluster;
 mod log;
 mod member;
+mod seeds;

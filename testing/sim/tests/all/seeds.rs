@@ -1,0 +1,27 @@
+//! The seeds of `seeds.txt`, and new ones in each run of the tests.
+
+use std::hash::{BuildHasher, RandomState};
+use std::panic::catch_unwind;
+
+use quorate_sim::{KINDS, Trace, any, regression_seeds};
+
+fn check(seed: u64) {
+    assert!(
+        catch_unwind(|| any(seed, &[], Trace::Silent)).is_ok(),
+        "seed {seed} broke a promise. To repeat it:\n  \
+         cargo run --release -p quorate-sim -- --seed {seed}"
+    );
+}
+
+#[test]
+fn regression_seeds_break_no_promise() {
+    let seeds = regression_seeds();
+    assert!(!seeds.is_empty());
+    seeds.into_iter().for_each(check);
+}
+
+#[test]
+fn a_random_seed_of_each_kind_breaks_no_promise() {
+    let first = RandomState::new().hash_one(()) >> 24;
+    (first..first + KINDS).for_each(check);
+}

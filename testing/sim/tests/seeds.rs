@@ -1,0 +1,91 @@
+//! The simulator finds each planted bug, and nothing else in 1,500 seeds.
+//!
+//! `cargo test --release -p quorate-sim --features planted --test seeds` runs these tests. Their
+//! seeds are fixed, so that a failure is due to a change.
+
+use std::ops::Range;
+use std::panic::catch_unwind;
+use std::process::Command;
+
+use quorate_planted::{Bug, for_each_bug, plant};
+use quorate_sim::{Trace, any, seeds_for};
+
+/// The search for one planted bug fails after this number of seeds.
+const MAX_ATTEMPTS: usize = 5_000;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// The bug is planted only in this thread.
+fn breaks_a_promise(seed: u64, bug: Option<Bug>) -> bool {
+    plant(bug);
+    catch_unwind(|| any(seed, &[], Trace::Silent)).is_err()
+}
+
+fn check(seeds: Range<u64>) {
+    for seed in seeds {
+        assert!(
+            !breaks_a_promise(seed, None),
+            "seed {seed} broke a promise. To repeat it:\n  \
+             cargo run --release -p quorate-sim -- --seed {seed}"
+        );
+    }
+}
+
+fn find(bug: Bug) {
+    let mut seeds = seeds_for(bug).take(MAX_ATTEMPTS);
+    let seed = seeds.find(|seed| breaks_a_promise(*seed, Some(bug)));
+    let seed = seed.unwrap_or_else(|| panic!("no seed detects {bug:?}"));
+    // The bug must be the cause.
+    check(seed..seed + 1);
+}
+
+#[allow(non_snake_case, reason = "the tests have the names of the bugs")]
+mod planted_bug_is_found {
+    macro_rules! bug_test {
+        ($bug:ident) => {
+            #[test]
+            fn $bug() {
+                super::find(super::Bug::$bug);
+            }
+        };
+    }
+
+    super::for_each_bug!(bug_test);
+}
+
+macro_rules! seed_tests {
+    ($($name:ident: $seeds:expr,)*) => {$(
+        #[test]
+        fn $name() {
+            check($seeds);
+        }
+    )*};
+}
+
+seed_tests! {
+    seeds_from_0_break_no_promise: 0..250,
+    seeds_from_250_break_no_promise: 250..500,
+    seeds_from_500_break_no_promise: 500..750,
+    seeds_from_750_break_no_promise: 750..1_000,
+    seeds_from_1000_break_no_promise: 1_000..1_250,
+    seeds_from_1250_break_no_promise: 1_250..1_500,
+}
+
+/// A run must depend only on its seed, not on addresses or the order of a hash map.
+#[test]
+fn one_seed_has_one_trace() {
+    let trace = || {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_sim"));
+        let output = command.args(["--seed", "9", "--steps"]).output();
+        let output = output.expect("the simulator starts");
+        assert!(output.status.success());
+        String::from_utf8(output.stdout).expect("text")
+    };
+    let (first, second) = (trace(), trace());
+    let lines = first.lines().count();
+    assert!(lines > 100, "the trace has {lines} lines");
+    let mut pairs = first.lines().zip(second.lines());
+    let line = pairs.position(|(one, other)| one != other);
+    assert!(first == second, "two runs differ at line {line:?}");
+}
