@@ -45,6 +45,8 @@ pub struct Config {
     pub election_timeout: Duration,
     /// How long a leader may delay entries for followers that no request waits for: zero to one heartbeat interval.
     pub replication_delay: Duration,
+    /// Maximum length of new log segments. It is raised to 4 MiB, or to fit the longest request.
+    pub max_segment_bytes: u32,
     /// Size of the data above which writes are refused; `None` for no quota.
     pub quota_bytes: Option<u64>,
     /// Memory for older versions of keys, in bytes.

@@ -175,7 +175,8 @@ fn journal_config(disk: &FsDisk, config: &Config) -> Result<JournalConfig, LogEr
     let usual = JournalConfig::default().segment_bytes;
     let least = least_segment_bytes(config);
     // A power of two, so that it rarely changes between starts.
-    let fitting = (disk.room_bytes()? / SEGMENTS_ON_DISK).max(least);
+    let fitting = disk.room_bytes()? / SEGMENTS_ON_DISK;
+    let fitting = fitting.min(config.max_segment_bytes.into()).max(least);
     let fitting = u32::try_from(1_u64 << fitting.ilog2()).unwrap_or(usual);
     Ok(JournalConfig {
         segment_bytes: fitting.min(usual),

@@ -77,6 +77,7 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
         heartbeat_interval,
         election_timeout,
         replication_delay: replication_delay(settings, heartbeat_interval)?,
+        max_segment_bytes: quorate_log::Config::default().segment_bytes,
         quota_bytes: match settings.get::<i64>("quota-backend-bytes") {
             0 => Some(DEFAULT_QUOTA_BYTES),
             bytes => u64::try_from(bytes).ok(),

@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::task::JoinSet;
 
-use crate::member::{Member, ReservedUrl, block_on, with_node};
+use crate::member::{Member, ReservedUrl, SEGMENT_BYTES, block_on, with_node};
 
 struct Running {
     client: SocketAddr,
@@ -109,7 +109,10 @@ async fn join(token: &str, name: &str, port: u16) -> Result<Plan, DiscoveryError
 fn settings(line: &str) -> Config {
     let args = line.split_whitespace().map(OsString::from);
     match config::parse(args, [], |_| panic!("no file is named")) {
-        Ok(Invocation::Serve(config, _)) => *config,
+        Ok(Invocation::Serve(mut config, _)) => {
+            config.member.max_segment_bytes = SEGMENT_BYTES;
+            *config
+        }
         other => panic!("{line}: {other:?}"),
     }
 }

@@ -18,6 +18,9 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::panic_check::PanicCheck;
 
+/// As on a small disk. With the default, each start of a member would write 128 MiB of zeros.
+pub(crate) const SEGMENT_BYTES: u32 = 4 << 20;
+
 /// Runs a test on the same kind of runtime as the server.
 pub(crate) fn block_on<T>(test: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -90,6 +93,7 @@ impl Member {
             ..Config::default()
         };
         config.member.data_dir = directory.path().join("member");
+        config.member.max_segment_bytes = SEGMENT_BYTES;
         config.member.advertise_client_urls = vec![client.url.clone()];
         configure(&mut config);
         Self::serve(config, urls, directory)

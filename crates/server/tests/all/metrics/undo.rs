@@ -26,6 +26,8 @@ impl Session {
         let member = Member::start_with(|config| {
             config.member.logins.bcrypt_cost = 4;
             config.member.max_txn_ops = 1 << 14;
+            // An undo is one command, which must fit into a segment.
+            config.member.max_segment_bytes = 64 << 20;
         })
         .await;
         let channel = member.channel().await;

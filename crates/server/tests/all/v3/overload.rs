@@ -31,7 +31,8 @@ fn flood(node: &Node, body: &Body, count: usize) -> usize {
 #[test]
 fn requests_beyond_the_waiting_limits_are_refused_and_the_member_recovers() {
     block_on(async {
-        let member = Member::start().await;
+        // A batch of the log must reach its own limit before the segment ends.
+        let member = Member::start_with(|config| config.member.max_segment_bytes = 64 << 20).await;
         let node = &member.node;
         let floods = [
             (put(1 << 20), 6_400, 64),
