@@ -67,12 +67,13 @@ async fn stream(mut body: Body) -> Vec<(String, u64)> {
 
 /// Key and index of the next events, at most `count`.
 async fn lines(body: &mut Body, count: usize) -> Vec<(String, u64)> {
-    let mut text = Vec::new();
-    let ends = |text: &[u8]| text.iter().filter(|byte| **byte == b'\n').count();
-    while ends(&text) < count
+    let (mut text, mut ends) = (Vec::new(), 0);
+    while ends < count
         && let Some(frame) = body.frame().await
     {
-        text.extend(frame.expect("no error").into_data().expect("no trailers"));
+        let data = frame.expect("no error").into_data().expect("no trailers");
+        ends += data.iter().filter(|byte| **byte == b'\n').count();
+        text.extend_from_slice(&data);
     }
     let lines = text
         .split(|byte| *byte == b'\n')

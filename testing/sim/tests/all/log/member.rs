@@ -229,10 +229,9 @@ impl Member {
 fn rows(model: &Model, applied: u64) -> Vec<Bytes> {
     let entries = model.latest().entries.range(..=applied);
     let row = |(index, entry): (&u64, &Entry)| {
-        Bytes::from(format!(
-            "{index} {:?} {:?}",
-            entry.data, model.places[index]
-        ))
+        // The same text as `{:?}` gives, which would format each byte on its own.
+        let data = str::from_utf8(&entry.data).expect("entries are text");
+        Bytes::from(format!("{index} b\"{data}\" {:?}", model.places[index]))
     };
     entries.map(row).collect()
 }
