@@ -8,3 +8,6 @@ mod panic_check;
 mod plain;
 mod v2_golden;
 mod v3;
+
+/// Whether tests have their long form, as in `full.rs`.
+const IS_FULL: bool = false;

@@ -1,4 +1,6 @@
 //! Clusters: random seeds, and scenarios with one specific fault.
+//!
+//! The slow scenarios run all their seeds only in the test target `full`.
 
 use std::ops::Range;
 
@@ -8,6 +10,18 @@ use quorate_sim::cluster::{
     diverged_leader, missed_put, orphaned_alarm, quarantined_successor, shared_lock, slow_disk,
     slow_disks, stopped_leader,
 };
+
+use crate::IS_FULL;
+
+/// Returns the first `count` seeds, or a quarter of them in the short form.
+fn seeds(count: u64) -> Range<u64> {
+    0..if IS_FULL { count } else { count.div_ceil(4) }
+}
+
+/// Returns the number of events that all seeds must exceed. A quarter of them must exceed zero.
+fn threshold(events: u64) -> u64 {
+    if IS_FULL { events } else { 0 }
+}
 
 fn run(plan: ClusterPlan) -> ClusterStats {
     let seed = plan.seed;
@@ -23,10 +37,10 @@ fn run_all(scenario: Scenario, seeds: Range<u64>) {
     }
 }
 
-/// Runs 20 seeds of [`ClusterPlan::ailing`], and adds up a count.
+/// Runs seeds of [`ClusterPlan::ailing`], and adds up a count.
 fn count(scenario: Scenario, count: fn(ClusterStats) -> u64) -> u64 {
     let run = |seed| count(scenario(ClusterPlan::ailing(seed), Trace::Silent).1);
-    (0..20).map(run).sum()
+    seeds(20).map(run).sum()
 }
 
 #[test]
@@ -76,34 +90,37 @@ fn no_seed_of_restless_members_breaks_a_promise() {
 
 #[test]
 fn a_leader_change_extends_a_lease_by_at_most_half_its_ttl() {
-    run_all(abandoned_lease, 0..30);
+    run_all(abandoned_lease, seeds(30));
 }
 
 // UPKEEP-2.
 #[test]
 fn alarm_of_a_stopped_or_removed_member_clears_when_the_quota_has_space() {
-    run_all(orphaned_alarm, 0..12);
+    run_all(orphaned_alarm, seeds(12));
 }
 
 #[test]
 fn a_leader_with_a_stalled_disk_hands_over_but_its_successor_waits() {
-    run_all(slow_disk, 0..20);
+    run_all(slow_disk, seeds(20));
 }
 
 #[test]
 fn a_stall_of_all_disks_changes_no_leader() {
-    run_all(slow_disks, 0..20);
+    run_all(slow_disks, seeds(20));
 }
 
 #[test]
 fn a_stopping_leader_hands_over_although_a_follower_does_not_respond() {
-    run_all(stopped_leader, 0..20);
+    run_all(stopped_leader, seeds(20));
 }
 
 #[test]
 fn members_with_a_wrong_state_are_detected_and_repaired() {
     let diverged = count(missed_put, |stats| stats.diverged);
-    assert!(diverged > 40, "only {diverged} wrong states were detected");
+    assert!(
+        diverged > threshold(40),
+        "only {diverged} wrong states were detected"
+    );
 }
 
 // ENGINE-3.
@@ -111,7 +128,7 @@ fn members_with_a_wrong_state_are_detected_and_repaired() {
 fn corrupt_values_and_log_records_are_replaced() {
     let quarantined = count(corrupt_disks, |stats| stats.quarantined);
     assert!(
-        quarantined > 3,
+        quarantined > threshold(3),
         "only {quarantined} members were quarantined"
     );
 }
@@ -119,24 +136,24 @@ fn corrupt_values_and_log_records_are_replaced() {
 // REPAIR-2.
 #[test]
 fn a_log_that_is_corrupt_before_uncommitted_entries_is_replaced_without_writes() {
-    run_all(corrupt_leader, 0..4);
+    run_all(corrupt_leader, seeds(4));
 }
 
 // REPAIR-1.
 #[test]
 fn a_quarantined_member_hands_over_the_only_complete_log() {
-    run_all(quarantined_successor, 0..4);
+    run_all(quarantined_successor, seeds(4));
 }
 
 #[test]
 fn a_leader_with_a_disputed_state_does_not_send_it() {
-    run_all(diverged_leader, 0..4);
+    run_all(diverged_leader, seeds(4));
 }
 
 #[test]
 fn one_worker_holds_a_lock_and_one_that_lost_it_writes_nothing() {
     let (mut held, mut written, mut refused) = (0, 0, 0);
-    for seed in 0..40 {
+    for seed in seeds(40) {
         let plan = match seed % 4 {
             3 => ClusterPlan::hunted(seed),
             _ => ClusterPlan::draw(seed),
@@ -146,9 +163,12 @@ fn one_worker_holds_a_lock_and_one_that_lost_it_writes_nothing() {
         written += stats.written_locked;
         refused += stats.refused_unlocked;
     }
-    assert!(held > 50, "the lock was acquired {held} times");
-    assert!(written > 50, "lock holders wrote {written} times");
-    assert!(refused > 10, "{refused} writes were too late");
+    assert!(held > threshold(50), "the lock was acquired {held} times");
+    assert!(
+        written > threshold(50),
+        "lock holders wrote {written} times"
+    );
+    assert!(refused > threshold(10), "{refused} writes were too late");
 }
 
 #[test]
@@ -173,7 +193,7 @@ fn states_sent(recent_bytes: usize) -> u64 {
         plan.sizes.recent_bytes = recent_bytes;
         run(plan).installed
     };
-    (0..60).map(run).sum()
+    seeds(60).map(run).sum()
 }
 
 #[test]

@@ -4,3 +4,6 @@ mod cluster;
 mod log;
 mod member;
 mod seeds;
+
+/// Whether tests have their long form, as in `full.rs`.
+const IS_FULL: bool = false;

@@ -1,4 +1,6 @@
 //! Responses and watches a hundred times beyond the constants that split them (docs/limits.md).
+//!
+//! That is the size in the test target `full`. The short forms still cross these constants.
 
 use axum::body::Body;
 use axum::http::Request;
@@ -21,6 +23,7 @@ use quorate_store::Requester;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
+use crate::IS_FULL;
 use crate::member::{Member, block_on};
 
 fn key(number: usize) -> Bytes {
@@ -87,7 +90,7 @@ async fn check_inspect(inspect: &mut InspectClient<Channel>, keys: usize) {
     assert_eq!((usage.groups.len(), usage.more), (100, true));
     assert_eq!(usage.total.map(|total| total.keys), Some(keys as i64));
 
-    for (since_revision, count) in [(0, 10_000), (1, 100_000)] {
+    for (since_revision, count) in [(0, 10_000), (1, keys.min(100_000) as i64)] {
         let request = WritesRequest {
             prefix: prefix.clone(),
             since_revision,
@@ -100,7 +103,7 @@ async fn check_inspect(inspect: &mut InspectClient<Channel>, keys: usize) {
 
 #[test]
 fn every_read_returns_all_of_410_000_keys() {
-    const KEYS: usize = 410_000;
+    const KEYS: usize = if IS_FULL { 410_000 } else { 20_000 };
     block_on(async {
         let member = Member::start_with(|config| config.member.max_txn_ops = 10_000).await;
         let channel = member.channel().await;
@@ -143,10 +146,15 @@ fn every_read_returns_all_of_410_000_keys() {
             let response = maintenance.hash_kv(HashKvRequest { revision }).await;
             response.unwrap().into_inner().hash
         };
-        assert_ne!(hash(41).await, hash(42).await, "the last keys count");
+        let last = 1 + KEYS as i64 / 10_000;
+        assert_ne!(
+            hash(last - 1).await,
+            hash(last).await,
+            "the last keys count"
+        );
         let blobs = maintenance.snapshot(SnapshotRequest {}).await.unwrap();
         let blobs = blobs.into_inner().map(|blob| blob.unwrap().blob);
-        assert!(blobs.count().await > 100);
+        assert!(blobs.count().await > KEYS / 4_100);
 
         // One revision with an event for every key.
         let delete = DeleteRangeRequest {
@@ -169,7 +177,7 @@ fn every_read_returns_all_of_410_000_keys() {
 /// WATCHER-2
 #[test]
 fn a_replay_of_100_000_revisions_can_be_resumed_from_every_header() {
-    const REVISIONS: usize = 100_000;
+    const REVISIONS: usize = if IS_FULL { 100_000 } else { 10_000 };
     block_on(async {
         let member = Member::start().await;
         let write = async |number: usize| {

@@ -1,0 +1,5 @@
+//! The scenarios of clusters with all their seeds: `cargo test --test full`.
+
+mod cluster;
+
+const IS_FULL: bool = true;
