@@ -62,7 +62,7 @@ NR == 1 {
     } else if (!indent) {
         if (section == "Name")
             heading("Description")
-        write(".PP\n" escape(text))
+        write((follows_blank ? ".PP\n" : "") escape(text))
         term_indent = 0
     } else if (section == "Synopsis" && indent == 7) {
         write(".br\n" escape(text))
