@@ -3,6 +3,7 @@
 use quorate_node::MAX_RENEWALS;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
+use tonic::transport::Endpoint;
 
 use crate::member::{Member, block_on};
 
@@ -10,7 +11,10 @@ use crate::member::{Member, block_on};
 fn responses_to_a_hundred_batches_of_keepalives_keep_their_order() {
     block_on(async {
         let member = Member::start().await;
-        let mut client = LeaseClient::new(member.channel().await);
+        // h2 closes the connection if its unread small frames exceed a share of this window.
+        let endpoint = Endpoint::from_shared(member.url.clone()).expect("a URL");
+        let endpoint = endpoint.initial_connection_window_size(1 << 30);
+        let mut client = LeaseClient::new(endpoint.connect().await.expect("it listens"));
         // Lease 0 does not exist.
         for id in 1..7 {
             let grant = LeaseGrantRequest { id, ttl: 600 * id };
