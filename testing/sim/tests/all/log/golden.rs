@@ -1,7 +1,7 @@
 //! Reference files of each format version: every version must stay readable.
 //!
-//! `ACCEPT=1 cargo test -p quorate-sim log::golden` writes the files of the current version. Those of released
-//! versions are never written again.
+//! `ACCEPT=1 cargo test -p quorate-sim log::golden` writes the files of the current version. Those
+//! of released versions are never written again.
 
 use std::fmt::Write as _;
 use std::fs;
