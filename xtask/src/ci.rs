@@ -125,12 +125,8 @@ pub(crate) fn advisories() -> Result<()> {
 
 /// The tests of the benchmark and of its load generator.
 fn bench() -> Result<()> {
-    run(&mut cargo(&[
-        "test",
-        "--workspace",
-        "--bin=quorate-bench",
-        "--test=load",
-    ]))
+    let mut test = cargo(&["test", "--package=quorate-bench", "--package=quorate-load"]);
+    run(test.env("QUORATE_PROGRAMS", build_release()?))
 }
 
 /// 1,500 seeds, and the planted bugs.
