@@ -88,6 +88,7 @@ catalogue! {
         ("podman", "podman"),
         ("jq", "jq"),
     ]),
+    PGREP "pgrep": Debian(&[("pgrep", "procps")]),
     PLAYWRIGHT "playwright": Python("testdata/clients/console", None),
     POSTGRES "postgres": Debian(&[
         ("/usr/lib/postgresql/15/bin/postgres", "postgresql-15"),

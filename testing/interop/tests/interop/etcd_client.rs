@@ -1,5 +1,6 @@
 //! Runs the tests of the crate etcd-client, from a package outside the workspace.
 
+use quorate_testkit::start_all;
 use quorate_tools::cargo;
 use quorate_tools::needs::{ETCD_CLIENT, needs};
 
@@ -14,7 +15,7 @@ const LEFT_OUT: &str = "--skip=test_auth --skip=test_cluster --skip=test_move_le
 #[test]
 fn the_tests_of_the_crate_pass() {
     let [package] = needs([ETCD_CLIENT]);
-    let _members = on_default_port(["m1", "m2", "m3"]);
+    let _members = start_all(on_default_port(["m1", "m2", "m3"]), &[]);
     let mut tests = cargo(&[
         "test",
         "--locked",

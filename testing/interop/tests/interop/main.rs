@@ -23,7 +23,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use quorate_testkit::os::use_own_network;
-use quorate_testkit::{Member, Port, Process, server, start_all};
+use quorate_testkit::{Member, Port, Process, server};
 
 /// Runs a script with tests of its own, which must succeed. Prints and returns its output.
 #[track_caller]
@@ -35,10 +35,11 @@ fn run_script(command: &mut Command) -> String {
     text
 }
 
-/// Starts a cluster whose first member has etcd's default port, in a network of its own.
+/// Moves to a network of its own. Returns a cluster whose first member has etcd's default port,
+/// without starting it.
 fn on_default_port(names: [&str; 3]) -> [Member; 3] {
     use_own_network();
     let mut members = Member::named(&server(), names);
     members[0].client = Port::fixed(2379);
-    start_all(members, &[])
+    members
 }

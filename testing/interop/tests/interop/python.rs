@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::Command;
 
 use quorate_testkit::os::use_own_network;
-use quorate_testkit::{cluster, scratch, server, single};
-use quorate_tools::needs::{AETCD, ETCD, ETCD3, ETCD3GW, PYTHON_ETCD, SSECLIENT, needs};
+use quorate_testkit::{Member, cluster, scratch, server, single, start_all};
+use quorate_tools::needs::{AETCD, ETCD, ETCD3, ETCD3GW, PGREP, PYTHON_ETCD, SSECLIENT, needs};
 use quorate_tools::search_path;
 use quorate_tools::workspace::root;
 
@@ -48,6 +48,7 @@ fn the_tests_of_etcd3gw_pass() {
 #[test]
 fn the_integration_tests_of_aetcd_pass() {
     let [venv, _] = needs([AETCD, ETCD]);
+    let _members = start_all(on_default_port(NAMES), &[]);
     // The default options measure coverage.
     let args = ["-o", "addopts=", "tests/integration"];
     pytest(&venv, "aetcd", &args, &[("TEST_ETCD_HTTP_URL", URL)]);
@@ -57,7 +58,14 @@ fn the_integration_tests_of_aetcd_pass() {
 fn the_tests_of_python_etcd3_pass() {
     // This test talks to no server, and patches a module by a name that Python 3 does not find.
     const LEFT_OUT: &str = "--deselect=tests/test_etcd3.py::TestClient::test_user_pwd_auth";
-    let [venv, _] = needs([ETCD3, ETCD]);
+    let [venv, ..] = needs([ETCD3, ETCD, PGREP]);
+    let mut members = on_default_port(NAMES);
+    // The tests pause every process of this machine that matches `--name pifpaf[12]`. The members
+    // of aetcd's tests, which may run meanwhile, have `--name=NAME`.
+    for (member, name) in members.iter_mut().zip(NAMES) {
+        member.start(&["--name", name]);
+    }
+    members.iter_mut().for_each(Member::wait_ready);
     let variables = [
         ("PYTHON_ETCD_HTTP_URL", URL),
         ("TEST_ETCD_VERSION", "v3.7.1"),
@@ -73,11 +81,11 @@ fn the_tests_of_python_etcd3_pass() {
 }
 
 const URL: &str = "http://127.0.0.1:2379";
+/// The names of members that the tests of aetcd and python-etcd3 expect.
+const NAMES: [&str; 3] = ["pifpaf", "pifpaf1", "pifpaf2"];
 
-/// Runs the tests in a client's source against three members.
+/// Runs the tests in a client's source.
 fn pytest(venv: &Path, client: &str, args: &[&str], variables: &[(&str, &str)]) {
-    // The tests find members by these names, to pause and resume them.
-    let _members = on_default_port(["pifpaf", "pifpaf1", "pifpaf2"]);
     let (source, plugins) = (
         venv.with_file_name("source"),
         root().join("testdata/clients"),
