@@ -34,7 +34,10 @@ fn the_integration_tests_of_python_etcd_pass() {
 fn the_tests_of_etcd3gw_pass() {
     let ([venv], member) = (needs([ETCD3GW]), single(&server(), &[]));
     let mut tests = Command::new(venv.join("python"));
-    tests.args(["-m", "unittest"]).current_dir(member.path(""));
+    // Unbuffered, so that the result follows what the tests print.
+    tests
+        .args(["-u", "-m", "unittest"])
+        .current_dir(member.path(""));
     tests.args(["etcd3gw.tests.test_client", "etcd3gw.tests.test_etcd3gw"]);
     tests.env("TOOZ_TEST_HTTP_URL", member.url());
     let text = run_script(tests.env("TOOZ_TEST_ETCD_PORT", member.client.number.to_string()));
