@@ -1,4 +1,4 @@
-//! Fills the disk of a kills and restarts the server while the disk is full, and checks that it
+//! Fills the disk of a server, kills and restarts it while the disk is full, and checks that it
 //! resumes by itself once there is space. No acknowledged write may be lost.
 //!
 //! The disk is a tmpfs in a mount namespace, so this needs root.
