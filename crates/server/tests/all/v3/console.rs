@@ -1,5 +1,6 @@
-//! The console's own rules: which files and calls it serves, and what it logs. `cargo xtask test --only console` uses it
-//! in a browser.
+//! The console's own rules: which files and calls it serves, and what it logs.
+//!
+//! `cargo xtask interop console::` uses it in a browser.
 
 use quorate::config::Console;
 use quorate_proto::etcdserverpb::RangeRequest;
