@@ -3,11 +3,12 @@
 //! Their packages are pinned in `testdata/clients`. Tests that cannot work here are excluded by
 //! name, with a reason. All others must pass.
 
+use std::fs::File;
 use std::path::Path;
 use std::process::Command;
 
 use quorate_testkit::os::use_own_network;
-use quorate_testkit::{Member, cluster, scratch, server, single, start_all};
+use quorate_testkit::{Member, cluster, scratch, server, single};
 use quorate_tools::needs::{AETCD, ETCD, ETCD3, ETCD3GW, PGREP, PYTHON_ETCD, SSECLIENT, needs};
 use quorate_tools::search_path;
 use quorate_tools::workspace::root;
@@ -50,10 +51,9 @@ fn the_tests_of_etcd3gw_pass() {
 
 #[test]
 fn the_integration_tests_of_aetcd_pass() {
-    let [venv, _] = needs([AETCD, ETCD]);
-    let _members = start_all(on_default_port(NAMES), &[]);
+    let [venv, ..] = needs([AETCD, ETCD, PGREP]);
     // The default options measure coverage.
-    let args = ["-o", "addopts=", "tests/integration"];
+    let args = ["-o", "addopts=", "tests/integration", "--with-cluster"];
     pytest(&venv, "aetcd", &args, &[("TEST_ETCD_HTTP_URL", URL)]);
 }
 
@@ -62,13 +62,6 @@ fn the_tests_of_python_etcd3_pass() {
     // This test talks to no server, and patches a module by a name that Python 3 does not find.
     const LEFT_OUT: &str = "--deselect=tests/test_etcd3.py::TestClient::test_user_pwd_auth";
     let [venv, ..] = needs([ETCD3, ETCD, PGREP]);
-    let mut members = on_default_port(NAMES);
-    // The tests pause every process of this machine that matches `--name pifpaf[12]`. The members
-    // of aetcd's tests, which may run meanwhile, have `--name=NAME`.
-    for (member, name) in members.iter_mut().zip(NAMES) {
-        member.start(&["--name", name]);
-    }
-    members.iter_mut().for_each(Member::wait_ready);
     let variables = [
         ("PYTHON_ETCD_HTTP_URL", URL),
         ("TEST_ETCD_VERSION", "v3.7.1"),
@@ -89,6 +82,15 @@ const NAMES: [&str; 3] = ["pifpaf", "pifpaf1", "pifpaf2"];
 
 /// Runs the tests in a client's source.
 fn pytest(venv: &Path, client: &str, args: &[&str], variables: &[(&str, &str)]) {
+    // The tests pause every process of this machine that matches `--name pifpaf[12]`.
+    let lock = File::create(std::env::temp_dir().join("quorate-pifpaf.lock")).expect("a file");
+    lock.lock().expect("a lock");
+    let mut members = on_default_port(NAMES);
+    // `Member` would pass `--name=NAME`.
+    for (member, name) in members.iter_mut().zip(NAMES) {
+        member.start(&["--name", name]);
+    }
+    members.iter_mut().for_each(Member::wait_ready);
     let (source, plugins) = (
         venv.with_file_name("source"),
         root().join("testdata/clients"),
@@ -106,9 +108,7 @@ fn pytest(venv: &Path, client: &str, args: &[&str], variables: &[(&str, &str)]) 
             .env("PYTHONDONTWRITEBYTECODE", "1"),
     );
     assert!(
-        text.lines()
-            .last()
-            .is_some_and(|line| line.contains(" passed")),
+        text.contains(" passed") && !text.contains(" skipped"),
         "{text}"
     );
 }
