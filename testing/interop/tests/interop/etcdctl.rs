@@ -15,6 +15,7 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
+use std::process::Command;
 
 use anyhow::{Result, ensure};
 use quorate_testkit::golden::{Normaliser, Script, Shell, Step, print_difference};
@@ -101,7 +102,13 @@ fn replay(kind: &str, name: &str, release: Release) -> Result<()> {
         (Release::V3_4, false) => drop(needs([ETCD])),
         (Release::V3_4, true) => [server] = needs([ETCD]),
         (Release::V3_7, false) => programs = quoratectl_as_etcdctl(),
-        (Release::V3_7, true) => {}
+        (Release::V3_7, true) => {
+            let version = quorate_tools::output(Command::new("etcdctl").arg("version"))?;
+            ensure!(
+                version.contains("version: 3.7."),
+                "this records from etcdctl 3.7, not {version}"
+            );
+        }
     }
     let members: Vec<Member> = match kind.ends_with("cluster") {
         true => three(&server, &[]).into(),
