@@ -90,9 +90,9 @@ pub fn wait_until(subject: &str, mut condition: impl FnMut() -> bool) {
     wait_for(subject, || condition().then_some(()));
 }
 
-/// Creates a directory that is deleted with the returned value.
+/// Creates a directory that is deleted with the returned value, and also if this program is killed.
 pub fn scratch() -> TempDir {
-    TempDir::with_prefix("quorate-").expect("a temporary directory")
+    TempDir::new_in(process::temporary_root()).expect("a temporary directory")
 }
 
 /// Returns `QUORATE_SEED` or a random number, and prints it for the report of a failed test.

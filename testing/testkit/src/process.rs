@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
-use tempfile::NamedTempFile;
+use tempfile::{NamedTempFile, TempDir};
 
 use crate::{TIMEOUT, try_wait_for, wait_until};
 
@@ -43,6 +43,34 @@ fn build() -> PathBuf {
     let mut cargo = quorate_tools::cargo(&["build", "--bins", "--test=quick", "--target-dir"]);
     quorate_tools::output(cargo.arg(target)).expect("the programs build");
     target.join("debug")
+}
+
+/// Returns a directory that is deleted when this program ends, even by a signal.
+pub(crate) fn temporary_root() -> &'static Path {
+    static ROOT: LazyLock<(PathBuf, Child)> = LazyLock::new(|| {
+        let root = TempDir::with_prefix("quorate-")
+            .expect("a directory")
+            .keep();
+        // The second attempt is for files that a server created while it was being killed.
+        let mut shell = at_end_of_input(r#"rm -rf "$0" || { sleep 1; rm -rf "$0"; }"#);
+        let shell = shell.arg(&root).spawn().expect("a shell");
+        (root, shell)
+    });
+    &ROOT.0
+}
+
+/// Returns a shell that runs `script` at the end of its input, which only this program can write.
+/// It leads a process group, so Ctrl-C does not reach it.
+fn at_end_of_input(script: &str) -> Command {
+    let mut shell = Command::new("sh");
+    shell
+        .args(["-c", &format!("read line; {script}")])
+        .process_group(0);
+    shell
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
+    shell
 }
 
 /// Returns the last `count` lines of a text.
@@ -84,21 +112,13 @@ pub fn run(command: &mut Command) -> Output {
 
 /// A process group that is killed when this is dropped, and also if the test program is killed.
 pub struct ProcessGroup {
-    /// A shell that kills the group at the end of its input, which only this program can write.
+    /// A shell that kills the group at the end of its input.
     leader: Child,
 }
 
 impl Default for ProcessGroup {
     fn default() -> Self {
-        let mut shell = Command::new("sh");
-        shell
-            .args(["-c", "read line; kill -s KILL 0"])
-            .process_group(0);
-        shell
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null());
-        let leader = shell.spawn().expect("a shell");
+        let leader = at_end_of_input("kill -s KILL 0").spawn().expect("a shell");
         Self { leader }
     }
 }
@@ -165,7 +185,7 @@ impl Process {
         command: &mut Command,
         redirect: impl FnOnce(&mut Command) -> &mut Command,
     ) -> Self {
-        let log = NamedTempFile::with_prefix("quorate-").expect("a log file");
+        let log = NamedTempFile::new_in(temporary_root()).expect("a log file");
         let file = || log.as_file().try_clone().expect("a descriptor");
         command.stdin(Stdio::piped()).stdout(file()).stderr(file());
         let name = Path::new(command.get_program()).display().to_string();

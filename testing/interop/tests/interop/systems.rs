@@ -7,32 +7,32 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use quorate_testkit::os::use_own_network;
-use quorate_testkit::{scratch, server, soak_time};
+use quorate_testkit::{server, soak_time};
 use quorate_tools::needs::{
     APSCHEDULER, COREDNS, ETCD, KUBERNETES, MILVUS, Need, OPENSSL, POSTGRES, SEAWEEDFS, SYSTEMS,
     TRAEFIK, VAULT, needs,
 };
 use quorate_tools::search_path;
-use quorate_tools::workspace::root;
+use quorate_tools::workspace::{empty_dir, root};
 
 use crate::run_script;
 
 /// Runs a scenario of `run.py`, with a directory of programs in `PATH`.
 fn run(scenario: &str, programs: &Path) {
-    let ([venv, etcd], dir) = (needs([SYSTEMS, ETCD]), scratch());
+    let [venv, etcd] = needs([SYSTEMS, ETCD]);
+    // The logs of the system are kept if the test fails.
+    let dir = empty_dir(scenario).expect("a directory");
     use_own_network();
     let mut script = Command::new(venv.join("python"));
     script
         .arg("-uB")
         .arg(root().join("testdata/systems/run.py"));
-    script.arg(scenario).arg(server()).current_dir(dir.path());
+    script.arg(scenario).arg(server()).current_dir(&dir);
     if soak_time().is_some() || scenario == "kubernetes-migration" {
         script.arg(std::env::var_os("QUORATE_ETCD").map_or(etcd, PathBuf::from));
     } else {
         script.env("ETCD_CLIENT_THREADS", "2");
     }
-    // The logs of the system are kept if the test fails.
-    let dir = dir.keep();
     println!("logs: {}", dir.display());
     run_script(script.env("PATH", search_path(&[programs, &venv])));
     std::fs::remove_dir_all(dir).expect("its own directory");
