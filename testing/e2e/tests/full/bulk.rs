@@ -26,7 +26,8 @@ const PAGE: i64 = 1_000;
 const MEMORY_MIB: u64 = 160;
 /// Index memory per key, including the versions that deletes add.
 const KEY_BYTES: u64 = 320;
-/// Time limit for reclaiming disk space.
+/// Time limits for a restart, and for reclaiming disk space.
+const START_LIMIT: Duration = Duration::from_secs(60);
 const ROOM_LIMIT: Duration = Duration::from_secs(1800);
 /// Disk space allowed in addition to live data: for the reserve, prepared or half-full segments,
 /// and checkpoints.
@@ -43,9 +44,16 @@ fn values_need_no_memory_and_their_disk_space_is_reclaimed() -> Result<()> {
 }
 
 async fn run(keys: u32) -> Result<()> {
-    let flags = ["--quota-backend-bytes=-1", "--auto-compaction-retention=0"];
+    // The usual temporary directory may be in memory.
+    let dir = quorate_tools::workspace::empty_dir("bulk")?;
+    let data_dir = format!("--data-dir={}", dir.display());
+    let flags = [
+        "--quota-backend-bytes=-1",
+        "--auto-compaction-retention=0",
+        &data_dir,
+    ];
     let mut member = single(&server(), &flags);
-    let (port, dir) = (member.client.number, member.data_dir());
+    let port = member.client.number;
     let print = |step: &str, began: Instant, detail: String| {
         println!("{step} {:.1?}{detail}", began.elapsed());
     };
@@ -58,6 +66,7 @@ async fn run(keys: u32) -> Result<()> {
     let began = Instant::now();
     member.restart();
     member.wait_ready();
+    ensure!(began.elapsed() < START_LIMIT, "it takes long to start");
     print("started again", began, String::new());
 
     let (began, memory) = (Instant::now(), PeakMemory::of(&member));
@@ -88,7 +97,8 @@ async fn run(keys: u32) -> Result<()> {
     let listed = list(port, keys, stays).await;
     listed.context("listing what is left")?;
     print("listed what is left", began, String::new());
-    Ok(())
+    member.kill();
+    Ok(std::fs::remove_dir_all(dir)?)
 }
 
 fn key(number: u32) -> String {
