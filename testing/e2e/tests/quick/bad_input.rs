@@ -78,12 +78,13 @@ fn http2_floods_do_no_harm() -> Result<()> {
 }
 
 #[test]
-fn slow_and_idle_connections_do_no_harm() -> Result<()> {
-    run(&[("slow connections, and others meanwhile", connections::slow)])
+fn idle_connections_do_no_harm() -> Result<()> {
+    run(connections::CASES)
 }
 
 /// Runs cases one after the other on the same server.
 fn run(cases: &[Case]) -> Result<()> {
+    os::raise_open_files_limit()?;
     let mut member = single(&server(), &[]);
     let target = Target {
         client: member.client.number,
@@ -93,6 +94,8 @@ fn run(cases: &[Case]) -> Result<()> {
     };
     store(&target)?;
     let before = stored(&target)?;
+    // The server takes 20 s to end these, so the cases run meanwhile.
+    let slow = connections::SlowConnections::open(&target)?;
     for (name, case) in cases {
         let note = case(&target).context(*name)?;
         // After each case, the server must still work.
@@ -102,6 +105,7 @@ fn run(cases: &[Case]) -> Result<()> {
             target.memory_mib().context(*name)?
         );
     }
+    println!("{}", slow.end()?.join("\n"));
     try_wait_for("end of all connections and requests", END_LIMIT, || {
         // Including this connection.
         let open = http::metric(target.client, "quorate_client_connections")?;

@@ -6,35 +6,27 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
-use super::{END_LIMIT, Target, grpc, http2};
+use super::{Case, END_LIMIT, Target, grpc, http2};
 use quorate_testkit::grpc::framed;
 use quorate_testkit::{Member, http, os, try_wait_for};
 
-/// The server takes 20 s to end slow connections, so the other cases run meanwhile.
-pub(super) fn slow(target: &Target) -> Result<String> {
-    let connections = SlowConnections::open(target)?;
-    let mut notes = Vec::new();
-    for case in [silent, unread] {
-        notes.push(case(target)?);
-        super::write(target)?;
-        target.memory_mib()?;
-    }
-    notes.extend(connections.end()?);
-    Ok(notes.join("; "))
-}
+pub(super) const CASES: &[Case] = &[
+    ("a thousand silent connections", silent),
+    ("responses that nobody reads", unread),
+];
 
 /// Connections of each kind.
 const EACH: usize = 20;
 
 /// Connections that send nothing or an incomplete request. The server must close each of them, with
 /// an error response if it received enough HTTP.
-struct SlowConnections {
+pub(super) struct SlowConnections {
     opened: Instant,
     kinds: Vec<(&'static str, &'static str, Vec<TcpStream>)>,
 }
 
 impl SlowConnections {
-    fn open(target: &Target) -> Result<Self> {
+    pub(super) fn open(target: &Target) -> Result<Self> {
         let form =
             "Content-Type: application/x-www-form-urlencoded\r\nContent-Length: 100\r\n\r\nvalue=";
         const TOO_SLOW: &str = "did not arrive within 20 seconds";
@@ -81,7 +73,7 @@ impl SlowConnections {
     }
 
     /// Waits until all are closed.
-    fn end(self) -> Result<Vec<String>> {
+    pub(super) fn end(self) -> Result<Vec<String>> {
         let mut lines = Vec::new();
         for (name, words, streams) in self.kinds {
             for mut stream in streams {
@@ -133,7 +125,6 @@ fn until(stream: &mut TcpStream, words: &str) -> Result<String> {
 }
 
 fn silent(target: &Target) -> Result<String> {
-    os::raise_open_files_limit()?;
     let streams = (0..1_000)
         .map(|_| http::connect(target.client))
         .collect::<Result<Vec<_>>>()?;
