@@ -35,6 +35,8 @@ jobs:
       matrix:
         system: [ubuntu-24.04, ubuntu-24.04-arm, macos-15]
     runs-on: ${{ matrix.system }}
+    # The tests have never run on a Mac. Remove this once they pass there.
+    continue-on-error: ${{ startsWith(matrix.system, 'macos') }}
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v5

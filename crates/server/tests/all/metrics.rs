@@ -5,6 +5,8 @@ mod client;
 mod cluster;
 mod inspect;
 mod peers;
+// It lists metrics of the process that only Linux has.
+#[cfg(target_os = "linux")]
 mod reference;
 mod space;
 mod text;
@@ -76,7 +78,9 @@ fn families_have_etcds_names_and_types() {
             .map(|line| line.split_once(' ').expect("a name and a type"))
             .collect();
         let ours = scrape.families();
-        for family in &recorded {
+        // Other systems lack some metrics of the process.
+        let applies = |name: &str| cfg!(target_os = "linux") || !name.starts_with("process_");
+        for family in recorded.iter().filter(|(name, _)| applies(name)) {
             let left_out = LEFT_OUT.iter().any(|start| family.0.starts_with(start));
             assert_eq!(ours.contains(family), !left_out, "{family:?}");
         }
