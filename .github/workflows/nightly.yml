@@ -19,6 +19,7 @@ jobs:
       matrix:
         task:
           - interop
+          - packages
           - soak sim --minutes 60
           - soak fuzz --minutes 30
           - soak cluster --minutes 30
@@ -31,6 +32,11 @@ jobs:
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5
+        with:
+          # The upgrade test builds the previous release.
+          fetch-depth: 0
+      # The checkout belongs to another user than the container's.
+      - run: git config --global --add safe.directory "$PWD"
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

@@ -30,7 +30,8 @@ jobs:
           init-shell: none
       # The checkout belongs to another user than the container's.
       - run: git config --global --add safe.directory "$PWD"
-      - run: cargo xtask release
+      # The soak needs more time and disk space than a hosted runner has. It precedes the tag.
+      - run: cargo xtask release --no-soak
       - name: Check that the tag is the version of the packages
         run: ls target/packages/quorate-"${GITHUB_REF_NAME#v}"-linux-*.tar.gz
       - uses: actions/upload-artifact@v4

@@ -46,7 +46,13 @@ enum Task {
     /// Build a tarball, a .deb, an .rpm and a container image in target/packages.
     Dist(dist::Dist),
     /// Check everything that a release needs, build its packages, and print the remaining steps.
-    Release,
+    Release {
+        /// Leave out the soak, which takes hours and 40 GB of disk space.
+        #[arg(long)]
+        no_soak: bool,
+    },
+    /// Run the tests of the packages, of the guide's commands, and of an upgrade. Needs root.
+    Packages(tiers::Tests),
     /// Build the documentation as a book for browsers, in target/book.
     Book,
     /// Start clean Debian systems in a network of their own, to try the packages.
@@ -68,7 +74,10 @@ fn main() -> Result<()> {
         Task::Sim(sim) => sim.run(),
         Task::Bench { options } => run(pgo::bench()?.args(options)),
         Task::Dist(dist) => dist.run(),
-        Task::Release => release::run(),
+        Task::Release { no_soak } => release::run(no_soak),
+        Task::Packages(tests) => {
+            setup::install(&release::NEEDS).and_then(|()| tests.run("release"))
+        }
         Task::Book => book::build().map(|page| println!("{}", page.display())),
         Task::Systems { count } => {
             quorate_tools::needs::CONTAINERS.install()?;

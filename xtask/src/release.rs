@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use clap::Parser as _;
-use quorate_tools::needs::{CONTAINERS, RELEASE};
+use quorate_tools::needs::{CONTAINERS, IP, Need, PACKERS, RELEASE};
 use quorate_tools::{self as tools, cargo, workspace};
 
 use crate::ci::{self, Ci};
@@ -11,11 +11,14 @@ use crate::setup::{self, Setup};
 use crate::soak::Soak;
 use crate::tiers;
 
-pub(crate) fn run() -> Result<()> {
+/// What the test target `release` needs.
+pub(crate) const NEEDS: [Need; 4] = [CONTAINERS, IP, PACKERS, RELEASE];
+
+pub(crate) fn run(no_soak: bool) -> Result<()> {
     check_version()?;
     ci::advisories()?;
     Setup::default().run()?;
-    setup::install(&[CONTAINERS, RELEASE])?;
+    setup::install(&NEEDS)?;
     tools::run(&mut cargo(&["test"]))?;
     Ci::default().run()?;
 
@@ -25,7 +28,9 @@ pub(crate) fn run() -> Result<()> {
     for target in ["quick", "full", "interop", "release"] {
         tools::run(tiers::command(target, &programs).env("QUORATE_PACKAGES", dist::directory()))?;
     }
-    Soak::parse_from(["soak", "--programs", &programs.to_string_lossy()]).run()?;
+    if !no_soak {
+        Soak::parse_from(["soak", "--programs", &programs.to_string_lossy()]).run()?;
+    }
     println!(
         "\nAll checks passed, and the packages are in target/packages. To publish:\n\n  \
          git tag v{VERSION} && git push origin v{VERSION}\n\n\
