@@ -103,7 +103,9 @@ fn doc() -> Result<()> {
         "--no-deps",
         "--document-private-items",
     ]);
-    run(doc.env("RUSTDOCFLAGS", "-Dwarnings"))
+    // It is for contributors, who read private items, too.
+    let flags = "-Dwarnings -Arustdoc::private_intra_doc_links";
+    run(doc.arg("--keep-going").env("RUSTDOCFLAGS", flags))
 }
 
 /// Checks the dependencies and the workflows. Advisories need the internet, and are left to

@@ -2,9 +2,9 @@
 //!
 //! | key below `/fleet/` | value | written by |
 //! |---|---|---|
-//! | `units/NAME` | a [`Unit`] | users |
+//! | `units/NAME` | a [`Unit`](crate::unit::Unit) | users |
 //! | `machines/ID/LEASE` | labels | the machine's agent; deleted with its lease |
-//! | `work/NAME/N` | [`Work`]; its mod revision is the fencing token | the leading engine |
+//! | `work/NAME/N` | [`Work`](crate::schedule::Work); its mod revision is the fencing token | the leading engine |
 //! | `runs/NAME/N/LEASE` | [`Run`]; also the lock for running the instance | the agent, with its lease |
 //! | `asks/NAME/N/LEASE` | empty, then the end of the output | the client that requests the output; the agent |
 //! | `engine/LEASE` | election of the leading engine | engines |

@@ -1,10 +1,11 @@
 //! `quorate-fleet`: schedules commands on machines, and moves them when a machine fails.
 //!
-//! Users write units into the cluster ([`unit`]). Engines elect a leader, which assigns each instance to a machine
-//! ([`engine`], with the pure function [`schedule`]). Agents run the instances of their machine ([`agent`]). They
-//! communicate only through the keys of [`fleet`].
+//! Users write units into the cluster ([`mod@unit`]). Engines elect a leader, which assigns each
+//! instance to a machine ([`engine`], with the pure function [`schedule`]). Agents run the
+//! instances of their machine ([`agent`]). They communicate only through the keys of [`fleet`].
 //!
-//! Stores nothing outside the cluster except the output and directories of units, and uses clocks only to measure the length of leases.
+//! Stores nothing outside the cluster except the output and directories of units, and uses clocks
+//! only to measure the length of leases.
 //!
 //! Guarantees: docs/guide/fleet.md.
 
@@ -96,7 +97,8 @@ fn parse(
     variables: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<Cli, clap::Error> {
     let command = command_line();
-    // Without arguments, clap prints the help. A keeper does not connect, and its output is that of a unit.
+    // Without arguments, clap prints the help. A keeper does not connect, and its output is that of
+    // a unit.
     if line.get(1).is_some_and(|word| word != "keep") {
         let flags = flags_from_variables(&command, &line, variables);
         line.splice(1..1, flags);

@@ -3,7 +3,8 @@
 //!
 //! AUDIT-1: an event has one line of bounded length, with user, address and outcome, also if the
 //!     client disconnects before the outcome is known. It never has a value or a password.
-//! AUDIT-2: only refusals are rate-limited ([`limiter`]), and the number of omitted ones is logged.
+//! AUDIT-2: only refusals are rate-limited ([`mod@limiter`]), and the number of omitted ones is
+//! logged.
 
 mod limiter;
 

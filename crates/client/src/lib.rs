@@ -41,7 +41,7 @@ pub fn runtime() -> Result<Runtime, Failure> {
     runtime.map_err(|error| Failure::error(format!("cannot create the runtime: {error}")))
 }
 
-/// Writes a line to standard error as `eprintln!` does, but see [`note`].
+/// Writes a line to standard error as `eprintln!` does, but see [`note()`].
 #[macro_export]
 macro_rules! note {
     ($($text:tt)*) => { $crate::note(format_args!($($text)*)) };

@@ -1,7 +1,7 @@
 //! Connections: listening, TLS, HTTP/1.1 and HTTP/2, and limits while a request arrives.
 //!
-//! Independent of the APIs and of the member. [`accept`] serves the connections of a [`Listener`]; the [`Handler`] of
-//! their [`Port`] answers the requests.
+//! Independent of the APIs and of the member. [`accept()`] serves the connections of a
+//! [`Listener`]; the [`Handler`] of their [`Port`] answers the requests.
 
 mod accept;
 pub mod body;

@@ -220,7 +220,7 @@ struct Shared {
     installs: AtomicU64,
     /// Whether this member is a learner; false while it joins as a voter.
     is_learner: AtomicBool,
-    /// See [`Store::is_incomplete`].
+    /// See [`quorate_store::Store::is_incomplete`].
     is_incomplete: AtomicBool,
     identities: Identities,
     backups: backup::Backups,

@@ -1,8 +1,8 @@
 //! Connections between members.
 //!
-//! Each member connects to every other one ([`links`]) and sends its frames on that connection. The replica interprets
-//! them, except for requests outside the log ([`asks`]). A state is sent on a separate connection
-//! ([`state`]).
+//! Each member connects to every other one ([`links`]) and sends its frames on that connection. The
+//! replica interprets them, except for requests outside the log ([`requests`]). A state is sent on
+//! a separate connection ([`state`]).
 //!
 //! Source: docs/spec/v3-api.md §3.4.
 
@@ -41,7 +41,8 @@ pub(crate) const PING: u8 = 3;
 /// The answer to [`PING`].
 pub(crate) const PONG: u8 = 4;
 
-/// Whether a request asks to upgrade to the protocol between members. Scripts on web pages cannot set this header.
+/// Whether a request asks to upgrade to the protocol between members. Scripts on web pages cannot
+/// set this header.
 pub fn is_upgrade(headers: &HeaderMap) -> bool {
     headers
         .get(UPGRADE)

@@ -1,10 +1,11 @@
-//! Deterministic simulation of one member, or a [`cluster`] of them, on one thread: the production replica, state
-//! machine, store and log run over a simulated disk, with simulated clients, clocks and power failures.
+//! Deterministic simulation of one member, or a [`cluster()`] of them, on one thread: the
+//! production replica, state machine, store and log run over a simulated disk, with simulated
+//! clients, clocks and power failures.
 //!
-//! Checked while a run is in progress and after each start: every committed entry is still there and unchanged (P1),
-//! reads at every retained revision match a simple model (P3), watchers miss and repeat no event (P4), leases and
-//! TTLs expire on time in virtual time (P5), and a checkpoint plus the rest of the log gives the same state as the
-//! whole log.
+//! Checked while a run is in progress and after each start: every committed entry is still there
+//! and unchanged (P1), reads at every retained revision match a simple model (P3), watchers miss
+//! and repeat no event (P4), leases and TTLs expire on time in virtual time (P5), and a checkpoint
+//! plus the rest of the log gives the same state as the whole log.
 //!
 //! See docs/simulation.md.
 

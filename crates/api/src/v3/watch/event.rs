@@ -55,7 +55,7 @@ impl EventCache {
     /// Returns the event for a change of a key, from the cache if it is there.
     ///
     /// # Errors
-    /// See [`quorate_store::Value::read`].
+    /// If a value of the change cannot be read from the log.
     pub(super) fn event(
         &self,
         change: &Change,
