@@ -285,10 +285,15 @@ mod tests {
     fn what_is_freed_is_no_longer_mapped_and_what_is_kept_is() {
         let directory = tempfile::tempdir().unwrap();
         let (journal, segments) = create(directory.path());
-        let (queue, thread) = start(journal, &segments, |_| {});
+        let (report, reports) = mpsc::channel();
+        let (queue, thread) = start(journal, &segments, move |done| {
+            report.send(done.unwrap()).unwrap();
+        });
         for ready in 1..=100 {
             queue.request(LogRequest::Persist(persist(ready)));
         }
+        // A member frees only entries that were reported as durable.
+        assert_eq!(reports.iter().flatten().take(100).count(), 100);
         let mut position = position_for(&queue, 300).recv().unwrap();
         let last = position.segment();
         position.retain(|segment| segment == 2);
