@@ -7,7 +7,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group, setpgid};
 use tempfile::{NamedTempFile, TempDir};
 
 use crate::{TIMEOUT, try_wait_for, wait_until};
@@ -119,6 +119,9 @@ pub struct ProcessGroup {
 impl Default for ProcessGroup {
     fn default() -> Self {
         let leader = at_end_of_input("kill -s KILL 0").spawn().expect("a shell");
+        // Under qemu, `spawn` can return before the child has created its group.
+        let pid = Some(Pid::from_child(&leader));
+        let _ = setpgid(pid, pid);
         Self { leader }
     }
 }
