@@ -102,6 +102,14 @@ impl Output {
         assert_ne!(self.code, Some(0), "{}", self.text);
         self.text
     }
+
+    /// Asserts that the exit code is 1, and that `error` occurs once, in the last line.
+    #[track_caller]
+    pub fn assert_refusal(self, error: &str) {
+        let last_line = self.text.lines().last().unwrap_or_default();
+        let is_stated_once = last_line.contains(error) && self.text.matches(error).count() == 1;
+        assert!(self.code == Some(1) && is_stated_once, "{self:?}");
+    }
 }
 
 /// Runs a command to its end, without input.

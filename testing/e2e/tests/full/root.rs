@@ -28,21 +28,6 @@ fn three_members_keep_their_promises_when_packets_are_dropped() -> Result<()> {
     crate::cluster::random_faults(NetworkKind::Namespaces)
 }
 
-/// The server must exit with code 1, and state the error once, in its last line.
-fn assert_refused(member: &Member, error: &str) {
-    let output = run(&mut member.command(&[]));
-    let is_last = output
-        .text
-        .lines()
-        .last()
-        .is_some_and(|line| line.contains(error));
-    let count = output.text.matches(error).count();
-    assert!(
-        output.code == Some(1) && is_last && count == 1,
-        "{output:?}"
-    );
-}
-
 #[test]
 fn a_read_only_data_directory_is_refused() -> Result<()> {
     use_own_mounts();
@@ -53,7 +38,7 @@ fn a_read_only_data_directory_is_refused() -> Result<()> {
         let data = member.data_dir();
         fs::create_dir_all(&data)?;
         let _mount = Mount::new(&data, &["--bind", "-o", "ro", &data.to_string_lossy()])?;
-        assert_refused(&member, "Read-only file system");
+        run(&mut member.command(&[])).assert_refusal("Read-only file system");
     }
     Ok(())
 }
@@ -63,7 +48,7 @@ fn a_data_directory_on_a_full_disk_is_refused() -> Result<()> {
     use_own_mounts();
     let [member] = Member::group();
     let _disk = Mount::tmpfs(&member.data_dir(), 1)?;
-    assert_refused(&member, "not enough disk space for a new data directory");
+    run(&mut member.command(&[])).assert_refusal("not enough disk space for a new data directory");
     Ok(())
 }
 

@@ -11,17 +11,8 @@ use quorate_testkit::{Member, cluster, run, scratch};
 #[track_caller]
 fn assert_refused(data: &Path, error: &str) {
     let [member] = Member::group();
-    let output = run(&mut member.command(&[&format!("--data-dir={}", data.display())]));
-    let is_last = output
-        .text
-        .lines()
-        .last()
-        .is_some_and(|line| line.contains(error));
-    let count = output.text.matches(error).count();
-    assert!(
-        output.code == Some(1) && is_last && count == 1,
-        "{output:?}"
-    );
+    let flag = format!("--data-dir={}", data.display());
+    run(&mut member.command(&[&flag])).assert_refusal(error);
 }
 
 /// Returns a member that has stored a key, and was killed.
