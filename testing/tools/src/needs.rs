@@ -20,7 +20,7 @@ pub struct Need {
     source: Source,
 }
 
-/// Where a [`Need`] comes from, and which path stands for it.
+/// Where a [`Need`] comes from, and what [`Need::path`] returns.
 enum Source {
     /// Programs or files, each with its Debian package. The path is that of the first one.
     Debian(&'static [(&'static str, &'static str)]),

@@ -42,8 +42,8 @@ impl Target {
     /// Makes a gRPC call with an arbitrary body. Returns the status and its message.
     fn call(&self, method: &str, body: &[u8]) -> Result<(i32, String)> {
         let path = format!("/etcdserverpb.{method}");
-        let answer = quorate_testkit::grpc::call(self.client, &path, body, &[]);
-        self.runtime.block_on(answer)
+        let response = quorate_testkit::grpc::call(self.client, &path, body, &[]);
+        self.runtime.block_on(response)
     }
 
     /// Memory of the process. Fails if it is too high.
@@ -126,22 +126,22 @@ fn store(target: &Target) -> Result<()> {
     for number in 0..KEYS {
         let form = format!("value={number}-{}", "x".repeat(number * 10));
         let path = format!("/v2/keys/kept/{number}");
-        let answer = http::form(target.client, "PUT", &path, &form)?;
-        ensure!(answer.status == 201, "{answer:?}");
+        let response = http::form(target.client, "PUT", &path, &form)?;
+        ensure!(response.status == 201, "{response:?}");
     }
     Ok(())
 }
 
 fn stored(target: &Target) -> Result<String> {
-    let answer = http::get(target.client, "/v2/keys/kept?recursive=true&sorted=true")?;
-    ensure!(answer.status == 200, "{answer:?}");
-    ensure!(answer.body.matches("\"value\"").count() == KEYS);
-    Ok(answer.body)
+    let response = http::get(target.client, "/v2/keys/kept?recursive=true&sorted=true")?;
+    ensure!(response.status == 200, "{response:?}");
+    ensure!(response.body.matches("\"value\"").count() == KEYS);
+    Ok(response.body)
 }
 
 fn write(target: &Target) -> Result<()> {
-    let answer = http::form(target.client, "PUT", "/v2/keys/after", "value=1")?;
-    ensure!(matches!(answer.status, 200 | 201), "{answer:?}");
+    let response = http::form(target.client, "PUT", "/v2/keys/after", "value=1")?;
+    ensure!(matches!(response.status, 200 | 201), "{response:?}");
     let put = grpc::message(&[(1, b"after/v3"), (2, b"1")]);
     let (code, text) = target.call("KV/Put", &framed(&put))?;
     ensure!(code == 0, "{code} {text}");

@@ -104,7 +104,7 @@ impl Context {
         Vec::from_iter(pairs).join("&")
     }
 
-    /// Returns the index that `+N` or `-N` stands for.
+    /// Converts a relative index, `+N` or `-N`, to an absolute one.
     fn index(&self, offset: &str) -> Option<i64> {
         let number: i64 = offset.parse().ok()?;
         offset.starts_with(['+', '-']).then(|| self.base + number)

@@ -37,8 +37,8 @@ fn a_thousand_long_polls_and_a_hundred_streams_of_v2_miss_nothing() {
             let request = Request::put(format!("/v2/keys/c/{}", put % KEYS))
                 .header("content-type", "application/x-www-form-urlencoded")
                 .body(Body::from("value=v"));
-            let answer = v2::handle(node.clone(), request.expect("a request")).await;
-            assert!(answer.status().is_success());
+            let response = v2::handle(node.clone(), request.expect("a request")).await;
+            assert!(response.status().is_success());
             expected.push((format!("/c/{}", put % KEYS), first + put));
         }
         for (key, mut body) in polls {

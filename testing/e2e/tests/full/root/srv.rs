@@ -59,23 +59,23 @@ fn a_member_and_a_client_find_their_cluster_by_srv_records() -> Result<()> {
 fn serve_dns(socket: &UdpSocket, records: &[(&str, u16)], target: &str) {
     let mut query = [0; 512];
     while let Ok((length, from)) = socket.recv_from(&mut query) {
-        match answer(&query[..length], records, target) {
+        match resolve(&query[..length], records, target) {
             // The resolver may no longer be waiting.
-            Ok(answer) => drop(socket.send_to(&answer, from)),
+            Ok(response) => drop(socket.send_to(&response, from)),
             Err(error) => println!("a question to the DNS server: {error:#}"),
         }
     }
 }
 
-fn answer(query: &[u8], records: &[(&str, u16)], target: &str) -> Result<Vec<u8>> {
+fn resolve(query: &[u8], records: &[(&str, u16)], target: &str) -> Result<Vec<u8>> {
     let query = Message::from_octets(query)?;
     let name = query.sole_question()?.into_qname();
     let known = records.iter().find(|(known, _)| name.to_string() == *known);
     let code = known.map_or(Rcode::NXDOMAIN, |_| Rcode::NOERROR);
-    let mut answer = MessageBuilder::new_vec().start_answer(&query, code)?;
+    let mut response = MessageBuilder::new_vec().start_answer(&query, code)?;
     if let Some((_, port)) = known {
         let target: Name<Vec<u8>> = target.parse()?;
-        answer.push((name, 9, Srv::new(0, 0, *port, target)))?;
+        response.push((name, 9, Srv::new(0, 0, *port, target)))?;
     }
-    Ok(answer.finish())
+    Ok(response.finish())
 }

@@ -18,14 +18,14 @@ impl RoundTrip {
     /// After the import, keys, history, leases and HashKV must be the same as in etcd.
     pub(super) fn killed(&self) -> Result<()> {
         let mut etcd = self.start_with(&self.etcd, "killed", &ONLY_LOGGED);
-        let wanted = self.work(&etcd, 5, 600)?;
+        let expected = self.work(&etcd, 5, 600)?;
         etcd.kill();
         self.refuses_its_directory("killed")?;
         self.util(&["import", path(&self.data("killed"))?], "revived")?;
         let revived = self.start(&self.quorate, "revived");
         self.shows(
             &revived,
-            &wanted,
+            &expected,
             "Quorate on the data directory of a killed etcd",
         )
     }
@@ -52,21 +52,24 @@ impl RoundTrip {
                 6 => ("PUT", file(number - 5), form + "&prevExist=true"),
                 _ => ("PUT", file(number), form),
             };
-            let answer = http::form(
+            let response = http::form(
                 etcd.client.number,
                 method,
                 &format!("/v2/keys/{key}"),
                 &form,
             )?;
-            ensure!(answer.status < 300, "{method} {key}: {answer:?}");
+            ensure!(response.status < 300, "{method} {key}: {response:?}");
         }
-        let wanted = all_keys(etcd.client.number)?;
+        let expected = all_keys(etcd.client.number)?;
         etcd.kill();
         self.util(&["import", path(&self.data("killed-v2"))?], "revived-v2")?;
         let revived = self.start(&self.quorate, "revived-v2");
         let found = all_keys(revived.client.number)?;
-        let is_same = found == wanted;
-        ensure!(is_same, "v2 keys differ:\n{found:#?}\nare not\n{wanted:#?}");
+        let is_same = found == expected;
+        ensure!(
+            is_same,
+            "v2 keys differ:\n{found:#?}\nare not\n{expected:#?}"
+        );
         println!("v2 keys of a killed etcd: alike, index {}", found.0);
         Ok(())
     }
@@ -89,11 +92,11 @@ impl RoundTrip {
 
 /// The index and all keys, sorted, without fields that depend on the current time.
 fn all_keys(port: u16) -> Result<(i64, Value)> {
-    let answer = http::get(port, "/v2/keys/?recursive=true&sorted=true")?;
-    let HttpResponse { index, body, .. } = answer;
-    let mut answer: Value = serde_json::from_str(&body)?;
-    timeless(&mut answer["node"]);
-    Ok((index, answer))
+    let response = http::get(port, "/v2/keys/?recursive=true&sorted=true")?;
+    let HttpResponse { index, body, .. } = response;
+    let mut response: Value = serde_json::from_str(&body)?;
+    timeless(&mut response["node"]);
+    Ok((index, response))
 }
 
 /// Removes expirations, whose precision differs.
