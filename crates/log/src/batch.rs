@@ -6,7 +6,7 @@
 
 use alloc::vec::Vec;
 
-use quorate_planted::{Bug, has};
+use quorate_planted::planted;
 
 use crate::bytes::{Crc32c, Fields, crc32c};
 use crate::directory_id::DirectoryId;
@@ -61,7 +61,7 @@ impl BatchChecksum {
     fn checksum(&self, offset: u32, checked: &[u8]) -> u32 {
         let mut seed = [0; 24];
         seed[..16].copy_from_slice(&self.directory.0);
-        if !has(Bug::AcceptsOldBatches) {
+        if !planted!(AcceptsOldBatches) {
             seed[16..20].copy_from_slice(&self.segment.to_le_bytes());
         }
         seed[20..].copy_from_slice(&offset.to_le_bytes());

@@ -5,7 +5,7 @@ use alloc::string::String;
 
 use bytes::Bytes;
 
-use quorate_planted::{Bug, has};
+use quorate_planted::planted;
 
 use crate::batch::{BATCH_HEAD, BatchChecksum, BatchHead, batch_bytes};
 use crate::directory_id::DirectoryId;
@@ -111,7 +111,7 @@ impl<'a, D: Disk> BatchReader<'a, D> {
         };
         let follows =
             batch.head.previous == self.link.chain && batch.head.synced == self.link.synced;
-        if !follows && !has(Bug::AcceptsOldBatches) {
+        if !follows && !planted!(AcceptsOldBatches) {
             return Err(self.corrupt("the batch does not continue the previous one"));
         }
         self.link.advance(batch.bytes.len(), batch.head.crc);
@@ -160,12 +160,12 @@ impl<'a, D: Disk> BatchReader<'a, D> {
     fn tail(&mut self) -> Result<Step, LogError> {
         let found = self.scan(self.link.at.offset)?;
         if let Some(good) = found.batch
-            && !has(Bug::CorruptTreatedAsTorn)
+            && !planted!(CorruptTreatedAsTorn)
         {
             let what = format!("an invalid batch, followed by a valid one at offset {good}");
             return Err(self.corrupt(&what));
         }
-        if found.nonzero_end.is_some() && has(Bug::TornTreatedAsCorrupt) {
+        if found.nonzero_end.is_some() && planted!(TornTreatedAsCorrupt) {
             return Err(self.corrupt("an invalid batch"));
         }
         Ok(match found.nonzero_end {

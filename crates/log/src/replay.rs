@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use quorate_planted::{Bug, has};
+use quorate_planted::planted;
 
 use crate::batch_reader::{Batch, BatchReader, Step};
 use crate::directory_id::DirectoryId;
@@ -164,7 +164,7 @@ fn check_behind<D: Disk>(
         next.next_segment();
         let scan = BatchReader::new(disk, &name, directory, length, next).scan(SEGMENT_HEAD)?;
         if let Some(good) = scan.batch
-            && !has(Bug::CorruptTreatedAsTorn)
+            && !planted!(CorruptTreatedAsTorn)
         {
             return Err(unsealed(link, behind, good));
         }

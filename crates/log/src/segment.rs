@@ -5,7 +5,7 @@ use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use quorate_planted::{Bug, has};
+use quorate_planted::planted;
 
 use crate::batch::{BATCH_HEAD, batch_bytes};
 use crate::bytes::{Fields, crc32c};
@@ -80,7 +80,7 @@ pub(crate) fn fill_segment<D: Disk>(
     );
     let mut zeros = vec![0; ZEROS.min(segment_bytes) as usize];
     let mut offset = 0;
-    while offset < segment_bytes && !has(Bug::AcceptsOldBatches) {
+    while offset < segment_bytes && !planted!(AcceptsOldBatches) {
         let count = zeros.len().min((segment_bytes - offset) as usize);
         disk.write_at(name, u64::from(offset), &zeros[..count])?;
         offset += u32::try_from(count).expect("no longer than the segment");

@@ -4,7 +4,7 @@
 //! the disk, so the machine is not locked during disk I/O.
 
 use quorate_log::{CheckpointWriter, DirectoryId, Disk, LogError, Position};
-use quorate_planted::{Bug, has};
+use quorate_planted::planted;
 use quorate_store::Cursor;
 
 use crate::machine::Machine;
@@ -65,7 +65,7 @@ impl Machine {
     /// flight to the log meanwhile: see [`Machine::moved`].
     pub fn keep_needed(&self, position: &mut Position) {
         position.retain(|segment| {
-            !has(Bug::CheckpointOmitsSegments) && self.store().needs_segment(segment)
+            !planted!(CheckpointOmitsSegments) && self.store().needs_segment(segment)
         });
     }
 }
@@ -83,7 +83,7 @@ impl<D: Disk> CheckpointJob<D> {
         position: Position,
     ) -> Result<Self, LogError> {
         let Walk { term, meta, .. } = walk;
-        let index = walk.index + u64::from(has(Bug::CheckpointIndexTooHigh));
+        let index = walk.index + u64::from(planted!(CheckpointIndexTooHigh));
         let writer = CheckpointWriter::begin(disk, directory, index, term, &position, &meta)?;
         Ok(Self {
             index,

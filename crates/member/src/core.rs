@@ -19,7 +19,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use quorate_log::{EntryAt, EntryKind};
-use quorate_planted::{Bug, has};
+use quorate_planted::planted;
 use quorate_store::{ClusterTime, Command, ValueAt};
 use raft::eraftpb::{
     ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Entry, HardState, Message,
@@ -330,7 +330,7 @@ impl Core {
             // A lone voter wins at once; the next tick campaigns when nothing is being written.
             return Ok(None);
         }
-        if !has(Bug::AcceptsOldDirectory)
+        if !planted!(AcceptsOldDirectory)
             && let Err(halt) = self.check(&message)
         {
             // Only a member can have seen this one acknowledge entries that it no longer has.
@@ -517,7 +517,7 @@ impl Core {
         }
         let gone = old_voters.union(&old_learners);
         let gone = gone.filter(|id| !voters.contains(id) && !learners.contains(id));
-        let gone = gone.filter(|_| !has(Bug::CountsRemoved));
+        let gone = gone.filter(|_| !planted!(CountsRemoved));
         let gone = gone.map(|id| (ConfChangeType::RemoveNode, *id));
         let vote = voters.difference(&old_voters);
         let vote = vote.map(|id| (ConfChangeType::AddNode, *id));

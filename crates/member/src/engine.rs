@@ -16,7 +16,7 @@ mod install;
 use std::collections::BTreeSet;
 
 use quorate_log::{LogError, ReserveState};
-use quorate_planted::{Bug, has};
+use quorate_planted::planted;
 use quorate_store::{Member, Revision};
 
 use self::install::Install;
@@ -344,7 +344,7 @@ impl Engine {
         let is_useful = match self.replica.quarantine() {
             None => true,
             // ENGINE-3.
-            Some(Quarantine::Lost { .. }) => has(Bug::CheckpointsLostLog),
+            Some(Quarantine::Lost { .. }) => planted!(CheckpointsLostLog),
             // Write a checkpoint of a wrong state only if the log would otherwise grow without limit.
             Some(Quarantine::Differs { .. } | Quarantine::Rebuilt { .. }) => {
                 self.schedule.is_overdue()

@@ -9,7 +9,7 @@ use std::sync::mpsc::Sender;
 use quorate_log::{
     CopiedValue, Disk, DiskError, Entry, EntryAt, HardState, Journal, LogError, Position, Reserve,
 };
-use quorate_planted::{Bug, has};
+use quorate_planted::planted;
 
 /// Entries and Raft's hard state that must become durable.
 #[derive(Clone, Debug)]
@@ -152,7 +152,7 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
             let is_full = self.journal.gathered_bytes() >= self.batch_bytes;
             request = if is_full { None } else { next() };
         }
-        if !has(Bug::ReportsBeforeSync) {
+        if !planted!(ReportsBeforeSync) {
             self.journal.sync()?;
             assert_eq!(self.journal.gathered_bytes(), 0, "LOGWRITER-1");
         }
@@ -216,7 +216,7 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
                 hard,
                 answer,
             } => {
-                let _ = answer.send(match has(Bug::InstallKeepsLog) {
+                let _ = answer.send(match planted!(InstallKeepsLog) {
                     true => self.journal.position_for(index, 0),
                     false => self.journal.install(index, hard)?,
                 });

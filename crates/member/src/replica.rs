@@ -19,7 +19,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use quorate_planted::{Bug, has};
+use quorate_planted::planted;
 use quorate_store::command::{Body, Draft};
 use quorate_store::{ClusterTime, Command, Member, Role};
 
@@ -152,7 +152,7 @@ impl Replica {
             agreement: Agreement::starting_at(boot.applied, boot.digest),
             next_comparison: 0,
             down: BTreeSet::new(),
-            quarantine: boot.quarantine.filter(|_| !has(Bug::NeverQuarantined)),
+            quarantine: boot.quarantine.filter(|_| !planted!(NeverQuarantined)),
             sound_in: 0,
             is_contested: false,
             refused: BTreeSet::new(),
@@ -200,7 +200,7 @@ impl Replica {
     pub fn leads_at(&self, now: Now) -> bool {
         let since = now.monotonic.0.saturating_sub(self.last_tick);
         // Skipped for the planted bug: this check would hide the missing grace period from the simulator.
-        let is_heard = self.hears_majority(now) || has(Bug::NoGracePeriod);
+        let is_heard = self.hears_majority(now) || planted!(NoGracePeriod);
         self.leads() && since <= self.election_ms && is_heard
     }
 
@@ -221,8 +221,8 @@ impl Replica {
     /// acknowledged was applied here first (CONSENSUS-1). This includes what learners acknowledge, because the frames
     /// of a turn leave after the turn has applied its entries.
     pub fn reads_at_once(&self) -> bool {
-        let has_applied = self.led_from.is_none() || has(Bug::LoneReadsBeforeApply);
-        let is_lone_voter = self.core.is_lone_voter() || has(Bug::ReadsAsLoneVoter);
+        let has_applied = self.led_from.is_none() || planted!(LoneReadsBeforeApply);
+        let is_lone_voter = self.core.is_lone_voter() || planted!(ReadsAsLoneVoter);
         has_applied && self.core.knows_commit() && is_lone_voter
     }
 

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quorate_log::{CopiedValue, EntryAt, MAX_NUMBER};
-use quorate_planted::{Bug, has};
+use quorate_planted::planted;
 use quorate_store::codec::{DecodeError, Read, Write};
 use quorate_store::command::Blob;
 use quorate_store::{
@@ -286,7 +286,7 @@ impl Receiving {
     /// [`Halt::State`] if it is incomplete or invalid.
     pub fn finish(self) -> Result<Machine, Halt> {
         let is_whole = self.is_whole && self.placed.is_empty();
-        if !is_whole && !has(Bug::InstallsIncomplete) {
+        if !is_whole && !planted!(InstallsIncomplete) {
             return Err(Halt::State(DecodeError::Bad("end of a state")));
         }
         Machine::load((self.index, self.term), &self.meta, self.loader)

@@ -11,7 +11,7 @@ mod txn;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use quorate_planted::{Bug, has};
+use quorate_planted::planted;
 
 use crate::chain::Chain;
 use crate::command::{Body, Command, DeleteRange, Put};
@@ -112,7 +112,7 @@ impl Store {
         let before = self.summary();
         let mut batch = self.begin(command.wall, command.time, place);
         let result = match self.permit(&command.requester, &command.body) {
-            Err(refusal) if !has(Bug::SkipsPermissionCheck) => Err(refusal.into()),
+            Err(refusal) if !planted!(SkipsPermissionCheck) => Err(refusal.into()),
             _ => self.perform(command.body, &mut batch, values)?,
         };
         self.finish(&batch);

@@ -7,7 +7,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-use quorate_planted::{Bug, has};
+use quorate_planted::planted;
 
 use crate::chain::{Chain, Versioned};
 use crate::codec::row::{
@@ -152,7 +152,7 @@ impl Loader {
         self.store.pause_copied_ttls();
         let last = self.store.history.last().map(|last| last.revision);
         assert!(last <= Some(self.store.revision), "versions were checked");
-        if has(Bug::RevisionOfKeys) {
+        if planted!(RevisionOfKeys) {
             let files = &self.store.files;
             let changes = self.store.history.range(0);
             let alive =

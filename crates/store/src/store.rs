@@ -12,7 +12,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-use quorate_planted::{Bug, has};
+use quorate_planted::planted;
 
 use crate::auth::Auth;
 use crate::chain::{Chain, Versioned};
@@ -558,7 +558,7 @@ impl Store {
     pub fn purge(&mut self, max: usize) -> bool {
         let oldest = self.oldest();
         self.unpurged = oldest;
-        let watched = match has(Bug::CompactsWatched) {
+        let watched = match planted!(CompactsWatched) {
             true => oldest.next(),
             false => oldest,
         };

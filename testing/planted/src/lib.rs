@@ -1,8 +1,17 @@
 //! Bugs that the simulator can plant to test its own checks. Each one disables a safeguard.
 //!
-//! Without the feature `planted`, [`has`] is always `false`, and the compiler removes the code of the bugs.
+//! Without the feature `planted`, [`planted!`] is always `false`, and the compiler removes the code
+//! of the bugs. So a reader of production code can take each `planted!(…)` as `false`.
 
 #![cfg_attr(not(feature = "planted"), no_std)]
+
+/// Whether this thread's runs have the named [`Bug`].
+#[macro_export]
+macro_rules! planted {
+    ($name:ident) => {
+        $crate::has($crate::Bug::$name)
+    };
+}
 
 macro_rules! bugs {
     ($($(#[$about:meta])* $name:ident,)*) => {
@@ -112,6 +121,14 @@ bugs! {
     WritesWithoutCompare,
     /// A lock holder continues although its lease may have expired.
     IgnoresExpiredLease,
+
+    // Watch streams and keep-alive streams.
+
+    // Admission of peers and of writes.
+
+    // Backup.
+
+    // Migration.
 }
 
 /// Whether this thread's runs have the bug.

@@ -2,7 +2,7 @@
 
 use quorate_log::DiskErrorKind;
 use quorate_member::{Monotonic, Now};
-use quorate_planted::{Bug, has};
+use quorate_planted::planted;
 use quorate_store::UnixMs;
 
 use crate::disk::{Crash, SimDisk};
@@ -83,7 +83,7 @@ impl Node {
 
     pub(crate) fn now(&self, now_ms: u64) -> Now {
         let mut since = (now_ms - self.clock.started_ms) * self.clock.speed / 1000;
-        if has(Bug::WallClock) {
+        if planted!(WallClock) {
             since += self.clock.wall_jump_ms;
         }
         Now {

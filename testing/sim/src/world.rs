@@ -7,7 +7,7 @@ mod script;
 
 use quorate_log::{Disk as _, DiskErrorKind, LogError};
 use quorate_member::OpenError;
-use quorate_planted::{Bug, has};
+use quorate_planted::planted;
 use quorate_store::command::{Body, Draft};
 use quorate_store::{Alarm, AlarmBy, AlarmKind, ClusterTime, Command, MemberChange, StorageId};
 
@@ -214,7 +214,7 @@ impl World {
     fn try_start(&mut self) -> Result<(), StopReason> {
         let now_ms = self.now_ms;
         (self.started_ms, self.leads) = (now_ms, false);
-        let speed = if has(Bug::FastClock) { 2000 } else { 1000 };
+        let speed = if planted!(FastClock) { 2000 } else { 1000 };
         let found = self.node.start(now_ms, speed, &mut self.rng)?;
         self.trace.note(format_args!(
             "started at {now_ms}: log behind {}, applied {}, torn {}",
@@ -225,10 +225,10 @@ impl World {
         let stamps = found.entries.iter();
         let stamps = stamps.filter_map(|entry| Command::stamp_of(&entry.data));
         self.cluster_at_start = stamps.fold(self.oracle.ledger.time(), ClusterTime::max);
-        if has(Bug::LyingDisk) {
+        if planted!(LyingDisk) {
             self.node.disk.lie_about_syncs();
         }
-        let skip = u64::from(has(Bug::SkipsRevision));
+        let skip = u64::from(planted!(SkipsRevision));
         self.oracle.resume_watchers(skip);
         let change = MemberChange::Publish {
             name: format!("start {}", found.start),

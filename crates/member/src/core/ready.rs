@@ -1,7 +1,7 @@
 //! Processes the library's Readys: what must be written, sent and applied, and in which order (RAFT-1 to RAFT-3).
 
 use quorate_log::EntryAt;
-use quorate_planted::{Bug, has};
+use quorate_planted::planted;
 use raft::ProgressState;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
@@ -162,7 +162,7 @@ impl Core {
             .outstanding
             .iter()
             .any(|waiting| waiting.changes_term_or_vote);
-        is_term_durable |= has(Bug::LeadsBeforeSync);
+        is_term_durable |= planted!(LeadsBeforeSync);
         if is_term_durable {
             let progress = |member| self.node.raft.prs().get(member).map(|it| it.state);
             let is_up_to_date = |member| progress(member) == Some(ProgressState::Replicate);
@@ -177,7 +177,7 @@ impl Core {
             let kind = message.get_msg_type();
             let leaves_at_once =
                 is_term_durable && (leaves_at_once || kind == MessageType::MsgHeartbeatResponse);
-            let leaves_at_once = leaves_at_once || has(Bug::SendsBeforeSync);
+            let leaves_at_once = leaves_at_once || planted!(SendsBeforeSync);
             let to = message.to;
             let outgoing = if kind == MessageType::MsgSnapshot {
                 let index = message.get_snapshot().get_metadata().index;

@@ -4,7 +4,7 @@
 //! written, and replica and machine restart from it. Until that checkpoint is durable, a crash brings back the old
 //! state.
 
-use quorate_planted::{Bug, has};
+use quorate_planted::planted;
 
 use super::Engine;
 use crate::Halt;
@@ -72,7 +72,7 @@ impl Engine {
             return self.step(now, Input::Installing(false), out);
         }
         self.step(now, Input::Installing(true), out)?;
-        let is_checkpointing = self.is_checkpointing && !has(Bug::InstallsOverCheckpoint);
+        let is_checkpointing = self.is_checkpointing && !planted!(InstallsOverCheckpoint);
         if is_checkpointing || self.is_reclaiming {
             out.push(Effect::CancelTasks);
         } else if self.persisting == 0 {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_planted::{Bug, has};
+use quorate_planted::planted;
 use quorate_store::command::{Draft, RequestId};
 use quorate_store::{ClusterTime, MemberChange};
 
@@ -98,7 +98,7 @@ impl Replica {
                     break;
                 }
                 let changes = draft.member_change();
-                let waits = !has(Bug::ConcurrentChanges);
+                let waits = !planted!(ConcurrentChanges);
                 if changes.is_some() && self.conf_index > self.applied && waits {
                     // One change of the configuration at a time.
                     break;
@@ -160,7 +160,7 @@ impl Replica {
         for (id, index) in leases {
             // The lease must not expire while this entry is in flight: its revocation would also end a lease
             // that this entry renews, or a new one with the same id (promise P5).
-            if !has(Bug::ExpiresDuringRenewal) {
+            if !planted!(ExpiresDuringRenewal) {
                 self.leases.note_in_flight(id, index);
             }
         }
@@ -277,7 +277,7 @@ impl Replica {
                 continue;
             }
             let is_old = term != self.core.term();
-            let is_old = is_old && !has(Bug::AcceptsOldForwards);
+            let is_old = is_old && !planted!(AcceptsOldForwards);
             if !self.core.is_leader() || is_old {
                 self.refuse(id, NotDone::LeaderChanged, out);
             } else if !self.is_understood(&draft) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_planted::{Bug, has};
+use quorate_planted::planted;
 
 use super::Replica;
 use crate::clocks::{Monotonic, Now};
@@ -27,7 +27,7 @@ impl Replica {
         };
         let is_asked = |id: &u64| attempt.asked.contains(id);
         let next = successors.iter().copied().find(|id| !is_asked(id));
-        let has_asked = has(Bug::AsksOneSuccessor) && !attempt.asked.is_empty();
+        let has_asked = planted!(AsksOneSuccessor) && !attempt.asked.is_empty();
         if let Some(member) = next.filter(|_| now.monotonic >= attempt.next && !has_asked) {
             attempt.asked.insert(member);
             attempt.next = Monotonic(now.monotonic.0 + share_ms);

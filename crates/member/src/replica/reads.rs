@@ -122,7 +122,7 @@ impl Replica {
     pub(super) fn release_reads(&mut self, out: &mut Vec<Effect>) {
         while self.quarantine.is_none()
             && let Some((index, last)) = self.reads.confirmed.front().copied()
-            && (index <= self.applied || has(Bug::ReadsBeforeApply))
+            && (index <= self.applied || planted!(ReadsBeforeApply))
         {
             self.reads.confirmed.pop_front();
             out.push(Effect::ReadReady { last });

@@ -12,7 +12,7 @@
 //!     of its term, it does send its state: otherwise, with one of three members wrong and one behind, there would
 //!     never be a majority.
 
-use quorate_planted::{Bug, has};
+use quorate_planted::planted;
 
 use super::{Effect, Input, Replica};
 use crate::Halt;
@@ -73,7 +73,7 @@ impl Replica {
 
     /// Puts this member into quarantine (REPAIR-1).
     fn enter_quarantine(&mut self, why: Quarantine, differing: &[u64]) {
-        if has(Bug::NeverQuarantined) {
+        if planted!(NeverQuarantined) {
             return;
         }
         self.quarantine = Some(why);
@@ -140,7 +140,7 @@ impl Replica {
 
     /// Whether this leader must not send its state to members that are only behind (REPAIR-1, REPAIR-4).
     pub(super) fn withholds_state(&self) -> bool {
-        (self.is_contested || self.quarantine.is_some()) && !has(Bug::SendsDivergedState)
+        (self.is_contested || self.quarantine.is_some()) && !planted!(SendsDivergedState)
     }
 
     /// Compares the members' states, about once per election timeout.

@@ -1,6 +1,6 @@
 //! How the leader expires leases and v2 TTLs on time, and logs the times that the next leader needs.
 
-use quorate_planted::{Bug, has};
+use quorate_planted::planted;
 use quorate_store::ClusterTime;
 use quorate_store::command::Body;
 
@@ -30,7 +30,7 @@ impl Replica {
         let is_loggable = self.format >= format;
         let max = NOTE_ENTRIES * LEASE_NOTES;
         let unlogged = self.leases.take_unlogged(time, max, is_loggable);
-        if !has(Bug::LeaseTimesNotLogged) {
+        if !planted!(LeaseTimesNotLogged) {
             for leases in unlogged.chunks(LEASE_NOTES).map(<[_]>::to_vec) {
                 let draft = self.own_draft(now, &Body::LeaseEnds { leases });
                 self.held.push_front(draft);
@@ -92,7 +92,7 @@ impl Replica {
     /// Starts the lease clocks, because this member now leads. A lone voter needs no grace period: no other
     /// member led before.
     pub(super) fn take_leases_over(&mut self, time: ClusterTime) {
-        let bears = !has(Bug::NoGracePeriod) && !self.core.is_lone_voter();
+        let bears = !planted!(NoGracePeriod) && !self.core.is_lone_voter();
         let grace_ms = if bears { 2 * self.election_ms } else { 0 };
         self.leases.take_over(time, grace_ms);
     }

@@ -8,7 +8,7 @@
 //! MUTEX-2: each write is by the lock holder at that revision, so fencing tokens never decrease.
 
 use bytes::Bytes;
-use quorate_planted::{Bug, has};
+use quorate_planted::planted;
 use quorate_recipes::{Contender, Held, Next, Op, Txn, TxnResponse};
 use quorate_store::command::{Body, RequestId};
 use quorate_store::{Outcome, Reply};
@@ -124,7 +124,7 @@ impl Workers {
         {
             worker.ends_ms = asked_ms + TTL_MS;
         }
-        asked_ms < worker.ends_ms || has(Bug::IgnoresExpiredLease)
+        asked_ms < worker.ends_ms || planted!(IgnoresExpiredLease)
     }
 
     fn ask_next(&mut self, worker: &mut Worker) {
@@ -180,7 +180,7 @@ impl Workers {
     }
 
     fn write(&mut self, held: &Held) {
-        let compares = !has(Bug::WritesWithoutCompare);
+        let compares = !planted!(WritesWithoutCompare);
         let put = Op::Put {
             key: Bytes::from_static(DATA),
             value: held.revision.to_string().into(),

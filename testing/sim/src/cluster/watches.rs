@@ -1,7 +1,7 @@
 //! Clients that watch a cluster. If their member fails, they resume at another one. A lagging member delays events
 //! but never changes them (P4).
 
-use quorate_planted::{Bug, has};
+use quorate_planted::planted;
 use quorate_store::KeyRange;
 
 use super::Cluster;
@@ -54,7 +54,7 @@ impl Cluster {
             None => {
                 let id = *self.rng.pick(&shows);
                 let member = shown(&self.nodes[&id]);
-                let skip = u64::from(has(Bug::SkipsRevision));
+                let skip = u64::from(planted!(SkipsRevision));
                 match &mut watching.kind {
                     Kind::Keys(watcher) => watcher.next += skip,
                     Kind::Tree(watcher) => {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorate_log::EntryAt;
 use quorate_member::transfer::{Receiving, Sending};
 use quorate_member::{LogRequest, Machine};
-use quorate_planted::{Bug, has};
+use quorate_planted::planted;
 
 use super::SimMember;
 
@@ -103,7 +103,7 @@ impl SimMember {
     /// Handles the loss of the connection to the sender. A complete snapshot is still used.
     pub(crate) fn give_up_receiving(&mut self) {
         match std::mem::take(&mut self.incoming) {
-            Incoming::Receives { receiving, .. } if has(Bug::InstallsIncomplete) => {
+            Incoming::Receives { receiving, .. } if planted!(InstallsIncomplete) => {
                 if let Ok(half) = receiving.finish() {
                     self.received(half);
                 }
