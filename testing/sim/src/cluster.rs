@@ -110,7 +110,7 @@ pub struct Cluster {
 }
 
 /// Runs a cluster, and returns its trace and event counts.
-pub type Scenario = fn(ClusterPlan, Trace) -> (Trace, ClusterStats);
+pub type Script = fn(ClusterPlan, Trace) -> (Trace, ClusterStats);
 
 /// Runs a cluster with faults, repairs everything, and checks that the cluster recovers.
 ///

@@ -20,6 +20,7 @@ mod plan;
 mod requests;
 mod rng;
 mod runs;
+mod scenario;
 mod tally;
 mod trace;
 mod watchers;
@@ -28,10 +29,8 @@ mod world;
 
 pub use cluster::{ClusterPlan, ClusterStats, cluster};
 pub use plan::Plan;
-pub use runs::{
-    Budget, CrashPointStats, KINDS, any, crash_points, full_disk, regression_seeds,
-    reserve_used_up, seeds_for, swarm,
-};
+pub use runs::{Budget, CrashPointStats, KINDS, crash_points, full_disk, reserve_used_up, swarm};
+pub use scenario::{Scenario, regression_seeds, seeds_for};
 pub use tally::{Fault, Tally};
 pub use trace::Trace;
 pub use world::{MemberStats, World};

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum as _};
 use quorate_planted::{Bug, plant};
-use quorate_sim::{Fault, Tally, Trace, any, regression_seeds, seeds_for};
+use quorate_sim::{Fault, Scenario, Tally, Trace, regression_seeds, seeds_for};
 
 /// Interval between progress lines.
 const PROGRESS: Duration = Duration::from_secs(10);
@@ -31,6 +31,9 @@ struct Arguments {
     /// Run one seed.
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
+    /// Run only these scenarios.
+    #[arg(long, value_delimiter = ',')]
+    scenario: Vec<Scenario>,
     /// Continue with later seeds for this long.
     #[arg(long)]
     minutes: Option<u64>,
@@ -64,6 +67,7 @@ fn bug(name: &str) -> Result<Bug, String> {
 
 /// A seed that broke a promise, and its panic message.
 struct Failure {
+    scenario: Scenario,
     seed: u64,
     message: String,
 }
@@ -88,17 +92,22 @@ fn main() -> ExitCode {
         Some(seed) => seed..seed + 1,
         None => arguments.seeds,
     };
+    let scenarios = match (&arguments.scenario[..], bug) {
+        ([], None) => Scenario::all(),
+        ([], Some(bug)) => &[seeds_for(bug).0],
+        (scenarios, _) => scenarios,
+    };
     if arguments.steps {
-        return match run(seeds.start, without, bug, Trace::Printed) {
-            Ok(tally) => {
-                print_faults(&tally);
-                ExitCode::SUCCESS
+        for scenario in scenarios {
+            match run(*scenario, seeds.start, without, bug, Trace::Printed) {
+                Ok(tally) => print_faults(&tally),
+                Err(failure) => {
+                    println!("{}", failure.message);
+                    return ExitCode::FAILURE;
+                }
             }
-            Err(failure) => {
-                println!("{}", failure.message);
-                ExitCode::FAILURE
-            }
-        };
+        }
+        return ExitCode::SUCCESS;
     }
     let start = Instant::now();
     let time = arguments
@@ -111,13 +120,15 @@ fn main() -> ExitCode {
         Some(_) => Vec::new(),
         None => regression_seeds(),
     };
-    let (tally, failure) = run_all(known.into_iter().chain(seeds), time, without, bug, true);
+    let seeds = known.into_iter().chain(seeds);
+    let runs = seeds.flat_map(|seed| scenarios.iter().map(move |scenario| (*scenario, seed)));
+    let (tally, failure) = run_all(runs, time, without, bug, true);
     println!("{}", line(&tally, start.elapsed()));
     print_faults(&tally);
     let Some(failure) = failure else {
         return ExitCode::SUCCESS;
     };
-    let seed = failure.seed;
+    let (scenario, seed) = (failure.scenario, failure.seed);
     println!("\nseed {seed} broke a promise:\n{}", failure.message);
     let needless = shrink(&failure, without, bug);
     let names: Vec<String> = needless.iter().map(ToString::to_string).collect();
@@ -126,16 +137,24 @@ fn main() -> ExitCode {
         names => format!(" --without {}", names.join(",")),
     };
     println!(
-        "\nto see how:\n  cargo run -p quorate-sim --release -- --seed {seed}{option} --steps"
+        "\nto see how:\n  cargo run -p quorate-sim --release -- --scenario {scenario} \
+         --seed {seed}{option} --steps"
     );
     println!("then add it to testing/sim/seeds.txt");
     ExitCode::FAILURE
 }
 
-fn run(seed: u64, without: &[Fault], bug: Option<Bug>, trace: Trace) -> Result<Tally, Failure> {
+fn run(
+    scenario: Scenario,
+    seed: u64,
+    without: &[Fault],
+    bug: Option<Bug>,
+    trace: Trace,
+) -> Result<Tally, Failure> {
     plant(bug);
-    let run = || any(seed, without, trace);
+    let run = || scenario.run(seed, without, trace);
     catch_unwind(AssertUnwindSafe(run)).map_err(|_| Failure {
+        scenario,
         seed,
         message: PANIC.take(),
     })
@@ -144,7 +163,7 @@ fn run(seed: u64, without: &[Fault], bug: Option<Bug>, trace: Trace) -> Result<T
 /// Runs seeds on all cores until all are done, the time is up, or one breaks a promise. Of several failures, returns
 /// the one with the lowest seed.
 fn run_all(
-    seeds: impl Iterator<Item = u64> + Send,
+    seeds: impl Iterator<Item = (Scenario, u64)> + Send,
     time: Option<Duration>,
     without: &[Fault],
     bug: Option<Bug>,
@@ -155,10 +174,10 @@ fn run_all(
     let is_over = || has_failed.load(Relaxed) || time.is_some_and(|time| start.elapsed() >= time);
     let work = |results: mpsc::Sender<Result<Tally, Failure>>| {
         while !is_over() {
-            let Some(seed) = seeds.lock().expect("nobody panics with it").next() else {
+            let Some((scenario, seed)) = seeds.lock().expect("nobody panics with it").next() else {
                 return;
             };
-            let result = run(seed, without, bug, Trace::Silent);
+            let result = run(scenario, seed, without, bug, Trace::Silent);
             has_failed.fetch_or(result.is_err(), Relaxed);
             results.send(result).expect("the receiver waits for all");
         }
@@ -211,12 +230,22 @@ fn print_faults(tally: &Tally) {
 /// Returns the kinds of faults that the failing run does not need: it still fails without them.
 fn shrink(failure: &Failure, without: &[Fault], bug: Option<Bug>) -> Vec<Fault> {
     let mut needless = without.to_vec();
+    if failure.scenario != Scenario::Members {
+        // Only this scenario can leave out faults.
+        return needless;
+    }
     for fault in Fault::value_variants() {
         if needless.contains(fault) {
             continue;
         }
         needless.push(*fault);
-        let again = run(failure.seed, &needless, bug, Trace::Silent);
+        let again = run(
+            failure.scenario,
+            failure.seed,
+            &needless,
+            bug,
+            Trace::Silent,
+        );
         if !again.is_err_and(|again| again.promise() == failure.promise()) {
             needless.pop();
         }
@@ -243,7 +272,9 @@ fn find_bugs() -> ExitCode {
     println!("| bug | detected by seed | after | message |\n|---|---:|---:|---|");
     for bug in Bug::ALL {
         let start = Instant::now();
-        let (_, failure) = run_all(seeds_for(*bug), Some(BUG_TIME), &[], Some(*bug), false);
+        let (scenario, seeds) = seeds_for(*bug);
+        let runs = seeds.map(|seed| (scenario, seed));
+        let (_, failure) = run_all(runs, Some(BUG_TIME), &[], Some(*bug), false);
         let took = start.elapsed().as_secs_f64();
         if let Some(failure) = failure {
             let text: String = failure.text().chars().take(90).collect();

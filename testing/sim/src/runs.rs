@@ -1,11 +1,9 @@
 //! Complete simulation runs: randomized ones, and short scripts with a crash at every disk operation.
 
-use quorate_planted::Bug;
-
 use crate::cluster::{
-    ClusterPlan, Scenario, abandoned_lease, cluster, corrupt_disks, corrupt_leader,
-    diverged_leader, few_at_once, last_of_two, missed_put, quarantined_successor, rolled_back,
-    shared_lock, slow_disk, slow_disks, stopped_leader, third_of_three,
+    ClusterPlan, Script, abandoned_lease, cluster, corrupt_disks, corrupt_leader, diverged_leader,
+    few_at_once, last_of_two, missed_put, quarantined_successor, rolled_back, shared_lock,
+    slow_disk, slow_disks, stopped_leader, third_of_three,
 };
 use crate::disk::Crash;
 use crate::plan::Plan;
@@ -14,64 +12,13 @@ use crate::tally::{Fault, Tally};
 use crate::trace::Trace;
 use crate::world::{MemberStats, World};
 
-/// Runs the scenario that `seed` selects, on a single member or a cluster, and injects no faults of the kinds in
-/// `without`.
-///
-/// # Panics
-/// If a promise is broken; the message names it.
-pub fn any(seed: u64, without: &[Fault], trace: Trace) -> Tally {
-    let mut tally = draw(seed, without, trace);
-    tally.runs = 1;
-    tally
-}
-
 /// Number of kinds of runs. A seed's kind is `seed % KINDS`.
 pub const KINDS: u64 = 16;
 
-/// Returns the seeds that found a bug in the past.
-pub fn regression_seeds() -> Vec<u64> {
-    let lines = include_str!("../seeds.txt").lines();
-    let lines = lines.filter(|line| !line.starts_with('#'));
-    let seeds = lines.filter_map(|line| line.split_whitespace().next());
-    let seeds = seeds.map(|seed| seed.parse().expect("a seed is a number"));
-    seeds.collect()
-}
-
-/// Returns the seeds to try for a planted bug: the one that last detected it, 600 of the same kind,
-/// and then all seeds, without end.
-pub fn seeds_for(bug: Bug) -> impl Iterator<Item = u64> {
-    let last = last_detecting_seed(bug);
-    let same_kind = (last % KINDS..).step_by(KINDS as usize).take(600);
-    std::iter::once(last).chain(same_kind).chain(0..)
-}
-
-fn last_detecting_seed(bug: Bug) -> u64 {
-    match bug {
-        Bug::LyingDisk | Bug::FastClock => 0,
-        Bug::LeadsBeforeSync => 66,
-        Bug::AcceptsOldForwards => 729,
-        Bug::ConcurrentChanges => 3,
-        Bug::NoGracePeriod => 4,
-        Bug::SendsDivergedState => 56,
-        Bug::AcceptsOldDirectory => 72,
-        Bug::CorruptTreatedAsTorn => 550,
-        Bug::NeverQuarantined => 6,
-        Bug::WritesWithoutCompare | Bug::IgnoresExpiredLease => 7,
-        Bug::LeaseTimesNotLogged => 8,
-        Bug::CheckpointsLostLog => 198,
-        Bug::AsksOneSuccessor => 152,
-        Bug::InstallsOverCheckpoint => 2489,
-        Bug::TornTreatedAsCorrupt => 905,
-        Bug::AcceptsOldBatches => 425,
-        Bug::ReadsUnconfirmed => 1609,
-        Bug::LoneReadsBeforeApply => 5952,
-        _ => 9,
-    }
-}
-
-fn draw(seed: u64, without: &[Fault], trace: Trace) -> Tally {
+/// Runs a single member or a cluster, as `seed` selects.
+pub(crate) fn run(seed: u64, without: &[Fault], trace: Trace) -> Tally {
     let nth = seed / KINDS;
-    let (draw, run): (fn(u64) -> ClusterPlan, Scenario) = match seed % KINDS {
+    let (draw, run): (fn(u64) -> ClusterPlan, Script) = match seed % KINDS {
         0 | 1 => return alone(seed, trace),
         2 => (ClusterPlan::lone_voter, cluster),
         3 => (ClusterPlan::restless, cluster),
@@ -89,8 +36,8 @@ fn draw(seed: u64, without: &[Fault], trace: Trace) -> Tally {
     run(plan, trace).1.tally
 }
 
-/// Scenarios with one specific fault and its expected outcome.
-const SPECIAL: [Scenario; 10] = [
+/// Scripts with one specific fault and its expected outcome.
+const SPECIAL: [Script; 10] = [
     abandoned_lease,
     last_of_two,
     third_of_three,

@@ -8,7 +8,7 @@ use std::panic::catch_unwind;
 use std::process::Command;
 
 use quorate_planted::{Bug, for_each_bug, plant};
-use quorate_sim::{Trace, any, seeds_for};
+use quorate_sim::{Scenario, Trace, seeds_for};
 
 /// The search for one planted bug fails after this number of seeds.
 const MAX_ATTEMPTS: usize = 5_000;
@@ -17,27 +17,34 @@ const MAX_ATTEMPTS: usize = 5_000;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The bug is planted only in this thread.
-fn breaks_a_promise(seed: u64, bug: Option<Bug>) -> bool {
+fn breaks_a_promise(scenario: Scenario, seed: u64, bug: Option<Bug>) -> bool {
     plant(bug);
-    catch_unwind(|| any(seed, &[], Trace::Silent)).is_err()
+    catch_unwind(|| scenario.run(seed, &[], Trace::Silent)).is_err()
 }
 
-fn check(seeds: Range<u64>) {
+fn check(scenario: Scenario, seed: u64) {
+    assert!(
+        !breaks_a_promise(scenario, seed, None),
+        "seed {seed} broke a promise. To repeat it:\n  \
+         cargo run --release -p quorate-sim -- --scenario {scenario} --seed {seed}"
+    );
+}
+
+fn check_all(seeds: Range<u64>) {
     for seed in seeds {
-        assert!(
-            !breaks_a_promise(seed, None),
-            "seed {seed} broke a promise. To repeat it:\n  \
-             cargo run --release -p quorate-sim -- --seed {seed}"
-        );
+        Scenario::all()
+            .iter()
+            .for_each(|scenario| check(*scenario, seed));
     }
 }
 
 fn find(bug: Bug) {
-    let mut seeds = seeds_for(bug).take(MAX_ATTEMPTS);
-    let seed = seeds.find(|seed| breaks_a_promise(*seed, Some(bug)));
+    let (scenario, seeds) = seeds_for(bug);
+    let mut seeds = seeds.take(MAX_ATTEMPTS);
+    let seed = seeds.find(|seed| breaks_a_promise(scenario, *seed, Some(bug)));
     let seed = seed.unwrap_or_else(|| panic!("no seed detects {bug:?}"));
     // The bug must be the cause.
-    check(seed..seed + 1);
+    check(scenario, seed);
 }
 
 #[allow(non_snake_case, reason = "the tests have the names of the bugs")]
@@ -58,7 +65,7 @@ macro_rules! seed_tests {
     ($($name:ident: $seeds:expr,)*) => {$(
         #[test]
         fn $name() {
-            check($seeds);
+            check_all($seeds);
         }
     )*};
 }

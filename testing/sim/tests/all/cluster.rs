@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use quorate_sim::Trace;
 use quorate_sim::cluster::{
-    ClusterPlan, ClusterStats, Scenario, abandoned_lease, cluster, corrupt_disks, corrupt_leader,
+    ClusterPlan, ClusterStats, Script, abandoned_lease, cluster, corrupt_disks, corrupt_leader,
     diverged_leader, missed_put, orphaned_alarm, quarantined_successor, shared_lock, slow_disk,
     slow_disks, stopped_leader,
 };
@@ -31,14 +31,14 @@ fn run(plan: ClusterPlan) -> ClusterStats {
 }
 
 /// Runs a scenario with several seeds.
-fn run_all(scenario: Scenario, seeds: Range<u64>) {
+fn run_all(scenario: Script, seeds: Range<u64>) {
     for seed in seeds {
         scenario(ClusterPlan::draw(seed), Trace::Silent);
     }
 }
 
 /// Runs seeds of [`ClusterPlan::ailing`], and adds up a count.
-fn count(scenario: Scenario, count: fn(ClusterStats) -> u64) -> u64 {
+fn count(scenario: Script, count: fn(ClusterStats) -> u64) -> u64 {
     let run = |seed| count(scenario(ClusterPlan::ailing(seed), Trace::Silent).1);
     seeds(20).map(run).sum()
 }

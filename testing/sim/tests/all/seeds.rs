@@ -3,14 +3,16 @@
 use std::hash::{BuildHasher, RandomState};
 use std::panic::catch_unwind;
 
-use quorate_sim::{KINDS, Trace, any, regression_seeds};
+use quorate_sim::{KINDS, Scenario, Trace, regression_seeds};
 
 fn check(seed: u64) {
-    assert!(
-        catch_unwind(|| any(seed, &[], Trace::Silent)).is_ok(),
-        "seed {seed} broke a promise. To repeat it:\n  \
-         cargo run --release -p quorate-sim -- --seed {seed}"
-    );
+    for scenario in Scenario::all() {
+        assert!(
+            catch_unwind(|| scenario.run(seed, &[], Trace::Silent)).is_ok(),
+            "seed {seed} broke a promise. To repeat it:\n  \
+             cargo run --release -p quorate-sim -- --scenario {scenario} --seed {seed}"
+        );
+    }
 }
 
 #[test]

@@ -1,0 +1,93 @@
+//! The scenarios that every seed runs, and the seeds that are known to detect something.
+
+use std::fmt;
+
+use clap::ValueEnum;
+use quorate_planted::Bug;
+
+use crate::runs::{self, KINDS};
+use crate::tally::{Fault, Tally};
+use crate::trace::Trace;
+
+/// A part of the product with its simulated surroundings.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
+pub enum Scenario {
+    /// One member or a cluster, on faulty disks and networks.
+    Members,
+}
+
+impl Scenario {
+    /// All scenarios.
+    pub fn all() -> &'static [Self] {
+        Self::value_variants()
+    }
+
+    /// Runs one seed. [`Self::Members`] injects no faults of the kinds in `without`.
+    ///
+    /// # Panics
+    /// If a promise is broken; the message names it.
+    pub fn run(self, seed: u64, without: &[Fault], trace: Trace) -> Tally {
+        let mut tally = match self {
+            Self::Members => runs::run(seed, without, trace),
+        };
+        tally.runs = 1;
+        tally
+    }
+}
+
+impl fmt::Display for Scenario {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.to_possible_value().expect("none is hidden").get_name())
+    }
+}
+
+/// Returns the seeds that found a bug in the past.
+pub fn regression_seeds() -> Vec<u64> {
+    let lines = include_str!("../seeds.txt").lines();
+    let lines = lines.filter(|line| !line.starts_with('#'));
+    let seeds = lines.filter_map(|line| line.split_whitespace().next());
+    let seeds = seeds.map(|seed| seed.parse().expect("a seed is a number"));
+    seeds.collect()
+}
+
+/// Returns the scenario that detects a planted bug, and the seeds to try: the one that last
+/// detected it, 600 of the same kind, and then all seeds, without end.
+pub fn seeds_for(bug: Bug) -> (Scenario, impl Iterator<Item = u64>) {
+    let (scenario, last) = last_detected_by(bug);
+    let same_kind = (last % KINDS..).step_by(KINDS as usize).take(600);
+    (scenario, std::iter::once(last).chain(same_kind).chain(0..))
+}
+
+fn last_detected_by(bug: Bug) -> (Scenario, u64) {
+    use Scenario::*;
+    match bug {
+        // Watch streams and keep-alive streams.
+
+        // Admission of peers and of writes.
+
+        // Backup.
+
+        // Migration.
+
+        // Members.
+        Bug::LyingDisk | Bug::FastClock => (Members, 0),
+        Bug::LeadsBeforeSync => (Members, 66),
+        Bug::AcceptsOldForwards => (Members, 729),
+        Bug::ConcurrentChanges => (Members, 3),
+        Bug::NoGracePeriod => (Members, 4),
+        Bug::SendsDivergedState => (Members, 56),
+        Bug::AcceptsOldDirectory => (Members, 72),
+        Bug::CorruptTreatedAsTorn => (Members, 550),
+        Bug::NeverQuarantined => (Members, 6),
+        Bug::WritesWithoutCompare | Bug::IgnoresExpiredLease => (Members, 7),
+        Bug::LeaseTimesNotLogged => (Members, 8),
+        Bug::CheckpointsLostLog => (Members, 198),
+        Bug::AsksOneSuccessor => (Members, 152),
+        Bug::InstallsOverCheckpoint => (Members, 2489),
+        Bug::TornTreatedAsCorrupt => (Members, 905),
+        Bug::AcceptsOldBatches => (Members, 425),
+        Bug::ReadsUnconfirmed => (Members, 1609),
+        Bug::LoneReadsBeforeApply => (Members, 5952),
+        _ => (Members, 9),
+    }
+}
