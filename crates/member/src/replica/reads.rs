@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use quorate_planted::{Bug, has};
+use quorate_planted::planted;
 
 use super::Replica;
 use crate::effect::Effect;
@@ -72,10 +72,10 @@ impl Replica {
         };
         let leads = leader == self.member;
         let answers = leads
-            && has(match self.core.knows_commit() {
-                true => Bug::ReadsUnconfirmed,
-                false => Bug::ReadsBeforeCommit,
-            });
+            && match self.core.knows_commit() {
+                true => planted!(ReadsUnconfirmed),
+                false => planted!(ReadsBeforeCommit),
+            };
         if leads && !self.core.knows_commit() && !answers || !leads && !is_asked {
             return;
         }
