@@ -8,6 +8,7 @@
 mod citations;
 mod invariants;
 mod modules;
+mod syntax;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -18,6 +19,8 @@ use serde::Deserialize;
 
 use quorate_tools::workspace::{has_ending, root, walk};
 use quorate_tools::{cargo, host, output};
+
+use self::syntax::Crate;
 
 /// Crates that must not use clocks, files, threads or hash maps.
 const CORE: &[&str] = &["quorate-store", "quorate-log"];
@@ -128,8 +131,24 @@ fn cited_files_and_sections_exist() -> Result<()> {
 
 #[test]
 fn modules_have_no_import_cycles() -> Result<()> {
-    let check = |dir| expect_none(modules::check(&root().join(dir))?);
-    CRATE_DIRECTORIES.into_iter().try_for_each(check)
+    let mut violations = Vec::new();
+    for dir in CRATE_DIRECTORIES.into_iter().chain(["xtask"]) {
+        let mut files = rust_files(&root().join(dir))?;
+        files.retain(|file| file.ends_with("src/lib.rs") || file.ends_with("src/main.rs"));
+        ensure!(!files.is_empty(), "{dir} has no crate");
+        for file in files {
+            let name = file.strip_prefix(root())?.display();
+            let cycles = modules::cycles(&Crate::read(&file)?);
+            violations.extend(cycles.iter().map(|cycle| format!("{name}: {cycle}")));
+        }
+    }
+    expect_none(violations)
+}
+
+#[test]
+fn no_type_of_node_has_more_than_30_methods() -> Result<()> {
+    let node = Crate::read(&root().join("crates/node/src/lib.rs"))?;
+    expect_none(modules::large_types(&node, 30))
 }
 
 #[test]

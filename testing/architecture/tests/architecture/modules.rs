@@ -1,234 +1,293 @@
-//! Finds import cycles between the top-level modules of a crate.
+//! Finds import cycles between the modules of a crate, and types with too many methods.
 //!
-//! An import is any path that starts with `crate` or `super`, in a `use` or in code. A name that
-//! the crate's root re-exports counts as an import of its module. Tests may import anything:
-//! `#[cfg(test)] mod tests` comes last in a file, and all of it is ignored.
+//! A module imports another if its code names an item that the other defines. A re-export is not
+//! an import: a reference through it counts for the defining module. Tests may import anything.
+//!
+//! Each module with children, including the crate's root, has a graph. Each child is a node,
+//! together with its descendants. The module's own items are one more node. No graph may have a
+//! cycle.
+//!
+//! There is one exception, so that the methods of a type can be spread over files. If a private
+//! child has an `impl` block for a type of its parent, that block may name the parent's items.
+//! This does not hold if the parent is the crate's root.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::path::Path;
 
-use anyhow::Result;
-use regex::Regex;
+use super::syntax::{Crate, Item, Module, Segments};
 
-use super::rust_files;
+/// The node of a module's own items. No child can have this name.
+const PARENT: &str = "self";
 
-/// The start of an import: one name, or several in braces.
-const IMPORT: &str = r"\b(?P<root>crate|super(?:::super)*)::(?:(?P<name>\w+)|\{)";
-/// A `use` in the crate's root.
-const EXPORT: &str = r"\buse (?:crate::)?(?P<module>\w+)::(?P<names>[^;]+);";
-/// A module with `#[cfg(test)]`, in its own file or inline.
-const TEST_MODULE: &str =
-    r"^\s*(?:#\[[^\]]*\]\s*)*(?:pub\S* )?mod (?P<name>\w+)(?:;|\s*(?P<body>\{))";
+/// For each pair of nodes, the items of the second that the first names.
+type Graph = BTreeMap<(String, String), BTreeSet<String>>;
 
-/// Returns the modules that are in an import cycle.
-pub(super) fn check(crates: &Path) -> Result<Vec<String>> {
-    let mut wrong = Vec::new();
-    for entry in fs::read_dir(crates)? {
-        let path = entry?.path();
-        if !path.join("src").is_dir() {
-            // A crate that has only tests.
-            continue;
-        }
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let cyclic = cyclic(&imports(&path.join("src"))?);
-        wrong.extend(cyclic.into_iter().map(|(module, imports)| {
-            let imports = imports.join(", ");
-            format!("{name}: {module} is in an import cycle with {imports}")
-        }));
-    }
-    Ok(wrong)
-}
-
-/// For each module, the modules that it imports.
-type Imports = BTreeMap<String, BTreeSet<String>>;
-
-/// The modules that are in a cycle, each with the imports that are part of it.
-fn cyclic(imports: &Imports) -> BTreeMap<String, Vec<String>> {
-    let leads_to = |from: &String, to: &String| {
-        let (mut seen, mut queue) = (BTreeSet::from([from]), vec![from]);
-        while let Some(module) = queue.pop() {
-            let next = imports.get(module).into_iter().flatten();
-            queue.extend(next.filter(|next| seen.insert(*next)));
-        }
-        seen.contains(to)
-    };
-    let modules = imports.iter().map(|(module, imported)| {
-        let back = imported.iter().filter(|next| leads_to(next, module));
-        (module.clone(), back.cloned().collect())
-    });
-    modules
-        .filter(|(_, back): &(_, Vec<_>)| !back.is_empty())
-        .collect()
-}
-
-/// Reads the imports of a crate from its source directory.
-fn imports(src: &Path) -> Result<Imports> {
-    let Sources {
-        files,
-        exports,
-        tests,
-    } = Sources::read(src)?;
-    let modules: BTreeSet<&String> = files.iter().filter_map(|(path, _)| path.first()).collect();
-    let import = Regex::new(IMPORT)?;
-    let mut imports = Imports::new();
-    for (path, code) in &files {
-        let is_test = (1..=path.len()).any(|length| tests.contains(&path[..length]));
-        let Some(module) = path.first().filter(|_| !is_test) else {
-            continue;
-        };
-        let leads_to_root = |root: &str| root == "crate" || root.split("::").count() == path.len();
-        let found = import.captures_iter(code);
-        let found = found.filter(|found| leads_to_root(&found["root"]));
-        let names = found.flat_map(|found| match found.name("name") {
-            Some(name) => vec![name.as_str()],
-            None => names(&code[found.get_match().end()..]),
-        });
-        let targets = names.filter_map(|name| {
-            let module = modules.get(&name.to_owned()).copied();
-            module.or_else(|| exports.get(name))
-        });
-        let targets = targets.filter(|target| *target != module).cloned();
-        imports.entry(module.clone()).or_default().extend(targets);
-    }
-    Ok(imports)
-}
-
-/// The first segment of each path up to the closing brace.
-fn names(code: &str) -> Vec<&str> {
-    let mut depth = nesting();
-    let end = code.find(|char| depth(char) < 0).unwrap_or(code.len());
-    let mut depth = nesting();
-    let paths = code[..end].split(|char| depth(char) == 0 && char == ',');
-    paths
-        .filter_map(|path| path.trim().split("::").next())
-        .collect()
-}
-
-/// Returns a counter of the open braces.
-fn nesting() -> impl FnMut(char) -> i32 {
-    let mut depth = 0;
-    move |char| {
-        depth += i32::from(char == '{') - i32::from(char == '}');
-        depth
-    }
-}
-
-/// The source files of a crate.
-#[derive(Default)]
-struct Sources {
-    /// Module path and code, without comments and tests.
-    files: Vec<(Vec<String>, String)>,
-    /// The module behind each name that the root imports or re-exports.
-    exports: BTreeMap<String, String>,
-    /// Modules that are compiled for tests only.
-    tests: BTreeSet<Vec<String>>,
-}
-
-impl Sources {
-    fn read(src: &Path) -> Result<Self> {
-        let (export, test_module) = (Regex::new(EXPORT)?, Regex::new(TEST_MODULE)?);
-        let mut sources = Self::default();
-        for file in rust_files(src)? {
-            let path = file.strip_prefix(src)?.with_extension("");
-            let path = path.iter().map(|part| part.to_string_lossy().into_owned());
-            let path: Vec<_> = path
-                .filter(|part| !["lib", "main", "mod"].contains(&&**part))
-                .collect();
-            let text = fs::read_to_string(&file)?;
-            let code = text.lines().map(|line| line.split("//").next());
-            let code = code.flatten().collect::<Vec<_>>().join("\n");
-            let (code, tests) = without_tests(&code, &test_module);
-            let tests = tests.into_iter().map(|name| [&path[..], &[name]].concat());
-            sources.tests.extend(tests);
-            for used in export.captures_iter(&code).filter(|_| path.is_empty()) {
-                let names =
-                    used["names"].split(|char: char| !char.is_alphanumeric() && char != '_');
-                let names = names.filter(|name| !name.is_empty());
-                let exports = names.map(|name| (name.to_owned(), used["module"].to_owned()));
-                sources.exports.extend(exports);
+/// Describes each cycle: its nodes on the first line, and then one line for each import.
+pub(super) fn cycles(code: &Crate) -> Vec<String> {
+    let mut descriptions = Vec::new();
+    for (parent, graph) in graphs(code) {
+        let parent = [&["crate".to_owned()], &parent[..]].concat().join("::");
+        for nodes in components(&graph) {
+            let mut text = format!("{parent}::{{{}}}", list(nodes.iter().copied()));
+            for ((from, to), items) in &graph {
+                if nodes.contains(from) && nodes.contains(to) {
+                    text += &format!("\n    {from} imports from {to}: {}", list(items));
+                }
             }
-            sources.files.push((path, code));
+            descriptions.push(text);
         }
-        Ok(sources)
     }
+    descriptions
 }
 
-/// Removes the items with `#[cfg(test)]`, and returns the names of those that are modules in their
-/// own files.
-fn without_tests(code: &str, test_module: &Regex) -> (String, Vec<String>) {
-    let (mut kept, mut tests, mut rest) = (String::new(), Vec::new(), code);
-    while let Some((before, item)) = rest.split_once("#[cfg(test)]") {
-        kept.push_str(before);
-        let module = test_module.captures(item);
-        if module
-            .as_ref()
-            .is_some_and(|module| module.name("body").is_some())
-        {
-            return (kept, tests);
+/// Returns the types whose `impl` blocks together have more than `max` functions.
+pub(super) fn large_types(code: &Crate, max: usize) -> Vec<String> {
+    let mut counts = BTreeMap::<Item, usize>::new();
+    for (path, module) in &code.modules {
+        for block in &module.impls {
+            if let Some(item) = code.resolve(path, &block.self_type).pop() {
+                *counts.entry(item).or_default() += block.functions;
+            }
         }
-        tests.extend(module.map(|module| module["name"].to_owned()));
-        let mut depth = nesting();
-        let end = item.find(|char| depth(char) <= 0 && matches!(char, ';' | '}'));
-        rest = end.map_or("", |end| &item[end + 1..]);
     }
-    (kept + rest, tests)
+    counts.retain(|_, count| *count > max);
+    let describe = |(item, count): (Item, usize)| {
+        let name = [item.module, vec![item.name]].concat().join("::");
+        format!("{name} has {count} methods")
+    };
+    counts.into_iter().map(describe).collect()
+}
+
+fn list<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
+    Vec::from_iter(names.into_iter().cloned()).join(", ")
+}
+
+/// Returns the graph of each module that has children.
+fn graphs(code: &Crate) -> BTreeMap<Segments, Graph> {
+    let mut graphs = BTreeMap::<Segments, Graph>::new();
+    for (path, module) in &code.modules {
+        for item in imports(code, path, module) {
+            // The import is an edge in the graph of the closest module that contains both ends.
+            let depth = (path.iter().zip(&item.module))
+                .take_while(|(a, b)| a == b)
+                .count();
+            let node = |path: &Segments| path.get(depth).map_or(PARENT, String::as_str).to_owned();
+            let graph = graphs.entry(path[..depth].to_vec()).or_default();
+            let edge = graph.entry((node(path), node(&item.module)));
+            edge.or_default().insert(item.name);
+        }
+    }
+    graphs
+}
+
+/// Returns the items of other modules that a module names.
+fn imports(code: &Crate, path: &Segments, module: &Module) -> BTreeSet<Item> {
+    let resolve = |name: &Segments| code.resolve(path, name);
+    let mut items = BTreeSet::from_iter(module.paths.iter().flat_map(resolve));
+    // Code that calls the methods of a trait names the trait only in its `use`.
+    let private = module.imports.iter().filter(|import| import.is_private);
+    let is_trait = |item: &Item| code.modules[&item.module].traits.contains(&item.name);
+    items.extend(
+        private
+            .flat_map(|import| resolve(&import.path))
+            .filter(is_trait),
+    );
+    // The exception for the methods of the parent's types.
+    let in_parent = |item: &Item| path.len() > 1 && item.module == path[..path.len() - 1];
+    for block in &module.impls {
+        let extends_parent = module.is_private && resolve(&block.self_type).iter().any(in_parent);
+        let references = block.paths.iter().flat_map(resolve);
+        items.extend(references.filter(|item| !(extends_parent && in_parent(item))));
+    }
+    items.retain(|item| item.module != *path);
+    items
+}
+
+/// Returns the largest sets of two or more nodes in which each node leads to all others.
+fn components(graph: &Graph) -> BTreeSet<BTreeSet<&String>> {
+    let reachable = |start: &String| {
+        let (mut visited, mut queue) = (BTreeSet::new(), vec![start.clone()]);
+        while let Some(node) = queue.pop() {
+            let next = graph
+                .keys()
+                .filter(|(from, _)| *from == node)
+                .map(|(_, to)| to);
+            queue.extend(next.filter(|next| visited.insert(*next)).cloned());
+        }
+        visited
+    };
+    let components = graph.keys().map(|(node, _)| {
+        let mut component = reachable(node);
+        component.retain(|other| reachable(other).contains(node));
+        component
+    });
+    components.filter(|nodes| !nodes.is_empty()).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use std::fs;
 
-    use super::{cyclic, imports};
+    use super::{Crate, cycles, large_types};
 
-    /// Writes a crate and returns its modules that are in a cycle.
-    fn cycles(files: &[(&str, &str)]) -> Vec<String> {
-        let dir = tempfile::tempdir().expect("a directory");
-        let src = dir.path();
+    fn read(files: &[(&str, &str)]) -> Crate {
+        let dir = tempfile::tempdir().unwrap();
         for (path, code) in files {
-            let path = src.join(path);
-            fs::create_dir_all(path.parent().expect("a parent")).expect("created");
-            fs::write(path, code).expect("written");
+            let path = dir.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, code).unwrap();
         }
-        cyclic(&imports(src).expect("readable"))
-            .into_keys()
-            .collect()
+        Crate::read(&dir.path().join("lib.rs")).unwrap()
+    }
+
+    /// Returns the nodes of each cycle in a crate of one file.
+    fn cycles_in(code: &str) -> Vec<String> {
+        let cycles = cycles(&read(&[("lib.rs", code)]));
+        let first_lines = cycles.iter().flat_map(|text| text.lines().next());
+        first_lines.map(str::to_owned).collect()
     }
 
     #[test]
-    fn cycles_are_found_through_groups_paths_and_reexports() {
-        let found = cycles(&[
+    fn every_kind_of_reference_is_an_import() {
+        for reference in [
+            "use crate::{b::{B}}; struct S(B);",
+            "use super::b::B as Renamed; struct S(Vec<Renamed>);",
+            "use crate::b::{self}; fn f() { b::run() }",
+            "use crate::b::*; fn f() { run() }",
+            "use crate::b::Trait as _;",
+            "use crate::b::MAX; fn f(n: u8) { if let MAX = n {} }",
+            "use crate::b::MAX; fn f() { println!(\"{MAX:?}\") }",
+            "fn f() { use crate::b::run; run() }",
+            "fn f() { super::b::B::new(); }",
+            "fn f() { assert!(g(0..crate::b::MAX)) }",
+            "fn f(_: crate::Exported) {}",
+            "fn f(_: crate::b::DefinedByMacro) {}",
+            "impl crate::b::B {}",
+            "struct S(#[arg(default_value_t = crate::b::MAX)] u8);",
+            "mod inner { fn f() { super::super::b::run() } }",
+        ] {
+            let code = |field| {
+                format!(
+                    "pub use b::B as Exported;
+                 mod a {{ pub struct A; {reference} }}
+                 mod b {{
+                     pub struct B({field}); pub trait Trait {{}}
+                     pub const MAX: u8 = 1; pub fn run() {{}}
+                 }}"
+                )
+            };
+            assert_eq!(
+                cycles_in(&code("crate::a::A")),
+                ["crate::{a, b}"],
+                "{reference}"
+            );
+            assert_eq!(cycles_in(&code("u8")), [""; 0], "{reference}");
+        }
+    }
+
+    #[test]
+    fn a_cycle_through_the_crate_root_is_found() {
+        let code = "struct Node(a::A); mod a { pub struct A; impl crate::Node {} }";
+        assert_eq!(cycles_in(code), ["crate::{a, self}"]);
+    }
+
+    #[test]
+    fn a_cycle_through_a_parent_is_found() {
+        let code = "mod p { fn f() { a::g() } mod a { pub fn g() { super::f() } } }";
+        assert_eq!(cycles_in(code), ["crate::p::{a, self}"]);
+    }
+
+    #[test]
+    fn a_cycle_of_nested_files_is_reported_with_its_imports() {
+        let code = read(&[
+            ("lib.rs", "mod p;"),
             (
-                "lib.rs",
-                "mod a; mod b; mod c; mod d; pub use c::{Thing, other::Name as Named};",
+                "p/mod.rs",
+                "mod a; mod b; mod c; mod outside; use c::inner::C;",
             ),
-            ("a.rs", "use crate::{\n    d,\n    b::{x, y},\n};"),
-            ("b.rs", "fn f(_: crate::Thing) {}"),
-            ("c/mod.rs", "use super::a;"),
-            ("c/below.rs", "use super::d; // Not the module at the top."),
-            ("d.rs", "use std::fmt;"),
+            ("p/a.rs", "pub struct A(super::b::B);"),
+            ("p/b.rs", "pub struct B(super::C);"),
+            ("p/c.rs", "pub mod inner;"),
+            ("p/c/inner.rs", "pub struct C(crate::p::a::A);"),
+            ("p/outside.rs", "struct Outside(super::a::A);"),
         ]);
-        assert_eq!(found, ["a", "b", "c"]);
+        let lines = [
+            "crate::p::{a, b, c}",
+            "a imports from b: B",
+            "b imports from c: C",
+            "c imports from a: A",
+        ];
+        assert_eq!(cycles(&code), [lines.join("\n    ")]);
+    }
+
+    #[test]
+    fn only_a_private_child_may_add_methods_to_a_type_of_its_parent() {
+        let cycles = |visibility, more| {
+            cycles_in(&format!(
+                "mod p {{
+                 struct Whole(a::Part); const MAX: u8 = 1;
+                 {visibility} mod a {{
+                     use super::{{MAX, Whole}};
+                     pub struct Part; impl Whole {{ fn f() -> u8 {{ MAX }} }} {more}
+                 }}
+             }}"
+            ))
+        };
+        assert_eq!(cycles("", ""), [""; 0]);
+        assert_eq!(cycles("pub", ""), ["crate::p::{a, self}"]);
+        assert_eq!(cycles("", "fn g(_: Whole) {}"), ["crate::p::{a, self}"]);
+        assert_eq!(
+            cycles("", "impl Part { fn g(_: Whole) {} }"),
+            ["crate::p::{a, self}"]
+        );
+    }
+
+    #[test]
+    fn children_that_add_methods_may_not_import_each_other() {
+        let code = "mod p {
+            struct P;
+            mod a { pub struct A; impl super::P { fn f(_: super::b::B) {} } }
+            mod b { pub struct B; impl super::P { fn g(_: super::a::A) {} } }
+        }";
+        assert_eq!(cycles_in(code), ["crate::p::{a, b}"]);
+    }
+
+    #[test]
+    fn reexports_comments_and_other_crates_are_not_imports() {
+        let code = "
+            pub use a::A; pub use b::*; pub use bytes::Bytes; use anyhow::anyhow;
+            struct Root(A);
+            mod a {
+                /// See [`crate::Root`].
+                pub struct A(crate::B, crate::Bytes);
+                fn f() { crate::anyhow!(\"crate::Root\"); }
+            }
+            mod b { use super::*; pub struct B(Unknown); fn f(a: u8) { dbg!(a, a.Root); } }";
+        assert_eq!(cycles_in(code), [""; 0]);
     }
 
     #[test]
     fn tests_may_import_anything() {
-        let found = cycles(&[
-            (
-                "lib.rs",
-                "#[cfg(test)] extern crate std; mod a; mod b; #[cfg(test)] mod testing;",
-            ),
-            (
-                "a.rs",
-                "#[cfg(test)]\nfn f() { if g() { crate::testing::h() } }\nuse crate::b;",
-            ),
-            (
-                "b.rs",
-                "#[cfg(test)]\nmod inner;\n#[cfg(test)]\nmod tests { use crate::a; }",
-            ),
-            ("b/inner.rs", "use crate::a;"),
-            ("testing.rs", "use crate::a;"),
-        ]);
-        assert!(found.is_empty(), "{found:?}");
+        let code = "
+            mod a { pub struct A(crate::b::B); }
+            mod b {
+                pub struct B;
+                impl B { #[cfg(test)] fn f(_: crate::a::A) {} }
+                #[cfg(test)] fn f(_: crate::a::A) {}
+                #[cfg(test)] mod inline { struct T(crate::a::A); }
+                #[cfg(test)] mod file;
+            }";
+        assert_eq!(cycles_in(code), [""; 0]);
+    }
+
+    #[test]
+    fn methods_are_counted_per_type_across_modules() {
+        let code = read(&[(
+            "lib.rs",
+            "mod a { pub struct T; impl T { fn f() {} #[cfg(test)] fn t() {} } }
+             mod b { use crate::a::T; impl T { fn g() {} } impl Drop for T { fn drop() {} } }
+             mod c { struct T; impl T { fn f() {} fn g() {} } }",
+        )]);
+        assert_eq!(large_types(&code, 2), ["a::T has 3 methods"]);
+        assert_eq!(large_types(&code, 3), [""; 0]);
     }
 }
