@@ -12,7 +12,7 @@ mod upload;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate_backup::{BackupError, Location, Verified};
@@ -23,9 +23,14 @@ use quorate_store::ValueError;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
+use crate::cluster::Cluster;
 use crate::config::BackupConfig;
 use crate::disk::FsDisk;
-use crate::{Node, Unavailable, wall_clock};
+use crate::error::Unavailable;
+use crate::process::{Process, wall_clock};
+use crate::proposer::Proposer;
+use crate::reader::Reader;
+use crate::state::State;
 pub(crate) use backlog::Backlog;
 use full::Copier;
 use upload::Uploader;
@@ -42,16 +47,20 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 const CLOCK_TOLERANCE_MS: u64 = 1_000;
 
 /// The backup state of a member.
-#[derive(Default)]
-pub(crate) struct Backups {
-    backlog: Mutex<Backlog>,
-    progress: Mutex<Progress>,
+pub struct Backups {
+    pub(crate) process: Arc<Process>,
+    pub(crate) state: Arc<State>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) reader: Arc<Reader>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) backlog: Mutex<Backlog>,
+    pub(crate) progress: Mutex<Progress>,
     /// The warning about a store that ignores conditional writes.
-    store_warning: OnceLock<()>,
+    pub(crate) store_warning: OnceLock<()>,
 }
 
 #[derive(Default)]
-struct Progress {
+pub(crate) struct Progress {
     status: BackupStatus,
     /// When the upload in progress began.
     busy_since: Option<Instant>,
@@ -98,17 +107,17 @@ impl Backups {
 
 impl BackupThread {
     /// Returns `None` if backups are disabled.
-    pub(crate) fn start(node: &Node) -> Option<Self> {
-        let config = node.config().backup.clone()?;
+    pub(crate) fn start(backups: &Arc<Backups>) -> Option<Self> {
+        let config = backups.process.config().backup.clone()?;
         let ((stop, stopping), (end, ended)) = (mpsc::channel(), oneshot::channel());
-        let (node, runtime) = (node.clone(), Handle::current());
+        let (backups, runtime) = (backups.clone(), Handle::current());
         std::thread::spawn(move || {
             if catch_unwind(AssertUnwindSafe(|| {
-                run(&node, &config, &runtime, &stopping)
+                run(&backups, &config, &runtime, &stopping)
             }))
             .is_err()
             {
-                report(&node, Some(&UploadError::Panicked), &mut None);
+                report(&backups, Some(&UploadError::Panicked), &mut None);
             }
             drop(end);
         });
@@ -127,19 +136,19 @@ impl BackupThread {
     }
 }
 
-fn run(node: &Node, config: &BackupConfig, runtime: &Handle, stopping: &Receiver<()>) {
-    let mut copier = Copier::new(node, config, runtime);
+fn run(backups: &Arc<Backups>, config: &BackupConfig, runtime: &Handle, stopping: &Receiver<()>) {
+    let mut copier = Copier::new(backups, config, runtime);
     let (mut uploader, mut logged) = (None, None::<Instant>);
-    let mut pause = node.config().heartbeat_interval;
+    let mut pause = backups.process.config().heartbeat_interval;
     while stopping.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
-        if !node.writes_backups() {
+        if !backups.writes_backups() {
             upload_rest(uploader.take());
-            node.0.backups.progress().status.error.clear();
+            backups.progress().status.error.clear();
             continue;
         }
         pause = UPLOAD_INTERVAL;
-        let resume = || Uploader::resume(node, &config.location, runtime);
-        node.0.backups.progress().busy_since = Some(Instant::now());
+        let resume = || Uploader::resume(backups, &config.location, runtime);
+        backups.progress().busy_since = Some(Instant::now());
         let uploaded = uploader
             .take()
             .map_or_else(resume, Ok)
@@ -151,7 +160,7 @@ fn run(node: &Node, config: &BackupConfig, runtime: &Handle, stopping: &Receiver
                 copier.maybe_start(uploader.copy());
                 Ok(uploader)
             });
-        node.0.backups.progress().busy_since = None;
+        backups.progress().busy_since = None;
         // Uploads continue with the old key, so that putting it back is enough.
         let key_error = config.location.check_key().err().map(UploadError::from);
         let error = uploaded
@@ -159,7 +168,7 @@ fn run(node: &Node, config: &BackupConfig, runtime: &Handle, stopping: &Receiver
             .err()
             .or(key_error.as_ref())
             .or(copier.error());
-        report(node, error, &mut logged);
+        report(backups, error, &mut logged);
         uploader = uploaded.ok();
     }
     upload_rest(uploader);
@@ -173,9 +182,9 @@ fn upload_rest(uploader: Option<Uploader<'_>>) {
 }
 
 /// `logged` is when the current failure was last logged.
-fn report(node: &Node, error: Option<&UploadError>, logged: &mut Option<Instant>) {
+fn report(backups: &Arc<Backups>, error: Option<&UploadError>, logged: &mut Option<Instant>) {
     let text = error.map(|error| redact(&error.to_string()).into_owned());
-    node.0.backups.progress().status.error = text.unwrap_or_default();
+    backups.progress().status.error = text.unwrap_or_default();
     match error {
         Some(error) if logged.is_none_or(|at| at.elapsed() > LOG_INTERVAL) => {
             tracing::error!(%error, "cannot write the backup");
@@ -186,11 +195,11 @@ fn report(node: &Node, error: Option<&UploadError>, logged: &mut Option<Instant>
     }
 }
 
-impl Node {
+impl Backups {
     /// The state of the backup when this member last wrote it; `None` if backups are disabled.
     pub fn backup_status(&self) -> Option<BackupStatus> {
-        let location = &self.config().backup.as_ref()?.location;
-        let progress = self.0.backups.progress();
+        let location = &self.process.config().backup.as_ref()?.location;
+        let progress = self.progress();
         let mut status = BackupStatus {
             url: location.url.clone(),
             is_encrypted: location.key_file.is_some(),
@@ -225,7 +234,7 @@ impl Node {
             directory.map_err(|error| BackupError::File(std::env::temp_dir(), error))?;
         let disk = FsDisk::open(directory.path()).map_err(LogError::from)?;
         let config = quorate_log::Config::default();
-        let identity = Identity::create(&disk, config, crate::random(), 0, 0)?;
+        let identity = Identity::create(&disk, config, crate::random::random(), 0, 0)?;
         let (mut journal, _) = Journal::open(disk, identity.directory, config, None)?;
         let verified = quorate_backup::verify(&location.open()?, &mut journal)?;
         if !verified.problems.is_empty() {
@@ -236,19 +245,20 @@ impl Node {
 
     /// Makes the leader take a new full copy.
     fn note_backup_damage(&self) {
-        let index = self.machine().applied().0;
-        self.0.backups.progress().damaged_index = index;
+        let index = self.state.machine().applied().0;
+        self.progress().damaged_index = index;
     }
 
     fn writes_backups(&self) -> bool {
-        let id = self.member_id();
+        let id = self.process.member_id();
         let own = self
+            .state
             .machine()
             .store()
             .members()
             .get(&id)
             .map(|own| own.storage);
-        let is_published = own == Some(self.storage_id());
-        is_published && self.status().leader == Some(id) && self.admit().is_ok()
+        let is_published = own == Some(self.process.storage_id());
+        is_published && self.cluster.status().leader == Some(id) && self.state.admit().is_ok()
     }
 }

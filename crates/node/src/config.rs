@@ -26,7 +26,7 @@ pub struct Config {
     /// messages.
     pub import_flags: String,
     /// Authentication of users.
-    pub logins: Logins,
+    pub logins: LoginConfig,
     /// Whether clients without a token are identified by the common name of their certificate.
     pub client_cert_auth: bool,
     /// Turn this member with its data into a cluster of one.
@@ -84,7 +84,7 @@ pub struct BackupConfig {
 
 /// Authentication of users.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Logins {
+pub struct LoginConfig {
     /// The kind of token that a login returns.
     pub tokens: TokenKind,
     /// How long a simple token is valid after its last use; not zero.

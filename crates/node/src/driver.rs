@@ -8,6 +8,10 @@
 //!     response, a read or an event, also finds it in the lease table, the status and the purge.
 
 mod links;
+mod publish;
+mod reads;
+mod report;
+mod tasks;
 
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -16,69 +20,80 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use quorate_member::{
     Committed, Conditions, Done, Effect, Halt, Input, LogRequest, Machine, Upkeep,
 };
 use quorate_store::command::RequestId;
-use quorate_store::{Body, Outcome, Reply, auth};
+use quorate_store::{Body, Outcome, Reply, ValueAt, Values as _, auth};
 use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::data_dir::WipeAdvice;
-use super::peer::{self, Installed, PeerInput};
-use super::reads::Reads;
-use super::tasks::Tasks;
-use super::trace::{SyncTimes, WriteTimes};
-use super::{Node, Shared, report};
-use crate::disk::LogThread;
+use crate::auth::Identities;
+use crate::backup::Backups;
+use crate::cluster::Cluster;
+use crate::data_dir::WipeAdvice;
+use crate::disk::{self, LogThread};
+use crate::inbox::{Inbox, Installed, PeerInput};
+use crate::links::REPLICA;
+use crate::peer::{self, Peers};
+use crate::process::Process;
+use crate::proposer::Proposer;
+use crate::reader::Reader;
+use crate::space::Space;
+use crate::state::State;
+use crate::trace::{SyncTimes, WriteTimes};
+use crate::watches::Watches;
 use links::UnknownPeers;
+use reads::Reads;
+pub(crate) use tasks::{TaskContext, Tasks};
 
-pub(super) struct Driver {
-    pub(super) shared: Arc<Shared>,
-    log: LogThread,
-    tasks: Tasks,
+/// Passes input to the engine, and its effects to the parts. No part refers to it.
+pub(crate) struct Driver {
+    pub(crate) process: Arc<Process>,
+    pub(crate) state: Arc<State>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) inbox: Arc<Inbox>,
+    pub(crate) space: Arc<Space>,
+    pub(crate) reader: Arc<Reader>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) identities: Arc<Identities>,
+    pub(crate) watches: Arc<Watches>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) backups: Arc<Backups>,
+    pub(crate) log: LogThread,
+    pub(crate) tasks: Tasks,
+    pub(crate) upkeep: Upkeep,
+    pub(crate) turns: TurnState,
+}
+
+/// What the driver keeps from one turn to the next.
+#[derive(Default)]
+pub(crate) struct TurnState {
     reads: Reads,
     unknown_peers: UnknownPeers,
-    upkeep: Upkeep,
     /// A state that another member sent, and the channel for the result.
     received: Option<(Arc<Machine>, Installed)>,
     /// Only kept if requests are traced.
     sync_times: SyncTimes,
-    ticked: Instant,
+    last_tick: Option<Instant>,
 }
 
 impl Driver {
-    pub(super) fn new(shared: Arc<Shared>, log: LogThread, tasks: Tasks) -> Self {
-        Self {
-            upkeep: Upkeep::new(
-                shared.member_id,
-                shared.space.limits,
-                shared.now().monotonic,
-            ),
-            shared,
-            log,
-            tasks,
-            reads: Reads::default(),
-            unknown_peers: UnknownPeers::default(),
-            received: None,
-            sync_times: SyncTimes::default(),
-            ticked: Instant::now(),
-        }
-    }
-
     /// Runs until the member stops, then syncs the log and ends its thread.
     pub(super) async fn run(mut self, mut stop: oneshot::Receiver<()>) {
-        let shared = self.shared.clone();
-        let quarantine = shared.engine().replica().quarantine();
+        let quarantine = self.cluster.engine().replica().quarantine();
         self.set_quarantine(quarantine);
         self.link();
-        let mut tick = tokio::time::interval(shared.config.heartbeat_interval);
+        let inbox = self.inbox.clone();
+        let mut tick = tokio::time::interval(self.process.config().heartbeat_interval);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut flush, mut awaits_flush) = (pin!(sleep(Duration::ZERO)), false);
         loop {
             // Not moved when its append is sent early: setting a timer costs more than a needless turn.
-            if !awaits_flush && let Some(due) = shared.engine().replica().flush_due() {
-                let due = shared.started + Duration::from_millis(due.0);
+            if !awaits_flush && let Some(due) = self.cluster.engine().replica().flush_due() {
+                let due = self.process.started + Duration::from_millis(due.0);
                 flush.as_mut().reset(due.into());
                 awaits_flush = true;
             }
@@ -89,15 +104,19 @@ impl Driver {
                 _ = tick.tick() => true,
                 () = &mut flush, if awaits_flush => {
                     awaits_flush = false;
-                    shared.inbox().arrived.peers.push(PeerInput::Step(Input::Flush));
+                    self.inbox.lock().arrived.peers.push(PeerInput::Step(Input::Flush));
                     false
                 }
-                () = shared.wake.notified() => false,
+                () = inbox.woken() => false,
             };
+            if inbox.lock().closed {
+                // Another task has stopped the member.
+                break;
+            }
             let turned = catch_unwind(AssertUnwindSafe(|| self.turn(ticked)));
             let reason = match turned {
                 Ok(Ok(())) => {
-                    if !*shared.is_purged.borrow() {
+                    if !*self.state.is_purged.borrow() {
                         // Otherwise connections would wait until everything is purged.
                         tokio::task::yield_now().await;
                     }
@@ -105,14 +124,19 @@ impl Driver {
                 }
                 Ok(Err(
                     halt @ (Halt::Removed | Halt::LostEntries { .. } | Halt::Contradiction { .. }),
-                )) => format!("{halt}. {}", WipeAdvice::new(&shared.config.data_dir)),
+                )) => format!(
+                    "{halt}. {}",
+                    WipeAdvice::new(&self.process.config().data_dir)
+                ),
                 Ok(Err(halt)) => halt.to_string(),
                 Err(_) => "internal error: see the panic in the log".into(),
             };
-            shared.halt(reason);
+            self.inbox.halt(reason);
             break;
         }
-        shared.close();
+        inbox.close();
+        self.peers.links.close();
+        self.watches.tree_hub.close();
         // Blocking is harmless here: the member has already stopped.
         self.tasks.finish();
         if let Err(error) = self.log.stop() {
@@ -122,22 +146,22 @@ impl Driver {
 
     fn turn(&mut self, ticked: bool) -> Result<(), Halt> {
         let (arrived, expired) = {
-            let mut inbox = self.shared.inbox();
+            let mut inbox = self.inbox.lock();
             let arrived = mem::take(&mut inbox.arrived);
             let expired = ticked.then(|| inbox.waiters.expire(Instant::now()));
             (arrived, expired.flatten())
         };
-        self.shared.peers.room.notify_waiters();
+        self.inbox.room.notify_waiters();
         for persisted in arrived.persisted {
             for persisted in persisted? {
-                if let (Some(_), Some((last, _))) = (&self.shared.tracer, persisted.at.last()) {
-                    self.sync_times.synced(*last);
+                if let (Some(_), Some((last, _))) = (self.process.tracer(), persisted.at.last()) {
+                    self.turns.sync_times.synced(*last);
                 }
                 self.step(Input::Persisted(persisted))?;
             }
         }
         for peer in arrived.peers {
-            self.process(peer)?;
+            self.process_input(peer)?;
         }
         if let Some(counter) = expired {
             self.step(Input::Forget { counter })?;
@@ -146,24 +170,25 @@ impl Driver {
             self.step(Input::Propose(arrived.drafts))?;
         }
         if !arrived.reads.is_empty() {
-            let id = self.reads.add(arrived.reads, self.shared.deadline());
+            let id = self.turns.reads.add(arrived.reads, self.process.deadline());
             self.step(Input::Read(id))?;
         }
         if ticked {
             self.tick()?;
         }
-        if ticked || self.shared.space.has_refused() {
+        if ticked || self.space.has_refused() {
             self.propose_upkeep();
         }
         self.schedule(arrived.done)
     }
 
     fn tick(&mut self) -> Result<(), Halt> {
-        let since = mem::replace(&mut self.ticked, Instant::now()).elapsed();
-        report::late_tick(&self.shared, since);
-        self.reads.expire(Instant::now());
+        if let Some(last) = self.turns.last_tick.replace(Instant::now()) {
+            report::late_tick(&self.cluster, &self.peers.links, last.elapsed());
+        }
+        self.turns.reads.expire(Instant::now());
         self.step(Input::Tick)?;
-        report::leader(&self.shared);
+        self.cluster.note_leader();
         self.drop_unknown_peers();
         Ok(())
     }
@@ -171,46 +196,45 @@ impl Driver {
     /// Proposes changes of this member's alarm, and compactions.
     fn propose_upkeep(&mut self) {
         // The disk's reserve is unknown until the log thread has checked it.
-        let Some(space) = self.shared.space.take() else {
+        let Some(space) = self.space.take() else {
             return;
         };
         let commands = {
-            let machine = self.shared.machine();
-            let engine = self.shared.engine();
-            let now = self.shared.now();
+            let machine = self.state.machine();
+            let engine = self.cluster.engine();
+            let now = self.process.now();
             self.upkeep.decide(now, machine.store(), &engine, space)
         };
         for command in commands {
-            Node(self.shared.clone()).propose_own(command);
+            self.proposer.propose_own(command);
         }
     }
 
     /// Passes the results of tasks to the engine, and starts tasks that are due.
     fn schedule(&mut self, done: Vec<Done>) -> Result<(), Halt> {
-        let shared = self.shared.clone();
         let mut effects = Vec::new();
         for done in done {
             if let Done::Checkpoint(_) = done {
-                shared.machine_mut().end_walk();
+                self.state.machine_mut().end_walk();
             }
-            report::done(&shared, &done);
-            shared.engine().done(done, &mut effects)?;
+            report::done(&self.process, &done);
+            self.cluster.engine().done(done, &mut effects)?;
         }
         let around = Conditions {
-            kept: shared.space.reserve().unwrap_or_default(),
-            is_receiving: shared.is_receiving(),
+            kept: self.space.reserve().unwrap_or_default(),
+            is_receiving: self.peers.is_receiving(),
         };
-        let mut engine = shared.engine();
-        engine.schedule(shared.now(), around, &mut effects)?;
-        shared.publish_purge(&engine);
+        let mut engine = self.cluster.engine();
+        engine.schedule(self.process.now(), around, &mut effects)?;
+        self.state.publish_purge(&engine);
         drop(engine);
         self.perform(effects)
     }
 
     fn step(&mut self, input: Input) -> Result<(), Halt> {
         let mut effects = Vec::new();
-        let now = self.shared.now();
-        let stepped = self.shared.engine().step(now, input, &mut effects);
+        let now = self.process.now();
+        let stepped = self.cluster.engine().step(now, input, &mut effects);
         stepped?;
         self.perform(effects)
     }
@@ -226,34 +250,34 @@ impl Driver {
 
     /// Appends the effects that this one causes to `out`.
     fn perform_one(&mut self, effect: Effect, out: &mut Vec<Effect>) -> Result<(), Halt> {
-        let shared = &self.shared;
-        let node = || Node(shared.clone());
         match effect {
-            Effect::Persist(persist) => shared.log.request(LogRequest::Persist(persist)),
+            Effect::Persist(persist) => self.state.log.request(LogRequest::Persist(persist)),
             Effect::Apply(batch) => self.apply(&batch, out)?,
             Effect::Send { member, frame } => {
-                shared.peers.links.send(member, peer::REPLICA, frame);
+                self.peers.links.send(member, REPLICA, frame);
             }
-            Effect::Fetch { first, places } => node().fetch(first, places),
-            Effect::SendState { member } => peer::send_state(&node(), member),
-            Effect::Diverged { members, index } => report::diverged(node(), &members, index),
-            Effect::DiskStalled { to } => report::disk_stalled(shared, to),
+            Effect::Fetch { first, places } => self.fetch(first, places),
+            Effect::SendState { member } => peer::send_state(&self.peers, member),
+            Effect::Diverged { members, index } => {
+                report::diverged(&self.proposer, &members, index)
+            }
+            Effect::DiskStalled { to } => report::disk_stalled(&self.process, to),
             Effect::NotDone { first, last, why } => {
-                shared.inbox().waiters.not_done(first..=last, why);
+                self.inbox.lock().waiters.not_done(first..=last, why);
             }
-            Effect::ReadReady { last } => self.reads.answer(last),
+            Effect::ReadReady { last } => self.turns.reads.answer(last),
             Effect::Quarantine(why) => self.set_quarantine(why),
             Effect::Start(task) => {
-                let received = self.received.as_mut().map(|(machine, _)| machine);
-                self.tasks.start(shared, task, received);
+                let received = self.turns.received.as_mut().map(|(machine, _)| machine);
+                self.tasks.start(&self.reader, task, received);
             }
             Effect::CancelTasks => self.tasks.cancel(),
-            Effect::Free(kept) => shared.log.request(LogRequest::Free(kept)),
-            Effect::Reserve(bytes) => shared.log.request(LogRequest::Reserve(bytes)),
-            Effect::ProposeTick => node().propose_own(Body::Tick),
+            Effect::Free(kept) => self.state.log.request(LogRequest::Free(kept)),
+            Effect::Reserve(bytes) => self.state.log.request(LogRequest::Reserve(bytes)),
+            Effect::ProposeTick => self.proposer.propose_own(Body::Tick),
             Effect::ReplaceState => self.replace_state()?,
             Effect::DropState => {
-                let received = self.received.take();
+                let received = self.turns.received.take();
                 received.map(|(_, answer)| answer.send(Ok(())));
             }
         }
@@ -261,31 +285,30 @@ impl Driver {
     }
 
     fn apply(&mut self, batch: &[Committed], out: &mut Vec<Effect>) -> Result<(), Halt> {
-        let shared = &self.shared;
-        let mut machine = shared.machine_mut();
+        let mut machine = self.state.machine_mut();
         let rights = machine.store().auth().rights_version();
         let began = Instant::now();
-        let applied = machine.apply(batch, &shared.segments.reader());
+        let applied = machine.apply(batch, &self.state.segments.reader());
         let took = began.elapsed();
-        if shared.config.backup.is_some() {
-            shared.backups.backlog().add(batch);
+        if self.process.config().backup.is_some() {
+            self.backups.backlog().add(batch);
         }
         let applied = match applied {
             Ok(applied) => applied,
             Err(halt) => {
                 tracing::error!(%halt, "could not apply an entry of the log");
-                let mut engine = shared.engine();
+                let mut engine = self.cluster.engine();
                 let input = engine.failed(halt)?;
-                return engine.step(shared.now(), input, out);
+                return engine.step(self.process.now(), input, out);
             }
         };
-        shared.publish(machine.store(), &applied, rights);
+        self.publish(machine.store(), &applied, rights);
         let has_new_members = applied.notice.members.is_some();
         // DRIVER-1.
         let stepped = {
-            let mut engine = shared.engine();
-            let stepped = engine.step(shared.now(), Input::Applied(applied.notice), out);
-            shared.publish_purge(&engine);
+            let mut engine = self.cluster.engine();
+            let stepped = engine.step(self.process.now(), Input::Applied(applied.notice), out);
+            self.state.publish_purge(&engine);
             stepped
         };
         drop(machine);
@@ -304,19 +327,20 @@ impl Driver {
         outcomes: Vec<(RequestId, Outcome)>,
         (began, took): (Instant, Duration),
     ) {
-        self.shared.metrics.applied.long.ended(began, took);
-        report::applied(&self.shared, batch, took);
+        self.process.metrics().applied.long.ended(began, took);
+        report::applied(&self.process, batch, took);
         let times = self.write_times(batch, (began, took));
         let share = took / batch.len().max(1) as u32;
-        let metrics = &self.shared.metrics.applied;
-        let mut inbox = self.shared.inbox();
+        let metrics = &self.process.metrics().applied;
+        let mut inbox = self.inbox.lock();
         let commands = batch.iter().filter(|entry| !entry.data.is_empty());
         for ((id, outcome), entry) in outcomes.into_iter().zip(commands) {
             metrics.add(&entry.data, &id, &outcome, share);
             if let Ok(Reply::Auth(auth::Reply::Login(login))) = &outcome.result {
-                self.shared.identities.logged_in(login);
+                self.identities.logged_in(login);
             }
-            if id.member == self.shared.member_id && id.incarnation == self.shared.incarnation {
+            if id.member == self.process.member_id() && id.incarnation == self.process.incarnation()
+            {
                 inbox
                     .waiters
                     .answer(id.counter, Ok((outcome, times.clone())));
@@ -330,8 +354,8 @@ impl Driver {
         batch: &[Committed],
         (apply_began, took): (Instant, Duration),
     ) -> Option<Arc<WriteTimes>> {
-        self.shared.tracer.as_ref()?;
-        let synced = self.sync_times.take(batch.last()?.index);
+        self.process.tracer()?;
+        let synced = self.turns.sync_times.take(batch.last()?.index);
         Some(Arc::new(WriteTimes {
             synced,
             apply_began,
@@ -339,45 +363,62 @@ impl Driver {
         }))
     }
 
-    fn process(&mut self, input: PeerInput) -> Result<(), Halt> {
+    fn process_input(&mut self, input: PeerInput) -> Result<(), Halt> {
         match input {
             PeerInput::Step(input) => self.step(input)?,
             PeerInput::UnknownPeer(member, urls) => {
-                self.unknown_peers.add(member, urls);
+                self.turns.unknown_peers.add(member, urls);
                 self.link();
             }
             PeerInput::Install(machine, answer) => {
-                self.shared.engine().received_state(machine.applied());
-                self.received = Some(((*machine).into(), answer));
+                self.cluster.engine().received_state(machine.applied());
+                self.turns.received = Some(((*machine).into(), answer));
             }
         }
         Ok(())
     }
 
+    /// Reads log entries for a lagging member on a blocking thread, and passes them to the driver.
+    fn fetch(&self, first: u64, places: Vec<ValueAt>) {
+        let (segments, inbox) = (self.state.segments.clone(), self.inbox.clone());
+        spawn_blocking(move || {
+            let read = |reader: &disk::Reader<'_>, at| {
+                Some(Bytes::copy_from_slice(&reader.read(at).ok()?))
+            };
+            let entries = {
+                let reader = segments.reader();
+                places.iter().map(|at| read(&reader, at)).collect()
+            };
+            inbox.step(Input::Fetched { first, entries });
+        });
+    }
+
     /// Replaces this member's state with the received one.
     fn replace_state(&mut self) -> Result<(), Halt> {
-        let (machine, answer) = self.received.take().expect("a state was received");
+        let (machine, answer) = self.turns.received.take().expect("a state was received");
         let machine = Arc::into_inner(machine).expect("the task that saved it has ended");
-        let shared = self.shared.clone();
         let (index, _) = machine.applied();
-        let replaced = shared.engine().replace_state(shared.now(), &machine);
+        let replaced = self
+            .cluster
+            .engine()
+            .replace_state(self.process.now(), &machine);
         replaced?;
         let old = {
-            let mut current = shared.machine_mut();
+            let mut current = self.state.machine_mut();
             let before = current.store().revision();
             let old = mem::replace(&mut *current, machine);
-            shared.follow(current.store());
-            shared.installs.fetch_add(1, Ordering::Relaxed);
+            self.follow(current.store());
+            self.state.installs.fetch_add(1, Ordering::Relaxed);
             // During a quarantine, no watch hub learns of changes.
-            if !shared.gate.is_shut() {
-                shared.publish_all(before.next());
+            if !self.state.gate.is_shut() {
+                self.watches.publish_all(before.next());
             }
             old
         };
         // Dropping an index of millions of keys takes a while.
         std::thread::spawn(move || drop(old));
         // The received state may include the effects of waiting proposals.
-        shared.inbox().waiters.give_up();
+        self.inbox.lock().waiters.give_up();
         self.link();
         tracing::info!(index, "installed the state received from another member");
         // The task that received the state may have ended.

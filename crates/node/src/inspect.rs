@@ -2,13 +2,22 @@
 //!
 //! The message is that of the API, so members of different versions can read it.
 
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use prost::Message as _;
+use quorate_log::ReserveState;
+use quorate_net::tls::Tls;
 use quorate_proto::inspect::{Certificate, MemberStatus};
 
-use crate::{Node, describe, wall_clock};
+use crate::backup::Backups;
+use crate::cluster::Cluster;
+use crate::links::{Links, RequestKind};
+use crate::process::{Process, wall_clock};
+use crate::quarantine::describe;
+use crate::space::Space;
+use crate::state::State;
 
 /// The version of Quorate.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -26,22 +35,49 @@ pub struct StatusAnswer {
     pub clock_ahead_ms: i64,
 }
 
-impl Node {
+/// Reports on this member and on others.
+pub struct Inspector {
+    pub(crate) process: Arc<Process>,
+    pub(crate) state: Arc<State>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) space: Arc<Space>,
+    pub(crate) links: Arc<Links>,
+    pub(crate) tls: Arc<Tls>,
+    pub(crate) backups: Arc<Backups>,
+}
+
+impl Inspector {
+    /// Total size of the files in the data directory, in bytes.
+    pub fn directory_bytes(&self) -> Option<u64> {
+        self.space.directory_bytes()
+    }
+
+    /// The state of the reserve for a full disk; `None` before it is known.
+    pub fn disk_reserve(&self) -> Option<ReserveState> {
+        self.space.reserve()
+    }
+
     /// This member's status.
-    pub async fn own_status(&self) -> MemberStatus {
-        let node = self.clone();
+    pub async fn own_status(self: &Arc<Self>) -> MemberStatus {
+        let inspector = self.clone();
         // This lists the data directory and reads certificates, which may block.
-        let status = tokio::task::spawn_blocking(move || node.read_status()).await;
+        let status = tokio::task::spawn_blocking(move || inspector.read_status()).await;
         status.expect("reading the status does not panic")
     }
 
     /// The status of another member; `None` if it does not answer within a second.
     pub async fn status_of(&self, member: u64) -> Option<StatusAnswer> {
-        if !self.links().is_up(member) {
+        if !self.links.is_up(member) {
             return None;
         }
         let asked = wall_clock().0;
-        let answer = self.request_status(member, TIMEOUT).await?;
+        // Older versions respond only to requests with an id.
+        let request = [0; size_of::<i64>()];
+        let deadline = Instant::now() + TIMEOUT.min(self.process.config().election_timeout);
+        let answer = self
+            .links
+            .request(member, RequestKind::Status, &request, deadline)
+            .await?;
         let status = (!answer.is_empty()).then(|| MemberStatus::decode(answer).ok());
         let status = status.flatten();
         let clock = status.as_ref().map_or(0, |status| status.clock);
@@ -51,12 +87,12 @@ impl Node {
         })
     }
 
-    pub(crate) async fn encoded_status(&self) -> Option<Bytes> {
+    pub(crate) async fn encoded_status(self: &Arc<Self>) -> Option<Bytes> {
         Some(self.own_status().await.encode_to_vec().into())
     }
 
     fn read_status(&self) -> MemberStatus {
-        let (raft, config) = (self.status(), self.config());
+        let (raft, config) = (self.cluster.status(), self.process.config());
         let now = wall_clock().0;
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         MemberStatus {
@@ -65,25 +101,25 @@ impl Node {
             raft_index: raft.committed,
             raft_applied_index: raft.applied,
             db_size: self.directory_bytes().unwrap_or(0),
-            db_size_in_use: self.machine().store().live_bytes(),
+            db_size_in_use: self.state.machine().store().live_bytes(),
             quota: config.quota_bytes.unwrap_or(0),
-            disk_free: self.free_bytes().unwrap_or(0),
+            disk_free: self.space.free_bytes().unwrap_or(0),
             is_disk_short: self.disk_reserve().is_some_and(|reserve| reserve.is_short),
-            quarantine: self.quarantine().map(describe).unwrap_or_default(),
+            quarantine: self.state.quarantine().map(describe).unwrap_or_default(),
             certificates: self.certificates(now),
-            started_at: self.started().0.0,
+            started_at: self.process.started().0.0,
             clock: now,
             heartbeat_interval_ms: ms(config.heartbeat_interval),
             election_timeout_ms: ms(config.election_timeout),
-            longest_command: self.0.space.longest_entry as u64,
-            backup: self.backup_status(),
+            longest_command: self.space.longest_entry as u64,
+            backup: self.backups.backup_status(),
             network_listeners: config.network_listeners.clone(),
         }
     }
 
     fn certificates(&self, now_ms: u64) -> Vec<Certificate> {
         let now_s = i64::try_from(now_ms / 1_000).unwrap_or(i64::MAX);
-        let certificates = self.tls().certificates().into_iter();
+        let certificates = self.tls.certificates().into_iter();
         let certificates = certificates.map(|own| Certificate {
             flag: own.flag,
             file: own.path.display().to_string(),

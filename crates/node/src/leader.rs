@@ -7,8 +7,6 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-use super::{Node, TimeoutCause};
-
 /// Election timeouts without a leader after which the leader counts as lost.
 const LEADER_LOST_TIMEOUTS: u32 = 3;
 
@@ -16,7 +14,7 @@ const LEADER_LOST_TIMEOUTS: u32 = 3;
 pub(super) struct Leadership {
     seen: Mutex<Seen>,
     /// There has been no leader for [`LEADER_LOST_TIMEOUTS`] election timeouts.
-    is_lost: watch::Sender<bool>,
+    pub(super) is_lost: watch::Sender<bool>,
 }
 
 #[derive(Default)]
@@ -40,6 +38,13 @@ impl Default for Leadership {
 impl Leadership {
     fn seen(&self) -> MutexGuard<'_, Seen> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// How long the newest leader has been known; zero before the first one.
+    pub(super) fn known_for(&self) -> Duration {
+        self.seen()
+            .found
+            .map_or(Duration::ZERO, |found| found.elapsed())
     }
 
     /// Records the current leader. Returns whether it is a new one.
@@ -66,58 +71,9 @@ impl Leadership {
 
     /// Whether a request probably failed because the leader was lost: a new leader was found within two election
     /// timeouts after the request.
-    fn was_between(&self, asked: Instant, election: Duration) -> bool {
+    pub(super) fn was_between(&self, asked: Instant, election: Duration) -> bool {
         let found = self.seen().found;
         found.is_some_and(|found| asked < found && found < asked + 2 * election)
-    }
-}
-
-impl Node {
-    /// Waits until there has been no leader for three election timeouts.
-    pub fn leader_lost(&self) -> impl Future<Output = ()> + Send + 'static {
-        let (node, mut is_lost) = (self.clone(), self.0.leadership.is_lost.subscribe());
-        async move {
-            // The sender lives as long as the member.
-            while is_lost.wait_for(|is_lost| *is_lost).await.is_ok() {
-                // A leader may have been found since the last tick.
-                if node.status().leader.is_none() || is_lost.changed().await.is_err() {
-                    return;
-                }
-            }
-        }
-    }
-
-    /// How long the newest leader has been known; zero before the first one.
-    pub fn leader_known_for(&self) -> Duration {
-        let found = self.0.leadership.seen().found;
-        found.map_or(Duration::ZERO, |found| found.elapsed())
-    }
-
-    /// The likely reason why a request that was made at `asked` timed out.
-    pub(super) fn timeout_cause(&self, asked: Instant) -> TimeoutCause {
-        let election = self.config().election_timeout;
-        if self.0.leadership.was_between(asked, election) {
-            return TimeoutCause::LeaderLost;
-        }
-        let own = self.member_id();
-        let is_connected = |member: u64| member == own || self.links().is_up_since(member, asked);
-        let is_cut_off = match self.status().leader {
-            None => false,
-            Some(leader) if leader == own => {
-                let machine = self.machine();
-                let voters = machine.store().voters();
-                let (all, up) = voters.fold((0, 0), |(all, up), voter| {
-                    (all + 1, up + usize::from(is_connected(voter)))
-                });
-                up < all / 2 + 1
-            }
-            Some(leader) => !is_connected(leader),
-        };
-        if is_cut_off {
-            TimeoutCause::ConnectionLost
-        } else {
-            TimeoutCause::Unknown
-        }
     }
 }
 

@@ -7,10 +7,14 @@ use std::sync::Arc;
 
 use quorate_net::note_user;
 use quorate_store::auth::{Change, Login, Refusal, Reply};
-use quorate_store::{Body, Requester, Store};
+use quorate_store::{Body, Requester};
 
-use super::{Node, Unavailable};
-use crate::auth::{self, Caller, Tokens};
+use crate::auth::{self, Caller, Identities, Tokens};
+use crate::error::Unavailable;
+use crate::process::Process;
+use crate::proposer::Proposer;
+use crate::reader::Reader;
+use crate::state::State;
 
 /// Why a caller could not be identified.
 #[derive(Debug)]
@@ -32,22 +36,34 @@ pub enum LoginError {
     Unavailable(Unavailable),
 }
 
-impl Node {
+/// Identifies clients and logs them in.
+pub struct Logins {
+    pub(crate) process: Arc<Process>,
+    pub(crate) state: Arc<State>,
+    pub(crate) reader: Arc<Reader>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) identities: Arc<Identities>,
+}
+
+impl Logins {
     /// Identifies a caller.
     ///
     /// # Errors
     /// [`IdentifyError`].
     pub async fn identify(&self, caller: &Caller) -> Result<Requester, IdentifyError> {
-        let known = || self.identities().of(caller, self.machine().store().auth());
-        if !self.identities().is_enabled() {
+        let known = || {
+            self.identities
+                .of(caller, self.state.machine().store().auth())
+        };
+        if !self.identities.is_enabled() {
             // This member may not know yet that authentication was enabled. Without a leader, its own
             // state decides.
-            let _ = self.read_index().await;
+            let _ = self.reader.read_index().await;
         }
         let requester = match known() {
             // Another member may have processed the login just now.
             None => {
-                let caught_up = self.read_index().await;
+                let caught_up = self.reader.read_index().await;
                 caught_up.map_err(IdentifyError::Unavailable)?;
                 known().ok_or(IdentifyError::Token)?
             }
@@ -71,7 +87,7 @@ impl Node {
         let mut refused = None;
         loop {
             let (hash, revision) = {
-                let machine = self.machine();
+                let machine = self.state.machine();
                 let auth = machine.store().auth();
                 let user = auth.users().get(name);
                 (user.and_then(|user| user.password.clone()), auth.revision())
@@ -79,8 +95,8 @@ impl Node {
             if refused.as_ref() == Some(&hash) {
                 return Err(IdentifyError::Token);
             }
-            let passwords = &self.identities().passwords;
-            let compared = &self.metrics().passwords_compared;
+            let passwords = &self.identities.passwords;
+            let compared = &self.process.metrics().passwords_compared;
             let proven = passwords.verify(name, hash.clone(), password, compared);
             let too_many = |_| IdentifyError::Unavailable(Unavailable::TooManyPasswords);
             if proven.await.map_err(too_many)? {
@@ -90,7 +106,8 @@ impl Node {
             }
             // The password may have been changed on another member just now.
             refused = Some(hash);
-            self.read_index()
+            self.reader
+                .read_index()
                 .await
                 .map_err(IdentifyError::Unavailable)?;
         }
@@ -102,10 +119,10 @@ impl Node {
     /// [`LoginError`].
     pub async fn log_in(&self, name: &str, password: &str) -> Result<Arc<str>, LoginError> {
         // Catch up first, so that a password set on another member counts.
-        let caught_up = self.read_index().await;
+        let caught_up = self.reader.read_index().await;
         caught_up.map_err(LoginError::Unavailable)?;
         {
-            let machine = self.machine();
+            let machine = self.state.machine();
             let auth = machine.store().auth();
             if !auth.is_enabled() {
                 return Err(LoginError::Refused(Refusal::NotEnabled));
@@ -121,7 +138,7 @@ impl Node {
             Err(IdentifyError::Unavailable(why)) => return Err(LoginError::Unavailable(why)),
             _ => return Err(failed),
         };
-        let token = match &self.identities().tokens {
+        let token = match &self.identities.tokens {
             Tokens::None => return Err(failed),
             Tokens::Jwt(jwt) => return jwt.make(&name, revision).ok_or(failed),
             Tokens::Simple(_) => auth::random_token(),
@@ -132,27 +149,12 @@ impl Node {
             revision,
         };
         let body = Body::Auth(Change::Login(login));
-        let done = self.propose(&Requester::Member, body).await;
+        let done = self.proposer.propose(&Requester::Member, body).await;
         match done.map_err(LoginError::Unavailable)?.result {
             Ok(quorate_store::Reply::Auth(Reply::Login(login))) => Ok(login.token),
             Ok(other) => unreachable!("a login is answered by {other:?}"),
             Err(quorate_store::Refusal::Auth(refusal)) => Err(LoginError::Refused(refusal)),
             Err(other) => unreachable!("a login is refused by {other:?}"),
         }
-    }
-
-    /// Checks a permission. If the local state refuses it, catches up with the cluster and checks again.
-    ///
-    /// # Errors
-    /// [`Unavailable`] if the newest state cannot be determined.
-    pub async fn permits(
-        &self,
-        may: impl Fn(&Store) -> Result<(), Refusal>,
-    ) -> Result<Result<(), Refusal>, Unavailable> {
-        if !self.identities().is_enabled() || may(self.machine().store()).is_ok() {
-            return Ok(Ok(()));
-        }
-        self.read_index().await?;
-        Ok(may(self.machine().store()))
     }
 }

@@ -7,13 +7,12 @@
 //!     low or a client waits for the purge. Their reads then fail.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_member::{Machine, Purged};
 use quorate_store::{Revision, Store};
 
-use super::{Node, Shared};
+use crate::state::State;
 
 /// Longest delay of a purge.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
@@ -24,80 +23,64 @@ pub(super) struct LongReads(Mutex<Schedule>);
 
 /// Decides when the purge may run. Times count from the member's start.
 #[derive(Debug, Default)]
-struct Schedule {
+pub(super) struct Schedule {
     /// Number of reads at each revision.
     reads: BTreeMap<Revision, usize>,
     /// End of the grace period. Kept until everything is purged, so that overlapping reads and
     /// compactions cannot extend it.
-    deadline: Option<Duration>,
+    pub(super) deadline: Option<Duration>,
 }
 
 impl Schedule {
     /// Whether the purge of the revisions from `unpurged` to before `oldest` must wait.
-    fn must_wait(&mut self, unpurged: Revision, oldest: Revision, now: Duration) -> bool {
+    pub(super) fn must_wait(
+        &mut self,
+        unpurged: Revision,
+        oldest: Revision,
+        now: Duration,
+    ) -> bool {
         let is_needed = self.reads.range(unpurged..oldest).next().is_some();
         is_needed && now < *self.deadline.get_or_insert(now + GRACE_PERIOD)
     }
 }
 
 impl LongReads {
-    fn schedule(&self) -> MutexGuard<'_, Schedule> {
+    pub(super) fn schedule(&self) -> MutexGuard<'_, Schedule> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Shared {
-    /// Purges up to `max` compacted changes, unless reads still need them (LONGREADS-1).
-    pub(super) fn purge(&self, machine: &mut Machine, max: usize) -> Purged {
-        let (store, now) = (machine.store(), self.started.elapsed());
-        // Only `Node::purged` subscribes.
-        let is_urgent = self.is_purged.receiver_count() > 0 || self.space.is_low(store);
-        let must_wait = !is_urgent && {
-            let mut schedule = self.long_reads.schedule();
-            schedule.must_wait(store.oldest_unpurged(), store.oldest(), now)
-        };
-        // The driver tries again in each turn, so at least once per tick.
-        let purged = if must_wait {
-            Purged::Blocked
-        } else {
-            machine.purge(max)
-        };
-        if purged == Purged::All {
-            self.long_reads.schedule().deadline = None;
-        }
-        purged
     }
 }
 
 /// A read at one revision that takes the state machine's lock several times.
 pub struct LongRead {
-    node: Node,
+    state: Arc<State>,
+    reads: Arc<LongReads>,
     revision: Revision,
-    /// See [`Node::state_number`].
-    state: u64,
+    /// See [`State::state_number`].
+    number: u64,
 }
 
 impl LongRead {
     /// Begins a read. Call this under the lock under which `revision` was found to be readable.
-    pub fn begin(node: &Node, revision: Revision) -> Self {
-        let mut schedule = node.0.long_reads.schedule();
+    pub(crate) fn new(state: &Arc<State>, reads: &Arc<LongReads>, revision: Revision) -> Self {
+        let mut schedule = reads.schedule();
         *schedule.reads.entry(revision).or_default() += 1;
         Self {
-            node: node.clone(),
+            state: state.clone(),
+            reads: reads.clone(),
             revision,
-            state: node.state_number(),
+            number: state.state_number(),
         }
     }
 
     /// Whether `store` still has the revision, with the same keys as at the beginning.
     pub fn can_continue(&self, store: &Store) -> bool {
-        self.state == self.node.state_number() && self.revision >= store.oldest_unpurged()
+        self.number == self.state.state_number() && self.revision >= store.oldest_unpurged()
     }
 }
 
 impl Drop for LongRead {
     fn drop(&mut self) {
-        let reads = &mut self.node.0.long_reads.schedule().reads;
+        let reads = &mut self.reads.schedule().reads;
         let count = reads.get_mut(&self.revision).expect("`begin` counted it");
         *count -= 1;
         if *count == 0 {

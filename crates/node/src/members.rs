@@ -1,42 +1,59 @@
 //! Membership changes requested by clients.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_store::{Body, MemberChange, Refusal, Requester, Role};
 
-use super::{Node, Unavailable};
-use crate::random;
+use crate::error::Unavailable;
+use crate::peer::Admission;
+use crate::process::Process;
+use crate::proposer::Proposer;
+use crate::random::random;
+use crate::state::State;
 use quorate_net::Url;
 
-impl Node {
+/// This member's role, and changes of the members.
+pub struct Members {
+    pub(crate) process: Arc<Process>,
+    pub(crate) state: Arc<State>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) admission: Arc<Admission>,
+}
+
+impl Members {
     /// Whether this member is a learner, which serves only some requests. A joining voter serves all.
     pub fn is_learner(&self) -> bool {
-        self.0.is_learner.load(Ordering::Relaxed)
+        self.state.is_learner.load(Ordering::Relaxed)
     }
 
     /// Whether this member has no vote, or none yet.
     pub fn has_no_vote(&self) -> bool {
-        let machine = self.machine();
-        let own = machine.store().members().get(&self.0.member_id);
+        let machine = self.state.machine();
+        let own = machine.store().members().get(&self.process.member_id());
         own.is_none_or(|member| member.role != Role::Voter)
     }
 
     /// Changes the cluster's members on behalf of a client.
     ///
     /// # Errors
-    /// As [`Self::propose`].
+    /// As [`Proposer::propose`].
     pub async fn change_members(
         &self,
         requester: &Requester,
         id: u64,
         change: MemberChange,
     ) -> Result<Result<(), Refusal>, Unavailable> {
-        let removes_itself = id == self.0.member_id && change == MemberChange::Remove;
-        match self.propose(requester, Body::Member { id, change }).await {
+        let removes_itself = id == self.process.member_id() && change == MemberChange::Remove;
+        match self
+            .proposer
+            .propose(requester, Body::Member { id, change })
+            .await
+        {
             Ok(outcome) => Ok(outcome.result.map(drop)),
             // The others may no longer send the entry to the removed member. It then learns of its removal when they
             // refuse its connection.
-            Err(_) if removes_itself && self.is_removed() => Ok(Ok(())),
+            Err(_) if removes_itself && self.admission.is_removed() => Ok(Ok(())),
             Err(error) => Err(error),
         }
     }
@@ -55,7 +72,7 @@ impl Node {
             } else {
                 Role::Joining
             },
-            max_learners: u32::try_from(self.config().max_learners).unwrap_or(u32::MAX),
+            max_learners: u32::try_from(self.process.config().max_learners).unwrap_or(u32::MAX),
         }
     }
 }

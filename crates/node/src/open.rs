@@ -4,33 +4,30 @@ mod force;
 mod member_dir;
 
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::Arc;
 use std::time::Instant;
 
 use quorate_log::{Disk as _, Identity, LogError};
-use quorate_member::{Engine, Halt, Machine, Opened, Settings, Sizes, StateLimits};
+use quorate_member::{Engine, Halt, Opened, Settings, Sizes, StateLimits, Upkeep};
 use quorate_store::command::Body;
 use quorate_store::{Alarm, AlarmBy, AlarmKind, MemberChange, Refusal, Requester};
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use super::driver::Driver;
-use super::engine::SharedEngine;
-use super::leader::Leadership;
-use super::peer::{PeerUrls, Peers};
-use super::slow::SlowRequests;
-use super::space::Space;
-use super::tasks::Tasks;
-use super::trace::Tracer;
-use super::{Inbox, Node, Shared, Unavailable};
 use crate::auth::{Identities, KeyError};
-use crate::backup::{Backlog, BackupThread, Backups};
+use crate::backup::{Backlog, BackupThread};
 use crate::config::Config;
 use crate::data_dir::{NotDataDir, WipeAdvice};
 use crate::disk::{DirLock, FsDisk, LockError, LogQueue, LogThread, ReserveOptions, Segments};
+use crate::driver::{Driver, TaskContext, Tasks};
+use crate::error::Unavailable;
+use crate::inbox::Inbox;
 use crate::metrics::DiskTimes;
+use crate::node::{Base, Node};
+use crate::process::Process;
 use crate::random;
+use crate::space::Space;
+use crate::state::State;
 pub use force::ForceError;
 pub(crate) use member_dir::common_command_bytes;
 pub use member_dir::{MemberDir, Plan};
@@ -242,89 +239,72 @@ impl Running {
             history_bytes: config.history_memory_bytes,
             compaction: config.auto_compaction,
         };
-        let space = Space::new(limits, config_of_journal.longest_entry(), reserved);
-        let identities = Identities::load(&config, machine.store().auth())?;
-        let member = (machine, engine);
-        let (queue, requests) = LogQueue::new();
-        let shared = Self::share(
-            (config, identities),
-            &identity,
-            member,
-            (&segments, queue.clone()),
-            times,
-            space,
-            (tls, others),
+        let space = Space::new(
+            disk.clone(),
+            limits,
+            config_of_journal.longest_entry(),
+            reserved,
         );
-        *shared.backups.backlog() = backlog;
-        let reports = shared.clone();
-        let log = LogThread::start((queue, requests), journal, segments, room, move |done| {
-            reports.inbox().arrived.persisted.push(done);
-            reports.wake.notify_one();
+        let identities = Arc::new(Identities::load(&config, machine.store().auth())?);
+        let (space, inbox) = (Arc::new(space), Arc::new(Inbox::new()));
+        let process = Arc::new(Process::new(config, identity, times));
+        let (queue, requests) = LogQueue::new();
+        let state = Arc::new(State::new(
+            machine,
+            queue.clone(),
+            segments.clone(),
+            inbox.clone(),
+        ));
+        let node = Node::new(Base {
+            process: process.clone(),
+            inbox: inbox.clone(),
+            state: state.clone(),
+            space: space.clone(),
+            identities: identities.clone(),
+            tls,
+            engine,
+            backlog,
+            others,
         });
-        let tasks = Tasks::new(disk, checkpoint_disk, directory, segment_bytes);
-        let driver = Driver::new(shared.clone(), log, tasks);
-        let (stop, stopping) = oneshot::channel();
+        let reports = inbox.clone();
+        let log = LogThread::start((queue, requests), journal, segments, room, move |done| {
+            reports.lock().arrived.persisted.push(done);
+            reports.wake();
+        });
+        let context = TaskContext {
+            process: process.clone(),
+            state: state.clone(),
+            inbox: inbox.clone(),
+            repairer: node.reader().repairer.clone(),
+        };
         // A single voter has elected itself already; its first effects are waiting.
-        shared.wake.notify_one();
+        inbox.wake();
+        let driver = Driver {
+            log,
+            tasks: Tasks::new(context, disk, checkpoint_disk, directory, segment_bytes),
+            upkeep: Upkeep::new(process.member_id(), limits, process.now().monotonic),
+            turns: Default::default(),
+            process,
+            state,
+            inbox,
+            space,
+            identities,
+            cluster: node.cluster().clone(),
+            reader: node.reader().clone(),
+            proposer: node.proposer().clone(),
+            watches: node.watches().clone(),
+            peers: node.peers().clone(),
+            backups: node.backups().clone(),
+        };
+        let (stop, stopping) = oneshot::channel();
         let driver = tokio::spawn(driver.run(stopping));
-        let node = Node(shared);
         Ok(Self {
-            backup: BackupThread::start(&node),
+            backup: BackupThread::start(node.backups()),
             node,
             stop,
             driver,
             is_forced,
             _lock: lock,
-        })
-    }
-
-    fn share(
-        (config, identities): (Config, Identities),
-        identity: &Identity,
-        (machine, engine): (Machine, Engine),
-        (segments, log): (&Arc<Segments>, LogQueue),
-        disk_times: DiskTimes,
-        space: Space,
-        (tls, others): (Arc<Tls>, PeerUrls),
-    ) -> Arc<Shared> {
-        let is_incomplete = machine.store().is_incomplete();
-        Arc::new(Shared {
-            cluster_id: identity.cluster,
-            member_id: identity.member,
-            directory: identity.directory,
-            incarnation: identity.incarnation,
-            started: Instant::now(),
-            started_wall: super::wall_clock(),
-            machine: RwLock::new(machine),
-            writer_waits: Mutex::default(),
-            engine: SharedEngine::new(engine),
-            log,
-            segments: segments.clone(),
-            inbox: Mutex::new(Inbox::default()),
-            copies: Mutex::default(),
-            repairing: tokio::sync::Mutex::default(),
-            wake: Notify::new(),
-            driver_thread: std::thread::current().id(),
-            is_purged: watch::Sender::new(false),
-            long_reads: Default::default(),
-            stopped: watch::Sender::new(None),
-            closed: watch::Sender::new(false),
-            watch_hub: Arc::default(),
-            tree_hub: Arc::default(),
-            metrics: Arc::default(),
-            disk_times,
-            space,
-            peers: Peers::new(tls, others),
-            leadership: Leadership::default(),
-            slow_requests: SlowRequests::default(),
-            gate: super::quarantine::Gate::default(),
-            installs: AtomicU64::new(0),
-            is_learner: AtomicBool::new(false),
-            is_incomplete: AtomicBool::new(is_incomplete),
-            identities,
-            backups: Backups::default(),
-            tracer: config.trace_requests.then(Tracer::new),
-            config,
         })
     }
 
@@ -340,21 +320,29 @@ impl Running {
         let id = node.member_id();
         if self.is_forced {
             let change = MemberChange::Alone;
-            let outcome = node.propose(&Requester::Member, Body::Member { id, change });
+            let outcome = node
+                .proposer()
+                .propose(&Requester::Member, Body::Member { id, change });
             outcome.await?.result.map_err(refused)?;
         }
         let change = MemberChange::Publish {
             name: config.name.clone(),
             client_urls: texts(&config.advertise_client_urls),
-            storage: node.storage_id(),
+            storage: node.process().storage_id(),
         };
         let body = Body::Member { id, change };
         loop {
             // A member that joins, or has lost its log, must first receive the state from another member.
-            while node.machine().applied().0 == 0 || node.quarantine().is_some() {
+            while node.reader().state.machine().applied().0 == 0
+                || node.reader().state.quarantine().is_some()
+            {
                 tokio::time::sleep(config.heartbeat_interval).await;
             }
-            match node.propose(&Requester::Member, body.clone()).await {
+            match node
+                .proposer()
+                .propose(&Requester::Member, body.clone())
+                .await
+            {
                 Ok(outcome) => {
                     outcome.result.map_err(refused)?;
                     break;
@@ -369,7 +357,7 @@ impl Running {
         }
         if self.is_forced {
             // Not earlier: only a later entry makes the commit index of `Alone` durable.
-            force::mark_done(node.0.segments.disk())?;
+            force::mark_done(node.reader().state.segments.disk())?;
             tracing::warn!(
                 cluster_id = format!("{:x}", node.cluster_id()),
                 "removed all other members permanently, because of --force-new-cluster; remove \
@@ -393,7 +381,7 @@ impl Running {
         if let Some(backup) = self.backup {
             backup.stop().await;
         }
-        self.node.0.segments.disk().note_if_moved();
+        self.node.reader().state.segments.disk().note_if_moved();
     }
 }
 

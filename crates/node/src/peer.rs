@@ -1,45 +1,36 @@
 //! Connections between members.
 //!
-//! Each member connects to every other one ([`links`]) and sends its frames on that connection. The
-//! replica interprets them, except for requests outside the log ([`requests`]). A state is sent on
+//! Each member connects to every other one ([`dial`]) and sends its frames on that connection. The
+//! replica interprets them, except for requests outside the log. A state is sent on
 //! a separate connection ([`state`]).
 //!
 //! Source: docs/spec/v3-api.md §3.4.
 
 mod admission;
 mod connect;
+mod dial;
 mod hello;
 mod lineage;
-mod links;
-mod requests;
+mod peers;
 mod state;
-mod wire;
+
+use std::sync::Arc;
 
 use axum_core::body::Body;
 use http::header::{CONNECTION, HeaderMap, HeaderValue, UPGRADE};
 use http::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 
-pub(crate) use admission::{Installed, PeerInput, PeerUrls, Peers, StateReadGuard};
-pub(crate) use connect::{Connected, has_leader};
+pub(crate) use admission::{Admission, PeerUrls};
+use connect::Connected;
+pub(crate) use connect::has_leader;
 pub use connect::{EtcdMember, confirm_leader, is_etcd};
-pub(crate) use hello::{Hello, proof};
+use hello::Hello;
 pub use hello::{LEADER, LINK, PeerRefusal, STATE};
-pub(crate) use links::Links;
+pub use peers::Peers;
 pub(crate) use state::send as send_state;
 
-use crate::Node;
-
-/// Frames for the replica.
-pub(crate) const REPLICA: u8 = 0;
-/// Requests outside the log.
-pub(crate) const REQUEST: u8 = 1;
-/// Answers to these requests.
-pub(crate) const RESPONSE: u8 = 2;
-/// Measures the round trip; answered with [`PONG`].
-pub(crate) const PING: u8 = 3;
-/// The answer to [`PING`].
-pub(crate) const PONG: u8 = 4;
+use crate::wire;
 
 /// Whether a request asks to upgrade to the protocol between members. Scripts on web pages cannot
 /// set this header.
@@ -53,28 +44,33 @@ pub fn is_upgrade(headers: &HeaderMap) -> bool {
 ///
 /// # Errors
 /// [`PeerRefusal`], which is logged.
-pub fn accept(node: &Node, mut request: Request<Body>) -> Result<Response<Body>, PeerRefusal> {
+pub fn accept(
+    peers: &Arc<Peers>,
+    mut request: Request<Body>,
+) -> Result<Response<Body>, PeerRefusal> {
     let headers = request.headers();
     let theirs = Hello::read(headers).filter(|_| is_upgrade(headers));
     let peer = theirs.as_ref().map(|theirs| theirs.member);
     let checked = theirs.ok_or(PeerRefusal::InvalidHello).and_then(|theirs| {
-        node.check_hello(&theirs)?;
+        peers.admission.check_hello(&theirs)?;
         Ok(theirs)
     });
     let theirs = match checked {
         Ok(theirs) => theirs,
         Err(why) => {
-            if node.is_new_refusal(peer, &why) {
+            if peers.admission.is_new_refusal(peer, &why) {
                 let peer = peer.map(|peer| format!("{peer:x}"));
                 tracing::warn!(%why, peer, "refused the connection of a peer");
             }
             return Err(why);
         }
     };
-    node.add_unknown_peer(theirs.member, hello::read_urls(request.headers()));
+    peers
+        .admission
+        .add_unknown_peer(theirs.member, hello::read_urls(request.headers()));
     let is_state = request.uri().path() == hello::STATE;
     let upgraded = hyper::upgrade::on(&mut request);
-    let serving = node.clone();
+    let serving = peers.clone();
     tokio::spawn(async move {
         let Ok(upgraded) = upgraded.await else {
             return;
@@ -89,17 +85,17 @@ pub fn accept(node: &Node, mut request: Request<Body>) -> Result<Response<Body>,
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();
-    node.hello(theirs.member).write(headers);
+    peers.admission.hello(theirs.member).write(headers);
     headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
     headers.insert(UPGRADE, HeaderValue::from_static(hello::PROTOCOL));
     Ok(response)
 }
 
 /// Reads a member's frames until its connection ends or is replaced by a newer one.
-async fn take_frames(node: &Node, member: u64, connected: Connected) {
-    let mut replaced = node.begin_connection(member);
+async fn take_frames(peers: &Arc<Peers>, member: u64, connected: Connected) {
+    let mut replaced = peers.begin_connection(member);
     let mut frames = wire::Frames::new(connected);
-    let mut closed = std::pin::pin!(node.closed());
+    let mut closed = std::pin::pin!(peers.inbox.closed());
     loop {
         let frame = tokio::select! {
             biased;
@@ -109,8 +105,12 @@ async fn take_frames(node: &Node, member: u64, connected: Connected) {
         };
         match frame {
             Ok(Some(frame)) => {
-                node.metrics().peers.received(member, frame.len() as u64);
-                node.peer_frame(member, frame).await;
+                peers
+                    .process
+                    .metrics()
+                    .peers
+                    .received(member, frame.len() as u64);
+                peers.peer_frame(member, frame).await;
             }
             Ok(None) => return,
             Err(error) => {

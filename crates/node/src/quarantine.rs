@@ -12,9 +12,6 @@ use std::task::{Context, Waker};
 use quorate_member::Quarantine;
 use quorate_store::Revision;
 
-use super::driver::Driver;
-use super::{Node, Unavailable};
-
 /// Blocks readers during a quarantine.
 #[derive(Default)]
 pub(super) struct Gate {
@@ -40,7 +37,7 @@ impl Gate {
     }
 
     /// Whether a task must wait; it is woken when the quarantine ends.
-    fn keeps(&self, context: &Context<'_>) -> bool {
+    pub(crate) fn keeps(&self, context: &Context<'_>) -> bool {
         if !self.is_shut() {
             return false;
         }
@@ -52,81 +49,34 @@ impl Gate {
         }
         is_shut
     }
-}
 
-impl Node {
-    /// Why this member's state is quarantined, if it is.
-    pub fn quarantine(&self) -> Option<Quarantine> {
-        let gate = &self.0.gate;
-        gate.is_shut().then(|| gate.state().why).flatten()
+    pub(crate) fn reason(&self) -> Option<Quarantine> {
+        self.is_shut().then(|| self.state().why).flatten()
     }
 
-    /// Refuses new requests that need the state during a quarantine.
-    pub fn admit(&self) -> Result<(), Unavailable> {
-        match self.0.gate.is_shut() {
-            true => Err(Unavailable::Quarantined),
-            false => Ok(()),
+    /// Begins a quarantine at `revision`, or changes its reason. Returns whether it is new.
+    pub(crate) fn shut(&self, reason: Quarantine, revision: Revision) -> bool {
+        let mut state = self.state();
+        let is_new = state.why.replace(reason).is_none();
+        self.is_shut.store(true, Ordering::Release);
+        if is_new {
+            state.notified_up_to = revision;
         }
+        is_new
     }
 
-    /// Refuses new requests that read keys while some are missing, because another cluster is still being copied.
-    ///
-    /// # Errors
-    /// [`Unavailable::Incomplete`], and those of [`Self::admit`].
-    pub fn admit_reader(&self) -> Result<(), Unavailable> {
-        self.admit()?;
-        match self.0.is_incomplete.load(Ordering::Relaxed) {
-            true => Err(Unavailable::Incomplete),
-            false => Ok(()),
-        }
-    }
-
-    /// How often the state was replaced. Results read from different states must not be combined.
-    pub fn state_number(&self) -> u64 {
-        self.0.installs.load(Ordering::Relaxed)
-    }
-
-    /// Whether a task in progress must wait for the state; it is woken afterwards.
-    pub fn must_wait(&self, context: &Context<'_>) -> bool {
-        self.0.gate.keeps(context)
+    /// Ends a quarantine, if there is one. Returns the first revision that watchers have not
+    /// learned of, and the tasks to wake.
+    pub(crate) fn open(&self) -> Option<(Revision, Vec<Waker>)> {
+        let mut state = self.state();
+        state.why.take()?;
+        self.is_shut.store(false, Ordering::Release);
+        Some((
+            state.notified_up_to.next(),
+            std::mem::take(&mut state.waiting),
+        ))
     }
 }
-
-impl Driver {
-    /// Begins or ends a quarantine.
-    pub(super) fn set_quarantine(&mut self, why: Option<Quarantine>) {
-        // No task locks the machine while it holds the gate's lock.
-        let revision = self.shared.machine().store().revision();
-        let gate = &self.shared.gate;
-        let mut state = gate.state();
-        let before = std::mem::replace(&mut state.why, why);
-        gate.is_shut.store(why.is_some(), Ordering::Release);
-        match why {
-            Some(why) if before.is_none() => {
-                state.notified_up_to = revision;
-                drop(state);
-                // Waiting requests would be answered from a wrong state.
-                self.shared.inbox().waiters.give_up();
-                tracing::error!(reason = describe(why), "{QUARANTINED}");
-            }
-            Some(_) => {}
-            None if before.is_none() => {}
-            None => {
-                let from = state.notified_up_to.next();
-                let waiting = std::mem::take(&mut state.waiting);
-                drop(state);
-                self.shared.publish_all(from);
-                waiting.into_iter().for_each(Waker::wake);
-                self.shared.metrics.states_rebuilt.increment();
-                tracing::info!("this member's state was rebuilt: it serves clients again");
-            }
-        }
-    }
-}
-
-const QUARANTINED: &str = "this member's state is wrong or incomplete: it refuses clients and \
-does not lead until it has received another member's state; if this happens again, check its \
-memory and disk";
 
 /// Describes the reason for operators.
 pub fn describe(why: Quarantine) -> String {

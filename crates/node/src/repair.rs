@@ -6,19 +6,34 @@
 //!
 //! VALUE-1: a replacement is byte for byte the value that was written (P6).
 
+use std::sync::Arc;
+use std::time::Instant;
+
 use bytes::Bytes;
-use quorate_log::{CopiedValue, segment_name};
+use quorate_log::segment_name;
 use quorate_member::Wanted;
+use quorate_store::codec::Write as _;
 use quorate_store::{CorruptValue, Value};
 use tokio::task::spawn_blocking;
 
-use super::{Node, Shared};
+use crate::links::{Links, RequestKind};
+use crate::process::Process;
+use crate::state::State;
 
-impl Node {
+/// Repairs one value at a time.
+pub(crate) struct Repairer {
+    pub(crate) process: Arc<Process>,
+    pub(crate) state: Arc<State>,
+    pub(crate) links: Arc<Links>,
+    /// Held while a corrupt value is fetched from other members.
+    pub(crate) repairing: tokio::sync::Mutex<()>,
+}
+
+impl Repairer {
     /// Replaces a corrupt value with another member's copy. Returns whether to read it again.
-    pub(crate) async fn repair_value(&self, corrupt: &CorruptValue) -> bool {
+    pub(crate) async fn repair_value(self: &Arc<Self>, corrupt: &CorruptValue) -> bool {
         // Another task may have repaired it in the meantime.
-        let _turn = self.0.repairing.lock().await;
+        let _turn = self.repairing.lock().await;
         if !self.is_referenced(corrupt) {
             return true;
         }
@@ -38,11 +53,11 @@ impl Node {
             );
             return false;
         };
-        let (node, corrupt) = (self.clone(), corrupt.clone());
-        let put = spawn_blocking(move || node.store_copy(&corrupt, data)).await;
+        let (repairer, corrupt) = (self.clone(), corrupt.clone());
+        let put = spawn_blocking(move || repairer.store_copy(&corrupt, data)).await;
         let is_repaired = put.is_ok_and(|put| put.is_some());
         if is_repaired {
-            self.0.metrics.values_repaired.increment();
+            self.process.metrics().values_repaired.increment();
             tracing::warn!(
                 key,
                 revision,
@@ -56,7 +71,7 @@ impl Node {
 
     /// Whether the version still refers to the corrupt copy.
     fn is_referenced(&self, corrupt: &CorruptValue) -> bool {
-        let machine = self.machine();
+        let machine = self.state.machine();
         let version = machine
             .store()
             .file_written_at(&corrupt.key, corrupt.revision);
@@ -65,8 +80,16 @@ impl Node {
 
     /// Fetches an intact copy of the value from another member (VALUE-1).
     async fn fetch_intact(&self, corrupt: &CorruptValue) -> Option<Bytes> {
-        for link in self.links().states().iter().filter(|link| link.is_up) {
-            let data = self.request_value(link.member, corrupt).await;
+        let mut request = Vec::new();
+        request.u64(corrupt.revision.get());
+        request.bytes(&corrupt.key);
+        for link in self.links.states().iter().filter(|link| link.is_up) {
+            let deadline = Instant::now() + self.process.config().election_timeout;
+            // An empty response means that the member has no such value.
+            let data = self
+                .links
+                .request(link.member, RequestKind::Value, &request, deadline)
+                .await;
             if let Some(data) = data.filter(|data| Value::verifies(&corrupt.at, data)) {
                 return Some(data);
             }
@@ -79,17 +102,6 @@ impl Node {
         assert!(Value::verifies(&at, &data), "VALUE-1");
         let wanted = Wanted { key, revision, at };
         let moved = wanted.with(data);
-        self.0.relocate(vec![wanted], vec![moved])
-    }
-}
-
-impl Shared {
-    /// Appends copies of values to the log and, once they are durable, updates their places in the state; `None` if the
-    /// member stops.
-    pub(super) fn relocate(&self, wanted: Vec<Wanted>, moved: Vec<CopiedValue>) -> Option<()> {
-        let _copies = self.copies();
-        let places = self.log.copy(moved)?;
-        self.machine_mut().moved(wanted.into_iter().zip(places));
-        Some(())
+        self.state.relocate(vec![wanted], vec![moved])
     }
 }

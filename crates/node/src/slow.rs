@@ -3,27 +3,34 @@
 //! [`LastLong`](super::metrics::LastLong) has the last long occurrence of each step. A slow request is attributed to the
 //! step that took most of its time, so a request that is not slow costs nothing.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::Node;
+use crate::cluster::Cluster;
+use crate::links::Links;
+use crate::process::Process;
 
 /// Minimum time between two log lines.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Slow requests that were not logged, and when one was.
-#[derive(Default)]
-pub(super) struct SlowRequests(Mutex<(u64, Option<Instant>)>);
+/// Logs slow requests.
+pub struct SlowRequests {
+    pub(crate) process: Arc<Process>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) links: Arc<Links>,
+    /// The number of slow requests that were not logged, and when one was.
+    pub(crate) unlogged: Mutex<(u64, Option<Instant>)>,
+}
 
-impl Node {
+impl SlowRequests {
     /// Logs a request if it took long. Logs at most one request per second, and how many others were slow.
     pub fn report_if_slow(&self, request: &str, took: Duration) {
-        if took < self.config().slow_request {
+        if took < self.process.config().slow_request {
             return;
         }
         let now = Instant::now();
         let others = {
-            let slow = &self.0.slow_requests.0;
+            let slow = &self.unlogged;
             let mut slow = slow.lock().unwrap_or_else(PoisonError::into_inner);
             let (others, logged) = *slow;
             if logged.is_some_and(|logged| now < logged + LOG_INTERVAL) {
@@ -39,24 +46,24 @@ impl Node {
 
     /// What took most of the last `took`, since `began`.
     fn cause_since(&self, began: Instant, took: Duration) -> String {
-        let has_leader = self.status().leader.is_some();
-        let led = has_leader.then(|| self.leader_known_for());
+        let has_leader = self.cluster.status().leader.is_some();
+        let led = has_leader.then(|| self.cluster.leader_known_for());
         let leaderless = took.saturating_sub(led.unwrap_or_default());
         let steps = [
             ("there was no leader", leaderless),
             (
                 "this member's disk synced the log",
-                self.disk_times().log.long_sync.share_since(began),
+                self.process.disk_times().log.long_sync.share_since(began),
             ),
             (
                 "this member applied entries of the log",
-                self.metrics().applied.long.share_since(began),
+                self.process.metrics().applied.long.share_since(began),
             ),
         ];
         let longest = steps.into_iter().max_by_key(|(_, share)| *share);
         match longest.filter(|(_, share)| *share > took / 2) {
             Some((step, share)) => format!("{step} for {} ms of it", share.as_millis()),
-            None if self.links().is_empty() => {
+            None if self.links.is_empty() => {
                 "no single step took half of it; the host may be overloaded".to_owned()
             }
             None => "no step on this member took half of it; look at the other members and the \

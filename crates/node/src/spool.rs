@@ -11,6 +11,8 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -18,7 +20,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc::Sender;
 use tokio::time::timeout;
 
-use crate::Node;
+use crate::reader::Reader;
 
 /// While the receiver is busy, the member's state is checked at this interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -33,7 +35,7 @@ const MAX_WRITE_DELAY: Duration = Duration::from_secs(1);
 
 /// Passes the output of a walk to a channel, in order. Its methods block.
 pub struct Spool {
-    node: Node,
+    reader: Arc<Reader>,
     sender: Sender<Bytes>,
     /// For timers. Those of the member panic once it has stopped, which a walk can outlast.
     runtime: Runtime,
@@ -65,15 +67,15 @@ struct FileQueue {
 
 impl Spool {
     /// Must be used and dropped on a thread that may block.
-    pub fn new(node: &Node, sender: Sender<Bytes>) -> Self {
+    pub fn new(reader: &Arc<Reader>, sender: Sender<Bytes>) -> Self {
         let runtime = Builder::new_current_thread().enable_time().build();
         Self {
-            node: node.clone(),
+            reader: reader.clone(),
             sender,
             runtime: runtime.expect("a runtime without I/O needs no resources"),
             queue: FileQueue::default(),
             purge_delay: Duration::ZERO,
-            delayed_writes: node.0.space.delayed_writes(),
+            delayed_writes: reader.space.delayed_writes(),
             time_limits: None,
         }
     }
@@ -101,15 +103,19 @@ impl Spool {
                 progress = Instant::now();
                 continue;
             }
-            let is_purge_due = !*self.node.0.is_purged.borrow();
+            let is_purge_due = !*self.reader.state.is_purged.borrow();
             match decide(
                 is_purge_due,
                 self.free_bytes(),
                 self.queue.bytes,
                 self.purge_delay,
-                self.node.0.space.delayed_writes() > self.delayed_writes,
+                self.reader.space.delayed_writes() > self.delayed_writes,
             ) {
-                Action::WriteToFile => return self.queue.push(&self.node, &chunk),
+                Action::WriteToFile => {
+                    return self
+                        .queue
+                        .push(&self.reader.process.config().data_dir, &chunk);
+                }
                 Action::Abort => return Err(no_space()),
                 Action::Wait => std::thread::sleep(POLL_INTERVAL - wait),
             }
@@ -157,9 +163,9 @@ impl Spool {
     }
 
     fn free_bytes(&self) -> u64 {
-        match self.node.disk_reserve() {
+        match self.reader.space.reserve() {
             Some(reserve) if reserve.is_short => 0,
-            Some(_) | None => self.node.free_bytes().unwrap_or(u64::MAX),
+            Some(_) | None => self.reader.space.free_bytes().unwrap_or(u64::MAX),
         }
     }
 }
@@ -196,10 +202,10 @@ fn no_space() -> io::Error {
 }
 
 impl FileQueue {
-    fn push(&mut self, node: &Node, chunk: &[u8]) -> io::Result<()> {
+    fn push(&mut self, data_dir: &Path, chunk: &[u8]) -> io::Result<()> {
         let file = match &mut self.file {
             Some(file) => file,
-            none => none.insert(tempfile::tempfile_in(&node.config().data_dir)?),
+            none => none.insert(tempfile::tempfile_in(data_dir)?),
         };
         file.write_all_at(chunk, self.bytes)?;
         let checksum = crc_fast::crc32_iscsi(chunk);

@@ -4,9 +4,10 @@
 //! compete with them for the cores and the lock of the state machine. On an idle member it runs at full speed.
 
 use std::cell::Cell;
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::Node;
+use crate::metrics::Metrics;
 
 /// Sleep per request: about ten times what a request costs.
 const PAUSE_PER_REQUEST: Duration = Duration::from_micros(400);
@@ -14,17 +15,23 @@ const PAUSE_PER_REQUEST: Duration = Duration::from_micros(400);
 const LONGEST_PAUSE: Duration = Duration::from_millis(2);
 
 /// Throttles a thread by the number of requests since its last sleep.
-pub(crate) struct RequestThrottle(Cell<u64>);
+pub(crate) struct RequestThrottle {
+    metrics: Arc<Metrics>,
+    requests: Cell<u64>,
+}
 
 impl RequestThrottle {
-    pub(crate) fn new(node: &Node) -> Self {
-        Self(Cell::new(node.metrics().requests()))
+    pub(crate) fn new(metrics: &Arc<Metrics>) -> Self {
+        Self {
+            metrics: metrics.clone(),
+            requests: Cell::new(metrics.requests()),
+        }
     }
 
     /// Sleeps; call it on a thread that may block.
-    pub(crate) fn pause(&self, node: &Node) {
-        let requests = node.metrics().requests();
-        let came = requests - self.0.replace(requests);
+    pub(crate) fn pause(&self) {
+        let requests = self.metrics.requests();
+        let came = requests - self.requests.replace(requests);
         std::thread::sleep(pause_after(came));
     }
 }

@@ -1,18 +1,13 @@
 //! Reads values from the mapped log without blocking connection tasks on the disk.
 
 use std::borrow::Cow;
-use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
 
-use bytes::Bytes;
-use quorate_member::{Input, Machine};
-use quorate_store::{BytesError, CorruptValue, Revision, ValueAt, Values};
+use quorate_store::{BytesError, CorruptValue, ValueAt, Values};
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use super::Node;
 use crate::disk::{Fetched, Reader, Segments};
 
 impl Values for Reader<'_> {
@@ -31,102 +26,14 @@ pub struct Waits {
     fetched: Fetched,
     fetching: Option<(ValueAt, JoinHandle<Vec<u8>>)>,
     /// Fetches a corrupt value from other members.
-    repairing: Option<JoinHandle<bool>>,
+    pub(crate) repairing: Option<JoinHandle<bool>>,
 }
 
 /// The result of a read, and the corrupt value that made it fail, if any.
 type Done<T, E> = (Result<T, E>, Option<CorruptValue>);
 
-impl Node {
-    /// Reads state and values from a connection's task.
-    ///
-    /// `attempt` runs under the machine's lock. If it fails because a value is not in memory, a blocking thread loads
-    /// the value without any lock, and `attempt` runs again: a failed attempt must have no side effects. A corrupt
-    /// value is repaired from other members first (P6). Waits while the state is quarantined.
-    ///
-    /// # Errors
-    /// Those of `attempt`. A value that is not in memory is no error.
-    pub async fn read<T, E>(
-        &self,
-        mut attempt: impl FnMut(&Machine, &dyn Values) -> Result<T, E>,
-    ) -> Result<T, E> {
-        let began = self.tracer().map(|tracer| (tracer, Instant::now()));
-        let mut waits = Waits::default();
-        let read = poll_fn(|context| self.poll_read(context, &mut waits, &mut attempt)).await;
-        if let Some((tracer, began)) = began {
-            tracer.step("read", began);
-        }
-        read
-    }
-
-    /// [`Self::read`] for a task that keeps its state between polls.
-    pub fn poll_read<T, E>(
-        &self,
-        context: &mut Context<'_>,
-        waits: &mut Waits,
-        mut attempt: impl FnMut(&Machine, &dyn Values) -> Result<T, E>,
-    ) -> Poll<Result<T, E>> {
-        loop {
-            let mut is_repaired = true;
-            if let Some(repairing) = &mut waits.repairing {
-                is_repaired = ready!(Pin::new(repairing).poll(context)).unwrap_or(false);
-                waits.repairing = None;
-            }
-            if self.must_wait(context) {
-                return Poll::Pending;
-            }
-            let hold = || self.machine();
-            let read = waits.poll(context, &self.0.segments, hold, |machine, values| {
-                attempt(machine, values)
-            });
-            match ready!(read) {
-                (Err(_), Some(corrupt)) if is_repaired => {
-                    let node = self.clone();
-                    waits.repairing =
-                        Some(tokio::spawn(
-                            async move { node.repair_value(&corrupt).await },
-                        ));
-                }
-                (result, _) => return Poll::Ready(result),
-            }
-        }
-    }
-
-    /// The value of a version for another member, if it is intact on this one.
-    pub(super) async fn intact_value(&self, key: Bytes, revision: Revision) -> Option<Bytes> {
-        let mut waits = Waits::default();
-        let read = poll_fn(|context| {
-            let hold = || self.machine();
-            waits.poll(context, &self.0.segments, hold, |machine, values| {
-                let version = machine.store().file_written_at(&key, revision);
-                let value = version
-                    .map(|version| version.read(&key, values))
-                    .transpose();
-                value.map(|value| value.map(|value| Bytes::copy_from_slice(&value)))
-            })
-        });
-        read.await.0.ok().flatten()
-    }
-}
-
-impl Node {
-    /// Reads log entries for a lagging member on a blocking thread, and passes them to the driver.
-    pub(super) fn fetch(&self, first: u64, places: Vec<ValueAt>) {
-        let node = self.clone();
-        spawn_blocking(move || {
-            let read =
-                |reader: &Reader<'_>, at| Some(Bytes::copy_from_slice(&reader.read(at).ok()?));
-            let entries = {
-                let reader = node.0.segments.reader();
-                places.iter().map(|at| read(&reader, at)).collect()
-            };
-            node.step(Input::Fetched { first, entries });
-        });
-    }
-}
-
 impl Waits {
-    fn poll<G, T, E>(
+    pub(crate) fn poll<G, T, E>(
         &mut self,
         context: &mut Context<'_>,
         segments: &Arc<Segments>,
@@ -167,6 +74,8 @@ impl Waits {
 
 #[cfg(test)]
 mod tests {
+    use std::future::poll_fn;
+
     use super::*;
     use crate::disk::FsDisk;
 

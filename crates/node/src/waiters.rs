@@ -12,7 +12,7 @@ use quorate_store::Outcome;
 use tokio::sync::oneshot;
 
 use super::trace::WriteTimes;
-use super::{TIMED_OUT, Unavailable};
+use crate::error::{TIMED_OUT, Unavailable};
 
 /// The times are present if requests are traced.
 type ProposalResult = Result<(Outcome, Option<Arc<WriteTimes>>), Unavailable>;

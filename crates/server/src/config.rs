@@ -50,7 +50,7 @@ pub use flags::{Flag, Kind};
 pub use migrate::Migrate;
 pub use quorate_api::{AllowList, Console, version};
 pub use quorate_member::AutoCompaction;
-pub use quorate_node::config::{JwtKeys, Logins, TokenKind};
+pub use quorate_node::config::{JwtKeys, LoginConfig, TokenKind};
 pub use table::flags;
 pub use traces::Traces;
 pub use util::{Import, Restore, SnapshotCommand, Subject, UtilCommand, WriteOut};

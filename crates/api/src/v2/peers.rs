@@ -14,11 +14,11 @@ pub(crate) async fn handle_peer(node: &Node, request: Request<Body>) -> Response
     match request.uri().path() {
         "/version" => version(request.method()),
         "/members" => peer_members(node, request.method()),
-        peer::LINK | peer::STATE => peer::accept(node, request).unwrap_or_else(|why| {
+        peer::LINK | peer::STATE => peer::accept(node.peers(), request).unwrap_or_else(|why| {
             let status = StatusCode::from_u16(why.status());
             refuse(&why, status.unwrap_or(StatusCode::BAD_REQUEST))
         }),
-        peer::LEADER => plain(peer::confirm_leader(node).await, ""),
+        peer::LEADER => plain(peer::confirm_leader(node.reader()).await, ""),
         // Web pages may send GET requests under any host name (ORIGIN-1).
         learner::PATH if request.method() != Method::POST => method_not_allowed("POST"),
         learner::PATH => learner::add(node, request.headers()).await,

@@ -109,7 +109,7 @@ fn make(
     let bytes = *size.get_or_init(|| writer.bytes());
     entry.describe(format_args!("revision={revision} bytes={bytes}"));
     let allowed = LEAST_LIMIT + Duration::from_secs(bytes / LEAST_BYTES_A_SECOND);
-    let mut spool = Spool::new(node, sender);
+    let mut spool = Spool::new(node.reader(), sender);
     spool.limit_time(STALL_LIMIT, began + allowed);
     let written = writer.write(Blobs {
         spool,

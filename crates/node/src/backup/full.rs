@@ -1,5 +1,6 @@
 //! Takes full copies on a thread of their own, and deletes expired backups after each.
 
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Instant;
 use tokio::sync::mpsc;
@@ -10,12 +11,13 @@ use quorate_member::transfer::Sending;
 use quorate_store::{Body, ClusterTime, Requester};
 use tokio::runtime::Handle;
 
-use super::UploadError;
 use super::schedule::Schedule;
+use super::{Backups, UploadError};
 use crate::config::BackupConfig;
-use crate::peer::StateReadGuard;
+use crate::process::wall_clock;
+use crate::spool::Spool;
+use crate::state::StateReadGuard;
 use crate::throttle::RequestThrottle;
-use crate::{Node, Spool, wall_clock};
 
 /// Most versions and bytes that are read under one lock of the state machine.
 const FRAME_LIMITS: (usize, usize) = (512, 512 << 10);
@@ -29,7 +31,7 @@ type CopyResult = Result<(u64, Instant), (UploadError, Instant)>;
 
 /// Decides when to take a full copy.
 pub(super) struct Copier<'a> {
-    node: &'a Node,
+    backups: &'a Arc<Backups>,
     config: &'a BackupConfig,
     runtime: &'a Handle,
     schedule: Schedule,
@@ -38,9 +40,13 @@ pub(super) struct Copier<'a> {
 }
 
 impl<'a> Copier<'a> {
-    pub(super) fn new(node: &'a Node, config: &'a BackupConfig, runtime: &'a Handle) -> Self {
+    pub(super) fn new(
+        backups: &'a Arc<Backups>,
+        config: &'a BackupConfig,
+        runtime: &'a Handle,
+    ) -> Self {
         Self {
-            node,
+            backups,
             config,
             runtime,
             schedule: Schedule::default(),
@@ -83,10 +89,13 @@ impl<'a> Copier<'a> {
         {
             return;
         }
-        let (node, config, runtime) =
-            (self.node.clone(), self.config.clone(), self.runtime.clone());
+        let (backups, config, runtime) = (
+            self.backups.clone(),
+            self.config.clone(),
+            self.runtime.clone(),
+        );
         self.running = Some(std::thread::spawn(move || {
-            let copied = copy_and_expire(&node, &config, &runtime);
+            let copied = copy_and_expire(&backups, &config, &runtime);
             let copied = copied.map(|index| (index, began));
             copied.map_err(|error| (error, Instant::now() + began.elapsed() * BACKOFF_FACTOR))
         }));
@@ -95,16 +104,16 @@ impl<'a> Copier<'a> {
 
 /// Returns the index of the copy.
 fn copy_and_expire(
-    node: &Node,
+    backups: &Arc<Backups>,
     config: &BackupConfig,
     runtime: &Handle,
 ) -> Result<u64, UploadError> {
     let (began, repository) = (Instant::now(), config.location.create()?);
     // Even in an idle cluster, each copy gets an index of its own, and the current cluster time.
-    runtime.block_on(node.propose(&Requester::Member, Body::Tick))?;
-    let time = node.machine().time();
-    let throttle = RequestThrottle::new(node);
-    let copy = upload_state(node, &repository, runtime)?.finish(&|| throttle.pause(node))?;
+    runtime.block_on(backups.proposer.propose(&Requester::Member, Body::Tick))?;
+    let time = backups.state.machine().time();
+    let throttle = RequestThrottle::new(backups.process.metrics());
+    let copy = upload_state(backups, &repository, runtime)?.finish(&|| throttle.pause())?;
     tracing::info!(
         revision = copy.point.revision,
         bytes = copy.bytes,
@@ -122,18 +131,18 @@ fn copy_and_expire(
 
 /// Reads the state on another thread, which a slow store must not hold up.
 fn upload_state<'a>(
-    node: &Node,
+    backups: &Arc<Backups>,
     repository: &'a Repository,
     runtime: &Handle,
 ) -> Result<CopyUpload<'a>, UploadError> {
-    let mut machine = node.0.machine_mut();
-    let (guard, sending) = (node.guard_state(), Sending::begin(&mut machine));
+    let mut machine = backups.state.machine_mut();
+    let (guard, sending) = (backups.state.guard_state(), Sending::begin(&mut machine));
     let (point, digest) = (Point::of(&machine, wall_clock()), machine.store().digest());
     drop(machine);
     let mut upload = CopyUpload::new(repository, point, digest);
     let (sender, frames) = mpsc::channel(QUEUED_FRAMES);
     std::thread::scope(|scope| {
-        let reader = scope.spawn(|| read_state(guard, sending, sender, runtime));
+        let reader = scope.spawn(|| read_state(backups, guard, sending, sender, runtime));
         upload_frames(frames, &mut upload)?;
         reader.join().expect("reading the state does not panic")
     })?;
@@ -148,27 +157,30 @@ fn upload_frames(
 }
 
 fn read_state(
+    backups: &Arc<Backups>,
     guard: StateReadGuard,
     mut sending: Sending,
     sender: mpsc::Sender<Bytes>,
     runtime: &Handle,
 ) -> Result<(), UploadError> {
-    let node = &guard.node;
-    let (mut spool, throttle) = (Spool::new(node, sender), RequestThrottle::new(node));
+    let (mut spool, throttle) = (
+        Spool::new(&backups.reader, sender),
+        RequestThrottle::new(backups.process.metrics()),
+    );
     spool.send(sending.head().into())?;
     let mut more = true;
     while more {
         let mut frame = Vec::new();
-        more = runtime.block_on(node.read(|machine, values| {
+        more = runtime.block_on(backups.reader.read(|machine, values| {
             // This runs again if a value was not in memory.
             frame.clear();
             sending.frame(machine, values, FRAME_LIMITS, &mut frame)
         }))?;
-        if guard.is_over() || !node.writes_backups() {
+        if guard.is_over() || !backups.writes_backups() {
             return Err(UploadError::NotLeader);
         }
         spool.send(frame.into())?;
-        throttle.pause(node);
+        throttle.pause();
     }
     drop(guard);
     Ok(spool.finish(sending.end().into())?)

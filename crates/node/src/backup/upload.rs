@@ -1,6 +1,7 @@
 //! Finds the end of the log in a repository, and uploads the entries after it.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_backup::{
@@ -10,8 +11,8 @@ use quorate_backup::{
 use quorate_store::Value;
 use tokio::runtime::Handle;
 
-use super::UploadError;
-use crate::{Node, wall_clock};
+use super::{Backups, UploadError};
+use crate::process::wall_clock;
 
 /// The repository is checked again after this multiple of the time that the last check took, within these limits.
 const CHECK_FACTOR: u32 = 200;
@@ -21,7 +22,7 @@ const READ_ENTRIES: usize = 32;
 
 /// Uploads the log during one term of this member. After an error, a new one must resume.
 pub(super) struct Uploader<'a> {
-    node: &'a Node,
+    backups: &'a Arc<Backups>,
     repository: Repository,
     conditional_writes: ConditionalWrites,
     runtime: &'a Handle,
@@ -36,14 +37,13 @@ pub(super) struct Uploader<'a> {
 
 impl<'a> Uploader<'a> {
     pub(super) fn resume(
-        node: &'a Node,
+        backups: &'a Arc<Backups>,
         location: &Location,
         runtime: &'a Handle,
     ) -> Result<Self, UploadError> {
         let repository = location.create()?;
         let conditional_writes = repository.probe()?;
-        if conditional_writes == ConditionalWrites::Ignored
-            && node.0.backups.store_warning.set(()).is_ok()
+        if conditional_writes == ConditionalWrites::Ignored && backups.store_warning.set(()).is_ok()
         {
             tracing::warn!(
                 "the object store ignores conditional writes, so the backup does without them: \
@@ -51,7 +51,7 @@ impl<'a> Uploader<'a> {
             );
         }
         let mut uploader = Self {
-            node,
+            backups,
             repository,
             conditional_writes,
             runtime,
@@ -65,27 +65,27 @@ impl<'a> Uploader<'a> {
 
     /// The full copy from which the uploaded log can be restored.
     pub(super) fn copy(&self) -> Option<Point> {
-        let damaged_index = self.node.0.backups.progress().damaged_index;
+        let damaged_index = self.backups.progress().damaged_index;
         self.copy.filter(|copy| copy.index > damaged_index)
     }
 
     /// Finds out from the repository where to continue. Detects deleted objects, and other writers.
     pub(super) fn check(&mut self) -> Result<(), UploadError> {
         let began = Instant::now();
-        let members = self.node.machine().members().into_iter();
+        let members = self.backups.state.machine().members().into_iter();
         let directories = members.map(|member| member.storage.directory);
-        let owner = Owner::new(self.node.cluster_id(), directories);
+        let owner = Owner::new(self.backups.process.cluster_id(), directories);
         self.repository.claim(
             &owner.ok_or(UploadError::NotLeader)?,
             self.conditional_writes,
         )?;
         let catalog = self.repository.newest()?;
         // Afterwards, this member has applied everything that other leaders had uploaded.
-        self.runtime.block_on(self.node.read_index())?;
-        let now = Point::of(&self.node.machine(), wall_clock());
+        self.runtime.block_on(self.backups.reader.read_index())?;
+        let now = Point::of(&self.backups.state.machine(), wall_clock());
         let end = self.find_end(&catalog, now.index);
         if let Err(BackupError::OtherCluster) = end {
-            self.node.note_backup_damage();
+            self.backups.note_backup_damage();
             self.repository.note_conflict(catalog.last_index())?;
         }
         // A new log includes the current entry, so that the next leader has one to compare.
@@ -128,13 +128,13 @@ impl<'a> Uploader<'a> {
             after_revision,
             "cannot continue the log of the backup: taking a full copy"
         );
-        self.node.note_backup_damage();
+        self.backups.note_backup_damage();
         Ok(None)
     }
 
     /// Whether the last entry of a chunk is known to be this member's. Fails if it has a different one.
     fn has_last_entry(&self, chunk: &LogChunk) -> Result<bool, BackupError> {
-        let Some((term, at)) = self.node.0.backups.backlog().from(chunk.end.index).next() else {
+        let Some((term, at)) = self.backups.backlog().from(chunk.end.index).next() else {
             return Ok(false);
         };
         let entries = match self.repository.get_log(chunk) {
@@ -149,11 +149,11 @@ impl<'a> Uploader<'a> {
 
     /// Uploads all entries that are applied now.
     pub(super) fn upload(&mut self) -> Result<(), UploadError> {
-        let machine = self.node.machine();
+        let machine = self.backups.state.machine();
         let (now, digest) = (Point::of(&machine, wall_clock()), machine.store().digest());
         drop(machine);
         let began = Instant::now();
-        self.node.admit()?;
+        self.backups.state.admit()?;
         while self.end.index < now.index {
             let (entries, index) = self.read(now.index)?;
             let (end, digest) = match index == now.index {
@@ -167,7 +167,7 @@ impl<'a> Uploader<'a> {
             self.end = end;
         }
         let copy = self.copy();
-        let mut progress = self.node.0.backups.progress();
+        let mut progress = self.backups.progress();
         progress.complete_at = copy.map(|_| began);
         let (copy, end) = copy.map(|copy| (copy, now)).unwrap_or_default();
         let status = &mut progress.status;
@@ -179,13 +179,13 @@ impl<'a> Uploader<'a> {
     /// Encodes the entries for the next chunk, at most up to index `last`. Also returns the index of its last one.
     fn read(&self, last: u64) -> Result<(Vec<u8>, u64), UploadError> {
         let (mut content, mut index) = (Vec::new(), self.end.index);
-        let backups = &self.node.0.backups;
+        let backups = self.backups;
         loop {
             let places = Vec::from_iter(backups.backlog().from(index + 1).take(READ_ENTRIES));
             if places.is_empty() {
                 return Err(UploadError::Behind);
             }
-            let reader = self.node.0.segments.reader();
+            let reader = self.backups.state.segments.reader();
             for (term, at) in places {
                 index += 1;
                 let data = reader.bytes(at).ok();

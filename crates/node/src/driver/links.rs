@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 use quorate_store::Role;
 
 use super::Driver;
-use crate::Node;
 
 /// Maximum number of connected peers that the state does not contain. A newer one replaces the oldest.
 const MAX_UNKNOWN_PEERS: usize = 8;
@@ -27,44 +26,41 @@ impl UnknownPeers {
 impl Driver {
     /// Updates the links to match the current members.
     pub(super) fn link(&mut self) {
-        let node = Node(self.shared.clone());
-        let own = self.shared.member_id;
-        let machine = self.shared.machine();
+        let own = self.process.member_id();
+        let machine = self.state.machine();
         let store = machine.store();
         let others = store.members().values().filter(|member| member.id != own);
         let mut others: Vec<_> = others
             .map(|member| (member.id, member.peer_urls.clone()))
             .collect();
         let (members, removed) = (store.members(), store.removed());
-        let unknown = &mut self.unknown_peers.0;
+        let unknown = &mut self.turns.unknown_peers.0;
         unknown.retain(|(id, _)| !members.contains_key(id) && !removed.contains(id));
         let is_joining = members.is_empty();
         let own = members.get(&own);
         let is_learner = own.is_some_and(|own| own.role == Role::Learner);
-        self.shared.is_learner.store(is_learner, Ordering::Relaxed);
+        self.state.is_learner.store(is_learner, Ordering::Relaxed);
         drop(machine);
-        self.shared.inbox().others = others.len();
+        self.inbox.lock().others = others.len();
         if is_joining {
-            others.clone_from(&self.shared.peers.first);
+            others.clone_from(&self.peers.admission.first);
         }
         for (id, urls) in unknown {
             if others.iter().all(|(other, _)| other != id) {
                 others.push((*id, urls.clone()));
             }
         }
-        node.links().set(&node, &others);
-        node.retain_connections(&others);
+        self.peers.link(&others);
     }
 
     /// Closes the links to peers that were accepted without a leader, and that the new leader does not know.
     pub(super) fn drop_unknown_peers(&mut self) {
-        let node = Node(self.shared.clone());
-        let before = self.unknown_peers.0.len();
-        let machine = self.shared.machine();
-        let may_be_new = |id: &u64| node.may_be_new(machine.store(), *id);
-        self.unknown_peers.0.retain(|(id, _)| may_be_new(id));
+        let before = self.turns.unknown_peers.0.len();
+        let machine = self.state.machine();
+        let may_be_new = |id: &u64| self.peers.admission.may_be_new(machine.store(), *id);
+        self.turns.unknown_peers.0.retain(|(id, _)| may_be_new(id));
         drop(machine);
-        if self.unknown_peers.0.len() < before {
+        if self.turns.unknown_peers.0.len() < before {
             self.link();
         }
     }

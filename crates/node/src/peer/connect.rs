@@ -12,8 +12,9 @@ use hyper::client::conn::http1;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 
+use super::admission::Admission;
 use super::hello::{self, Hello, PROTOCOL, PeerRefusal};
-use crate::Node;
+use crate::reader::Reader;
 use quorate_net::Url;
 use quorate_net::tls::Tls;
 
@@ -116,9 +117,9 @@ pub(crate) async fn has_leader(
 
 /// Returns the response status for [`hello::LEADER`]. A linearizable read decides, because the
 /// leader that a member remembers may have lost its quorum.
-pub async fn confirm_leader(node: &Node) -> StatusCode {
-    let timeout = LEADER_WAIT_ELECTIONS * node.config().election_timeout;
-    match tokio::time::timeout(timeout, node.read_index()).await {
+pub async fn confirm_leader(reader: &Reader) -> StatusCode {
+    let timeout = LEADER_WAIT_ELECTIONS * reader.process.config().election_timeout;
+    match tokio::time::timeout(timeout, reader.read_index()).await {
         Ok(Ok(())) => StatusCode::NO_CONTENT,
         Ok(Err(_)) | Err(_) => StatusCode::SERVICE_UNAVAILABLE,
     }
@@ -126,12 +127,13 @@ pub async fn confirm_leader(node: &Node) -> StatusCode {
 
 /// Connects to `member` at `url` for the stream at `path`. Also returns the hello of the member.
 pub(super) async fn connect(
-    node: &Node,
+    admission: &Admission,
+    tls: &Arc<Tls>,
     member: u64,
     url: &str,
     path: &'static str,
 ) -> Result<(Connected, Hello), LinkError> {
-    let connecting = dial(node, member, url, path);
+    let connecting = dial(admission, tls, member, url, path);
     tokio::time::timeout(CONNECT_TIMEOUT, connecting)
         .await
         .unwrap_or(Err(LinkError::TimedOut))
@@ -149,16 +151,17 @@ async fn open(tls: &Arc<Tls>, url: &Url) -> Result<http1::SendRequest<Empty<Byte
 }
 
 async fn dial(
-    node: &Node,
+    admission: &Admission,
+    tls: &Arc<Tls>,
     member: u64,
     url: &str,
     path: &'static str,
 ) -> Result<(Connected, Hello), LinkError> {
     let url = Url::parse(url).map_err(invalid)?;
-    let mut sender = open(node.tls(), &url).await?;
+    let mut sender = open(tls, &url).await?;
     let hello = Hello {
         wanted: member,
-        ..node.hello(member)
+        ..admission.hello(member)
     };
     let mut request = Request::get(path)
         .header(HOST, url.authority())
@@ -167,7 +170,7 @@ async fn dial(
         .body(Empty::<Bytes>::new())
         .map_err(invalid)?;
     hello.write(request.headers_mut());
-    hello::write_urls(request.headers_mut(), &node.peer_urls());
+    hello::write_urls(request.headers_mut(), &admission.peer_urls());
     let mut response = sender.send_request(request).await?;
     if response.status() == StatusCode::NOT_FOUND {
         return Err(LinkError::NotQuorate);
@@ -182,7 +185,8 @@ async fn dial(
     }
     let theirs =
         Hello::read(response.headers()).ok_or(LinkError::WrongMember(PeerRefusal::InvalidHello))?;
-    node.check_answer(member, &theirs)
+    admission
+        .check_answer(member, &theirs)
         .map_err(LinkError::WrongMember)?;
     Ok((TokioIo::new(hyper::upgrade::on(response).await?), theirs))
 }

@@ -5,22 +5,25 @@
 //! receiver also keeps the new index. The driver then installs the received state.
 
 use std::io;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use quorate_member::Input;
-use quorate_member::transfer::Receiving;
+use quorate_member::transfer::{Receiving, Sending};
 use quorate_store::ValueError;
 use tokio::io::{AsyncRead, AsyncWriteExt as _};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
-use super::connect::{LinkError, connect};
+use super::connect::{Connected, LinkError, connect};
 use super::hello::STATE;
-use super::wire::{self, Frames};
-use super::{Connected, PeerInput};
+use super::peers::Peers;
+use crate::inbox::PeerInput;
+use crate::reader::Reader;
+use crate::spool::Spool;
 use crate::throttle::RequestThrottle;
-use crate::{Node, Spool};
+use crate::wire::{self, Frames};
 
 /// Size of a chunk in bytes (approximate).
 const CHUNK_BYTES: usize = 512 << 10;
@@ -56,11 +59,11 @@ enum TransferError {
 }
 
 /// Sends the current state to a member, and reports the result to the replica.
-pub(crate) fn send(node: &Node, member: u64) {
-    let node = node.clone();
+pub(crate) fn send(peers: &Arc<Peers>, member: u64) {
+    let peers = peers.clone();
     tokio::spawn(async move {
         let began = Instant::now();
-        let sent = send_to(&node, member).await;
+        let sent = send_to(&peers, member).await;
         let peer = format!("{member:x}");
         match &sent {
             Ok(bytes) => {
@@ -72,25 +75,25 @@ pub(crate) fn send(node: &Node, member: u64) {
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
         }
-        node.step(Input::StateSent {
+        peers.inbox.step(Input::StateSent {
             member,
             ok: sent.is_ok(),
         });
     });
 }
 
-async fn send_to(node: &Node, member: u64) -> Result<u64, TransferError> {
-    let urls = node.links().urls(member);
+async fn send_to(peers: &Arc<Peers>, member: u64) -> Result<u64, TransferError> {
+    let urls = peers.links().urls(member);
     let mut connected = Err(LinkError::NoAddress);
     for url in &urls {
-        connected = connect(node, member, url, STATE).await;
+        connected = connect(&peers.admission, &peers.tls, member, url, STATE).await;
         if connected.is_ok() {
             break;
         }
     }
     let (read, mut write) = tokio::io::split(connected?.0);
     let (sender, mut chunks) = mpsc::channel::<Bytes>(WAITING);
-    let walking = node.clone();
+    let walking = peers.reader.clone();
     let walk = tokio::task::spawn_blocking(move || walk(&walking, member, sender));
     let mut bytes = 0;
     let mut out = BytesMut::new();
@@ -114,22 +117,28 @@ async fn send_to(node: &Node, member: u64) -> Result<u64, TransferError> {
     }
 }
 
-fn walk(node: &Node, member: u64, sender: mpsc::Sender<Bytes>) -> Result<(), TransferError> {
-    let (mut sending, guard) = node.begin_state();
-    let mut spool = Spool::new(node, sender);
+fn walk(
+    reader: &Arc<Reader>,
+    member: u64,
+    sender: mpsc::Sender<Bytes>,
+) -> Result<(), TransferError> {
+    let mut machine = reader.state.machine_mut();
+    let (guard, mut sending) = (reader.state.guard_state(), Sending::begin(&mut machine));
+    drop(machine);
+    let mut spool = Spool::new(reader, sender);
     tracing::info!(
         peer = format!("{member:x}"),
         index = sending.index(),
         "sending the state to a member"
     );
     spool.send(sending.head().into())?;
-    let throttle = RequestThrottle::new(node);
+    let throttle = RequestThrottle::new(reader.process.metrics());
     let most = (MOST_VERSIONS, CHUNK_BYTES);
     let (mut chunk, mut bytes, mut reported) = (Vec::new(), 0, Instant::now());
     let mut more = true;
     while more {
         let before = chunk.len();
-        let walked = node.read(|machine, values| {
+        let walked = reader.read(|machine, values| {
             // This may run again, after a value that was not in memory was loaded.
             chunk.truncate(before);
             sending.frame(machine, values, most, &mut chunk)
@@ -142,7 +151,7 @@ fn walk(node: &Node, member: u64, sender: mpsc::Sender<Bytes>) -> Result<(), Tra
             bytes += chunk.len();
             spool.send(std::mem::take(&mut chunk).into())?;
         }
-        throttle.pause(node);
+        throttle.pause();
         if reported.elapsed() > PROGRESS_INTERVAL {
             reported = Instant::now();
             tracing::info!(peer = format!("{member:x}"), bytes, "sending the state");
@@ -154,12 +163,12 @@ fn walk(node: &Node, member: u64, sender: mpsc::Sender<Bytes>) -> Result<(), Tra
 }
 
 /// Receives a state from a member.
-pub(super) async fn receive(node: &Node, member: u64, connected: Connected) {
+pub(super) async fn receive(peers: &Arc<Peers>, member: u64, connected: Connected) {
     let peer = format!("{member:x}");
     let (read, mut write) = tokio::io::split(connected);
-    let (receiving, from) = (node.clone(), peer.clone());
+    let (receiving, from) = (peers.clone(), peer.clone());
     // Held until the state is installed.
-    let turn = node.begin_receiving();
+    let turn = peers.begin_receiving();
     let taken = match &turn {
         Some(_) => tokio::task::spawn_blocking(move || take(&receiving, &from, read)).await,
         None => Ok(Err(TransferError::Refused(
@@ -169,7 +178,9 @@ pub(super) async fn receive(node: &Node, member: u64, connected: Connected) {
     let taken = match taken {
         Ok(Ok(Some(machine))) => {
             let (answer, answered) = oneshot::channel();
-            node.peer_input(PeerInput::Install(Box::new(machine), answer));
+            peers
+                .inbox
+                .peer_input(PeerInput::Install(Box::new(machine), answer));
             answered
                 .await
                 .unwrap_or(Err("the member is stopping".to_owned()))
@@ -197,7 +208,7 @@ pub(super) async fn receive(node: &Node, member: u64, connected: Connected) {
 /// Reads the state from the connection. Returns `None` if this member cannot use it, for example because its log
 /// contains it.
 fn take(
-    node: &Node,
+    peers: &Arc<Peers>,
     peer: &str,
     read: impl AsyncRead + Unpin,
 ) -> Result<Option<quorate_member::Machine>, TransferError> {
@@ -214,7 +225,7 @@ fn take(
     let head = next()?.ok_or_else(end)?;
     let mut receiving = Receiving::begin(head).map_err(|error| garbled(&error))?;
     let (index, term) = receiving.applied();
-    if !node.0.engine().wants_state((index, term)) {
+    if !peers.reader.cluster.engine().wants_state((index, term)) {
         return Ok(None);
     }
     tracing::info!(peer, index, "receiving the state of another member");
@@ -226,7 +237,12 @@ fn take(
         let places = if values.is_empty() {
             Vec::new()
         } else {
-            node.0.log.copy(values).ok_or(TransferError::Stopped)?
+            peers
+                .reader
+                .state
+                .log
+                .copy(values)
+                .ok_or(TransferError::Stopped)?
         };
         receiving
             .take(frame, &places)

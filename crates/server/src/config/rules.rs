@@ -12,7 +12,7 @@ use super::settings::Settings;
 use super::syntax::{client_threads, log_level, tls_version, tokens};
 use super::{
     AllowList, AutoCompaction, ClusterState, Config, Console, InitialCluster, KeyRegistry,
-    LogFormat, LogOutput, Logins, PeerUrls, SettingError, Traces, backup, invalid, security,
+    LogFormat, LogOutput, LoginConfig, PeerUrls, SettingError, Traces, backup, invalid, security,
 };
 
 /// The longest election timeout, in milliseconds.
@@ -60,7 +60,7 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
         advertise_peer_urls: settings.urls("initial-advertise-peer-urls"),
         network_listeners: Vec::new(),
         import_flags: String::new(),
-        logins: Logins {
+        logins: LoginConfig {
             tokens: tokens(settings.text("auth-token"))?,
             simple_ttl: match settings.get("auth-token-ttl") {
                 0 => DEFAULT_TOKEN_TTL,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::select_all;
 use h2::RecvStream;
 use jsonwebtoken::{EncodingKey, Header};
-use quorate::config::{Config, JwtKeys, Logins, TokenKind};
+use quorate::config::{Config, JwtKeys, LoginConfig, TokenKind};
 use quorate_proto::authpb::{Permission, UserAddOptions};
 use quorate_proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest,
@@ -33,8 +33,8 @@ const SECRET: &str = "known to all members";
 const COSTLY: &str =
     "JDJiJDA4JGFiY2RlZmdoaWprbG1ub3BxcnN0dXVXZGRZNWdWbXhBSzFFRHROWlF5ai4ucTRtbURUTDJX";
 
-fn cheap(tokens: TokenKind) -> Logins {
-    Logins {
+fn cheap(tokens: TokenKind) -> LoginConfig {
+    LoginConfig {
         tokens,
         bcrypt_cost: 4,
         ..Config::default().member.logins
@@ -119,7 +119,7 @@ async fn log_in(auth: &mut AuthClient<Channel>, name: &str) -> String {
 }
 
 /// Signed tokens, with a secret in this directory.
-fn signed(directory: &TempDir) -> Logins {
+fn signed(directory: &TempDir) -> LoginConfig {
     let secret = directory.path().join("secret");
     std::fs::write(&secret, SECRET).expect("a file");
     cheap(TokenKind::Jwt(JwtKeys {

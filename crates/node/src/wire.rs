@@ -9,14 +9,14 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 /// Length and checksum, in bytes.
-pub(super) const HEAD: usize = 8;
+pub(crate) const HEAD: usize = 8;
 /// Longest frame in bytes: a batch of entries, one of which may fill a segment.
 const MAX_BYTES: usize = 80 << 20;
 /// Bytes to read at once.
 const READ_BYTES: usize = 64 << 10;
 
 /// The header of a frame with these bytes.
-pub(super) fn head(parts: &[&[u8]]) -> [u8; HEAD] {
+pub(crate) fn head(parts: &[&[u8]]) -> [u8; HEAD] {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     let length = u32::try_from(length).expect("a frame is shorter than a segment");
     let mut crc = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
@@ -30,13 +30,13 @@ pub(super) fn head(parts: &[&[u8]]) -> [u8; HEAD] {
 }
 
 /// Reads frames, several at once if they are short.
-pub(super) struct Frames<R> {
+pub(crate) struct Frames<R> {
     from: R,
     gathered: BytesMut,
 }
 
 impl<R: AsyncRead + Unpin> Frames<R> {
-    pub(super) fn new(from: R) -> Self {
+    pub(crate) fn new(from: R) -> Self {
         Self {
             from,
             gathered: BytesMut::new(),
@@ -47,7 +47,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
     ///
     /// # Errors
     /// Those of the connection; a frame that is truncated, too long or corrupt.
-    pub(super) async fn next(&mut self) -> io::Result<Option<Bytes>> {
+    pub(crate) async fn next(&mut self) -> io::Result<Option<Bytes>> {
         loop {
             if let Some(frame) = self.take()? {
                 return Ok(Some(frame));
@@ -89,7 +89,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
 }
 
 /// Appends a frame.
-pub(super) fn put(frame: &[u8], into: &mut BytesMut) {
+pub(crate) fn put(frame: &[u8], into: &mut BytesMut) {
     into.reserve(HEAD + frame.len());
     into.put_slice(&head(&[frame]));
     into.put_slice(frame);

@@ -1,45 +1,40 @@
 //! Logs and counts what the engine reports.
 
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_member::{Committed, Done, Reclaimed};
 use quorate_store::command::Body;
 use quorate_store::{Alarm, AlarmBy, AlarmKind};
 
-use super::{Node, Shared};
+use crate::cluster::Cluster;
+use crate::links::Links;
+use crate::process::Process;
+use crate::proposer::Proposer;
 
 /// Counts a tick that is so late that the leader's heartbeats were late.
-pub(super) fn late_tick(shared: &Shared, since: Duration) {
-    let is_late = since > 2 * shared.config.heartbeat_interval;
-    if is_late && !shared.peers.links.is_empty() && shared.engine().replica().leads() {
-        shared.metrics.late_heartbeats.increment();
-    }
-}
-
-pub(super) fn leader(shared: &Shared) {
-    // Keep the lock, so that two threads do not record their leaders in the wrong order.
-    let engine = shared.engine();
-    let leader = engine.replica().status().leader;
-    let election = shared.config.election_timeout;
-    if shared.leadership.note(leader, Instant::now(), election) {
-        shared.metrics.leader_changes.increment();
+pub(super) fn late_tick(cluster: &Cluster, links: &Links, since: Duration) {
+    let process = &cluster.process;
+    let is_late = since > 2 * process.config().heartbeat_interval;
+    if is_late && !links.is_empty() && cluster.engine().replica().leads() {
+        process.metrics().late_heartbeats.increment();
     }
 }
 
 /// Counts and logs a batch of entries that took long to apply.
-pub(super) fn applied(shared: &Shared, entries: &[Committed], took: Duration) {
-    if took > shared.config.slow_apply {
-        shared.metrics.applied.slow.increment();
+pub(super) fn applied(process: &Process, entries: &[Committed], took: Duration) {
+    if took > process.config().slow_apply {
+        process.metrics().applied.slow.increment();
         let (entries, took_ms) = (entries.len(), took.as_millis());
         tracing::warn!(entries, took_ms, "applying entries of the log took long");
     }
 }
 
-pub(super) fn done(shared: &Shared, done: &Done) {
+pub(super) fn done(process: &Process, done: &Done) {
     match done {
         Done::Checkpoint(Ok(checkpoint)) => {
             tracing::info!(bytes = checkpoint.bytes, "checkpoint taken");
-            shared.metrics.took_checkpoint(checkpoint.bytes);
+            process.metrics().took_checkpoint(checkpoint.bytes);
         }
         Done::Checkpoint(Err(error)) => tracing::error!(%error, "could not write a checkpoint"),
         Done::Reclaim(Reclaimed::Emptied) => {
@@ -52,9 +47,9 @@ pub(super) fn done(shared: &Shared, done: &Done) {
 }
 
 /// Raises no alarm: etcd has no kind for this, and any alarm makes its health checks fail.
-pub(super) fn disk_stalled(shared: &Shared, to: Option<u64>) {
-    shared.metrics.disk_stalls.increment();
-    let timeout_ms = shared.config.election_timeout.as_millis();
+pub(super) fn disk_stalled(process: &Process, to: Option<u64>) {
+    process.metrics().disk_stalls.increment();
+    let timeout_ms = process.config().election_timeout.as_millis();
     match to {
         Some(member) => tracing::warn!(
             to = format!("{member:x}"),
@@ -69,7 +64,7 @@ pub(super) fn disk_stalled(shared: &Shared, to: Option<u64>) {
 
 /// Reports that members have different states. `members` are those in the minority; their state is rebuilt. If no
 /// majority agrees, `members` is empty, and the CORRUPT alarm stops all writes.
-pub(super) fn diverged(node: Node, members: &[u64], index: u64) {
+pub(super) fn diverged(proposer: &Arc<Proposer>, members: &[u64], index: u64) {
     let named: Vec<String> = members.iter().map(|id| format!("{id:x}")).collect();
     tracing::error!(
         members = named.join(","),
@@ -83,6 +78,6 @@ pub(super) fn diverged(node: Node, members: &[u64], index: u64) {
             kind: AlarmKind::Corrupt,
         };
         let (raise, by) = (true, AlarmBy::Member);
-        node.propose_own(Body::Alarm { alarm, raise, by });
+        proposer.propose_own(Body::Alarm { alarm, raise, by });
     }
 }

@@ -1,76 +1,56 @@
-//! Requests to other members outside the log. Only the leader knows the remaining time of a lease and can renew it; any
-//! member may have an intact copy of a value that is corrupt here; and each reports its status to operators.
+//! Renews leases and reports their remaining time. Only the leader knows when a lease expires, so
+//! other members ask it.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use quorate_member::{LeaseAnswer, NotDone, Renewal};
 use quorate_store::codec::{DecodeError, Read, Write};
-use quorate_store::{Body, CorruptValue, Reply, Requester, Revision};
-use tokio::sync::oneshot;
-use tokio::time::Instant;
+use quorate_store::{Body, Reply, Requester};
 
-use super::{REQUEST, RESPONSE};
-use crate::{MAX_RENEWALS, Node, TIMED_OUT, Unavailable};
+use crate::cluster::Cluster;
+use crate::error::{TIMED_OUT, Unavailable};
+use crate::links::{Links, RequestKind};
+use crate::process::Process;
+use crate::proposer::Proposer;
+use crate::reader::Reader;
+use crate::state::State;
 
-/// Requests that wait for an answer.
-#[derive(Default)]
-pub(crate) struct PeerRequests(Mutex<Pending>);
-
-#[derive(Default)]
-struct Pending {
-    last: u64,
-    waiting: BTreeMap<u64, oneshot::Sender<Bytes>>,
-}
-
-const RENEW: u8 = 1;
-const LEFT: u8 = 2;
-const VALUE: u8 = 3;
-const STATUS: u8 = 4;
-
+/// Maximum number of leases for one call of [`Leases::renew`].
+pub const MAX_RENEWALS: usize = 1024;
 /// Time between two requests to a leader that has not applied the grant of a lease yet.
 const LEADER_LAG_PAUSE: Duration = Duration::from_millis(5);
 
-impl PeerRequests {
-    fn pending(&self) -> MutexGuard<'_, Pending> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Passes an answer to the task that asked.
-    pub(crate) fn complete(&self, frame: Bytes) {
-        let mut read = Read::new(frame);
-        let Ok(number) = read.u64() else {
-            return;
-        };
-        if let Some(waiting) = self.pending().waiting.remove(&number) {
-            // The task may have ended.
-            let _ = waiting.send(read.rest());
-        }
-    }
+/// The leases of the cluster.
+pub struct Leases {
+    pub(crate) process: Arc<Process>,
+    pub(crate) state: Arc<State>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) links: Arc<Links>,
+    pub(crate) reader: Arc<Reader>,
+    pub(crate) proposer: Arc<Proposer>,
 }
 
-/// Removes a request when its task stops waiting.
-struct PendingRequest<'a>(&'a PeerRequests, u64);
-
-impl Drop for PendingRequest<'_> {
-    fn drop(&mut self) {
-        self.0.pending().waiting.remove(&self.1);
+impl Leases {
+    /// The ids of all leases, in the order in which they expire.
+    pub fn leases_by_end(&self) -> Vec<i64> {
+        self.cluster.engine().replica().leases_by_end()
     }
-}
 
-impl Node {
     /// Renews leases, with at most one request to the leader and one log entry. Returns the TTL of
     /// each in seconds; `None` if it is unknown or expired.
     ///
     /// # Errors
-    /// [`Unavailable::NoLeader`], [`Unavailable::TimedOut`]; those of [`Self::propose`].
+    /// [`Unavailable::NoLeader`], [`Unavailable::TimedOut`]; those of [`Proposer::propose`].
     pub async fn renew(&self, leases: &[i64]) -> Result<Vec<Option<i64>>, Unavailable> {
         let renewals = match self.renew_here(leases) {
             Some(renewals) => renewals,
-            None => decode_renewals(self.ask_leader(RENEW, leases).await?, leases.len())?,
+            None => decode_renewals(
+                self.ask_leader(RequestKind::RenewLeases, leases).await?,
+                leases.len(),
+            )?,
         };
         let mut ttls = vec![None; leases.len()];
         let (mut late, mut unknown) = (Vec::new(), Vec::new());
@@ -85,12 +65,12 @@ impl Node {
         self.renew_by_log(leases, &late, &mut ttls).await?;
         if !unknown.is_empty() {
             // So may a third member, which has then acknowledged the grant.
-            self.read_index().await?;
+            self.reader.read_index().await?;
             unknown.retain(|position| self.has_lease(leases[*position]));
             self.renew_by_log(leases, &unknown, &mut ttls).await?;
         }
         let renewed = ttls.iter().flatten().count();
-        self.0.metrics.leases_renewed.add(renewed as u64);
+        self.process.metrics().leases_renewed.add(renewed as u64);
         Ok(ttls)
     }
 
@@ -99,17 +79,17 @@ impl Node {
     /// # Errors
     /// [`Unavailable::NoLeader`], [`Unavailable::TimedOut`].
     pub async fn lease_left(&self, lease: i64) -> Result<Option<LeaseAnswer>, Unavailable> {
-        let deadline = Instant::from_std(self.0.deadline());
+        let deadline = self.process.deadline();
         while Instant::now() < deadline {
             let left = match self.lease_left_here(lease) {
                 Some(left) => left,
-                None => decode_left(self.ask_leader(LEFT, &[lease]).await?)?,
+                None => decode_left(self.ask_leader(RequestKind::LeaseTime, &[lease]).await?)?,
             };
             if left.is_some() {
                 return Ok(left);
             }
             // If the leader's disk is slow, followers acknowledge a grant before it applies that.
-            self.read_index().await?;
+            self.reader.read_index().await?;
             if !self.has_lease(lease) {
                 return Ok(None);
             }
@@ -119,7 +99,7 @@ impl Node {
     }
 
     fn has_lease(&self, lease: i64) -> bool {
-        self.machine().store().leases().contains_key(&lease)
+        self.state.machine().store().leases().contains_key(&lease)
     }
 
     /// Renews the leases at `positions` through the log, and sets their TTLs. The caller has
@@ -138,7 +118,8 @@ impl Node {
             ids: ids().collect(),
         };
         // A renewal never raises the format of the log. Single entries still share a sync.
-        let commands = match positions.len() > 1 && batch.format() <= self.machine().format() {
+        let commands = match positions.len() > 1 && batch.format() <= self.state.machine().format()
+        {
             true => vec![batch],
             false => ids().map(|id| Body::LeaseRenew { id }).collect(),
         };
@@ -151,7 +132,7 @@ impl Node {
     }
 
     async fn propose_renewal(&self, body: Body) -> Result<Vec<Option<i64>>, Unavailable> {
-        let outcome = match self.propose(&Requester::Member, body).await {
+        let outcome = match self.proposer.propose(&Requester::Member, body).await {
             // Not all members support this command yet, so the lease is not renewed.
             Err(Unavailable::NotDone(NotDone::NotUnderstood)) => return Ok(vec![None]),
             outcome => outcome?,
@@ -166,7 +147,7 @@ impl Node {
 
     /// `None` if this member is not the leader.
     fn renew_here(&self, leases: &[i64]) -> Option<Vec<Renewal>> {
-        let (mut engine, now) = (self.0.engine(), self.0.now());
+        let (mut engine, now) = (self.cluster.engine(), self.process.now());
         let replica = engine.replica_mut();
         let leads = replica.leads_at(now);
         leads.then(|| leases.iter().map(|id| replica.renew(now, *id)).collect())
@@ -174,7 +155,7 @@ impl Node {
 
     /// `None` if this member is not the leader, or must first apply a change of the lease.
     fn lease_left_here(&self, lease: i64) -> Option<Option<LeaseAnswer>> {
-        let (engine, now) = (self.0.engine(), self.0.now());
+        let (engine, now) = (self.cluster.engine(), self.process.now());
         let replica = engine.replica();
         let is_current = replica.leads_at(now) && !replica.is_lease_outdated(lease);
         is_current.then(|| replica.lease_left(now, lease))
@@ -182,16 +163,18 @@ impl Node {
 
     /// Asks the leader, and repeats the request until an answer arrives or the request times out. The leader may change
     /// in the meantime.
-    async fn ask_leader(&self, kind: u8, leases: &[i64]) -> Result<Bytes, Unavailable> {
+    async fn ask_leader(&self, kind: RequestKind, leases: &[i64]) -> Result<Bytes, Unavailable> {
         let mut request = Vec::new();
         leases.iter().for_each(|lease| request.i64(*lease));
-        let deadline = Instant::from_std(self.0.deadline());
-        let pause = self.config().heartbeat_interval;
+        let deadline = self.process.deadline();
+        let pause = self.process.config().heartbeat_interval;
         loop {
-            let leader = self.status().leader;
-            match leader.filter(|id| *id != self.0.member_id && self.links().is_up(*id)) {
+            let leader = self.cluster.status().leader;
+            match leader.filter(|id| *id != self.process.member_id() && self.links.is_up(*id)) {
                 Some(leader) => {
-                    let asked = self.ask_member(leader, kind, &request, deadline).await;
+                    let soon =
+                        deadline.min(Instant::now() + self.process.config().election_timeout);
+                    let asked = self.links.request(leader, kind, &request, soon).await;
                     if let Some(answer) = asked.filter(|answer| !answer.is_empty()) {
                         return Ok(answer);
                     }
@@ -212,83 +195,13 @@ impl Node {
         }
     }
 
-    /// Asks another member for the value of a version; `None` if it does not answer. An empty answer means that it has
-    /// no such value.
-    pub(crate) async fn request_value(&self, member: u64, corrupt: &CorruptValue) -> Option<Bytes> {
-        let mut request = Vec::new();
-        request.u64(corrupt.revision.get());
-        request.bytes(&corrupt.key);
-        let deadline = Instant::from_std(self.0.deadline());
-        self.ask_member(member, VALUE, &request, deadline).await
-    }
-
-    /// Asks another member for its status, encoded. Returns `None` if it does not answer in time. The answer is empty if
-    /// its version has no status.
-    pub(crate) async fn request_status(&self, member: u64, within: Duration) -> Option<Bytes> {
-        // Older versions answer only requests with an id.
-        let request = [0; size_of::<i64>()];
-        self.ask_member(member, STATUS, &request, Instant::now() + within)
-            .await
-    }
-
-    async fn ask_member(
-        &self,
-        member: u64,
-        kind: u8,
-        request: &[u8],
-        deadline: Instant,
-    ) -> Option<Bytes> {
-        let (answer, answered) = oneshot::channel();
-        let requests = &self.0.peers.requests;
-        let number = {
-            let mut pending = requests.pending();
-            pending.last += 1;
-            let number = pending.last;
-            pending.waiting.insert(number, answer);
-            number
-        };
-        let _asked = PendingRequest(requests, number);
-        let mut frame = Vec::new();
-        frame.u64(number);
-        frame.u8(kind);
-        frame.extend_from_slice(request);
-        self.links().send(member, REQUEST, frame.into());
-        let soon = deadline.min(Instant::now() + self.config().election_timeout);
-        tokio::time::timeout_at(soon, answered).await.ok()?.ok()
-    }
-
-    /// The answer to a request; `None` if this member is not the leader, or for an unknown kind.
-    fn answer_here(&self, kind: u8, leases: &[i64]) -> Option<Bytes> {
+    /// The answer to a request; `None` if this member is not the leader, or it is not about leases.
+    pub(crate) fn answer_here(&self, kind: RequestKind, leases: &[i64]) -> Option<Bytes> {
         match kind {
-            RENEW => self.renew_here(leases).map(encode_renewals),
-            LEFT => self.lease_left_here(*leases.first()?).map(encode_left),
-            _ => None,
+            RequestKind::RenewLeases => self.renew_here(leases).map(encode_renewals),
+            RequestKind::LeaseTime => self.lease_left_here(*leases.first()?).map(encode_left),
+            RequestKind::Value | RequestKind::Status => None,
         }
-    }
-
-    /// Answers a member. The answer is empty if this one is not the leader, or has no such value.
-    pub(crate) async fn answer_request(&self, member: u64, frame: Bytes) {
-        let mut read = Read::new(frame);
-        let (Ok(number), Ok(kind)) = (read.u64(), read.u8()) else {
-            return;
-        };
-        let answer = if kind == STATUS {
-            self.encoded_status().await
-        } else if kind == VALUE {
-            let asked = (|| Ok::<_, DecodeError>((read.u64()?, read.bytes()?)))();
-            let Ok((revision, key)) = asked else { return };
-            let Some(revision) = i64::try_from(revision).ok().and_then(Revision::from_wire) else {
-                return;
-            };
-            self.intact_value(key, revision).await
-        } else {
-            let leases = std::iter::from_fn(|| read.i64().ok()).take(MAX_RENEWALS);
-            self.answer_here(kind, &Vec::from_iter(leases))
-        };
-        let mut frame = Vec::new();
-        frame.u64(number);
-        frame.extend_from_slice(&answer.unwrap_or_default());
-        self.links().send(member, RESPONSE, frame.into());
     }
 }
 

@@ -1,34 +1,31 @@
 //! Publishes applied changes to watch hubs and counters.
 
 use std::sync::atomic::Ordering;
+use std::task::Waker;
 
-use quorate_member::{Applied, Engine};
-use quorate_store::{Action, Change, KeyKind, Revision, Store, V2Event, tree};
+use quorate_member::{Applied, Quarantine};
+use quorate_store::{Action, Change, KeyKind, Store, V2Event, tree};
 
-use super::Shared;
+use super::Driver;
+use crate::quarantine::describe;
 
-impl Shared {
+const QUARANTINED: &str = "this member's state is wrong or incomplete: it refuses clients and \
+does not lead until it has received another member's state; if this happens again, check its \
+memory and disk";
+
+impl Driver {
     /// Called before the machine's lock is released. `rights` is the version of users and roles before these
     /// changes.
     pub(super) fn publish(&self, store: &Store, applied: &Applied, rights: (bool, u64)) {
         let changes = || store.changes(applied.changes_from);
         self.follow(store);
         // Hubs learn of no changes during a quarantine.
-        if !self.gate.is_shut() {
-            if applied.notice.has_history_gap {
-                // A watcher without a matching change may have missed one, so it must be cancelled.
-                self.publish_all(applied.changes_from);
-            }
-            self.watch_hub.publish(changes());
-            self.tree_hub.publish(changes());
-            if rights != store.auth().rights_version() {
-                // Watches that lost their permission end now, not at their next event.
-                self.publish_all(store.revision().next());
-            }
+        if !self.state.gate.is_shut() {
+            self.watches.publish(store, applied, rights);
         }
         if applied.notice.expire_commands > 0 {
             let ended = changes().filter(|change| self.is_end_of_ttl(store, change));
-            self.metrics.tree.expired(ended.count() as u64);
+            self.process.metrics().tree.expired(ended.count() as u64);
         }
     }
 
@@ -36,21 +33,27 @@ impl Shared {
     pub(super) fn follow(&self, store: &Store) {
         self.identities.follow(store.auth());
         let is_incomplete = store.is_incomplete();
-        self.is_incomplete.store(is_incomplete, Ordering::Relaxed);
+        self.state
+            .is_incomplete
+            .store(is_incomplete, Ordering::Relaxed);
         self.space.follow(store);
     }
 
-    /// Updates [`crate::Node::purged`].
-    pub(super) fn publish_purge(&self, engine: &Engine) {
-        if *self.is_purged.borrow() != engine.is_purged() {
-            self.is_purged.send_replace(engine.is_purged());
+    /// Begins or ends a quarantine.
+    pub(super) fn set_quarantine(&self, reason: Option<Quarantine>) {
+        if let Some(reason) = reason {
+            let revision = self.state.machine().store().revision();
+            if self.state.gate.shut(reason, revision) {
+                // Waiting requests would be answered from a wrong state.
+                self.inbox.lock().waiters.give_up();
+                tracing::error!(reason = describe(reason), "{QUARANTINED}");
+            }
+        } else if let Some((from, waiting)) = self.state.gate.open() {
+            self.watches.publish_all(from);
+            waiting.into_iter().for_each(Waker::wake);
+            self.process.metrics().states_rebuilt.increment();
+            tracing::info!("this member's state was rebuilt: it serves clients again");
         }
-    }
-
-    /// Makes all watchers look for changes from this revision on.
-    pub(super) fn publish_all(&self, from: Revision) {
-        self.watch_hub.publish_all(from);
-        self.tree_hub.publish_all(from);
     }
 
     /// Whether a change is the expiry of a v2 node's TTL. Keys that expire with their lease have no TTL.
@@ -70,7 +73,7 @@ impl Shared {
                 expired && before().is_some_and(|file| file.expiry.deadline().is_some())
             }
             KeyKind::Dir => {
-                let values = self.segments.reader();
+                let values = self.state.segments.reader();
                 let event = tree::Event::of(store, change, &values);
                 let event = event.ok().flatten();
                 event.is_some_and(|event| {

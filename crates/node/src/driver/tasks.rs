@@ -18,8 +18,12 @@ use quorate_member::{
 use quorate_store::CorruptValue;
 use tokio::runtime::Handle;
 
-use super::{Node, Shared};
 use crate::disk::FsDisk;
+use crate::inbox::Inbox;
+use crate::process::Process;
+use crate::reader::Reader;
+use crate::repair::Repairer;
+use crate::state::State;
 
 /// Keys read per lock of the machine.
 const CHUNK_KEYS: usize = 512;
@@ -31,7 +35,17 @@ const CHUNK_BYTES: u64 = 128 << 10;
 /// member does not wait long for it.
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 
-pub(super) struct Tasks {
+/// What tasks use on their threads.
+#[derive(Clone)]
+pub(crate) struct TaskContext {
+    pub(crate) process: Arc<Process>,
+    pub(crate) state: Arc<State>,
+    pub(crate) inbox: Arc<Inbox>,
+    pub(crate) repairer: Arc<Repairer>,
+}
+
+pub(crate) struct Tasks {
+    context: TaskContext,
     disk: FsDisk,
     /// The same directory, with separate timing for checkpoints.
     checkpoints: FsDisk,
@@ -42,13 +56,15 @@ pub(super) struct Tasks {
 }
 
 impl Tasks {
-    pub(super) fn new(
+    pub(crate) fn new(
+        context: TaskContext,
         disk: FsDisk,
         checkpoints: FsDisk,
         directory: DirectoryId,
         segment_bytes: u32,
     ) -> Self {
         Self {
+            context,
             disk,
             checkpoints,
             directory,
@@ -61,42 +77,45 @@ impl Tasks {
     /// `received` is the state that [`Task::SaveState`] saves.
     pub(super) fn start(
         &mut self,
-        shared: &Arc<Shared>,
+        reader: &Reader,
         task: Task,
         received: Option<&mut Arc<Machine>>,
     ) {
+        let context = &self.context;
         match task {
             Task::Purge(most) => {
-                let purged = shared.purge(&mut shared.machine_mut(), most);
-                shared.inbox().arrived.done.push(Done::Purge(purged));
+                let purged = reader.purge(&mut context.state.machine_mut(), most);
+                context.inbox.lock().arrived.done.push(Done::Purge(purged));
                 // A reader that blocks the purge wakes the driver when it ends.
                 if purged != Purged::Blocked {
-                    shared.wake.notify_one();
+                    context.inbox.wake();
                 }
             }
             Task::Checkpoint { recent_bytes } => {
-                let walk = Walk::begin(&mut shared.machine_mut());
+                let walk = Walk::begin(&mut context.state.machine_mut());
                 let (answer, position) = channel();
-                shared.log.request(LogRequest::PositionFor {
+                context.state.log.request(LogRequest::PositionFor {
                     applied: walk.index(),
                     recent_bytes,
                     answer,
                 });
                 let save = self.save(walk, position, false);
-                self.spawn(shared, "checkpoint", move |shared, cancelled| {
-                    Done::Checkpoint(save.run(shared, cancelled, || shared.machine()))
+                self.spawn("checkpoint", move |context, cancelled| {
+                    Done::Checkpoint(save.run(context, cancelled, || context.state.machine()))
                 });
             }
             Task::Reclaim { held, least } => {
                 let (held, segment_bytes) = (held.into_iter(), self.segment_bytes);
-                let round = Reclaim::choose(shared.machine().store(), held, segment_bytes, least);
+                let round =
+                    Reclaim::choose(context.state.machine().store(), held, segment_bytes, least);
                 let disk = self.disk.clone();
                 match round {
-                    Some(round) => self.spawn(shared, "reclaim", move |shared, cancelled| {
-                        Done::Reclaim(reclaim(shared, &disk, round, cancelled))
+                    Some(round) => self.spawn("reclaim", move |context, cancelled| {
+                        Done::Reclaim(reclaim(context, &disk, round, cancelled))
                     }),
-                    None => shared
-                        .inbox()
+                    None => context
+                        .inbox
+                        .lock()
                         .arrived
                         .done
                         .push(Done::Reclaim(Reclaimed::Nothing)),
@@ -106,15 +125,15 @@ impl Tasks {
                 let machine = received.expect("a state was received");
                 let walk = Walk::begin(Arc::get_mut(machine).expect("no other task reads it"));
                 let (answer, position) = channel();
-                shared.log.request(LogRequest::Install {
+                context.state.log.request(LogRequest::Install {
                     index: walk.index(),
                     hard,
                     answer,
                 });
                 let save = self.save(walk, position, true);
                 let machine = machine.clone();
-                self.spawn(shared, "save-state", move |shared, cancelled| {
-                    let saved = save.run(shared, cancelled, || &*machine);
+                self.spawn("save-state", move |context, cancelled| {
+                    let saved = save.run(context, cancelled, || &*machine);
                     // Afterwards, the driver must have the only reference.
                     drop(machine);
                     Done::SaveState(saved)
@@ -151,19 +170,20 @@ impl Tasks {
 
     fn spawn(
         &mut self,
-        shared: &Arc<Shared>,
         name: &str,
-        work: impl FnOnce(&Arc<Shared>, &AtomicBool) -> Done + Send + 'static,
+        work: impl FnOnce(&TaskContext, &AtomicBool) -> Done + Send + 'static,
     ) {
-        let (shared, cancelled) = (shared.clone(), self.cancelled.clone());
+        let (context, cancelled) = (self.context.clone(), self.cancelled.clone());
         let runtime = Handle::current();
         let run = move || {
             let _runtime = runtime.enter();
-            match catch_unwind(AssertUnwindSafe(|| work(&shared, &cancelled))) {
-                Ok(done) => shared.inbox().arrived.done.push(done),
-                Err(_) => shared.halt("a background task panicked; the panic is in the log".into()),
+            match catch_unwind(AssertUnwindSafe(|| work(&context, &cancelled))) {
+                Ok(done) => context.inbox.lock().arrived.done.push(done),
+                Err(_) => context
+                    .inbox
+                    .halt("a background task panicked; the panic is in the log".into()),
             }
-            shared.wake.notify_one();
+            context.inbox.wake();
         };
         let thread = Builder::new().name(name.into()).spawn(run);
         self.threads.retain(|thread| !thread.is_finished());
@@ -183,7 +203,7 @@ struct Save {
 impl Save {
     fn run<M: Deref<Target = Machine>>(
         self,
-        shared: &Shared,
+        context: &TaskContext,
         cancelled: &AtomicBool,
         machine: impl Fn() -> M,
     ) -> Result<Checkpoint, LogError> {
@@ -191,7 +211,7 @@ impl Save {
         let mut position = self.position.recv().map_err(|_| LogError::Poisoned)?;
         {
             // Copies that were durable before the position are in the state now; later ones follow it in the log.
-            let _copies = shared.copies();
+            let _copies = context.state.copies();
             // Nothing is purged during the checkpoint, so the values that it needs stay the same.
             machine().keep_needed(&mut position);
         }
@@ -211,7 +231,7 @@ impl Save {
 
 /// Copies live values out of sparse segments.
 fn reclaim(
-    shared: &Arc<Shared>,
+    context: &TaskContext,
     disk: &FsDisk,
     mut round: Reclaim,
     cancelled: &AtomicBool,
@@ -221,21 +241,25 @@ fn reclaim(
         let began = Instant::now();
         let mut wanted = Vec::new();
         let bounds = (CHUNK_VERSIONS, CHUNK_BYTES);
-        more = round.gather(shared.machine().store(), bounds, &mut wanted);
+        more = round.gather(context.state.machine().store(), bounds, &mut wanted);
         let (mut copied, mut moved) = (Vec::new(), Vec::new());
         for wanted in wanted {
             if let Some(value) = wanted.read(disk) {
-                shared.metrics.bytes_moved.add(wanted.at.len.into());
+                context
+                    .process
+                    .metrics()
+                    .bytes_moved
+                    .add(wanted.at.len.into());
                 copied.push(wanted);
                 moved.push(value);
-            } else if !repair(shared, &wanted, cancelled) {
+            } else if !repair(context, &wanted, cancelled) {
                 return match cancelled.load(Ordering::Relaxed) {
                     true => Reclaimed::Nothing,
                     false => Reclaimed::Unreadable(wanted.at.segment),
                 };
             }
         }
-        let is_copied = moved.is_empty() || shared.relocate(copied, moved).is_some();
+        let is_copied = moved.is_empty() || context.state.relocate(copied, moved).is_some();
         if !is_copied || cancelled.load(Ordering::Relaxed) {
             return Reclaimed::Nothing;
         }
@@ -245,12 +269,12 @@ fn reclaim(
 }
 
 /// Replaces a corrupt value with another member's copy, at a new place. Returns whether that succeeded.
-fn repair(shared: &Arc<Shared>, wanted: &Wanted, cancelled: &AtomicBool) -> bool {
+fn repair(context: &TaskContext, wanted: &Wanted, cancelled: &AtomicBool) -> bool {
     let Wanted { key, revision, at } = wanted.clone();
-    let (node, corrupt) = (Node(shared.clone()), CorruptValue { key, revision, at });
+    let (repairer, corrupt) = (context.repairer.clone(), CorruptValue { key, revision, at });
     let (done, repaired) = channel();
     // Do not block on the runtime: when the member stops, it waits for this thread.
-    Handle::current().spawn(async move { done.send(node.repair_value(&corrupt).await) });
+    Handle::current().spawn(async move { done.send(repairer.repair_value(&corrupt).await) });
     while !cancelled.load(Ordering::Relaxed) {
         match repaired.recv_timeout(LONGEST_PAUSE) {
             Ok(is_repaired) => return is_repaired,

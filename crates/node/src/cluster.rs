@@ -1,0 +1,117 @@
+//! This member's view of the cluster: the term, the leader, and transfers of leadership.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quorate_member::{Input, Machine, Status};
+use quorate_store::ClusterTime;
+
+use crate::engine::{EngineGuard, SharedEngine};
+use crate::inbox::Inbox;
+use crate::leader::Leadership;
+use crate::process::Process;
+
+/// The engine, and what it knows of the cluster.
+pub struct Cluster {
+    pub(crate) process: Arc<Process>,
+    pub(crate) inbox: Arc<Inbox>,
+    pub(crate) engine: SharedEngine,
+    pub(crate) leadership: Leadership,
+}
+
+impl Cluster {
+    pub(crate) fn engine(&self) -> EngineGuard<'_> {
+        self.engine.lock()
+    }
+
+    /// Records the current leader, and counts a new one.
+    pub(crate) fn note_leader(&self) {
+        // Keep the lock, so that two threads do not record their leaders in the wrong order.
+        let engine = self.engine();
+        let leader = engine.replica().status().leader;
+        let election = self.process.config().election_timeout;
+        if self.leadership.note(leader, Instant::now(), election) {
+            self.process.metrics().leader_changes.increment();
+        }
+    }
+
+    /// The current term.
+    pub fn term(&self) -> u64 {
+        self.engine.term()
+    }
+
+    /// Cluster time, by which leases and TTLs expire.
+    pub fn cluster_time(&self) -> ClusterTime {
+        self.engine().replica().time(self.process.now())
+    }
+
+    /// This member's view of the cluster.
+    pub fn status(&self) -> Status {
+        self.engine().replica().status()
+    }
+
+    /// Transfers leadership if this member is the leader and another one can take over, so that the cluster need not
+    /// wait for an election timeout when this member stops.
+    pub async fn hand_over(&self) {
+        if !self
+            .engine()
+            .replica()
+            .successors(self.process.now())
+            .is_empty()
+        {
+            self.inbox.step(Input::HandOver);
+            let own = self.process.member_id();
+            let is_over = |leader| leader != Some(own);
+            self.wait_for_leader(is_over, self.process.config().election_timeout)
+                .await;
+        }
+    }
+
+    /// Transfers leadership from this member to another one. Returns whether that succeeded in time.
+    pub async fn transfer(&self, member: u64, within: Duration) -> bool {
+        self.inbox.step(Input::Transfer { member });
+        self.wait_for_leader(|leader| leader == Some(member), within)
+            .await
+    }
+
+    async fn wait_for_leader(&self, is_it: impl Fn(Option<u64>) -> bool, within: Duration) -> bool {
+        let deadline = Instant::now() + within;
+        while Instant::now() < deadline {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+            if is_it(self.status().leader) {
+                // Count the change before the client learns of it, not at the next tick.
+                self.note_leader();
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Waits until there has been no leader for three election timeouts.
+    pub fn leader_lost(self: &Arc<Self>) -> impl Future<Output = ()> + Send + 'static {
+        let (cluster, mut is_lost) = (self.clone(), self.leadership.is_lost.subscribe());
+        async move {
+            // The sender lives as long as the member.
+            while is_lost.wait_for(|is_lost| *is_lost).await.is_ok() {
+                // A leader may have been found since the last tick.
+                if cluster.status().leader.is_none() || is_lost.changed().await.is_err() {
+                    return;
+                }
+            }
+        }
+    }
+
+    /// How long the newest leader has been known; zero before the first one.
+    pub fn leader_known_for(&self) -> Duration {
+        self.leadership.known_for()
+    }
+
+    /// Whether this is an initial member of a cluster that has never had a leader, as far as it knows.
+    pub fn has_never_had_leader(&self) -> bool {
+        let first = Machine::genesis([]).applied();
+        let engine = self.engine();
+        let replica = engine.replica();
+        let status = replica.status();
+        status.leader.is_none() && (replica.last_index(), status.term) == first
+    }
+}

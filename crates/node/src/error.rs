@@ -1,0 +1,77 @@
+//! Why a member cannot process a request now.
+
+use quorate_member::NotDone;
+
+/// Longest answer to a transaction or a deletion, in bytes (approximate).
+pub const MAX_RESPONSE_BYTES: u64 = 256 << 20;
+/// Number of keys that a transaction may examine beyond one pass over the store.
+pub const MAX_TXN_KEYS: u64 = 4_000_000;
+
+/// A timeout whose likely cause has not been determined yet.
+pub(crate) const TIMED_OUT: Unavailable = Unavailable::TimedOut(TimeoutCause::Unknown);
+
+/// Why a request has no result. The texts are etcd's where it has one. Other layers may retry only
+/// [`Self::TooManyRequests`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+pub enum Unavailable {
+    /// Not done: too many requests are waiting.
+    #[error("too many requests")]
+    TooManyRequests,
+    /// Not done: the password was not checked.
+    #[error("too many login attempts: try again in a second")]
+    TooManyPasswords,
+    /// Not done: the entry would be longer than the log accepts.
+    #[error("request is too large")]
+    TooLarge,
+    /// Not done: the answer would be longer than [`MAX_RESPONSE_BYTES`].
+    #[error(
+        "the response would be longer than {} MiB: request fewer keys",
+        MAX_RESPONSE_BYTES >> 20
+    )]
+    AnswerTooLong,
+    /// Not done: it would block other requests for too long; see [`MAX_TXN_KEYS`].
+    #[error("the txn examines the same keys too often: split it, or use smaller ranges")]
+    TooMuchWork,
+    /// Not done: the leader did not append it to the log.
+    #[error(transparent)]
+    NotDone(NotDone),
+    /// Not done: there is no leader.
+    #[error("no leader")]
+    NoLeader,
+    /// Not done: keys of another cluster are still being copied.
+    #[error(
+        "this cluster is being copied from another one, and keys are missing: use the old cluster until \
+         `quorate migrate --cut-over` says that clients may switch"
+    )]
+    Incomplete,
+    /// Not done: this member's state is quarantined.
+    #[error("this member's state is being rebuilt")]
+    Quarantined,
+    /// The request timed out; it may still take effect.
+    #[error("request timed out{}", .0.text())]
+    TimedOut(TimeoutCause),
+    /// The member is stopping; the request may have taken effect.
+    #[error("server stopped")]
+    Stopped,
+}
+
+/// The likely cause of a timeout.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum TimeoutCause {
+    /// No cause is known.
+    Unknown,
+    /// The leader was lost around the time of the request.
+    LeaderLost,
+    /// This member lost its connection to the leader or, as the leader, to a quorum.
+    ConnectionLost,
+}
+
+impl TimeoutCause {
+    fn text(self) -> &'static str {
+        match self {
+            Self::Unknown => "",
+            Self::LeaderLost => ", possibly due to previous leader failure",
+            Self::ConnectionLost => ", possibly due to connection lost",
+        }
+    }
+}

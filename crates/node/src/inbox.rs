@@ -1,0 +1,201 @@
+//! The driver's queue of input, and the end of the member.
+//!
+//! The driver empties the queue once per turn, so requests that arrive together are proposed,
+//! synced and answered together. Its lock is the innermost one: nothing is locked under it.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::ThreadId;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_log::LogError;
+use quorate_member::{Done, Input, Machine, Persisted};
+use quorate_store::command::Draft;
+use tokio::runtime::Handle;
+use tokio::sync::watch::Sender;
+use tokio::sync::{Notify, oneshot};
+
+use crate::waiters::Waiters;
+
+/// Maximum number of waiting requests; further requests are refused.
+pub const MAX_WAITING: usize = 100_000;
+/// Maximum total size of the waiting requests of all members, in bytes; further requests are refused. The disk reserve
+/// has room for all of them, including record headers and unused ends of segments, because they may be logged after a
+/// member's disk has run out of space.
+const MAX_WAITING_BYTES: usize = 64 << 20;
+
+/// Limit on frames that wait for the driver, in bytes; beyond it, connections block.
+const MAX_FRAME_BYTES: usize = 64 << 20;
+
+/// Sends the result once a received state is installed or discarded.
+pub(crate) type Installed = oneshot::Sender<Result<(), String>>;
+
+/// Input for the driver from or about other members.
+pub(crate) enum PeerInput {
+    /// For the engine.
+    Step(Input),
+    /// A peer that the state does not contain, and its peer URLs.
+    UnknownPeer(u64, Vec<String>),
+    /// Replace this member's state with the received one, and report the result.
+    Install(Box<Machine>, Installed),
+}
+
+/// Input for the driver, from all threads.
+pub(crate) struct Inbox {
+    queue: Mutex<Queue>,
+    wake: Notify,
+    /// Notified when the driver has taken frames.
+    pub(crate) room: Notify,
+    driver_thread: ThreadId,
+    /// Why the member stopped; `None` while it runs.
+    stopped: Sender<Option<String>>,
+    /// Whether new requests are refused.
+    closed: Sender<bool>,
+}
+
+/// Input for the driver's next turn.
+#[derive(Default)]
+pub(crate) struct Arrived {
+    pub(crate) drafts: Vec<Draft>,
+    pub(crate) reads: Vec<oneshot::Sender<()>>,
+    pub(crate) peers: Vec<PeerInput>,
+    /// Size of the frames in `peers`.
+    pub(crate) frame_bytes: usize,
+    pub(crate) persisted: Vec<Result<Vec<Persisted>, LogError>>,
+    /// Results of tasks that have ended.
+    pub(crate) done: Vec<Done>,
+}
+
+impl Arrived {
+    pub(crate) fn has_requests(&self) -> bool {
+        !self.drafts.is_empty() || !self.reads.is_empty()
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Queue {
+    pub(crate) arrived: Arrived,
+    pub(crate) waiters: Waiters,
+    /// Number of other members, which share [`MAX_WAITING_BYTES`].
+    pub(crate) others: usize,
+    /// New requests are refused.
+    pub(crate) closed: bool,
+}
+
+impl Queue {
+    /// This member's share of [`MAX_WAITING_BYTES`].
+    pub(crate) fn most_bytes(&self) -> usize {
+        MAX_WAITING_BYTES / (1 + self.others)
+    }
+}
+
+impl Inbox {
+    /// Call this on the driver's thread.
+    pub(crate) fn new() -> Self {
+        Self {
+            queue: Mutex::default(),
+            wake: Notify::new(),
+            room: Notify::new(),
+            driver_thread: std::thread::current().id(),
+            stopped: Sender::new(None),
+            closed: Sender::new(false),
+        }
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Queue> {
+        // Ignore a panic: the inbox must still report that the member has stopped.
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Makes the driver take a turn.
+    pub(crate) fn wake(&self) {
+        self.wake.notify_one();
+    }
+
+    pub(crate) async fn woken(&self) {
+        self.wake.notified().await;
+    }
+
+    /// Wakes the driver for the first request of its next turn. If that runs on another thread, the other tasks of this
+    /// thread run first: their requests join the turn, so a wake-up serves many.
+    pub(crate) fn request_turn(self: &Arc<Self>) {
+        if std::thread::current().id() == self.driver_thread || Handle::try_current().is_err() {
+            return self.wake.notify_one();
+        }
+        // Not in the request's future: that is not polled while its client does not read.
+        let inbox = self.clone();
+        tokio::spawn(async move {
+            tokio::task::yield_now().await;
+            inbox.wake.notify_one();
+        });
+    }
+
+    /// Passes an input to the engine.
+    pub(crate) fn step(&self, input: Input) {
+        self.peer_input(PeerInput::Step(input));
+    }
+
+    pub(crate) fn peer_input(&self, input: PeerInput) {
+        self.lock().arrived.peers.push(input);
+        self.wake();
+    }
+
+    /// Queues a member's frame for the engine. While too many frames are queued, waits, and tries
+    /// again at least once per `retry_interval`.
+    pub(crate) async fn peer_frame(&self, from: u64, frame: Bytes, retry_interval: Duration) {
+        loop {
+            {
+                let mut queue = self.lock();
+                if queue.closed {
+                    return;
+                }
+                if queue.arrived.frame_bytes < MAX_FRAME_BYTES {
+                    queue.arrived.frame_bytes += frame.len();
+                    let input = Input::Peer { from, frame };
+                    queue.arrived.peers.push(PeerInput::Step(input));
+                    break;
+                }
+            }
+            let _ = tokio::time::timeout(retry_interval, self.room.notified()).await;
+        }
+        self.wake();
+    }
+
+    /// Stops the member: waiting requests get an error, new ones are refused.
+    pub(crate) fn halt(&self, reason: String) {
+        tracing::error!(%reason, "stopping this member");
+        // Set the reason first, so that the errors of waiting requests can include it.
+        self.stopped.send_replace(Some(reason));
+        self.close();
+    }
+
+    /// Fails all waiting requests and refuses new ones. The driver ends at its next turn.
+    pub(crate) fn close(&self) {
+        let mut queue = self.lock();
+        queue.closed = true;
+        queue.arrived = Arrived::default();
+        queue.waiters.close();
+        drop(queue);
+        self.closed.send_replace(true);
+        self.wake();
+    }
+
+    /// Waits until the member has stopped by itself, and returns the reason.
+    pub(crate) async fn halted(&self) -> String {
+        let mut stopped = self.stopped.subscribe();
+        let reason = stopped.wait_for(Option::is_some).await;
+        reason
+            .ok()
+            .and_then(|reason| reason.clone())
+            .unwrap_or_default()
+    }
+
+    /// Waits until the member refuses new requests; long-lived requests then end.
+    pub(crate) fn closed(&self) -> impl Future<Output = ()> + Send + 'static {
+        let mut closed = self.closed.subscribe();
+        async move {
+            // The sender is dropped only with the member.
+            let _ = closed.wait_for(|closed| *closed).await;
+        }
+    }
+}

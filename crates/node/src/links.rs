@@ -1,0 +1,276 @@
+//! Connections to the other members: one each, for outgoing frames.
+//!
+//! Frames from a member arrive on the connection that it opened. A link that is down drops frames, and the replica is
+//! informed. A link that is up delivers them in order. Its queue is limited, so a peer that does not read uses bounded
+//! memory.
+
+mod requests;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use bytes::{Bytes, BytesMut};
+use quorate_store::codec::Write as _;
+use tokio::sync::Notify;
+use tokio::task::JoinHandle;
+
+use crate::wire;
+use requests::PeerRequests;
+pub(crate) use requests::RequestKind;
+
+/// Frames for the replica.
+pub(crate) const REPLICA: u8 = 0;
+/// Requests outside the log.
+pub(crate) const REQUEST: u8 = 1;
+/// Answers to these requests.
+pub(crate) const RESPONSE: u8 = 2;
+/// Measures the round trip; answered with [`PONG`].
+pub(crate) const PING: u8 = 3;
+/// The answer to [`PING`].
+pub(crate) const PONG: u8 = 4;
+
+/// Maximum number of bytes queued for one peer; beyond it, the link counts as broken.
+const MAX_QUEUED: usize = 96 << 20;
+/// Bytes per write (approximate).
+pub(crate) const WRITE_BYTES: usize = 1 << 20;
+
+/// The connections of this member to the others.
+#[derive(Default)]
+pub struct Links {
+    links: Mutex<BTreeMap<u64, Link>>,
+    requests: PeerRequests,
+}
+
+struct Link {
+    outbox: Arc<Outbox>,
+    task: JoinHandle<()>,
+}
+
+/// The state of a connection.
+pub struct LinkState {
+    /// The member at its other end.
+    pub member: u64,
+    pub is_up: bool,
+    /// Number of dropped frames.
+    pub lost: u64,
+}
+
+/// The frames for one member, and its addresses.
+pub(crate) struct Outbox {
+    pub(crate) member: u64,
+    lost: AtomicU64,
+    urls: Mutex<Vec<String>>,
+    queue: Mutex<Queue>,
+    pub(crate) wake: Notify,
+}
+
+#[derive(Default)]
+struct Queue {
+    frames: VecDeque<(u8, Bytes)>,
+    bytes: usize,
+    up_since: Option<Instant>,
+}
+
+impl Links {
+    /// Keeps links to these members only, with their peer URLs. `dial` starts the task of a new one.
+    pub(crate) fn set(
+        &self,
+        members: &[(u64, Vec<String>)],
+        dial: impl Fn(Arc<Outbox>) -> JoinHandle<()>,
+    ) {
+        let mut links = self.links();
+        links.retain(|id, link| {
+            let stays = members.iter().any(|(member, _)| member == id);
+            if !stays {
+                link.task.abort();
+            }
+            stays
+        });
+        for (member, urls) in members {
+            if let Some(link) = links.get(member) {
+                link.outbox.urls().clone_from(urls);
+                continue;
+            }
+            let outbox = Arc::new(Outbox {
+                member: *member,
+                lost: AtomicU64::new(0),
+                urls: Mutex::new(urls.clone()),
+                queue: Mutex::default(),
+                wake: Notify::new(),
+            });
+            let task = dial(outbox.clone());
+            links.insert(*member, Link { outbox, task });
+        }
+    }
+
+    /// Queues a frame. It is lost if the link is down, or breaks before the peer has read it.
+    pub fn send(&self, member: u64, channel: u8, frame: Bytes) {
+        let links = self.links();
+        let Some(link) = links.get(&member) else {
+            return;
+        };
+        let mut queue = link.outbox.queue();
+        // A full queue breaks the link, but only after the current write has ended.
+        if queue.up_since.is_none() || queue.bytes > MAX_QUEUED {
+            link.outbox.lost.fetch_add(1, Relaxed);
+            return;
+        }
+        queue.bytes += frame.len();
+        queue.frames.push_back((channel, frame));
+        drop(queue);
+        link.outbox.wake.notify_one();
+    }
+
+    /// Sends a request to a member; `None` if there is no response before `deadline`.
+    pub(crate) async fn request(
+        &self,
+        member: u64,
+        kind: RequestKind,
+        request: &[u8],
+        deadline: Instant,
+    ) -> Option<Bytes> {
+        let (pending, response) = self.requests.begin();
+        let mut frame = Vec::new();
+        frame.u64(pending.number);
+        frame.u8(kind as u8);
+        frame.extend_from_slice(request);
+        self.send(member, REQUEST, frame.into());
+        tokio::time::timeout_at(deadline.into(), response)
+            .await
+            .ok()?
+            .ok()
+    }
+
+    /// Passes a response to the task that waits in [`Self::request`].
+    pub(crate) fn complete(&self, frame: Bytes) {
+        self.requests.complete(frame);
+    }
+
+    pub fn is_up(&self, member: u64) -> bool {
+        let links = self.links();
+        links
+            .get(&member)
+            .is_some_and(|link| link.outbox.queue().up_since.is_some())
+    }
+
+    /// Whether the link has been up since `at`.
+    pub(crate) fn is_up_since(&self, member: u64, at: Instant) -> bool {
+        let links = self.links();
+        let up_since = links
+            .get(&member)
+            .and_then(|link| link.outbox.queue().up_since);
+        up_since.is_some_and(|up| up <= at)
+    }
+
+    /// The state of each connection.
+    pub fn states(&self) -> Vec<LinkState> {
+        let links = self.links();
+        let states = links.iter().map(|(member, link)| LinkState {
+            member: *member,
+            is_up: link.outbox.queue().up_since.is_some(),
+            lost: link.outbox.lost.load(Relaxed),
+        });
+        states.collect()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.links().is_empty()
+    }
+
+    pub fn urls(&self, member: u64) -> Vec<String> {
+        let links = self.links();
+        links
+            .get(&member)
+            .map_or_else(Vec::new, |link| link.outbox.urls().clone())
+    }
+
+    pub fn close(&self) {
+        for link in std::mem::take(&mut *self.links()).into_values() {
+            link.task.abort();
+        }
+    }
+
+    fn links(&self) -> MutexGuard<'_, BTreeMap<u64, Link>> {
+        self.links.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Outbox {
+    pub(crate) fn urls(&self) -> MutexGuard<'_, Vec<String>> {
+        self.urls.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn queue(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn up(&self) {
+        self.queue().up_since = Some(Instant::now());
+    }
+
+    pub(crate) fn down(&self) {
+        *self.queue() = Queue::default();
+    }
+
+    pub(crate) fn push(&self, channel: u8, frame: Bytes) {
+        let mut queue = self.queue();
+        queue.bytes += frame.len();
+        queue.frames.push_back((channel, frame));
+    }
+
+    /// Moves about [`WRITE_BYTES`] of frames to `out`. Returns their number.
+    pub(crate) fn take(&self, out: &mut BytesMut) -> io::Result<usize> {
+        let mut queue = self.queue();
+        if queue.bytes > MAX_QUEUED {
+            let why = "the peer does not read from the connection";
+            return Err(io::Error::new(io::ErrorKind::TimedOut, why));
+        }
+        let mut taken = 0;
+        while out.len() < WRITE_BYTES
+            && let Some((channel, frame)) = queue.frames.pop_front()
+        {
+            queue.bytes -= frame.len();
+            let parts = [&[channel][..], &frame];
+            out.extend_from_slice(&wire::head(&parts));
+            parts.iter().for_each(|part| out.extend_from_slice(part));
+            taken += 1;
+        }
+        Ok(taken)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn queue_is_written_in_pieces_and_breaks_the_link_when_it_is_full() {
+        let (links, member) = (Links::default(), 1);
+        let outbox = Arc::new(Outbox {
+            member,
+            lost: AtomicU64::new(0),
+            urls: Mutex::default(),
+            queue: Mutex::default(),
+            wake: Notify::new(),
+        });
+        outbox.queue().up_since = Some(Instant::now());
+        let link = Link {
+            outbox: outbox.clone(),
+            task: tokio::spawn(async {}),
+        };
+        links.links().insert(member, link);
+        let frame = Bytes::from(vec![0; WRITE_BYTES / 2]);
+        let send = |count| (0..count).for_each(|_| links.send(member, PING, frame.clone()));
+        let capacity = MAX_QUEUED / frame.len();
+        send(capacity);
+        for _ in 0..capacity / 2 {
+            assert_eq!(outbox.take(&mut BytesMut::new()).unwrap(), 2);
+        }
+        send(100 * capacity);
+        assert_eq!(outbox.queue().frames.len(), capacity + 1);
+        assert!(outbox.take(&mut BytesMut::new()).is_err());
+    }
+}

@@ -1,0 +1,283 @@
+//! Creates the parts of a member, and hands them out. No part refers to [`Node`].
+
+use std::sync::{Arc, Mutex};
+
+use quorate_member::Engine;
+use quorate_net::tls::Tls;
+
+use crate::auth::Identities;
+use crate::backup::{Backlog, Backups};
+use crate::cluster::Cluster;
+use crate::config::Config;
+use crate::engine::SharedEngine;
+use crate::inbox::Inbox;
+use crate::inspect::Inspector;
+use crate::leader::Leadership;
+use crate::leases::Leases;
+use crate::links::Links;
+use crate::login::Logins;
+use crate::members::Members;
+use crate::metrics::Metrics;
+use crate::peer::{Admission, PeerUrls, Peers};
+use crate::process::Process;
+use crate::proposer::Proposer;
+use crate::reader::Reader;
+use crate::repair::Repairer;
+use crate::slow::SlowRequests;
+use crate::space::Space;
+use crate::state::State;
+use crate::watches::Watches;
+
+/// A running member. Clones are cheap.
+#[derive(Clone)]
+pub struct Node(Arc<Parts>);
+
+struct Parts {
+    inbox: Arc<Inbox>,
+    process: Arc<Process>,
+    cluster: Arc<Cluster>,
+    reader: Arc<Reader>,
+    proposer: Arc<Proposer>,
+    watches: Arc<Watches>,
+    leases: Arc<Leases>,
+    logins: Arc<Logins>,
+    members: Arc<Members>,
+    peers: Arc<Peers>,
+    backups: Arc<Backups>,
+    inspector: Arc<Inspector>,
+    slow_requests: Arc<SlowRequests>,
+}
+
+/// The lowest parts, and what the others start from.
+pub(crate) struct Base {
+    pub process: Arc<Process>,
+    pub inbox: Arc<Inbox>,
+    pub state: Arc<State>,
+    pub space: Arc<Space>,
+    pub identities: Arc<Identities>,
+    pub tls: Arc<Tls>,
+    pub engine: Engine,
+    /// The applied entries that a backup may still need.
+    pub backlog: Backlog,
+    /// Peer URLs of the other members, for a member without a state.
+    pub others: PeerUrls,
+}
+
+impl Node {
+    /// Creates the parts, each from those below it.
+    pub(crate) fn new(base: Base) -> Self {
+        let Base {
+            process,
+            inbox,
+            state,
+            space,
+            identities,
+            tls,
+            engine,
+            backlog,
+            others,
+        } = base;
+        let links = Arc::new(Links::default());
+        let cluster = Arc::new(Cluster {
+            process: process.clone(),
+            inbox: inbox.clone(),
+            engine: SharedEngine::new(engine),
+            leadership: Leadership::default(),
+        });
+        let repairer = Arc::new(Repairer {
+            process: process.clone(),
+            state: state.clone(),
+            links: links.clone(),
+            repairing: Default::default(),
+        });
+        let reader = Arc::new(Reader {
+            process: process.clone(),
+            state: state.clone(),
+            cluster: cluster.clone(),
+            inbox: inbox.clone(),
+            space: space.clone(),
+            repairer: repairer.clone(),
+            identities: identities.clone(),
+            long_reads: Arc::default(),
+        });
+        let proposer = Arc::new(Proposer {
+            process: process.clone(),
+            state: state.clone(),
+            cluster: cluster.clone(),
+            inbox: inbox.clone(),
+            space: space.clone(),
+            links: links.clone(),
+            reader: reader.clone(),
+        });
+        let leases = Arc::new(Leases {
+            process: process.clone(),
+            state: state.clone(),
+            cluster: cluster.clone(),
+            links: links.clone(),
+            reader: reader.clone(),
+            proposer: proposer.clone(),
+        });
+        let logins = Arc::new(Logins {
+            process: process.clone(),
+            state: state.clone(),
+            reader: reader.clone(),
+            proposer: proposer.clone(),
+            identities: identities.clone(),
+        });
+        let backups = Arc::new(Backups {
+            process: process.clone(),
+            state: state.clone(),
+            cluster: cluster.clone(),
+            reader: reader.clone(),
+            proposer: proposer.clone(),
+            backlog: Mutex::new(backlog),
+            progress: Mutex::default(),
+            store_warning: Default::default(),
+        });
+        let inspector = Arc::new(Inspector {
+            process: process.clone(),
+            state: state.clone(),
+            cluster: cluster.clone(),
+            space: space.clone(),
+            links: links.clone(),
+            tls: tls.clone(),
+            backups: backups.clone(),
+        });
+        let slow_requests = Arc::new(SlowRequests {
+            process: process.clone(),
+            cluster: cluster.clone(),
+            links: links.clone(),
+            unlogged: Mutex::default(),
+        });
+        let admission = Arc::new(Admission {
+            process: process.clone(),
+            state: state.clone(),
+            cluster: cluster.clone(),
+            inbox: inbox.clone(),
+            first: others,
+            known: Mutex::default(),
+        });
+        let members = Arc::new(Members {
+            process: process.clone(),
+            state: state.clone(),
+            proposer: proposer.clone(),
+            admission: admission.clone(),
+        });
+        let peers = Arc::new(Peers {
+            process: process.clone(),
+            inbox: inbox.clone(),
+            links: links.clone(),
+            tls: tls.clone(),
+            admission: admission.clone(),
+            reader: reader.clone(),
+            leases: leases.clone(),
+            inspector: inspector.clone(),
+            incoming: Mutex::default(),
+        });
+        Self(Arc::new(Parts {
+            inbox,
+            process,
+            cluster,
+            reader,
+            proposer,
+            watches: Arc::default(),
+            leases,
+            logins,
+            members,
+            peers,
+            backups,
+            inspector,
+            slow_requests,
+        }))
+    }
+
+    /// The identity, settings and counters of this run.
+    pub fn process(&self) -> &Arc<Process> {
+        &self.0.process
+    }
+
+    /// The term and the leader.
+    pub fn cluster(&self) -> &Arc<Cluster> {
+        &self.0.cluster
+    }
+
+    /// Reads.
+    pub fn reader(&self) -> &Arc<Reader> {
+        &self.0.reader
+    }
+
+    /// Writes.
+    pub fn proposer(&self) -> &Arc<Proposer> {
+        &self.0.proposer
+    }
+
+    /// The watchers of both APIs.
+    pub fn watches(&self) -> &Arc<Watches> {
+        &self.0.watches
+    }
+
+    /// Renews leases.
+    pub fn leases(&self) -> &Arc<Leases> {
+        &self.0.leases
+    }
+
+    /// Identifies clients.
+    pub fn logins(&self) -> &Arc<Logins> {
+        &self.0.logins
+    }
+
+    /// Changes the members.
+    pub fn members(&self) -> &Arc<Members> {
+        &self.0.members
+    }
+
+    /// The connections to other members.
+    pub fn peers(&self) -> &Arc<Peers> {
+        &self.0.peers
+    }
+
+    /// Continuous backups.
+    pub fn backups(&self) -> &Arc<Backups> {
+        &self.0.backups
+    }
+
+    /// The status of this member and of others.
+    pub fn inspector(&self) -> &Arc<Inspector> {
+        &self.0.inspector
+    }
+
+    /// Logs slow requests.
+    pub fn slow_requests(&self) -> &Arc<SlowRequests> {
+        &self.0.slow_requests
+    }
+
+    /// The cluster's id.
+    pub fn cluster_id(&self) -> u64 {
+        self.process().cluster_id()
+    }
+
+    /// This member's id.
+    pub fn member_id(&self) -> u64 {
+        self.process().member_id()
+    }
+
+    /// The configuration with which this member was started.
+    pub fn config(&self) -> &Config {
+        self.process().config()
+    }
+
+    /// The counters of this run.
+    pub fn metrics(&self) -> &Arc<Metrics> {
+        self.process().metrics()
+    }
+
+    /// Waits until the member has stopped by itself, and returns the reason.
+    pub async fn halted(&self) -> String {
+        self.0.inbox.halted().await
+    }
+
+    /// Waits until the member refuses new requests; long-lived requests then end.
+    pub fn closed(&self) -> impl Future<Output = ()> + Send + 'static {
+        self.0.inbox.closed()
+    }
+}

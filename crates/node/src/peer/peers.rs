@@ -1,0 +1,246 @@
+//! The open connections of other members, and the frames that arrive on them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_member::Input;
+use quorate_net::tls::Tls;
+use quorate_store::codec::{Read, Write as _};
+use quorate_store::{Revision, UnixMs};
+use tokio::sync::oneshot;
+
+use super::admission::Admission;
+use super::dial::Dialer;
+use crate::inbox::Inbox;
+use crate::inspect::Inspector;
+use crate::leases::{Leases, MAX_RENEWALS};
+use crate::links::{Links, PING, PONG, REPLICA, REQUEST, RESPONSE, RequestKind};
+use crate::process::{Process, wall_clock};
+use crate::reader::Reader;
+
+/// Largest accepted difference between members' wall clocks. As in etcd.
+const MAX_DRIFT: Duration = Duration::from_secs(1);
+
+/// The connections to and from other members.
+pub struct Peers {
+    pub(crate) process: Arc<Process>,
+    pub(crate) inbox: Arc<Inbox>,
+    pub(crate) links: Arc<Links>,
+    pub(crate) tls: Arc<Tls>,
+    pub(crate) admission: Arc<Admission>,
+    pub(crate) reader: Arc<Reader>,
+    pub(crate) leases: Arc<Leases>,
+    pub(crate) inspector: Arc<Inspector>,
+    pub(crate) incoming: Mutex<Incoming>,
+}
+
+#[derive(Default)]
+pub(crate) struct Incoming {
+    /// Each member's newest connection, the only one that is read. Dropping the sender ends it.
+    connections: BTreeMap<u64, oneshot::Sender<()>>,
+    /// Members whose wall clocks differ from this one's.
+    drifted: BTreeSet<u64>,
+    is_receiving: bool,
+}
+
+impl Peers {
+    /// The connections to the other members.
+    pub fn links(&self) -> &Links {
+        &self.links
+    }
+
+    /// TLS for connections between members.
+    pub fn tls(&self) -> &Arc<Tls> {
+        &self.tls
+    }
+
+    /// Whether a state is being received: values already logged for it must not be freed.
+    pub fn is_receiving(&self) -> bool {
+        self.incoming().is_receiving
+    }
+
+    fn incoming(&self) -> MutexGuard<'_, Incoming> {
+        self.incoming.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Keeps connections to and from these members only. A removed member that missed its removal
+    /// learns of it when it reconnects.
+    pub(crate) fn link(&self, members: &[(u64, Vec<String>)]) {
+        self.links.set(members, |outbox| {
+            self.inbox.step(Input::Unreachable {
+                member: outbox.member,
+            });
+            let (admission, tls) = (self.admission.clone(), self.tls.clone());
+            tokio::spawn(
+                Dialer {
+                    admission,
+                    tls,
+                    outbox,
+                }
+                .run(),
+            )
+        });
+        let is_member = |id: &u64| members.iter().any(|(member, _)| member == id);
+        self.admission.retain(is_member);
+        self.incoming().connections.retain(|id, _| is_member(id));
+    }
+
+    /// Handles a frame from a member. Waits while too many frames are queued.
+    pub(crate) async fn peer_frame(self: &Arc<Self>, member: u64, frame: Bytes) {
+        let Some(channel) = frame.first().copied() else {
+            return;
+        };
+        let frame = frame.slice(1..);
+        match channel {
+            REPLICA => {
+                let retry_interval = self.process.config().heartbeat_interval;
+                self.inbox.peer_frame(member, frame, retry_interval).await;
+            }
+            REQUEST => {
+                // Reading a value may block, which must not delay the next frames.
+                let peers = self.clone();
+                tokio::spawn(async move { peers.respond(member, frame).await });
+            }
+            RESPONSE => self.links.complete(frame),
+            PING => {
+                let mut pong = frame.to_vec();
+                pong.u64(wall_clock().0);
+                self.links.send(member, PONG, pong.into());
+            }
+            PONG => self.handle_pong(member, frame),
+            // Ignore frames that only a later version knows.
+            _ => {}
+        }
+    }
+
+    /// Responds to a request, unless it is malformed. The response is empty if this member is not
+    /// the leader, has no such value, or does not know the kind of request.
+    async fn respond(&self, member: u64, frame: Bytes) -> Option<()> {
+        let mut read = Read::new(frame);
+        let (number, code) = (read.u64().ok()?, read.u8().ok()?);
+        let response = match RequestKind::from_code(code) {
+            Some(RequestKind::Status) => self.inspector.encoded_status().await,
+            Some(RequestKind::Value) => {
+                let revision = Revision::from_wire(read.u64().ok()?.try_into().ok()?)?;
+                self.reader.intact_value(read.bytes().ok()?, revision).await
+            }
+            Some(kind @ (RequestKind::RenewLeases | RequestKind::LeaseTime)) => {
+                let leases = std::iter::from_fn(|| read.i64().ok()).take(MAX_RENEWALS);
+                self.leases.answer_here(kind, &Vec::from_iter(leases))
+            }
+            None => None,
+        };
+        let mut frame = Vec::new();
+        frame.u64(number);
+        frame.extend_from_slice(&response.unwrap_or_default());
+        self.links.send(member, RESPONSE, frame.into());
+        Some(())
+    }
+
+    fn handle_pong(&self, member: u64, frame: Bytes) {
+        let mut read = Read::new(frame);
+        let Ok(sent) = read.u64() else {
+            return;
+        };
+        let Some(took) = self
+            .process
+            .started()
+            .1
+            .checked_sub(Duration::from_nanos(sent))
+        else {
+            return;
+        };
+        self.process.metrics().peers.round_trip(member, took);
+        // The first versions did not send their time.
+        if let Ok(theirs) = read.u64() {
+            self.compare_clocks(member, UnixMs(theirs), wall_clock(), took);
+        }
+    }
+
+    /// Warns once if the wall clocks of this member and another one differ, until they agree again.
+    fn compare_clocks(&self, member: u64, theirs: UnixMs, ours: UnixMs, took: Duration) {
+        let drift = clock_drift(theirs, ours, took);
+        let ahead_ms = drift.unwrap_or_default();
+        self.process.metrics().peers.clock_ahead(member, ahead_ms);
+        let is_new = {
+            let mut incoming = self.incoming();
+            match drift {
+                Some(_) => incoming.drifted.insert(member),
+                None => {
+                    incoming.drifted.remove(&member);
+                    false
+                }
+            }
+        };
+        if let Some(drift_ms) = drift.filter(|_| is_new) {
+            tracing::warn!(
+                peer = format!("{member:x}"),
+                drift_ms,
+                "prober found high clock drift: the clocks of this member and a peer differ by \
+                more than 1 s; check their time synchronization"
+            );
+        }
+    }
+
+    /// Registers a member's newest connection. It must end when the returned receiver is ready.
+    pub(crate) fn begin_connection(&self, member: u64) -> oneshot::Receiver<()> {
+        let (open, ended) = oneshot::channel();
+        self.incoming().connections.insert(member, open);
+        ended
+    }
+
+    /// Reserves the right to receive a state until the result is dropped. Returns `None` while
+    /// another state is received.
+    pub(super) fn begin_receiving(&self) -> Option<ReceivingTurn<'_>> {
+        let was_receiving = std::mem::replace(&mut self.incoming().is_receiving, true);
+        // Not `then_some`: dropping an unused turn would end the current one.
+        (!was_receiving).then(|| ReceivingTurn(self))
+    }
+}
+
+pub(super) struct ReceivingTurn<'a>(&'a Peers);
+
+impl Drop for ReceivingTurn<'_> {
+    fn drop(&mut self) {
+        self.0.incoming().is_receiving = false;
+    }
+}
+
+/// By how many milliseconds another member's clock is ahead, if it differs by more than [`MAX_DRIFT`]. That clock was
+/// read at some point of the round trip that just ended.
+fn clock_drift(theirs: UnixMs, ours: UnixMs, took: Duration) -> Option<i64> {
+    let took_ms = i64::try_from(took.as_millis()).ok()?;
+    let ahead_ms = theirs.0.wrapping_sub(ours.0) as i64;
+    let is_high = |drift_ms: i64| drift_ms.unsigned_abs() > MAX_DRIFT.as_millis() as u64;
+    let (least, most) = (ahead_ms, ahead_ms.saturating_add(took_ms));
+    let is_sure = is_high(least) && is_high(most) && (least > 0) == (most > 0);
+    is_sure.then_some(ahead_ms.saturating_add(took_ms / 2))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clocks_that_differ_by_more_than_a_second_are_noticed_whatever_the_way_took() {
+        let drift = |theirs, took_ms| {
+            clock_drift(
+                UnixMs(theirs),
+                UnixMs(100_000),
+                Duration::from_millis(took_ms),
+            )
+        };
+        assert_eq!(drift(102_000, 10), Some(2_005));
+        assert_eq!(drift(98_000, 10), Some(-1_995));
+        for (theirs, took_ms) in [
+            (100_900, 10),
+            (99_100, 10),
+            (95_000, 9_000),
+            (95_000, 5_000),
+        ] {
+            assert_eq!(drift(theirs, took_ms), None, "{theirs} {took_ms}");
+        }
+    }
+}
