@@ -30,7 +30,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use crate::audit::Source;
-use crate::v3::{Api, DESCRIPTOR_POOL, caller};
+use crate::grpc::{Api, DESCRIPTOR_POOL, caller};
 use call::Replies;
 use quorate_net::tls::ClientCertificate;
 use requests::Requests;

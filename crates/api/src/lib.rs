@@ -5,20 +5,22 @@
 
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
+mod admin;
 mod audit;
 mod config;
 mod console;
 #[cfg(fuzzing)]
 pub mod fuzz;
 mod gateway;
+pub mod grpc;
 mod origin;
-mod routes;
+mod router;
 pub mod v2;
-pub mod v3;
 pub mod version;
 
 pub use config::{AllowList, Config, Console};
-pub use routes::{Routes, accept};
+pub use grpc as v3;
+pub use router::{Routes, accept, learner};
 
 /// Maximum number of roles, patterns or URLs in one list of a request. Every member processes them
 /// under the state machine's lock.

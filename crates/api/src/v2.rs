@@ -9,25 +9,19 @@
 //!
 //! Source: docs/spec/v2-api.md §1 to §4, one-store.md.
 
-mod access;
-mod debug;
+pub(crate) mod access;
 mod discovery;
 mod error;
 mod events;
-mod form;
-mod health;
-mod json;
+pub(crate) mod form;
+pub(crate) mod json;
 mod keys;
-pub mod learner;
 mod listing;
-mod members;
-mod metrics;
+pub(crate) mod members;
 mod params;
 mod path;
-mod peers;
-mod process;
 mod render;
-mod stats;
+pub(crate) mod stats;
 mod users;
 mod watch;
 pub(crate) mod wire;
@@ -41,6 +35,8 @@ use http::header::{self, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Uri};
 use hyper::body::Body as _;
 
+use crate::admin::health::{health, probe};
+use crate::admin::{debug, metrics};
 use crate::gateway::{CallOptions, Gateway};
 use crate::{Config, MAX_LIST_ITEMS};
 use quorate_net::body::{ArrivingBytes, next_frame};
@@ -48,9 +44,7 @@ use quorate_net::tls::Secured;
 use quorate_node::Node;
 use quorate_node::trace::RequestSpan;
 
-pub use health::{health, probe};
 use members::version;
-pub(crate) use peers::handle_peer;
 
 /// Parses the parts of a request like the handlers do.
 #[cfg(fuzzing)]
@@ -251,7 +245,7 @@ fn redirect(clean: &[u8], request: &Request<Body>) -> Response<Body> {
     }
 }
 
-const NOSNIFF: [(HeaderName, &str); 1] = [(header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
+pub(crate) const NOSNIFF: [(HeaderName, &str); 1] = [(header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
 
 /// Returns a text response. For client errors, `nosniff` stops browsers from guessing another type.
 pub(crate) fn plain(status: StatusCode, text: impl Into<Body>) -> Response<Body> {
@@ -274,13 +268,13 @@ fn bad_request() -> Response<Body> {
     (StatusCode::BAD_REQUEST, close, "400 Bad Request").into_response()
 }
 
-fn method_not_allowed(allow: &'static str) -> Response<Body> {
+pub(crate) fn method_not_allowed(allow: &'static str) -> Response<Body> {
     let text = plain(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
     ([(header::ALLOW, allow)], text).into_response()
 }
 
 /// Returns a JSON response without the cluster id.
-fn json_only(status: StatusCode, body: impl Into<Body>) -> Response<Body> {
+pub(crate) fn json_only(status: StatusCode, body: impl Into<Body>) -> Response<Body> {
     let kind = [(header::CONTENT_TYPE, "application/json")];
     (status, kind, body.into()).into_response()
 }

@@ -8,7 +8,7 @@ use http_body_util::BodyExt;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
-use crate::v3::{Api, PREFIX_BYTES};
+use crate::grpc::{Api, PREFIX_BYTES};
 
 /// The replies to a call, in order.
 pub(super) struct Replies {

@@ -16,7 +16,7 @@ use tonic::Status;
 
 use super::decode;
 use super::scan::{Next, Reader};
-use crate::v3::{Api, framed};
+use crate::grpc::{Api, framed};
 
 /// Maximum length of a request's JSON, as a multiple of the maximum message size. Base64 alone adds
 /// a third.

@@ -24,7 +24,7 @@ use quorate_node::{Node, Unavailable};
 
 /// Credentials of a request.
 #[derive(Debug, Default)]
-pub(super) struct Credentials {
+pub(crate) struct Credentials {
     /// The `Authorization` header.
     pub(super) authorization: Option<Vec<u8>>,
     /// The client certificate of the connection.
@@ -32,7 +32,7 @@ pub(super) struct Credentials {
 }
 
 impl Credentials {
-    pub(super) fn of(request: &Request<Body>) -> Self {
+    pub(crate) fn of(request: &Request<Body>) -> Self {
         let header = request.headers().get(AUTHORIZATION);
         Self {
             authorization: header.map(|value| value.as_bytes().to_vec()),
@@ -136,7 +136,7 @@ fn basic(header: &[u8]) -> Option<(String, String)> {
 ///
 /// # Errors
 /// The response for other users.
-pub(super) async fn root(
+pub(crate) async fn root(
     node: &Node,
     credentials: Credentials,
 ) -> Result<Requester, Response<Body>> {
@@ -149,7 +149,7 @@ pub(super) async fn root(
 ///
 /// # Errors
 /// The response for other users, which is logged.
-pub(super) async fn root_change(
+pub(crate) async fn root_change(
     node: &Node,
     credentials: Credentials,
     call: &'static str,

@@ -10,11 +10,11 @@ const MAX_PARAMETERS: usize = 100;
 
 /// Names and values in order of precedence: first those of the body, then those of the query.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Form(Vec<(Vec<u8>, Vec<u8>)>);
+pub(crate) struct Form(Vec<(Vec<u8>, Vec<u8>)>);
 
 /// An error in a form. The texts are Go's, and clients receive them as the cause.
 #[derive(Debug, PartialEq, thiserror::Error)]
-pub(super) enum FormError {
+pub(crate) enum FormError {
     #[error("invalid URL escape {}", quote(.0))]
     Escape(Vec<u8>),
     #[error("invalid semicolon separator in query")]
@@ -45,13 +45,13 @@ impl Form {
     }
 
     /// Returns the first value of `name`.
-    pub(super) fn get(&self, name: &str) -> Option<&[u8]> {
+    pub(crate) fn get(&self, name: &str) -> Option<&[u8]> {
         let mut matching = self.0.iter().filter(|(key, _)| key == name.as_bytes());
         matching.next().map(|(_, value)| &value[..])
     }
 
     /// Returns all values of `name`.
-    pub(super) fn all(&self, name: &str) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn all(&self, name: &str) -> impl Iterator<Item = &[u8]> {
         let matching = self.0.iter().filter(move |(key, _)| key == name.as_bytes());
         matching.map(|(_, value)| &value[..])
     }
@@ -68,7 +68,7 @@ impl Form {
     ///
     /// # Errors
     /// The first invalid escape, or a semicolon, which takes precedence; too many parameters.
-    pub(super) fn add(&mut self, text: &[u8]) -> Result<(), FormError> {
+    pub(crate) fn add(&mut self, text: &[u8]) -> Result<(), FormError> {
         let mut wrong = None;
         for pair in text
             .split(|&byte| byte == b'&')

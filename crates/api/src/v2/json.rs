@@ -9,7 +9,7 @@ use quorate_store::UnixMs;
 use serde::Serialize;
 
 /// Encodes a string or a list of strings. Like Go, also escapes the special characters of HTML.
-pub(super) fn encode(value: impl Serialize) -> String {
+pub(crate) fn encode(value: impl Serialize) -> String {
     let mut text = serde_json::to_string(&value).expect("strings are valid JSON");
     for special in ['<', '>', '&', '\u{2028}', '\u{2029}'] {
         if text.contains(special) {

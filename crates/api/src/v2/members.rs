@@ -23,7 +23,7 @@ use quorate_net::Url;
 use quorate_node::Node;
 
 /// `/version`: the etcd version that this server reports.
-pub(super) fn version(method: &Method) -> Response<Body> {
+pub(crate) fn version(method: &Method) -> Response<Body> {
     if method != Method::GET {
         return method_not_allowed("GET");
     }
@@ -50,7 +50,7 @@ pub(super) fn machines(node: &Node, method: &Method) -> Response<Body> {
 }
 
 /// `/members` on the peer port: all members, without the outer object of `/v2/members`.
-pub(super) fn peer_members(node: &Node, method: &Method) -> Response<Body> {
+pub(crate) fn peer_members(node: &Node, method: &Method) -> Response<Body> {
     if method != Method::GET {
         return method_not_allowed("GET");
     }

@@ -53,7 +53,7 @@ fn this_member(node: &Node) -> String {
 }
 
 /// The role of this member in Raft, by etcd's name.
-pub(super) fn raft_state(node: &Node, leader: Option<u64>) -> &'static str {
+pub(crate) fn raft_state(node: &Node, leader: Option<u64>) -> &'static str {
     match leader == Some(node.member_id()) {
         true => "StateLeader",
         false => "StateFollower",

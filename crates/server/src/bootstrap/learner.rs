@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use http::{Method, Request};
-use quorate_api::v2::learner::{PATH, PEER_URLS, TOKEN};
+use quorate_api::learner::{PATH, PEER_URLS, TOKEN};
 use quorate_net::Url;
 use tokio::time::sleep;
 

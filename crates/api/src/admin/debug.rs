@@ -1,0 +1,113 @@
+//! Endpoints for operators: `/debug/vars` and `/config/local/log`.
+//!
+//! Source: docs/spec/v2-api.md §3.2.
+
+use axum_core::body::Body;
+use axum_core::response::IntoResponse;
+use http::header::CONTENT_TYPE;
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::{BodyExt as _, Limited};
+use serde_json::Value;
+use tracing::Level;
+
+use crate::audit::Outcome;
+use crate::v2::access::Credentials;
+use crate::v2::stats::raft_state;
+use crate::v2::{access, json, json_only, method_not_allowed};
+use quorate_net::limits::max_open_files;
+use quorate_node::Node;
+
+/// Maximum body size of a request to change the log level, which needs only a few bytes.
+const MAX_BODY_BYTES: usize = 4 << 10;
+
+/// `/debug/vars`: the variables of Go's `expvar`, without the memory statistics. While authentication is enabled,
+/// only root sees the command line. Passwords in it are masked.
+pub(crate) async fn vars(node: &Node, credentials: Credentials) -> Response<Body> {
+    let root = access::root(node, credentials).await;
+    let arguments = root.into_iter().flat_map(|_| std::env::args_os());
+    let arguments = arguments.map(|argument| argument.to_string_lossy().into_owned());
+    let arguments = json::encode(quorate_net::redact_arguments(arguments));
+    let status = node.status();
+    let state = raft_state(node, status.leader);
+    let out = format!(
+        "{{\n\"cmdline\": {arguments},\n\"file_descriptor_limit\": {},\n\"raft.status\": {{\"id\":\"{:x}\",\"term\":{},\
+         \"commit\":{},\"lead\":\"{:x}\",\"raftState\":\"{state}\",\"applied\":{}}}\n}}\n",
+        max_open_files().unwrap_or(0),
+        node.member_id(),
+        status.term,
+        status.committed,
+        status.leader.unwrap_or(0),
+        status.applied,
+    );
+    ([(CONTENT_TYPE, "application/json; charset=utf-8")], out).into_response()
+}
+
+/// `/config/local/log`: changes the log level until it is changed again. While authentication is
+/// enabled, only root may do this.
+pub(crate) async fn log_level(
+    node: &Node,
+    set_level: fn(Level),
+    request: &mut Request<Body>,
+) -> Response<Body> {
+    if request.method() != Method::PUT {
+        return method_not_allowed("PUT");
+    }
+    let root = access::root_change(node, Credentials::of(request), "SetLogLevel", "").await;
+    let mut entry = match root {
+        Ok((_, entry)) => entry,
+        Err(response) => return response,
+    };
+    let body = std::mem::take(request.body_mut());
+    let body = Limited::new(body, MAX_BODY_BYTES).collect().await;
+    let name = body.ok().and_then(|body| asked(&body.to_bytes()));
+    let parsed = match name {
+        Some(name) => level(&name).ok_or_else(|| format!("Invalid log level {name}")),
+        None => Err("Invalid json body".to_owned()),
+    };
+    let level = match parsed {
+        Ok(level) => level,
+        Err(message) => {
+            entry.finish(Outcome::Refused(&message));
+            return refusal(&message);
+        }
+    };
+    entry.describe(format_args!("level={level}"));
+    // Neither the old level nor the new one may hide this line.
+    set_level(level.max(Level::INFO));
+    entry.finish(Outcome::Done);
+    set_level(level);
+    StatusCode::NO_CONTENT.into_response()
+}
+
+/// Returns the field `Level` of the first JSON value in a body, ignoring the case of the name. If it is missing, the
+/// text is empty.
+fn asked(body: &[u8]) -> Option<String> {
+    let mut values = serde_json::Deserializer::from_slice(body).into_iter::<Value>();
+    let Ok(Value::Object(fields)) = values.next()? else {
+        return None;
+    };
+    let mut named = fields
+        .into_iter()
+        .filter(|(name, _)| name.eq_ignore_ascii_case("level"));
+    match named.next().map(|(_, value)| value) {
+        None | Some(Value::Null) => Some(String::new()),
+        Some(Value::String(level)) => Some(level),
+        Some(_) => None,
+    }
+}
+
+/// Parses the names and numbers that etcd 3.4 accepts.
+fn level(name: &str) -> Option<Level> {
+    Some(match &name.to_uppercase()[..] {
+        "CRITICAL" | "C" | "ERROR" | "0" | "E" => Level::ERROR,
+        "WARNING" | "1" | "W" => Level::WARN,
+        "NOTICE" | "2" | "N" | "INFO" | "3" | "I" => Level::INFO,
+        "DEBUG" | "4" | "D" | "TRACE" | "5" | "T" => Level::DEBUG,
+        _ => return None,
+    })
+}
+
+fn refusal(message: &str) -> Response<Body> {
+    let body = format!("{{\"message\":{}}}", json::encode(message));
+    json_only(StatusCode::BAD_REQUEST, body)
+}

@@ -1,0 +1,180 @@
+//! `/health`, `/livez` and `/readyz`, as etcd 3.7 answers them.
+//!
+//! Source: docs/spec/v3-api.md §3.4.
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use axum_core::body::Body;
+use axum_core::response::IntoResponse;
+use http::{Method, Response, StatusCode};
+use quorate_store::{AlarmKind, KeyRange, command};
+
+use crate::v2::form::Form;
+use crate::v2::{NOSNIFF, json, method_not_allowed, not_found, plain};
+use quorate_node::metrics::CHECKS;
+use quorate_node::{Node, Unavailable, describe};
+
+/// Timeout of a linearizable read.
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Answers `/health`. `?serializable=true` checks only this member; `?exclude=` names an alarm to
+/// ignore, and may be repeated.
+pub(crate) async fn health(node: &Node, method: &Method, query: Option<&str>) -> Response<Body> {
+    if method != Method::GET {
+        return method_not_allowed("GET");
+    }
+    let form = form(query);
+    let health_error = match (node.quarantine(), alarm(node, &form)) {
+        (Some(why), _) => Err(format!("QUARANTINE {}", describe(why))),
+        (None, Some(alarm)) => Err(format!("ALARM {alarm}")),
+        (None, None) => health_error(node, form.get("serializable") == Some(b"true")).await,
+    };
+    node.metrics().health.add(health_error.is_ok());
+    match health_error {
+        Ok(()) => plain(StatusCode::OK, "{\"health\":\"true\",\"reason\":\"\"}"),
+        Err(reason) => {
+            let reason = json::encode(reason);
+            let body = format!("{{\"health\":\"false\",\"reason\":{reason}}}\n");
+            plain(StatusCode::SERVICE_UNAVAILABLE, body)
+        }
+    }
+}
+
+fn form(query: Option<&str>) -> Form {
+    let mut form = Form::default();
+    // As in etcd, invalid parts of the query are ignored.
+    let _ = form.add(query.unwrap_or_default().as_bytes());
+    form
+}
+
+/// Returns the first raised alarm that is not excluded.
+fn alarm(node: &Node, form: &Form) -> Option<&'static str> {
+    let machine = node.machine();
+    let mut names = machine
+        .store()
+        .alarms()
+        .keys()
+        .map(|alarm| match alarm.kind {
+            AlarmKind::NoSpace => "NOSPACE",
+            AlarmKind::Corrupt => "CORRUPT",
+        });
+    names.find(|name| {
+        !form
+            .all("exclude")
+            .any(|excluded| excluded == name.as_bytes())
+    })
+}
+
+/// Checks that a read works: a local one if `is_local`, else a linearizable one.
+async fn health_error(node: &Node, is_local: bool) -> Result<(), String> {
+    let read = if is_local {
+        local_read(node)
+    } else if node.status().leader.is_none() {
+        return Err("RAFT NO LEADER".to_owned());
+    } else {
+        linearizable_read(node).await
+    };
+    read.map_err(|why| format!("RANGE ERROR:{why}"))
+}
+
+fn local_read(node: &Node) -> Result<(), String> {
+    let mut first = command::Range::all(KeyRange::point(Default::default()));
+    (first.keys_only, first.limit) = (true, 1);
+    let machine = node.machine();
+    if machine.store().is_incomplete() {
+        return Err(Unavailable::Incomplete.to_string());
+    }
+    let read = machine.store().range(&first, &node.values());
+    read.map(drop).map_err(|why| why.to_string())
+}
+
+async fn linearizable_read(node: &Node) -> Result<(), String> {
+    match tokio::time::timeout(READ_TIMEOUT, node.read_index()).await {
+        Ok(Ok(())) => local_read(node),
+        Ok(Err(why)) => Err(format!("etcdserver: {why}")),
+        Err(_) => Err("context deadline exceeded".to_owned()),
+    }
+}
+
+/// Answers `/livez`, `/readyz` and the paths below: `path` names a probe, and optionally one check.
+///
+/// `?exclude=` names a check to skip, and may be repeated; `?verbose` shows each check.
+pub(crate) async fn probe(
+    node: &Node,
+    method: &Method,
+    path: &str,
+    query: Option<&str>,
+) -> Response<Body> {
+    let path = path.trim_start_matches('/');
+    let (probe, only) = path
+        .split_once('/')
+        .map_or((path, None), |(probe, check)| (probe, Some(check)));
+    let is_known =
+        |(kind, check): &(&str, &str)| *kind == probe && only.is_none_or(|one| one == *check);
+    if !CHECKS.iter().any(is_known) {
+        return not_found();
+    }
+    if method != Method::GET {
+        return method_not_allowed("GET");
+    }
+    let form = form(query);
+    let excludes = |check: &str| {
+        only.is_none()
+            && form
+                .all("exclude")
+                .any(|excluded| excluded == check.as_bytes())
+    };
+    let (mut report, mut is_well) = (String::new(), true);
+    for (at, known) in CHECKS.iter().enumerate() {
+        let (_, check) = *known;
+        if !is_known(known) || excludes(check) {
+            continue;
+        }
+        // An incomplete copy is not ready, but a restart would not help it.
+        let is_alive = probe == "livez" && node.machine().store().is_incomplete();
+        let found = if is_alive {
+            Ok(())
+        } else {
+            run(node, check).await
+        };
+        node.metrics().probed(at, found.is_ok());
+        is_well &= found.is_ok();
+        let written = match found {
+            Ok(()) => writeln!(report, "[+]{check} ok"),
+            Err(why) => writeln!(report, "[-]{check} failed: {why}"),
+        };
+        written.expect("writing to a String does not fail");
+    }
+    let status = if is_well {
+        if form.get("verbose").is_none() {
+            report.clear();
+        }
+        report.push_str("ok\n");
+        StatusCode::OK
+    } else {
+        report.push('\n');
+        StatusCode::SERVICE_UNAVAILABLE
+    };
+    (NOSNIFF, plain(status, report)).into_response()
+}
+
+/// Runs one check.
+async fn run(node: &Node, check: &str) -> Result<(), String> {
+    match check {
+        "data_corruption" => match node.quarantine() {
+            Some(why) => Err(format!("in quarantine: {}", describe(why))),
+            None if node.machine().store().is_raised(AlarmKind::Corrupt) => {
+                Err("alarm activated: CORRUPT".to_owned())
+            }
+            None => Ok(()),
+        },
+        "serializable_read" => local_read(node),
+        "linearizable_read" => linearizable_read(node).await,
+        "non_learner" => match node.has_no_vote() {
+            true => Err("not supported for learner".to_owned()),
+            false => Ok(()),
+        },
+        other => unreachable!("{other} is none of the checks"),
+    }
+}

@@ -1,0 +1,65 @@
+//! Lists and verifies the backups for clients, which need neither the credentials of the repository nor its key.
+
+use quorate_backup::{BackupError, Location, Point};
+use quorate_net::redact;
+use quorate_node::Node;
+use quorate_proto::inspect::{BackupCopy, BackupPeriod, BackupsRequest, BackupsResponse};
+use tokio::sync::Semaphore;
+use tonic::Status;
+
+use crate::grpc::Api;
+
+/// A trial restore needs as much memory as the member's own state, so requests take turns.
+static TURN: Semaphore = Semaphore::const_new(1);
+
+impl Api {
+    /// Answers `Backups`.
+    pub(super) async fn backups(&self, request: BackupsRequest) -> Result<BackupsResponse, Status> {
+        let Some(config) = self.node.config().backup.clone() else {
+            let why = "this member writes no backups: start all members with --backup-to";
+            return Err(Status::failed_precondition(why));
+        };
+        let (turn, node) = (TURN.acquire().await, self.node.clone());
+        let (answer, answered) = tokio::sync::oneshot::channel();
+        // Not a thread of the runtime, which would delay a shutdown.
+        std::thread::spawn(move || {
+            // The client may have disconnected.
+            let _ = answer.send(read(&node, &config.location, request.verify));
+            drop(turn);
+        });
+        let response = answered.await;
+        let response = response.map_err(|_| Status::internal("the backup's thread panicked"))?;
+        let failed = |error: BackupError| Status::failed_precondition(redact(&error.to_string()));
+        Ok(BackupsResponse {
+            header: Some(self.header(self.revision())),
+            ..response.map_err(failed)?
+        })
+    }
+}
+
+fn read(node: &Node, location: &Location, verify: bool) -> Result<BackupsResponse, BackupError> {
+    let (catalog, restored_revision, problems) = if verify {
+        let verified = node.verify_backup(location)?;
+        (verified.catalog, verified.revision, verified.problems)
+    } else {
+        (location.open()?.catalog()?, 0, Vec::new())
+    };
+    let copies = catalog.copies.iter().map(|copy| BackupCopy {
+        revision: copy.point.revision,
+        taken_at: copy.point.time.0,
+        bytes: copy.bytes,
+    });
+    let period = |(first, last): (Point, Point)| BackupPeriod {
+        first_revision: first.revision,
+        first_at: first.time.0,
+        last_revision: last.revision,
+        last_at: last.time.0,
+    };
+    Ok(BackupsResponse {
+        header: None,
+        copies: copies.collect(),
+        periods: catalog.periods().into_iter().map(period).collect(),
+        restored_revision,
+        problems,
+    })
+}

@@ -1,0 +1,134 @@
+//! The state of all members, and their alarms.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use quorate_node::StatusAnswer;
+use quorate_proto::inspect::{Alarm, Member, MemberStatus, MembersResponse};
+use quorate_store::{AlarmBy, AlarmKind, Role};
+
+use crate::grpc::Api;
+
+impl Api {
+    /// Answers `Members`. A member that does not respond is reported as unreachable after a second.
+    pub(super) async fn inspect_members(&self) -> MembersResponse {
+        let leader = self.node.status().leader;
+        let (known, alarms) = {
+            let machine = self.node.machine();
+            let store = machine.store();
+            let known = Vec::from_iter(store.members().values().cloned());
+            (known, store.alarms().clone())
+        };
+        let answers = join_all(known.iter().map(|member| self.status_of(member.id))).await;
+        let statuses = answers.iter().flatten().flat_map(|answer| &answer.status);
+        let committed = statuses.map(|status| status.raft_index).max().unwrap_or(0);
+        let members = known.into_iter().zip(answers).map(|(member, answer)| {
+            let is_reachable = answer.is_some();
+            let clock_ahead_ms = answer.as_ref().map_or(0, |answer| answer.clock_ahead_ms);
+            let status = answer.and_then(|answer| answer.status);
+            let applied = status.as_ref().map(|status| status.raft_applied_index);
+            Member {
+                id: member.id,
+                name: member.name,
+                peer_urls: member.peer_urls,
+                client_urls: member.client_urls,
+                is_learner: member.role != Role::Voter,
+                is_leader: leader == Some(member.id),
+                is_reachable,
+                entries_behind: applied.map_or(0, |applied| committed.saturating_sub(applied)),
+                status,
+                clock_ahead_ms,
+            }
+        });
+        let members = Vec::from_iter(members);
+        MembersResponse {
+            header: Some(self.header(self.revision())),
+            alarms: self::alarms(&alarms, &members),
+            members,
+        }
+    }
+
+    pub(crate) async fn status_of(&self, member: u64) -> Option<StatusAnswer> {
+        if member != self.node.member_id() {
+            return self.node.status_of(member).await;
+        }
+        Some(StatusAnswer {
+            status: Some(self.node.own_status().await),
+            clock_ahead_ms: 0,
+        })
+    }
+}
+
+fn alarms(raised: &BTreeMap<quorate_store::Alarm, AlarmBy>, members: &[Member]) -> Vec<Alarm> {
+    let alarms = raised.iter().map(|(alarm, by)| {
+        let member = members.iter().find(|member| member.id == alarm.member);
+        let status = member.and_then(|member| member.status.as_ref());
+        let (name, (cause, action)) = match alarm.kind {
+            AlarmKind::NoSpace => ("NOSPACE", no_space(*by, status)),
+            AlarmKind::Corrupt => ("CORRUPT", CORRUPT),
+        };
+        Alarm {
+            member_id: alarm.member,
+            name: name.to_owned(),
+            cause: cause.to_owned(),
+            action: action.to_owned(),
+        }
+    });
+    alarms.collect()
+}
+
+/// Cause and remedy of the alarm CORRUPT.
+const CORRUPT: (&str, &str) = (
+    "the members have different data and no majority agrees, so all writes are refused",
+    "compare the members with `quoratectl endpoint hashkv --cluster`; keep the one with the correct data, remove the \
+     others and add them again with empty data directories; then run `quoratectl alarm disarm`",
+);
+
+fn no_space(by: AlarmBy, status: Option<&MemberStatus>) -> (&'static str, &'static str) {
+    match (by, status) {
+        (AlarmBy::Client, _) => (
+            "a client has raised this alarm, so writes that need space are refused",
+            "run `quoratectl alarm disarm` when writes may continue",
+        ),
+        (AlarmBy::Member, Some(status)) if status.is_disk_short => (
+            "the disk is full, so writes that need space are refused",
+            "free space on the disk of the data directory, or enlarge it; the alarm then clears itself",
+        ),
+        (AlarmBy::Member, _) => (
+            "the data has reached the quota, so writes that need space are refused",
+            "delete keys and compact (`quoratectl du` shows what takes the space), or restart the members with a larger \
+             --quota-backend-bytes; the alarm then clears itself",
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_alarm_names_its_cause() {
+        let alarm = |member, kind| quorate_store::Alarm { member, kind };
+        let member = |id, is_disk_short| Member {
+            id,
+            status: Some(MemberStatus {
+                is_disk_short,
+                ..MemberStatus::default()
+            }),
+            ..Member::default()
+        };
+        let raised = BTreeMap::from([
+            (alarm(0, AlarmKind::Corrupt), AlarmBy::Member),
+            (alarm(1, AlarmKind::NoSpace), AlarmBy::Member),
+            (alarm(2, AlarmKind::NoSpace), AlarmBy::Member),
+            (alarm(3, AlarmKind::NoSpace), AlarmBy::Client),
+        ]);
+        let alarms = alarms(&raised, &[member(1, true), member(2, false)]);
+        let causes = ["different data", "disk is full", "quota", "a client"];
+        assert_eq!(alarms.len(), causes.len());
+        for (alarm, cause) in alarms.iter().zip(causes) {
+            assert!(alarm.cause.contains(cause), "{alarm:?}");
+            assert!(!alarm.action.is_empty());
+        }
+    }
+}

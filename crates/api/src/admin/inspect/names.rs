@@ -1,0 +1,102 @@
+//! The names directly below a prefix, like the entries of a directory.
+//!
+//! After a prefix, reading continues behind its keys: to list a million keys in a hundred directories, a hundred keys
+//! are read. A range would count all of them.
+
+use bytes::Bytes;
+use quorate_net::long_read_turn;
+use quorate_node::Unavailable;
+use quorate_proto::inspect::{NamesRequest, NamesResponse};
+use quorate_recipes::prefix_end;
+use quorate_store::{KeyRange, Requester, Store};
+use tonic::Status;
+
+use super::pace::Pace;
+use super::prefixes::Groups;
+use super::{MAX_LIST_BYTES, limit};
+use crate::grpc::unary::framed;
+use crate::grpc::{Api, status};
+
+const LIMIT: usize = 100;
+/// Number of keys, including deleted ones, that are read each time the state machine is locked.
+const PIECE: usize = 1_024;
+
+impl Api {
+    /// Answers `Names`.
+    pub(super) async fn names(
+        &self,
+        requester: &Requester,
+        request: NamesRequest,
+    ) -> Result<Bytes, Status> {
+        let groups = Groups::new(request.prefix, request.delimiter, 1)?;
+        let mut rest = groups.range();
+        self.permit(requester, |_, rights| rights.may_read(&rest))
+            .await?;
+        if !request.from.is_empty() {
+            if !rest.contains(&request.from) {
+                let why = "`from` does not begin with the prefix: use `next` of the last response";
+                return Err(Status::invalid_argument(why));
+            }
+            rest.start = request.from;
+        }
+        let wanted = limit(request.limit, LIMIT);
+        let (mut names, mut more, mut bytes) = (Vec::new(), true, 0);
+        while more && names.len() < wanted && bytes < MAX_LIST_BYTES {
+            long_read_turn().await;
+            let count = names.len();
+            let machine = self.node.machine();
+            if machine.store().is_incomplete() && !request.allow_incomplete {
+                return Err(status::unavailable(Unavailable::Incomplete));
+            }
+            more = add_names(machine.store(), &groups, &mut rest, wanted, &mut names);
+            bytes += names[count..].iter().map(Bytes::len).sum::<usize>();
+        }
+        Ok(framed(&NamesResponse {
+            header: Some(self.header(self.revision())),
+            names,
+            next: match more {
+                true => rest.start,
+                false => Bytes::new(),
+            },
+        }))
+    }
+}
+
+/// Adds the next names of `rest`, until there are `wanted`, or [`PIECE`] keys or one step of a
+/// [`Pace`] were read. Returns whether more may be left, and sets the start of `rest` to them.
+fn add_names(
+    store: &Store,
+    groups: &Groups,
+    rest: &mut KeyRange,
+    wanted: usize,
+    names: &mut Vec<Bytes>,
+) -> bool {
+    let mut pace = Pace::default();
+    for _ in 0..PIECE {
+        if names.len() == wanted {
+            break;
+        }
+        let next = store.visit(rest, store.revision()).next();
+        let Some((key, version)) = next else {
+            return false;
+        };
+        if !pace.admit(key) {
+            break;
+        }
+        let after = [key, &b"\0"[..]].concat();
+        let name = groups.name(&after);
+        let name = name.expect("the range has only this prefix");
+        let is_prefix = name.len() < after.len();
+        if version.is_none() {
+            rest.start = after.into();
+        } else if is_prefix {
+            names.push(Bytes::copy_from_slice(name));
+            rest.start = prefix_end(name);
+        } else {
+            names.push(Bytes::copy_from_slice(key));
+            rest.start = after.into();
+        }
+    }
+    // A prefix at the end of the range was the last name.
+    !rest.is_empty()
+}

@@ -1,0 +1,43 @@
+//! Limits the bytes of keys that a call examines before other requests are served.
+
+use quorate_net::long_read_turn;
+
+/// Bytes of keys that are examined at once; a single key may be longer.
+const STEP_BYTES: usize = 256 << 10;
+
+/// Counts the bytes of the keys that were examined in the current step.
+#[derive(Default)]
+pub(crate) struct Pace(usize);
+
+impl Pace {
+    /// Counts a key. Returns false, without counting it, if it must wait for the next step.
+    pub(crate) fn admit(&mut self, key: &[u8]) -> bool {
+        let has_room = self.0 < STEP_BYTES;
+        if has_room {
+            self.0 += key.len();
+        }
+        has_room
+    }
+
+    /// Counts a key, after other tasks have run if the step is over.
+    pub(crate) async fn wait(&mut self, key: &[u8]) {
+        if !self.admit(key) {
+            long_read_turn().await;
+            self.0 = key.len();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_has_at_least_one_key_and_ends_after_its_bytes() {
+        for (key_bytes, expected) in [(1 << 10, STEP_BYTES >> 10), (100 * STEP_BYTES, 1)] {
+            let (mut pace, key) = (Pace::default(), vec![0; key_bytes]);
+            let admitted = (0..STEP_BYTES).take_while(|_| pace.admit(&key));
+            assert_eq!(admitted.count(), expected);
+        }
+    }
+}

@@ -1,0 +1,392 @@
+//! Space and recent changes of keys, grouped by prefix.
+//!
+//! Keys and changes are read in pieces, between which other requests are served. Meanwhile, the state may change: the
+//! sums are approximate. Keys are searched for delimiters without the state machine's lock.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use quorate_net::long_read_turn;
+use quorate_proto::inspect::{
+    Usage, UsageRequest, UsageResponse, Writes, WritesRequest, WritesResponse,
+};
+use quorate_recipes::prefix_end;
+use quorate_store::{FileVersion, Key, KeyKind, KeyRange, Position, Requester, Revision, Store};
+use tonic::Status;
+
+use super::largest::Largest;
+use super::pace::Pace;
+use super::{limit, truncate_list};
+use crate::grpc::unary::framed;
+use crate::grpc::{Api, encode};
+
+const LIMIT: usize = 100;
+/// Number of versions or changes that are read each time the state machine is locked.
+const PIECE: usize = 2_048;
+/// Number of changes that are counted by default, and the most that a client can request.
+const CHANGES: usize = 10_000;
+const MAX_CHANGES: usize = 100_000;
+/// Maximum number of groups of changes. A single command can delete a million keys.
+const MAX_GROUPS: usize = 100_000;
+/// Maximum total length of their names, in bytes.
+const MAX_GROUP_BYTES: usize = 16 << 20;
+/// Longest delimiter, in bytes. A search takes the product of its length and the key's.
+const MAX_DELIMITER_BYTES: usize = 64;
+/// Maximum number of segments in the name of a group.
+const MAX_DEPTH: i64 = 1_000;
+
+/// Assigns keys to groups: a prefix, and the next segments of the key.
+pub(super) struct Groups {
+    prefix: Bytes,
+    delimiter: String,
+    depth: usize,
+}
+
+impl Groups {
+    /// # Errors
+    /// If the delimiter or the depth exceeds its limit.
+    pub(super) fn new(prefix: Bytes, delimiter: String, depth: i64) -> Result<Self, Status> {
+        if delimiter.len() > MAX_DELIMITER_BYTES {
+            return Err(Status::invalid_argument(format!(
+                "the delimiter has {} bytes: use one of at most {MAX_DELIMITER_BYTES}",
+                delimiter.len()
+            )));
+        }
+        if depth > MAX_DEPTH {
+            let reason = format!("the depth is {depth}: use at most {MAX_DEPTH}");
+            return Err(Status::invalid_argument(reason));
+        }
+        Ok(Self {
+            prefix,
+            delimiter: match delimiter.is_empty() {
+                true => "/".to_owned(),
+                false => delimiter,
+            },
+            depth: usize::try_from(depth).unwrap_or(0).max(1),
+        })
+    }
+
+    /// All keys with the prefix.
+    pub(super) fn range(&self) -> KeyRange {
+        let start = match self.prefix.is_empty() {
+            true => Bytes::from_static(b"\0"),
+            false => self.prefix.clone(),
+        };
+        KeyRange::from_parts(start, prefix_end(&self.prefix))
+    }
+
+    /// The group of a key: all of the key if it has too few segments. Returns `None` for a key without the prefix.
+    pub(super) fn name<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
+        let delimiter = self.delimiter.as_bytes();
+        let mut rest = key.strip_prefix(&self.prefix[..])?;
+        while let Some(more) = rest.strip_prefix(delimiter) {
+            rest = more;
+        }
+        for _ in 0..self.depth {
+            let mut places = rest.windows(delimiter.len());
+            let Some(at) = places.position(|bytes| bytes == delimiter) else {
+                return Some(key);
+            };
+            rest = &rest[at + delimiter.len()..];
+        }
+        Some(&key[..key.len() - rest.len()])
+    }
+}
+
+/// The sums of [`Api::usage`]. Keys come in order, so the keys of a group follow one another.
+struct Measured {
+    groups: Groups,
+    current: Usage,
+    total: Usage,
+    largest: Largest<Usage>,
+    /// All keys with the prefix were read.
+    is_complete: bool,
+}
+
+impl Measured {
+    fn new(groups: Groups, limit: usize) -> Self {
+        let total = Usage {
+            name: groups.prefix.clone(),
+            ..Usage::default()
+        };
+        Self {
+            groups,
+            current: Usage::default(),
+            total,
+            largest: Largest::new(limit),
+            is_complete: false,
+        }
+    }
+
+    /// Adds a version of a key. `value_bytes` is `None` unless it is the key's current version.
+    fn add(&mut self, key: &Key, quota_bytes: u64, value_bytes: Option<usize>) {
+        let Some(name) = self.groups.name(key) else {
+            self.is_complete = true;
+            return;
+        };
+        if self.current.name != name {
+            self.end_group();
+            // Shares the memory of the key: thousands of long names may be kept.
+            self.current.name = Bytes::from_owner(key.clone()).slice(..name.len());
+        }
+        let bytes = encode::count(quota_bytes);
+        for sum in [&mut self.current, &mut self.total] {
+            sum.total_bytes += bytes;
+            if let Some(value_bytes) = value_bytes {
+                sum.keys += 1;
+                sum.value_bytes += encode::count(value_bytes as u64);
+            } else {
+                sum.history_bytes += bytes;
+            }
+        }
+    }
+
+    fn end_group(&mut self) {
+        let group = std::mem::take(&mut self.current);
+        if group.total_bytes > 0 {
+            self.largest.add(group.total_bytes.unsigned_abs(), || group);
+        }
+    }
+}
+
+/// The sums of [`Api::writes`].
+struct Counted {
+    groups: Groups,
+    counts: HashMap<Bytes, u64>,
+    /// Total length of the names in `counts`.
+    name_bytes: usize,
+    total: u64,
+    /// Wall-clock times of the first and the last change.
+    times: Option<(u64, u64)>,
+    /// There were more than [`MAX_GROUPS`] or [`MAX_GROUP_BYTES`].
+    has_overflowed: bool,
+}
+
+impl Counted {
+    fn add(&mut self, key: &Key, wall_ms: u64) {
+        let Some(name) = self.groups.name(key) else {
+            return;
+        };
+        self.total += 1;
+        let first = self.times.map_or(wall_ms, |(first, _)| first);
+        self.times = Some((first, wall_ms));
+        if let Some(count) = self.counts.get_mut(name) {
+            *count += 1;
+        } else if self.counts.len() < MAX_GROUPS && self.name_bytes < MAX_GROUP_BYTES {
+            self.name_bytes += name.len();
+            self.counts.insert(Bytes::copy_from_slice(name), 1);
+        } else {
+            self.has_overflowed = true;
+        }
+    }
+
+    fn into_response(self, limit: usize) -> WritesResponse {
+        let mut largest = Largest::new(limit);
+        let mut counts = Vec::from_iter(self.counts);
+        counts.sort_unstable();
+        for (name, count) in counts {
+            largest.add(count, || Writes {
+                name,
+                count: encode::count(count),
+            });
+        }
+        let (mut groups, mut more) = largest.into_items();
+        more |= truncate_list(&mut groups);
+        let (first_at, last_at) = self.times.unwrap_or_default();
+        WritesResponse {
+            groups,
+            total: Some(Writes {
+                name: self.groups.prefix,
+                count: encode::count(self.total),
+            }),
+            more: more || self.has_overflowed,
+            first_at,
+            last_at,
+            ..WritesResponse::default()
+        }
+    }
+}
+
+impl Api {
+    /// Answers `Usage`.
+    pub(super) async fn usage(
+        &self,
+        requester: &Requester,
+        request: UsageRequest,
+    ) -> Result<Bytes, Status> {
+        let groups = Groups::new(request.prefix, request.delimiter, request.depth)?;
+        let range = groups.range();
+        self.permit(requester, |_, rights| rights.may_read(&range))
+            .await?;
+        let mut after = Some((Key::from(&groups.prefix[..]), Revision::ZERO));
+        let mut last = self.revision();
+        let mut measured = Measured::new(groups, limit(request.limit, LIMIT));
+        while !measured.is_complete {
+            long_read_turn().await;
+            let mut piece = Vec::new();
+            let more = {
+                let machine = self.node.machine();
+                let store = machine.store();
+                if store.oldest() > last {
+                    last = store.revision();
+                }
+                let mut add = |key: &Key, version: &FileVersion, is_newest: bool| {
+                    let value_bytes = (is_newest && version.count > 0).then(|| version.value.len());
+                    piece.push((key.clone(), version.quota_bytes(key), value_bytes));
+                };
+                store.kept_versions(&mut after, (store.oldest(), last), PIECE, &mut add)
+            };
+            let mut pace = Pace::default();
+            for (key, quota_bytes, value_bytes) in piece {
+                pace.wait(&key).await;
+                measured.add(&key, quota_bytes, value_bytes);
+                if measured.is_complete {
+                    break;
+                }
+            }
+            measured.is_complete |= !more;
+        }
+        measured.end_group();
+        let (mut groups, mut more) = measured.largest.into_items();
+        more |= truncate_list(&mut groups);
+        Ok(framed(&UsageResponse {
+            header: Some(self.header(last)),
+            groups,
+            total: Some(measured.total),
+            more,
+        }))
+    }
+
+    /// Answers `Writes`.
+    pub(super) async fn writes(
+        &self,
+        requester: &Requester,
+        request: WritesRequest,
+    ) -> Result<Bytes, Status> {
+        let groups = Groups::new(request.prefix, request.delimiter, request.depth)?;
+        let range = groups.range();
+        self.permit(requester, |_, rights| rights.may_read(&range))
+            .await?;
+        let (first, latest) = {
+            let machine = self.node.machine();
+            (
+                first_counted(machine.store(), request.since_revision),
+                machine.store().revision(),
+            )
+        };
+        let mut counted = Counted {
+            groups,
+            counts: HashMap::new(),
+            name_bytes: 0,
+            total: 0,
+            times: None,
+            has_overflowed: false,
+        };
+        let mut next = Some(Position::start_of(first));
+        while let Some(at) = next {
+            long_read_turn().await;
+            let (piece, rest) = changes(self.node.machine().store(), at);
+            let mut pace = Pace::default();
+            for (key, wall_ms) in piece {
+                pace.wait(&key).await;
+                counted.add(&key, wall_ms);
+            }
+            next = rest;
+        }
+        Ok(framed(&WritesResponse {
+            header: Some(self.header(latest)),
+            since_revision: first.previous().to_wire(),
+            ..counted.into_response(limit(request.limit, LIMIT))
+        }))
+    }
+}
+
+/// Returns the keys and wall-clock times of a piece of the changes from `at` on, and the position
+/// of the next piece if there is one.
+fn changes(store: &Store, at: Position) -> (Vec<(Key, u64)>, Option<Position>) {
+    let mut changes = store.changes_from(at);
+    let piece = changes.by_ref().take(PIECE);
+    let files = piece.filter(|change| change.kind != KeyKind::Dir);
+    let files = Vec::from_iter(files.map(|change| (change.key.clone(), change.wall.0)));
+    let next = changes.next().map(|change| Position {
+        revision: change.revision,
+        sub: change.sub,
+    });
+    (files, next)
+}
+
+/// The first revision whose changes are counted.
+fn first_counted(store: &Store, since: i64) -> Revision {
+    let since = Revision::from_wire(since);
+    let most = since.map_or(CHANGES, |_| MAX_CHANGES);
+    let first = store.revision_at(store.history_len().saturating_sub(most));
+    let first = first.unwrap_or(store.revision().next());
+    since.map_or(first, |since| {
+        first.max(since.min(Revision::MAX_LOADED).next())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_is_the_prefix_and_the_next_segments() {
+        let name = |prefix: &str, delimiter: &str, depth, key: &str| {
+            let groups = Groups::new(prefix.to_owned().into(), delimiter.to_owned(), depth);
+            let groups = groups.unwrap();
+            let name = groups.name(key.as_bytes());
+            name.map(|name| String::from_utf8(name.to_vec()).expect("text"))
+        };
+        for (prefix, delimiter, depth, key, group) in [
+            ("", "", 0, "a/b/c", "a/"),
+            ("", "", 1, "/a/b/c", "/a/"),
+            ("", "", 2, "/a/b/c", "/a/b/"),
+            ("", "", 3, "/a/b/c", "/a/b/c"),
+            ("", "", 1, "a", "a"),
+            ("/a", "", 1, "/a/b/c", "/a/b/"),
+            ("/a/", "", 1, "/a/b/c", "/a/b/"),
+            ("/a/", "", 1, "/a/b", "/a/b"),
+            ("/a", "", 1, "/ab/c", "/ab/"),
+            ("", "::", 1, "a:b::c::d", "a:b::"),
+            ("", ".", 1, "a.b/c", "a."),
+            ("", "", 1, "//", "//"),
+        ] {
+            let found = name(prefix, delimiter, depth, key);
+            assert_eq!(
+                found.as_deref(),
+                Some(group),
+                "{prefix} {delimiter} {depth} {key}"
+            );
+        }
+        assert_eq!(name("/a/", "", 1, "/b/c"), None);
+    }
+
+    #[test]
+    fn long_delimiters_and_great_depths_are_refused() {
+        let new = |bytes, depth| Groups::new(Bytes::new(), "a".repeat(bytes), depth).map(drop);
+        assert!(new(MAX_DELIMITER_BYTES, MAX_DEPTH).is_ok());
+        for (bytes, depth) in [(MAX_DELIMITER_BYTES + 1, 1), (300_000, 1), (1, i64::MAX)] {
+            let status = new(bytes, depth).unwrap_err();
+            assert_eq!(status.code(), tonic::Code::InvalidArgument);
+        }
+    }
+
+    #[test]
+    fn the_names_of_counted_groups_and_the_response_are_limited_in_bytes() {
+        let mut counted = Counted {
+            groups: Groups::new(Bytes::new(), String::new(), 1).unwrap(),
+            counts: HashMap::new(),
+            name_bytes: 0,
+            total: 0,
+            times: None,
+            has_overflowed: false,
+        };
+        for byte in b'A'..=b'Z' {
+            counted.add(&Key::from(vec![byte; 1 << 20]), 0);
+        }
+        assert_eq!((counted.name_bytes, counted.total), (MAX_GROUP_BYTES, 26));
+        let response = counted.into_response(LIMIT);
+        assert_eq!((response.groups.len(), response.more), (2, true));
+    }
+}

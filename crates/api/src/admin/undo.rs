@@ -1,0 +1,259 @@
+//! Restores keys to an earlier state, in one transaction.
+//!
+//! The difference between two revisions becomes an ordinary transaction, so permissions, the quota and watches work as
+//! for any other write, and older members can apply it. Keys and values are read in pieces, between which other requests
+//! are served.
+//!
+//! UNDO-1: nothing is overwritten that was written after the difference was shown: the transaction requires that each
+//!     key still has the version that was shown.
+//! UNDO-2: a key that had a lease or a TTL is not restored without one, because it would never expire.
+
+mod scope;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use quorate_member::Machine;
+use quorate_net::long_read_turn;
+use quorate_proto::inspect::{KeyDifference, UndoRequest, UndoResponse};
+use quorate_store::command::{Compare, Op, Operand, Relation, Txn};
+use quorate_store::{Body, Key, KeyRange, Reply, Requester, Revision, Store, ValueError, Values};
+use tonic::{Code, Status};
+
+use super::inspect::history::version;
+use super::inspect::limit;
+use super::inspect::pace::Pace;
+use crate::grpc::unary::framed;
+use crate::grpc::{Api, encode, status};
+use scope::Scope;
+
+/// Number of keys in a response.
+const LIMIT: usize = 100;
+/// A response ends once it has this many bytes of keys and values.
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
+/// Longest transaction, in bytes. Members also send each other batches of this length under load.
+const MAX_COMMAND_BYTES: usize = 16 << 20;
+/// Bytes of an operation and a comparison without keys and values, at most; also those of a command without them.
+const OP_BYTES: usize = 64;
+const HEADER_BYTES: usize = 1 << 10;
+
+/// A key that differs from its earlier state.
+struct Difference {
+    key: Key,
+    /// The revision that wrote its earlier version, if it existed.
+    before: Option<Revision>,
+    /// The revision that wrote its current version, if it exists.
+    now: Option<Revision>,
+    /// The last revision that changed it after the one to undo, if any.
+    changed_again: Option<Revision>,
+    /// What restores it, or why it is left out.
+    op: Result<Op, String>,
+}
+
+impl Api {
+    /// Answers `Undo`.
+    pub(super) async fn undo(
+        &self,
+        requester: &Requester,
+        request: UndoRequest,
+    ) -> Result<Bytes, Status> {
+        if self.node.is_learner() {
+            return Err(status::not_for_learner());
+        }
+        self.linearize().await?;
+        let range = scope::range(&request);
+        self.permit(requester, |_, rights| {
+            range.as_ref().is_none_or(|range| rights.may_read(range))
+        })
+        .await?;
+        let scope = Scope::new(&self.node, &request)?;
+        let keys = scope.changed_keys(requester).await?;
+        let differences = self.differences(&scope, &keys).await?;
+        let body = Body::Txn(Box::new(txn(&differences)));
+        self.permit(requester, |store, _| store.permit(requester, &body).is_ok())
+            .await?;
+        // Read before the write: a compaction could follow it.
+        let shown = shown(&scope, &differences, limit(request.limit, LIMIT)).await?;
+        let mut response = UndoResponse {
+            header: Some(self.header(scope.now)),
+            keys: shown,
+            ..summary(&differences)
+        };
+        if request.shown_revision > 0 && response.restored + response.deleted > 0 {
+            if !request.overwrite {
+                refuse_changed_again(&differences)?;
+            }
+            let (header, reply) = self
+                .propose(requester, 0, body)
+                .await
+                .map_err(explain_lease)?;
+            match reply {
+                Reply::Txn(reply) if reply.succeeded => {}
+                Reply::Txn(_) => return Err(changed_meanwhile(&self.node.machine(), &differences)),
+                other => return Err(status::mismatch(&other)),
+            }
+            (response.header, response.is_done) = (Some(header), true);
+        }
+        Ok(framed(&response))
+    }
+
+    /// Compares `keys`, in order, and refuses more differences than fit into a transaction.
+    async fn differences(&self, scope: &Scope, keys: &[Key]) -> Result<Vec<Difference>, Status> {
+        let (mut found, mut bytes) = (Vec::new(), HEADER_BYTES);
+        let mut max_bytes = self.node.common_command_bytes();
+        let mut pace = Pace::default();
+        for (at, key) in keys.iter().enumerate() {
+            pace.wait(key).await;
+            if at % scope::PIECE == 0 {
+                long_read_turn().await;
+            }
+            let compare = |store: &Store, values: &dyn Values| scope.compare(store, key, values);
+            let Some(difference) = scope.read(compare).await? else {
+                continue;
+            };
+            bytes += difference.bytes();
+            if bytes > max_bytes {
+                max_bytes = self.longest_command().await;
+            }
+            if bytes > max_bytes {
+                return Err(Status::resource_exhausted(format!(
+                    "the changes are too large for one transaction, which may have {} MB: undo them in parts, \
+                     by prefix or range of keys; the keys before \"{}\" fit",
+                    max_bytes / 1_000_000,
+                    key.escape_ascii()
+                )));
+            }
+            found.push(difference);
+        }
+        Ok(found)
+    }
+
+    /// Length in bytes of the longest command that every member can log now, at most [`MAX_COMMAND_BYTES`].
+    async fn longest_command(&self) -> usize {
+        let members = Vec::from_iter(self.node.machine().store().members().keys().copied());
+        let answers = join_all(members.into_iter().map(|id| self.status_of(id))).await;
+        let accepted = answers.into_iter().map(|answer| {
+            let status = answer.and_then(|answer| answer.status);
+            // A member that does not respond may have a small disk.
+            status.map_or(0, |status| status.longest_command)
+        });
+        let accepted = usize::try_from(accepted.min().unwrap_or(0)).unwrap_or(usize::MAX);
+        accepted
+            .min(MAX_COMMAND_BYTES)
+            .max(self.node.common_command_bytes())
+    }
+}
+
+impl Difference {
+    /// Bytes that it takes in the transaction, at most.
+    fn bytes(&self) -> usize {
+        match &self.op {
+            Ok(Op::Put(put)) => OP_BYTES + 2 * self.key.len() + put.value.bytes.len(),
+            Ok(_) => OP_BYTES + 2 * self.key.len(),
+            Err(_) => 0,
+        }
+    }
+
+    fn describe(&self, store: &Store, values: &dyn Values) -> Result<KeyDifference, ValueError> {
+        let written_at = |revision: Option<Revision>| {
+            let found = revision.and_then(|revision| store.file_written_at(&self.key, revision));
+            let found = found.map(|found| version(store, &self.key, found, values));
+            found.transpose()
+        };
+        Ok(KeyDifference {
+            key: Bytes::copy_from_slice(&self.key),
+            before: written_at(self.before)?,
+            now: written_at(self.now)?,
+            changed_again: self.changed_again.map_or(0, Revision::to_wire),
+            left_out: self.op.as_ref().err().cloned().unwrap_or_default(),
+        })
+    }
+}
+
+/// The transaction that restores all keys that are not left out.
+fn txn(differences: &[Difference]) -> Txn {
+    let mut txn = Txn::default();
+    for difference in differences {
+        let Ok(op) = &difference.op else { continue };
+        // UNDO-1. A key that does not exist has the revision 0.
+        txn.compare.push(Compare {
+            range: KeyRange::point(Bytes::copy_from_slice(&difference.key)),
+            relation: Relation::Equal,
+            operand: Operand::Mod(difference.now.map_or(0, Revision::to_wire)),
+        });
+        txn.success.push(op.clone());
+    }
+    txn
+}
+
+/// The counts of a response.
+fn summary(differences: &[Difference]) -> UndoResponse {
+    let count = |is_counted: fn(&Difference) -> bool| {
+        encode::count(differences.iter().filter(|one| is_counted(one)).count() as u64)
+    };
+    UndoResponse {
+        restored: count(|one| matches!(one.op, Ok(Op::Put(_)))),
+        deleted: count(|one| matches!(one.op, Ok(Op::DeleteRange(_)))),
+        left_out: count(|one| one.op.is_err()),
+        changed_again: count(|one| one.op.is_ok() && one.changed_again.is_some()),
+        ..UndoResponse::default()
+    }
+}
+
+/// The first differences with their values: those that need attention come first.
+async fn shown(
+    scope: &Scope,
+    differences: &[Difference],
+    limit: usize,
+) -> Result<Vec<KeyDifference>, Status> {
+    let mut ordered = Vec::from_iter(differences);
+    ordered.sort_by_key(|one| (one.op.is_ok(), one.changed_again.is_none()));
+    let (mut shown, mut bytes) = (Vec::new(), 0);
+    for difference in ordered.into_iter().take(limit) {
+        let describe = |store: &Store, values: &dyn Values| difference.describe(store, values);
+        let described = scope.read(describe).await?;
+        let versions = described.before.iter().chain(&described.now);
+        bytes += described.key.len();
+        bytes += versions.map(|version| version.value.len()).sum::<usize>();
+        shown.push(described);
+        if bytes >= MAX_RESPONSE_BYTES {
+            break;
+        }
+    }
+    Ok(shown)
+}
+
+fn refuse_changed_again(differences: &[Difference]) -> Result<(), Status> {
+    let mut restored = differences.iter().filter(|one| one.op.is_ok());
+    let again = restored.find_map(|one| Some((&one.key, one.changed_again?)));
+    match again {
+        None => Ok(()),
+        Some((key, revision)) => Err(Status::failed_precondition(format!(
+            "revision {revision} has changed \"{}\" again: set `overwrite` to undo this, too",
+            key.escape_ascii()
+        ))),
+    }
+}
+
+/// Says that nothing was written if a lease has ended just before the transaction.
+fn explain_lease(status: Status) -> Status {
+    match status.code() {
+        Code::NotFound => Status::failed_precondition(
+            "a lease has ended meanwhile, so nothing was written: look at the difference again",
+        ),
+        _ => status,
+    }
+}
+
+/// The error for a transaction whose comparisons failed.
+fn changed_meanwhile(machine: &Machine, differences: &[Difference]) -> Status {
+    let changed = differences.iter().find(|one| {
+        let now = machine.store().file(&one.key).map(|now| now.revision);
+        one.op.is_ok() && now != one.now
+    });
+    let key = changed.map_or_else(String::new, |one| {
+        format!(" \"{}\"", one.key.escape_ascii())
+    });
+    Status::failed_precondition(format!(
+        "the key{key} was changed after the difference was shown, so nothing was written: look at the difference again"
+    ))
+}

@@ -1,0 +1,271 @@
+//! Which keys an undo concerns, and what restores each of them.
+
+use bytes::Bytes;
+use quorate_net::long_read_turn;
+use quorate_node::Node;
+use quorate_proto::inspect::UndoRequest;
+use quorate_store::command::{Blob, DeleteRange, Op, Put, Range};
+use quorate_store::tree::View;
+use quorate_store::{
+    FileVersion, Key, KeyKind, KeyRange, Position, ReadError, Refusal, Requester, Revision, Store,
+    ValueError, Values,
+};
+use tonic::Status;
+
+use super::Difference;
+use crate::admin::inspect::pace::Pace;
+use crate::grpc::listing::Pinned;
+use crate::grpc::status;
+
+/// Number of keys or changes that are read each time the state machine is locked.
+pub(super) const PIECE: usize = 2_048;
+
+/// The keys to restore, and the revisions to compare.
+pub(super) struct Scope {
+    /// The revision to undo; `None` to restore all keys of the range.
+    undone: Option<Revision>,
+    /// `None`: all keys that `undone` has changed.
+    range: Option<KeyRange>,
+    /// The earlier state.
+    pinned: Pinned,
+    /// The keys are compared with their state at this revision.
+    pub(super) now: Revision,
+}
+
+impl Scope {
+    pub(super) fn new(node: &Node, request: &UndoRequest) -> Result<Self, Status> {
+        let undone = Revision::from_wire(request.revision);
+        let range = range(request);
+        let before = match (undone, Revision::from_wire(request.to_revision)) {
+            // Nothing was written before revision 2.
+            (Some(undone), None) => undone.previous().max(Revision::FIRST),
+            (None, Some(to)) if range.is_some() => to,
+            _ => {
+                let why = "set either `revision`, or `to_revision` and `key`";
+                return Err(Status::invalid_argument(why));
+            }
+        };
+        let asked = Range {
+            revision: before.to_wire(),
+            ..Range::all(KeyRange::point(Bytes::new()))
+        };
+        let refused = |refusal| refused(undone, refusal);
+        let (pinned, latest) = Pinned::new(node, asked).map_err(refused)?;
+        let now = Revision::from_wire(request.shown_revision).unwrap_or(latest);
+        if let Some(asked) = undone.into_iter().chain([now]).find(|at| *at > latest) {
+            let asked = asked.to_wire();
+            return Err(refused(Refusal::Future { asked, latest }));
+        }
+        if now < before {
+            let why = "`shown_revision` is before the revision to return to";
+            return Err(Status::invalid_argument(why));
+        }
+        Ok(Self {
+            undone,
+            range,
+            pinned,
+            now,
+        })
+    }
+
+    /// Reads the state, as long as the earlier revision is not compacted.
+    pub(super) async fn read<T>(
+        &self,
+        mut read: impl FnMut(&Store, &dyn Values) -> Result<T, ValueError>,
+    ) -> Result<T, Status> {
+        let done = self.pinned.node.read(|machine, values| {
+            self.pinned.check(machine.store())?;
+            Ok(read(machine.store(), values)?)
+        });
+        done.await.map_err(|error| match error {
+            ReadError::Refused(refusal) => refused(self.undone, refusal),
+            ReadError::Value(error) => status::value(error),
+        })
+    }
+
+    /// The keys that may differ from their earlier state, in order. Without a range, it ends at
+    /// the first key that `requester` may not read.
+    pub(super) async fn changed_keys(&self, requester: &Requester) -> Result<Vec<Key>, Status> {
+        match (self.undone, &self.range) {
+            (Some(undone), _) => self.changed_by(undone, requester).await,
+            (None, Some(range)) => self.changed_in(range.clone()).await,
+            (None, None) => unreachable!("`new` refuses this"),
+        }
+    }
+
+    async fn changed_by(
+        &self,
+        undone: Revision,
+        requester: &Requester,
+    ) -> Result<Vec<Key>, Status> {
+        let (mut keys, mut at) = (Vec::new(), Position::start_of(undone));
+        let is_wanted = |key: &Key| self.range.as_ref().is_none_or(|range| range.contains(key));
+        loop {
+            let changes = self.read(|store, _| {
+                let changes = store.changes_from(at).take(PIECE);
+                let mut pace = Pace::default();
+                let changes = changes.take_while(|change| change.revision == undone);
+                let changes = changes.take_while(|change| pace.admit(&change.key));
+                Ok(Vec::from_iter(changes.cloned()))
+            });
+            let changes = changes.await?;
+            let Some(last) = changes.last() else {
+                keys.sort_unstable();
+                return Ok(keys);
+            };
+            at.sub = last.sub + 1;
+            let files = changes.into_iter();
+            let files = files.filter(|change| change.kind == KeyKind::File);
+            let count = keys.len();
+            keys.extend(files.map(|change| change.key).filter(is_wanted));
+            if self.range.is_none() {
+                self.permit_read(requester, &keys[count..])?;
+            }
+            long_read_turn().await;
+        }
+    }
+
+    fn permit_read(&self, requester: &Requester, keys: &[Key]) -> Result<(), Status> {
+        let machine = self.pinned.node.machine();
+        let permitted = keys.iter().try_for_each(|key| {
+            let range = KeyRange::point(Bytes::copy_from_slice(key));
+            machine.store().permit_read(requester, &range)
+        });
+        permitted.map_err(status::refused)
+    }
+
+    async fn changed_in(&self, mut rest: KeyRange) -> Result<Vec<Key>, Status> {
+        let mut keys = Vec::new();
+        loop {
+            let piece = self.read(|store, _| {
+                let (mut changed, mut last) = (Vec::new(), None);
+                let mut pace = Pace::default();
+                let piece = store.visit(&rest, self.pinned.revision).take(PIECE);
+                for (key, before) in piece.take_while(|(key, _)| pace.admit(key)) {
+                    let now = store.file_at(key, self.now);
+                    let written = |version: Option<&FileVersion>| version.map(|one| one.revision);
+                    if written(before) != written(now) {
+                        changed.push(key.clone());
+                    }
+                    last = Some(key);
+                }
+                Ok((changed, last.cloned()))
+            });
+            let (changed, last) = piece.await?;
+            keys.extend(changed);
+            let Some(last) = last else {
+                return Ok(keys);
+            };
+            rest = rest.after(&last);
+            long_read_turn().await;
+        }
+    }
+
+    /// Compares a key with its earlier state.
+    pub(super) fn compare(
+        &self,
+        store: &Store,
+        key: &Key,
+        values: &dyn Values,
+    ) -> Result<Option<Difference>, ValueError> {
+        let before = store.file_at(key, self.pinned.revision);
+        // May be a deletion.
+        let newest = store.versions(key, self.now.next()).next();
+        let now = newest.filter(|version| version.count > 0);
+        let op = match (before, now) {
+            (None, None) => return Ok(None),
+            (Some(before), Some(now)) if is_same(key, before, now, values)? => return Ok(None),
+            (None, Some(_)) => Ok(Op::DeleteRange(DeleteRange {
+                range: KeyRange::point(Bytes::copy_from_slice(key)),
+                prev_kv: false,
+            })),
+            (Some(before), _) => match self.why_left_out(store, key, before, now) {
+                Some(why) => Err(why),
+                None => Ok(put(key, before, values)?),
+            },
+        };
+        let newest = newest.map(|newest| newest.revision);
+        Ok(Some(Difference {
+            key: key.clone(),
+            before: before.map(|before| before.revision),
+            now: now.map(|now| now.revision),
+            changed_again: newest
+                .filter(|newest| self.undone.is_some_and(|undone| *newest > undone)),
+            op,
+        }))
+    }
+
+    /// Why a version would never expire if it was restored (UNDO-2); `None` if it may be restored.
+    fn why_left_out(
+        &self,
+        store: &Store,
+        key: &Key,
+        before: &FileVersion,
+        now: Option<&FileVersion>,
+    ) -> Option<String> {
+        let lease = before.expiry.lease();
+        if lease != 0 && !store.leases().contains_key(&lease) {
+            return Some(format!("its lease {lease:x} has ended"));
+        }
+        // A transaction can keep a TTL, but not set one.
+        if has_ttl(before) && !now.is_some_and(has_ttl) {
+            return Some("it had a TTL of API v2".to_owned());
+        }
+        let expires_with_directory = |at| View::new(store, at).expires_with_directory(key);
+        // The directory may have expired since the difference was shown.
+        let is_permanent = expires_with_directory(self.pinned.revision)
+            && !expires_with_directory(store.revision());
+        is_permanent.then(|| "its directory had a TTL of API v2".to_owned())
+    }
+}
+
+/// The range that a request names, if any.
+pub(super) fn range(request: &UndoRequest) -> Option<KeyRange> {
+    let (key, end) = (request.key.clone(), request.range_end.clone());
+    (!key.is_empty()).then(|| KeyRange::from_parts(key, end))
+}
+
+/// The operation that writes an earlier version again.
+fn put(key: &Key, before: &FileVersion, values: &dyn Values) -> Result<Op, ValueError> {
+    Ok(Op::Put(Put {
+        key: Bytes::copy_from_slice(key),
+        value: Blob::new(before.read(key, values)?.into_owned().into()),
+        lease: before.expiry.lease(),
+        prev_kv: false,
+        ignore_value: false,
+        ignore_lease: has_ttl(before),
+    }))
+}
+
+/// Whether two versions have the same value, and expire in the same way.
+fn is_same(
+    key: &Key,
+    one: &FileVersion,
+    other: &FileVersion,
+    values: &dyn Values,
+) -> Result<bool, ValueError> {
+    let expiry = |version: &FileVersion| (version.expiry.lease(), has_ttl(version));
+    let is_alike = expiry(one) == expiry(other) && one.value.len() == other.value.len();
+    Ok(is_alike && one.read(key, values)? == other.read(key, values)?)
+}
+
+fn has_ttl(version: &FileVersion) -> bool {
+    version.expiry.deadline().is_some()
+}
+
+/// The error for a revision that cannot be read.
+fn refused(undone: Option<Revision>, refusal: Refusal) -> Status {
+    match (refusal, undone) {
+        (Refusal::Compacted { oldest, .. }, Some(undone)) => Status::out_of_range(format!(
+            "the state before revision {undone} is compacted: only revisions after {oldest} can be undone"
+        )),
+        (Refusal::Future { latest, .. }, Some(undone)) if undone > latest => {
+            let asked = undone.to_wire();
+            Status::out_of_range(Refusal::Future { asked, latest }.to_string())
+        }
+        (refusal @ (Refusal::Compacted { .. } | Refusal::Future { .. }), _) => {
+            Status::out_of_range(refusal.to_string())
+        }
+        (refusal, _) => status::refused(refusal),
+    }
+}

@@ -1,0 +1,123 @@
+//! etcd's v3 API over gRPC, on the same store as the v2 API.
+//!
+//! Decodes each request into a command or a read, and encodes the response or etcd's error text.
+//! `quorate_store` defines what a command does, and [`Node`] executes it. Keeps only caches and the
+//! state of open streams.
+//!
+//! Source: docs/spec/v3-api.md §1, §2.
+
+mod access;
+mod admission;
+mod audit;
+mod cluster;
+pub(crate) mod encode;
+mod hash;
+mod health;
+mod kv;
+mod lease;
+mod limits;
+pub(crate) mod listing;
+mod maintenance;
+mod messages;
+mod range_stream;
+mod recipes;
+mod rows;
+mod service;
+mod snapshot;
+mod sorted;
+pub(crate) mod status;
+mod thread;
+pub(crate) mod unary;
+mod users;
+mod watch;
+
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use prost_reflect::DescriptorPool;
+use quorate_proto::etcdserverpb::ResponseHeader;
+use quorate_store::{Body, Outcome, Reply, Requester, Revision};
+use tokio::sync::Semaphore;
+use tonic::Status;
+
+use crate::audit::Source;
+use quorate_node::{Node, Unavailable};
+
+pub(crate) use maintenance::EMPTY_BYTES;
+pub(crate) use service::caller;
+pub(crate) use unary::{PREFIX_BYTES, framed};
+pub(crate) use watch::CHUNK_BYTES as WATCH_CHUNK_BYTES;
+
+/// The descriptors of all services and messages.
+pub(crate) static DESCRIPTOR_POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
+    DescriptorPool::decode(quorate_proto::DESCRIPTORS).expect("the build wrote these descriptors")
+});
+
+/// Implements all v3 services.
+#[derive(Clone)]
+pub struct Api {
+    pub(crate) node: Node,
+    /// How the calls have reached this member, for the log.
+    source: Source,
+    /// Maximum request size, in bytes.
+    receive_bytes: usize,
+    lease_ids: Arc<lease::Ids>,
+    hashes: Arc<hash::HashCache>,
+    progress_interval: Duration,
+    /// Limits of a range response that is sent as a whole. Larger ones are sent in pieces.
+    whole: kv::Bounds,
+    recent_events: Arc<watch::EventCache>,
+    /// Permits for concurrent snapshots.
+    snapshots: Arc<Semaphore>,
+    /// The last revision of the batch that the Mirror service proposed last.
+    pub(crate) mirror_proposed: tokio::sync::watch::Sender<Revision>,
+}
+
+impl Api {
+    /// Returns a response header with `revision` and the current term.
+    pub(crate) fn header(&self, revision: Revision) -> ResponseHeader {
+        ResponseHeader {
+            cluster_id: self.node.cluster_id(),
+            member_id: self.node.member_id(),
+            revision: revision.to_wire(),
+            raft_term: self.node.term(),
+        }
+    }
+
+    /// Returns the store's current revision.
+    pub(crate) fn revision(&self) -> Revision {
+        self.node.machine().store().revision()
+    }
+
+    /// Waits until this member has applied every write acknowledged by any member before this call.
+    pub(crate) async fn linearize(&self) -> Result<(), Status> {
+        let caught_up = self.node.read_index().await;
+        caught_up.map_err(status::unavailable)
+    }
+
+    /// Waits for the error that ends a stream from the server side: the member stops, or the stream
+    /// needs a leader and there has been none for a while.
+    fn over(&self, needs_leader: bool) -> impl Future<Output = Status> + Send + 'static {
+        let (closed, leader_lost) = (self.node.closed(), self.node.leader_lost());
+        async move {
+            tokio::select! {
+                () = closed => status::unavailable(Unavailable::Stopped),
+                () = leader_lost, if needs_leader => status::no_leader(),
+            }
+        }
+    }
+
+    /// Proposes a command. `request_bytes` is the size of the client's request, checked first.
+    pub(crate) async fn propose(
+        &self,
+        requester: &Requester,
+        request_bytes: usize,
+        body: Body,
+    ) -> Result<(ResponseHeader, Reply), Status> {
+        limits::check_request(request_bytes, self.node.config()).map_err(status::refused)?;
+        let proposed = self.node.propose(requester, body).await;
+        let Outcome { revision, result } = proposed.map_err(status::unavailable)?;
+        let reply = result.map_err(status::refused)?;
+        Ok((self.header(revision), reply))
+    }
+}

@@ -1,0 +1,201 @@
+//! Maps errors to etcd's gRPC codes and texts, which clients compare.
+//!
+//! Source: docs/spec/v3-api.md §2.14.
+
+use std::fmt::Display;
+
+use quorate_member::NotDone;
+use quorate_store::{ReadError, Refusal, Reply, ValueError, auth, mirror};
+use tonic::{Code, Status};
+
+use quorate_net::body::BodyError;
+use quorate_node::IdentifyError;
+use quorate_node::Unavailable;
+use quorate_node::metrics::MethodId;
+
+pub(super) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
+pub(super) const NO_LEADER: &str = "etcdserver: no leader";
+
+/// Status with one of etcd's texts.
+fn of_etcd(code: Code, text: impl Display) -> Status {
+    Status::new(code, format!("etcdserver: {text}"))
+}
+
+/// Status of a request that the store refused.
+pub(crate) fn refused(refusal: Refusal) -> Status {
+    use Code::{FailedPrecondition, InvalidArgument, NotFound, OutOfRange};
+    use Refusal as R;
+    let (code, text) = match refusal {
+        R::EmptyKey => (InvalidArgument, "key is not provided"),
+        R::KeyNotFound => (InvalidArgument, "key not found"),
+        R::ValueProvided => (InvalidArgument, "value is provided"),
+        R::LeaseProvided => (InvalidArgument, "lease is provided"),
+        R::TooManyOps => (InvalidArgument, "too many operations in txn request"),
+        R::DuplicateKey => (InvalidArgument, "duplicate key given in txn request"),
+        R::InvalidSort => (InvalidArgument, "invalid sort option"),
+        R::TooLarge => (InvalidArgument, "request is too large"),
+        R::Compacted { .. } => return Status::out_of_range(COMPACTED),
+        R::Future { .. } => (OutOfRange, "mvcc: required revision is a future revision"),
+        R::LeaseNotFound { .. } => (NotFound, "requested lease not found"),
+        R::LeaseExists { .. } => (FailedPrecondition, "lease already exists"),
+        R::LeaseTtlTooLarge { .. } => (OutOfRange, "too large lease TTL"),
+        R::MemberNotFound { .. } | R::MemberRemoved { .. } => (NotFound, "member not found"),
+        R::MemberExists => (FailedPrecondition, "member ID already exist"),
+        R::PeerUrlExists => (FailedPrecondition, "Peer URLs already exists"),
+        R::TooManyLearners => (FailedPrecondition, "too many learner members in cluster"),
+        R::NotLearner => (FailedPrecondition, "can only promote a learner member"),
+        // The same status as if the member's engine had refused the change.
+        R::LastVoter => return unavailable(Unavailable::NotDone(NotDone::NotEnoughStarted)),
+        R::NoSpace => (Code::ResourceExhausted, "mvcc: database space exceeded"),
+        R::Corrupt => (Code::DataLoss, "corrupt cluster"),
+        R::Auth(refusal) => return auth(refusal),
+        R::Mirror(refusal) => return mirror(&refusal),
+        // Only members register themselves, never through this API.
+        R::MemberOtherDirectory | R::MemberOutdated => {
+            return Status::internal(refusal.to_string());
+        }
+        // Only v2 commands are refused with this, and none are proposed here.
+        R::Tree(refusal) => return Status::internal(refusal.to_string()),
+    };
+    of_etcd(code, text)
+}
+
+/// Formats a status as a text inside a message. As in etcd, that is how Go prints a gRPC error.
+pub(super) fn go_error_text(status: &Status) -> String {
+    let (code, text) = (status.code(), status.message());
+    format!("rpc error: code = {code:?} desc = {text}")
+}
+
+/// Status of a request refused because of the caller's rights, or of existing users and roles.
+pub(crate) fn auth(refusal: auth::Refusal) -> Status {
+    use Code::{FailedPrecondition, InvalidArgument};
+    use auth::Refusal as R;
+    let (code, text) = match refusal {
+        R::NoUser => (InvalidArgument, "user name is empty"),
+        R::NoRole => (InvalidArgument, "role name is empty"),
+        R::Old => (InvalidArgument, "revision of auth store is old"),
+        R::LoginFailed => (
+            InvalidArgument,
+            "authentication failed, invalid user ID or password",
+        ),
+        R::Invalid => (InvalidArgument, "invalid auth management"),
+        R::Denied => (Code::PermissionDenied, "permission denied"),
+        R::NotEnabled => (FailedPrecondition, "authentication is not enabled"),
+        R::RootMissing => (FailedPrecondition, "root user does not exist"),
+        R::RootNotRoot => (FailedPrecondition, "root user does not have root role"),
+        R::UserExists(_) => (FailedPrecondition, "user name already exists"),
+        R::UserNotFound(_) => (FailedPrecondition, "user name not found"),
+        R::RoleExists(_) => (FailedPrecondition, "role name already exists"),
+        R::RoleNotFound(_) => (FailedPrecondition, "role name not found"),
+        R::RoleNotGranted { .. } => (FailedPrecondition, "role is not granted to the user"),
+        R::PermissionNotGranted => (FailedPrecondition, "permission is not granted to the role"),
+        // Only v2 changes are refused with this, and none are proposed here.
+        R::Tree(refusal) => return Status::internal(refusal.to_string()),
+    };
+    of_etcd(code, text)
+}
+
+/// Status of a call whose caller could not be authenticated.
+pub(super) fn unauthenticated(why: IdentifyError) -> Status {
+    match why {
+        IdentifyError::Token => Status::unauthenticated("etcdserver: invalid auth token"),
+        IdentifyError::Unavailable(error) => unavailable(error),
+    }
+}
+
+/// Status of a request that a mirror refused. Its text is our own.
+fn mirror(refusal: &mirror::Refusal) -> Status {
+    use mirror::Refusal as R;
+    let code = match refusal {
+        R::ReadOnly
+        | R::NotEmpty(_)
+        | R::OtherSource(_)
+        | R::NotMirror
+        | R::OwnUsers
+        | R::V2Conflict(_)
+        | R::OtherAttempt => Code::FailedPrecondition,
+        R::Incomplete(_) => return unavailable(Unavailable::Incomplete),
+        R::OtherRevision(_) | R::LeaseMissing(_) => Code::Aborted,
+        R::Invalid(_) => Code::InvalidArgument,
+    };
+    Status::new(code, refusal.to_string())
+}
+
+/// Status of a request that this member could not execute, or whose result it does not know.
+pub(crate) fn unavailable(error: Unavailable) -> Status {
+    let code = match error {
+        Unavailable::TooLarge => Code::InvalidArgument,
+        Unavailable::NotDone(NotDone::NotEnoughStarted) => Code::Unknown,
+        Unavailable::NotDone(NotDone::LearnerNotReady | NotDone::NotUnderstood) => {
+            Code::FailedPrecondition
+        }
+        // etcd declares this code, but sends Unknown by mistake.
+        Unavailable::TooManyRequests
+        | Unavailable::TooManyPasswords
+        | Unavailable::AnswerTooLong
+        | Unavailable::TooMuchWork
+        | Unavailable::NotDone(NotDone::TooMany) => Code::ResourceExhausted,
+        Unavailable::NoLeader
+        | Unavailable::Incomplete
+        | Unavailable::Quarantined
+        | Unavailable::NotDone(NotDone::LeaderChanged | NotDone::Unhealthy)
+        | Unavailable::TimedOut(_)
+        | Unavailable::Stopped => Code::Unavailable,
+    };
+    of_etcd(code, error)
+}
+
+/// Status of a call that a learner refuses.
+pub(crate) fn not_for_learner() -> Status {
+    Status::failed_precondition("etcdserver: rpc not supported for learner")
+}
+
+/// Status of a request that was not received completely. Nothing was done.
+pub(super) fn broken(why: &BodyError) -> Status {
+    match why {
+        BodyError::TimedOut => Status::cancelled(why.to_string()),
+        BodyError::OverBudget => unavailable(Unavailable::TooManyRequests),
+        BodyError::Broken(error) => {
+            Status::cancelled(format!("the request was interrupted: {error}"))
+        }
+    }
+}
+
+/// Status of a value that this member cannot read.
+pub(crate) fn value(error: ValueError) -> Status {
+    match error {
+        ValueError::Corrupt(rotten) => Status::data_loss(format!("etcdserver: {rotten}")),
+        // Not expected here: `Node::read` waits for the value.
+        error @ ValueError::NotResident(_) => Status::internal(error.to_string()),
+    }
+}
+
+/// Status of a read that failed.
+pub(crate) fn read(error: ReadError) -> Status {
+    match error {
+        ReadError::Refused(refusal) => refused(refusal),
+        ReadError::Value(error) => value(error),
+    }
+}
+
+/// Status of a call that needs a leader when there is none.
+pub(super) fn no_leader() -> Status {
+    unavailable(Unavailable::NoLeader)
+}
+
+/// Status of a call whose path names no known method.
+pub(super) fn unknown_path(path: &str) -> Status {
+    let path = path.trim_start_matches('/');
+    let (service, method) = path.rsplit_once('/').unwrap_or((path, ""));
+    Status::unimplemented(match MethodId::is_service(service) {
+        true => format!("unknown method {method} for service {service}"),
+        false => format!("unknown service {service}"),
+    })
+}
+
+/// Status of a reply that does not match its command, which is a bug in this server.
+pub(crate) fn mismatch(reply: &Reply) -> Status {
+    Status::internal(format!(
+        "the store's reply does not match the request: {reply:?}"
+    ))
+}

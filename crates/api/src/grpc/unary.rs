@@ -1,0 +1,291 @@
+//! gRPC's message framing, and unary calls.
+//!
+//! Does not use tonic, which takes up to 1 µs more for each call (docs/decisions/003-runtime.md). A request is decoded
+//! from the received bytes, and a response is written once, to a buffer of its size.
+
+use std::convert::Infallible;
+use std::future::ready;
+use std::sync::Arc;
+
+use axum_core::body::Body;
+use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::future::BoxFuture;
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderValue, Response};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Body as HttpBody;
+use prost::Message;
+use tonic::Status;
+
+use super::listing::Listing;
+use super::{limits, status};
+use quorate_net::Counters;
+use quorate_net::body::{ArrivingBytes, BodyError, MAX_ANONYMOUS_BYTES, next_frame};
+
+/// Length of a message's prefix: one byte for the compression flag, four for the length.
+pub(crate) const PREFIX_BYTES: usize = 5;
+
+/// Receives the body of a request, which contains one message of at most `limit` bytes. Calls
+/// `admit_long` as soon as the message is known to exceed [`MAX_ANONYMOUS_BYTES`].
+///
+/// # Errors
+/// Go's gRPC errors for a message that is too large or compressed; that of `admit_long`.
+pub(super) async fn receive<'a, B>(
+    mut body: B,
+    limit: usize,
+    counters: &Arc<Counters>,
+    admit_long: impl FnOnce() -> BoxFuture<'a, Result<(), Status>>,
+) -> Result<Bytes, Status>
+where
+    B: HttpBody<Data = Bytes> + Unpin,
+    B::Error: Into<axum_core::BoxError>,
+{
+    let mut received = next(&mut body).await?.unwrap_or_default();
+    while received.len() < PREFIX_BYTES {
+        let Some(piece) = next(&mut body).await? else {
+            return Ok(received);
+        };
+        received = [received, piece].concat().into();
+    }
+    let (compressed, len) = prefix(&received);
+    check(compressed, len, limit)?;
+    // The first piece is nearly always the whole request.
+    if len <= MAX_ANONYMOUS_BYTES && body.is_end_stream() {
+        return Ok(received);
+    }
+    let mut arriving = ArrivingBytes::new(counters);
+    count(&mut arriving, received.len())?;
+    if len > MAX_ANONYMOUS_BYTES {
+        admit_long().await?;
+    }
+    if body.is_end_stream() {
+        return Ok(received);
+    }
+    gather(received.into(), body, PREFIX_BYTES + len, arriving).await
+}
+
+/// Sets the number of bytes that are buffered for a request.
+///
+/// # Errors
+/// If too many bytes of requests are arriving.
+pub(super) fn count(arriving: &mut ArrivingBytes, bytes: usize) -> Result<(), Status> {
+    let counted = arriving.set(bytes);
+    counted.map_err(|_| status::broken(&BodyError::OverBudget))
+}
+
+/// Returns the message in a received body.
+///
+/// # Errors
+/// See [`receive`]; also if the body is not exactly one message.
+pub(super) fn message(mut received: Bytes, limit: usize) -> Result<Bytes, Status> {
+    if received.len() < PREFIX_BYTES {
+        return Err(Status::internal("the request contains no message"));
+    }
+    let (compressed, len) = prefix(&received);
+    check(compressed, len, limit)?;
+    let message = received.split_off(PREFIX_BYTES);
+    if message.len() != len {
+        return Err(Status::internal("the request is not exactly one message"));
+    }
+    Ok(message)
+}
+
+/// Decodes a message without its prefix.
+///
+/// # Errors
+/// Go's gRPC error.
+pub(crate) fn decode<Q: Message + Default>(message: Bytes) -> Result<Q, Status> {
+    Q::decode(message).map_err(|error| limits::undecodable(&error))
+}
+
+/// Receives the rest of a request whose prefix announces a total of `announced` bytes.
+async fn gather<B>(
+    mut received: Vec<u8>,
+    mut body: B,
+    announced: usize,
+    mut arriving: ArrivingBytes,
+) -> Result<Bytes, Status>
+where
+    B: HttpBody<Data = Bytes> + Unpin,
+    B::Error: Into<axum_core::BoxError>,
+{
+    while received.len() <= announced
+        && let Some(piece) = next(&mut body).await?
+    {
+        let len = received.len() + piece.len();
+        count(&mut arriving, len)?;
+        if len > received.capacity() {
+            // ARRIVING-1: the announced length only limits the doubling.
+            let capacity = (2 * len).min(announced).max(len);
+            received.reserve_exact(capacity - received.len());
+        }
+        received.extend_from_slice(&piece);
+    }
+    Ok(received.into())
+}
+
+async fn next<B>(body: &mut B) -> Result<Option<Bytes>, Status>
+where
+    B: HttpBody<Data = Bytes> + Unpin,
+    B::Error: Into<axum_core::BoxError>,
+{
+    match next_frame(body).await {
+        Some(Ok(frame)) => Ok(Some(frame.into_data().unwrap_or_default())),
+        Some(Err(broken)) => Err(status::broken(&broken)),
+        None => Ok(None),
+    }
+}
+
+pub(super) fn prefix(received: &[u8]) -> (bool, usize) {
+    let len = u32::from_be_bytes([received[1], received[2], received[3], received[4]]);
+    (received[0] != 0, len as usize)
+}
+
+pub(super) fn check(compressed: bool, len: usize, limit: usize) -> Result<(), Status> {
+    if compressed {
+        return Err(Status::unimplemented("grpc: Decompressor is not installed"));
+    }
+    if len > limit {
+        Err(limits::too_large(len, limit))
+    } else {
+        Ok(())
+    }
+}
+
+/// Returns a buffer that contains a message's prefix, and has room for its `len` bytes.
+pub(super) fn prefixed(len: usize) -> BytesMut {
+    let mut buffer = BytesMut::with_capacity(PREFIX_BYTES + len);
+    put_prefix(&mut buffer, len);
+    buffer
+}
+
+/// Writes the prefix of a message of `len` bytes.
+pub(super) fn put_prefix(to: &mut impl BufMut, len: usize) {
+    to.put_u8(0);
+    // The length field of gRPC has 32 bits.
+    to.put_u32(u32::try_from(len).expect("an answer is smaller than 4 GiB"));
+}
+
+/// Encodes a message with its prefix.
+pub(crate) fn framed(message: &impl Message) -> Bytes {
+    let mut buffer = prefixed(message.encoded_len());
+    message
+        .encode(&mut buffer)
+        .expect("the buffer has room for it");
+    buffer.freeze()
+}
+
+/// Response of a unary call.
+pub(super) enum UnaryResponse {
+    /// A message with its prefix.
+    Whole(Bytes),
+    /// A message that is written while it is sent.
+    Pieces(Box<Listing>),
+}
+
+impl From<Bytes> for UnaryResponse {
+    fn from(message: Bytes) -> Self {
+        Self::Whole(message)
+    }
+}
+
+/// Returns the response that consists of one message with its prefix, and the trailers of success.
+pub(super) fn respond(message: Bytes) -> Response<Body> {
+    let trailers = ready(Some(Ok::<_, Infallible>(success())));
+    grpc(Body::new(Full::new(message).with_trailers(trailers)))
+}
+
+/// Returns a gRPC response whose body ends with trailers.
+pub(super) fn grpc(body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    let kind = HeaderValue::from_static("application/grpc");
+    response.headers_mut().insert(CONTENT_TYPE, kind);
+    response
+}
+
+/// Returns the trailers of a successful call.
+pub(super) fn success() -> HeaderMap {
+    let mut trailers = HeaderMap::with_capacity(1);
+    trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
+    trailers
+}
+
+/// Returns the trailers that end a call with `status`.
+pub(super) fn trailers(status: &Status) -> HeaderMap {
+    let mut trailers = HeaderMap::new();
+    if status.add_header(&mut trailers).is_err() {
+        // A header cannot hold the status's text.
+        trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("13"));
+    }
+    trailers
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_proto::etcdserverpb::RangeRequest;
+
+    fn read_pieces(pieces: &[&[u8]], limit: usize) -> Result<RangeRequest, Status> {
+        let pieces: Vec<Result<Bytes, std::io::Error>> = pieces
+            .iter()
+            .map(|piece| Ok(Bytes::copy_from_slice(piece)))
+            .collect();
+        let body = Body::from_stream(tokio_stream::iter(pieces));
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .build()
+            .expect("a runtime");
+        let received = runtime.block_on(receive(body, limit, &Arc::default(), || {
+            Box::pin(ready(Ok(())))
+        }))?;
+        decode(message(received, limit)?)
+    }
+
+    fn request() -> RangeRequest {
+        RangeRequest {
+            key: "key".into(),
+            limit: 7,
+            ..RangeRequest::default()
+        }
+    }
+
+    #[test]
+    fn a_message_is_read_however_it_is_cut() {
+        let bytes = framed(&request());
+        for cut in 0..=bytes.len() {
+            let (head, tail) = bytes.split_at(cut);
+            assert_eq!(
+                read_pieces(&[head, tail], 100).expect("whole"),
+                request(),
+                "{cut}"
+            );
+        }
+        let single: Vec<&[u8]> = bytes.chunks(1).collect();
+        assert_eq!(read_pieces(&single, 100).expect("whole"), request());
+    }
+
+    #[test]
+    fn what_is_not_one_message_is_refused() {
+        let bytes = framed(&request());
+        let cases: [(&[&[u8]], tonic::Code); 6] = [
+            (&[], tonic::Code::Internal),
+            (&[&bytes[..3]], tonic::Code::Internal),
+            (&[&bytes[..bytes.len() - 1]], tonic::Code::Internal),
+            (&[&bytes, b"x"], tonic::Code::Internal),
+            (&[&[0, 0, 0, 0, 1, 0xff]], tonic::Code::Internal),
+            (&[&[1, 0, 0, 0, 0]], tonic::Code::Unimplemented),
+        ];
+        for (pieces, code) in cases {
+            assert_eq!(
+                read_pieces(pieces, 100).expect_err("refused").code(),
+                code,
+                "{pieces:?}"
+            );
+        }
+        let status = read_pieces(&[&bytes], 3).expect_err("too large");
+        assert_eq!(status.code(), tonic::Code::ResourceExhausted);
+        assert_eq!(
+            status.message(),
+            "grpc: received message larger than max (7 vs. 3)"
+        );
+    }
+}

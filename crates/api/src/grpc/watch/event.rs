@@ -1,0 +1,163 @@
+//! Events encoded once and shared by all streams that send them.
+//!
+//! A cached event is never stale, because history does not change (P3).
+
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard};
+
+use bytes::{Bytes, BytesMut};
+use quorate_proto::mvccpb::event::EventType;
+use quorate_store::{Change, FileVersion, Key, Revision, Row, Store, ValueError, Values};
+
+use crate::grpc::rows::{self, bytes_len, nested_len, number_len, put_bytes, put_len, put_number};
+
+/// `WatchResponse.events`.
+const EVENTS: u32 = 11;
+/// `Event.type`.
+const TYPE: u32 = 1;
+const KV: u32 = 2;
+const PREV_KV: u32 = 3;
+/// `KeyValue.key`.
+const KEY: u32 = 1;
+const MOD: u32 = 3;
+
+/// Number of cache slots. An event can be in only one of them.
+const SLOTS: usize = 1 << 10;
+/// The cache is cleared once it holds more than this many bytes.
+const MAX_CACHED_BYTES: usize = 4 << 20;
+
+/// An encoded event.
+#[derive(Clone, Debug)]
+pub(super) struct Event {
+    pub(super) is_delete: bool,
+    /// Encoded as a field of a `WatchResponse`.
+    pub(super) field: Bytes,
+}
+
+/// Cache of recently encoded events: a change with many watchers is encoded once.
+#[derive(Debug)]
+pub(in crate::grpc) struct EventCache {
+    /// Each has its own lock, because the watchers of all client threads use the cache.
+    slots: Vec<Mutex<Option<(EventKey, Event)>>>,
+    /// Total length of the events.
+    bytes: AtomicUsize,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+struct EventKey {
+    revision: Revision,
+    sub: u32,
+    /// Whether the event includes the previous key-value pair.
+    has_prev: bool,
+}
+
+impl EventCache {
+    /// Returns the event for a change of a key, from the cache if it is there.
+    ///
+    /// # Errors
+    /// If a value of the change cannot be read from the log.
+    pub(super) fn event(
+        &self,
+        change: &Change,
+        prev_kv: bool,
+        store: &Store,
+        values: &dyn Values,
+    ) -> Result<Event, ValueError> {
+        let before = change.revision.previous();
+        let event_key = EventKey {
+            revision: change.revision,
+            sub: change.sub,
+            has_prev: prev_kv && before >= store.oldest(),
+        };
+        // Neighbouring changes get different slots, also within one revision.
+        let slot = (change.revision.get() as usize)
+            .wrapping_mul(31)
+            .wrapping_add(change.sub as usize)
+            .wrapping_mul(2)
+            .wrapping_add(usize::from(event_key.has_prev))
+            % SLOTS;
+        let mut cached = self.lock(slot);
+        if let Some((found, event)) = &*cached
+            && *found == event_key
+        {
+            return Ok(event.clone());
+        }
+        let version = store
+            .file_written_at(&change.key, change.revision)
+            .expect("history names no version that is compacted");
+        let prev = event_key
+            .has_prev
+            .then(|| store.file_at(&change.key, before));
+        let event = encode(&change.key, version, prev.flatten(), values)?;
+        let previous = cached.replace((event_key, event.clone()));
+        self.bytes.fetch_add(event.field.len(), Relaxed);
+        drop(cached);
+        self.removed(previous);
+        if self.bytes.load(Relaxed) > MAX_CACHED_BYTES {
+            (0..SLOTS).for_each(|slot| self.removed(self.lock(slot).take()));
+        }
+        Ok(event)
+    }
+
+    fn lock(&self, slot: usize) -> MutexGuard<'_, Option<(EventKey, Event)>> {
+        let slot = self.slots[slot].lock();
+        slot.expect("nothing panics while it encodes an event")
+    }
+
+    fn removed(&self, cached: Option<(EventKey, Event)>) {
+        let bytes = cached.map_or(0, |(_, event)| event.field.len());
+        self.bytes.fetch_sub(bytes, Relaxed);
+    }
+}
+
+impl Default for EventCache {
+    fn default() -> Self {
+        Self {
+            slots: (0..SLOTS).map(|_| Mutex::default()).collect(),
+            bytes: AtomicUsize::new(0),
+        }
+    }
+}
+
+fn encode(
+    key: &Key,
+    version: &FileVersion,
+    prev: Option<&FileVersion>,
+    values: &dyn Values,
+) -> Result<Event, ValueError> {
+    let is_delete = version.count == 0;
+    let kind = if is_delete {
+        EventType::Delete
+    } else {
+        EventType::Put
+    };
+    let row = Row { key, version };
+    let revision = version.revision.get();
+    let kv_len = if is_delete {
+        bytes_len(KEY, key.len()) + number_len(MOD, revision)
+    } else {
+        rows::row_len(&row, false)
+    };
+    let prev = prev.map(|version| Row { key, version });
+    let prev_len = prev.as_ref().map(|prev| rows::row_len(prev, false));
+    let len = number_len(TYPE, kind as u64)
+        + nested_len(KV, kv_len)
+        + prev_len.map_or(0, |len| nested_len(PREV_KV, len));
+
+    let mut to = BytesMut::with_capacity(nested_len(EVENTS, len));
+    put_len(&mut to, EVENTS, len);
+    put_number(&mut to, TYPE, kind as u64);
+    put_len(&mut to, KV, kv_len);
+    if is_delete {
+        put_bytes(&mut to, KEY, key);
+        put_number(&mut to, MOD, revision);
+    } else {
+        rows::put_row(&mut to, &row, false, values)?;
+    }
+    if let (Some(prev), Some(len)) = (&prev, prev_len) {
+        put_len(&mut to, PREV_KV, len);
+        rows::put_row(&mut to, prev, false, values)?;
+    }
+    let field = to.freeze();
+    Ok(Event { is_delete, field })
+}

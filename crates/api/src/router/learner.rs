@@ -1,0 +1,90 @@
+//! Adds a new member as a learner if its discovery token already had enough members.
+//!
+//! The new member must know the token. Any member can check it, since the ids of the first members were derived from it.
+//! If users are enabled, only root may add members, so such a request is refused.
+
+use axum_core::body::Body;
+use http::header::{HeaderMap, HeaderName};
+use http::{Method, Response, StatusCode};
+use quorate_net::Url;
+use quorate_store::command::Body as Command;
+use quorate_store::{Refusal, Requester, Store};
+
+use crate::audit::{AuditEntry, Outcome, Source};
+use crate::v2::members::peer_members;
+use crate::v2::plain;
+use quorate_node::{Node, member_id};
+
+/// Path of the request on a peer port. The response is that of `GET /members`, or the reason for a refusal.
+pub const PATH: &str = "/quorate/late";
+/// Header with the URL of the token.
+pub const TOKEN: HeaderName = HeaderName::from_static("x-quorate-token");
+/// Header with the peer URLs of the new member.
+pub const PEER_URLS: HeaderName = HeaderName::from_static("x-quorate-peer-urls");
+
+/// Adds the new member, unless it already exists because an earlier response was lost.
+pub(super) async fn add(node: &Node, headers: &HeaderMap) -> Response<Body> {
+    let header = |name: HeaderName| headers.get(name)?.to_str().ok();
+    let urls = Url::parse_list(header(PEER_URLS).unwrap_or_default());
+    let Some(urls) = urls.ok().filter(|urls| !urls.is_empty()) else {
+        return plain(StatusCode::BAD_REQUEST, "no valid peer URLs given\n");
+    };
+    let texts: Vec<_> = urls.iter().map(Url::to_string).collect();
+    let (is_permitted, exists) = {
+        let machine = node.machine();
+        let store = machine.store();
+        let is_permitted = header(TOKEN).is_some_and(|token| is_token_of(store, token));
+        let mut members = store.members().values();
+        (
+            is_permitted,
+            members.any(|member| member.peer_urls == texts),
+        )
+    };
+    if is_permitted && exists {
+        return peer_members(node, &Method::GET);
+    }
+    let mut entry = AuditEntry::new(Source::Peer, "MemberAdd");
+    entry.set_requester(&Requester::Anonymous, is_permitted);
+    entry.describe(format_args!("peerURLs={texts:?}"));
+    let added = match is_permitted {
+        true => propose(node, &urls).await,
+        false => {
+            let reason = "the cluster was not created with this token";
+            Err((StatusCode::FORBIDDEN, reason.to_owned()))
+        }
+    };
+    entry.finish(match &added {
+        Ok(()) => Outcome::Done,
+        Err((StatusCode::SERVICE_UNAVAILABLE, reason)) => Outcome::Unknown(reason),
+        Err((_, reason)) => Outcome::Refused(reason),
+    });
+    match added {
+        Ok(()) => peer_members(node, &Method::GET),
+        Err((status, reason)) => plain(status, reason + "\n"),
+    }
+}
+
+async fn propose(node: &Node, urls: &[Url]) -> Result<(), (StatusCode, String)> {
+    let (id, change) = (Node::new_member_id(), node.addition(urls, true));
+    let added = node.propose(&Requester::Anonymous, Command::Member { id, change });
+    match added.await.map(|outcome| outcome.result) {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(Refusal::Auth(_))) => {
+            let reason = "users are enabled, so only root can add members";
+            Err((StatusCode::FORBIDDEN, reason.to_owned()))
+        }
+        Ok(Err(refusal)) => Err((StatusCode::CONFLICT, refusal.to_string())),
+        Err(error) => Err((StatusCode::SERVICE_UNAVAILABLE, error.to_string())),
+    }
+}
+
+/// Whether the cluster was created with this discovery token. Only a URL is accepted: ids can also be derived from a
+/// value of `--initial-cluster-token`, but that can be guessed.
+fn is_token_of(store: &Store, token: &str) -> bool {
+    let mut members = store.members().values();
+    token.contains("://")
+        && members.any(|member| {
+            let urls = Url::parse_all(&member.peer_urls);
+            urls.is_ok_and(|urls| member_id(&urls, token) == member.id)
+        })
+}

@@ -1,0 +1,35 @@
+//! Requests to the peer port that are not connections between members: version, members, leader,
+//! new learners.
+
+use axum_core::body::Body;
+use http::{Method, Request, Response, StatusCode};
+
+use super::learner;
+use crate::v2::members::{peer_members, version};
+use crate::v2::{method_not_allowed, not_found, plain};
+use quorate_node::Node;
+use quorate_node::peer::{self, PeerRefusal};
+
+/// Answers a request to the peer port.
+pub(crate) async fn handle_peer(node: &Node, request: Request<Body>) -> Response<Body> {
+    match request.uri().path() {
+        "/version" => version(request.method()),
+        "/members" => peer_members(node, request.method()),
+        peer::LINK | peer::STATE => peer::accept(node.peers(), request).unwrap_or_else(|why| {
+            let status = StatusCode::from_u16(why.status());
+            refuse(&why, status.unwrap_or(StatusCode::BAD_REQUEST))
+        }),
+        peer::LEADER => plain(peer::confirm_leader(node.reader()).await, ""),
+        // Web pages may send GET requests under any host name (ORIGIN-1).
+        learner::PATH if request.method() != Method::POST => method_not_allowed("POST"),
+        learner::PATH => learner::add(node, request.headers()).await,
+        path if path.starts_with("/raft") => {
+            refuse(&PeerRefusal::InvalidHello, StatusCode::NOT_IMPLEMENTED)
+        }
+        _ => not_found(),
+    }
+}
+
+fn refuse(why: &PeerRefusal, status: StatusCode) -> Response<Body> {
+    plain(status, format!("{why}\n"))
+}
