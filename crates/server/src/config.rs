@@ -17,7 +17,6 @@ mod completion;
 mod demo;
 mod flags;
 mod help;
-mod migrate;
 #[cfg(test)]
 mod reference;
 mod rules;
@@ -47,9 +46,9 @@ pub use cluster::{
 pub use completion::command_line;
 pub use demo::Demo;
 pub use flags::{Flag, Kind};
-pub use migrate::Migrate;
 pub use quorate_api::{AllowList, Console, version};
 pub use quorate_member::AutoCompaction;
+pub use quorate_migrate::Migrate;
 pub use quorate_node::config::{JwtKeys, LoginConfig, TokenKind};
 pub use table::flags;
 pub use traces::Traces;

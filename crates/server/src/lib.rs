@@ -6,7 +6,6 @@ pub mod bootstrap;
 pub mod config;
 pub mod logging;
 pub mod memory;
-pub mod migrate;
 pub mod restore;
 pub mod serve;
 pub mod systemd;

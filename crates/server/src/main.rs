@@ -8,7 +8,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
 use quorate::config::{self, Config, Invocation, LogOutput, version};
-use quorate::{logging, memory, migrate, restore, serve, util};
+use quorate::{logging, memory, restore, serve, util};
 use quorate_net::Scheme;
 use quorate_net::limits;
 use tokio::signal::unix::{SignalKind, signal};
@@ -23,7 +23,7 @@ fn main() -> ExitCode {
         Ok(Invocation::Version) => util::finish(util::print(version::text())),
         Ok(Invocation::Help(text)) => util::finish(util::print(text)),
         Ok(Invocation::Util(command)) => util::run(&command),
-        Ok(Invocation::Migrate(command)) => util::finish(migrate::run(&command, shutdown_signal())),
+        Ok(Invocation::Migrate(command)) => util::finish(migrate(&command)),
         Ok(Invocation::Restore(command)) => util::finish(restore::run(&command)),
         Ok(Invocation::Demo(settings)) => util::finish(demo(&settings.flags)),
         Err(error) => {
@@ -31,6 +31,11 @@ fn main() -> ExitCode {
             ExitCode::from(error.exit_code())
         }
     }
+}
+
+fn migrate(command: &config::Migrate) -> util::Done {
+    quorate_migrate::run(command, shutdown_signal())?;
+    Ok(true)
 }
 
 fn demo(flags: &[String]) -> util::Done {

@@ -3,10 +3,10 @@
 //! It does not parse the command line: see [`super`].
 
 use clap::{Arg, ArgAction, Command, CommandFactory as _, ValueHint};
+use quorate_migrate::Migrate;
 
 use super::backup::RestoreBackup;
 use super::flags::{Flag, Kind};
-use super::migrate::Migrate;
 use super::table::GROUPS;
 use super::util::Util;
 use super::version::QUORATE_VERSION;

@@ -5,7 +5,7 @@ use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 
 use super::Stop;
 use super::source::Source;
-use crate::util::note;
+use crate::output::note;
 
 /// The member id of our alarm. No member has it, so an alarm about real corruption is never cleared.
 const OWNER: u64 = u64::from_be_bytes(*b"\0quorate");

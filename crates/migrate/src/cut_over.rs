@@ -11,8 +11,8 @@ use super::release::{self, StoppedBy};
 use super::source::Source;
 use super::target::Target;
 use super::{Stop, alarm, compare, follow, has_v2_copy, report, users, v2};
-use crate::config::Migrate;
-use crate::util::note;
+use crate::command::Migrate;
+use crate::output::note;
 
 const SWITCH: &str = "Switch now: change the URLs of all clients. The new cluster accepts writes";
 

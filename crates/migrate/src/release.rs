@@ -11,8 +11,8 @@ use tokio::time::timeout;
 use super::source::Source;
 use super::target::Target;
 use super::{Stop, alarm, report, retry, retry_for, v2};
-use crate::config::Migrate;
-use crate::util::note;
+use crate::command::Migrate;
+use crate::output::note;
 
 /// Time to reach the target, which may be down.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);

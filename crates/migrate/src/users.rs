@@ -9,7 +9,7 @@ use quorate_store::Auth;
 use super::Stop;
 use super::source::Source;
 use super::target::Target;
-use crate::util::note;
+use crate::output::note;
 
 /// Copies the current users, because a watch does not report their changes.
 pub(super) async fn copy_again(source: &Source, target: &Target) -> Result<(), Stop> {

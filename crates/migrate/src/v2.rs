@@ -19,8 +19,8 @@ use super::Stop;
 use super::progress::Progress;
 use super::source::Source;
 use super::target::Target;
-use crate::config::Migrate;
-use crate::util::note;
+use crate::command::Migrate;
+use crate::output::note;
 use http::Api;
 use tree::{Tree, hidden_prefixes};
 

@@ -23,8 +23,8 @@ use super::release::RELEASE_TIMEOUT;
 use super::source::{COMPACTED, Source};
 use super::target::Target;
 use super::{Stop, alarm, compare, has_v2_copy, report, retry, retry_for, supervise, v2};
-use crate::config::Migrate;
-use crate::util::note;
+use crate::command::Migrate;
+use crate::output::note;
 
 /// Pause after etcd has caught up.
 const ROUND_PAUSE: Duration = Duration::from_millis(200);

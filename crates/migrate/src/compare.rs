@@ -17,7 +17,7 @@ use super::Stop;
 use super::source::{COMPACTED, Source, snapshot};
 use super::target::Target;
 use super::watchdog::Watchdog;
-use crate::util::note;
+use crate::output::note;
 
 const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
 

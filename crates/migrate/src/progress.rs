@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::util::note;
+use crate::output::note;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 

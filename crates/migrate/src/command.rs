@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use clap::{Args as _, Command, FromArgMatches as _, Parser};
 use quorate_client::settings::Settings;
-use quorate_node::data_dir::shell_quote;
 
 /// Copy a running etcd into a new cluster, and keep the copy up to date until clients switch.
 ///
@@ -185,6 +184,15 @@ impl Migrate {
         }
         let matches = Settings::augment_args(Command::new("")).get_matches_from(words);
         Settings::from_arg_matches(&matches).expect("flags with a value each")
+    }
+}
+
+/// Quotes `text` as one word of a shell, if necessary.
+fn shell_quote(text: &str) -> String {
+    let is_literal = |char: char| char.is_alphanumeric() || "/._-".contains(char);
+    match text.chars().all(is_literal) {
+        true => text.to_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
     }
 }
 

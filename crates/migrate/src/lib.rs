@@ -5,13 +5,17 @@
 //!
 //! Source: docs/decisions/013-migrate.md.
 
+#![deny(clippy::print_stderr, clippy::print_stdout)]
+
 mod alarm;
 mod back;
+mod command;
 mod compare;
 mod copy;
 mod cut_over;
 mod follow;
 mod limits;
+mod output;
 mod progress;
 mod release;
 mod source;
@@ -34,10 +38,10 @@ use quorate_proto::mvccpb::KeyValue;
 use quorate_store::mirror::Refusal;
 use tokio::time::{sleep, timeout};
 
-use crate::config::Migrate;
-use crate::util::{Done, note, print};
+pub use command::Migrate;
 use cut_over::CutOver;
 use limits::Limits;
+use output::{note, print};
 use source::Source;
 use target::Target;
 use watchdog::Watchdog;
@@ -89,8 +93,7 @@ impl From<ImportError> for Stop {
 
 /// Prints a result.
 fn report(text: impl Display) -> Result<(), Stop> {
-    let printed = print(text).map(drop);
-    printed.map_err(|error| Stop::Fail(error.to_string()))
+    print(text).map_err(Stop::Fail)
 }
 
 /// Repeats a step until it succeeds, or fails for a reason that does not pass.
@@ -162,12 +165,12 @@ fn write_bytes(kv: &KeyValue) -> usize {
 ///
 /// # Errors
 /// An error that does not pass by itself.
-pub fn run(command: &Migrate, shutdown: impl Future<Output = ()>) -> Done {
+pub fn run(command: &Migrate, shutdown: impl Future<Output = ()>) -> Result<(), String> {
     let runtime = quorate_client::runtime().map_err(|failure| failure.text)?;
     runtime.block_on(migrate(command, shutdown))
 }
 
-async fn migrate(command: &Migrate, shutdown: impl Future<Output = ()>) -> Done {
+async fn migrate(command: &Migrate, shutdown: impl Future<Output = ()>) -> Result<(), String> {
     let connect = async |settings: Settings| {
         let client = settings.resolve().await.and_then(Client::new);
         client.map_err(|failure| failure.text)
@@ -176,7 +179,7 @@ async fn migrate(command: &Migrate, shutdown: impl Future<Output = ()>) -> Done 
     let target = Target::new(connect(command.target()).await?, &watchdog, limits);
     if command.confirm_switch {
         retry(&watchdog, async || confirm_switch(&target).await).await?;
-        return Ok(true);
+        return Ok(());
     }
     let mut source = Source::new(connect(command.source()).await?, &watchdog, limits);
     // The prompts for passwords do not count as a stall.
@@ -197,7 +200,7 @@ async fn migrate(command: &Migrate, shutdown: impl Future<Output = ()>) -> Done 
     } else {
         forward(&source, &target, command, shutdown).await?;
     }
-    Ok(true)
+    Ok(())
 }
 
 /// Copies the source, and then follows it or cuts over.

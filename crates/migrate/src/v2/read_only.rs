@@ -8,7 +8,7 @@ use serde_json::json;
 use super::super::Stop;
 use super::super::source::Source;
 use super::http::Api;
-use crate::util::note;
+use crate::output::note;
 
 const PASSWORD: &str = "quorate-migrate";
 /// A role without permissions. It is created first and deleted last, and shows that the users and roles are ours.

@@ -22,8 +22,8 @@ use super::source::Source;
 use super::target::Target;
 use super::watchdog::Watchdog;
 use super::{Stop, users, write_bytes};
-use crate::config::Migrate;
-use crate::util::note;
+use crate::command::Migrate;
+use crate::output::note;
 
 /// Copies what is missing up to a snapshot that is taken now. `latest` is of a read before.
 pub(super) async fn run(

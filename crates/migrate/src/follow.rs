@@ -14,7 +14,7 @@ use super::progress::Progress;
 use super::source::Source;
 use super::target::Target;
 use super::{Stop, write_bytes};
-use crate::util::note;
+use crate::output::note;
 
 /// Time between two looks at what a watch does not report: compactions and leases.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -16,7 +16,7 @@ use super::limits::Limits;
 use super::source::Source;
 use super::watchdog::Watchdog;
 use super::{Stop, write_bytes};
-use crate::util::note;
+use crate::output::note;
 
 /// Separates nothing, so that the names below the empty prefix are all keys.
 const NO_DELIMITER: &str = "\u{10ffff}\u{10ffff}";
