@@ -1,6 +1,11 @@
-//! Generates messages, service traits and clients from `descriptors.binpb`, the compiled form of `proto/*.proto`.
+//! Generates messages, clients and the enums of methods from `descriptors.binpb`, the compiled form
+//! of `proto/*.proto`.
 //!
-//! Compiling these here would take every first build 10 s longer on 2 cores; `tests/descriptors.rs` does it instead.
+//! Compiling these here would take every first build 10 s longer on 2 cores; `tests/descriptors.rs`
+//! does it instead.
+
+#[path = "build/methods.rs"]
+mod methods;
 
 use std::fmt::Write as _;
 
@@ -15,6 +20,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let code = unary_methods(&files, package);
         std::fs::write(format!("{out}/{package}.unary.rs"), code)?;
     }
+    std::fs::write(format!("{out}/method.rs"), methods::generate(&files))?;
     let mut config = Config::new();
     config.enable_type_names();
     tonic_prost_build::configure()

@@ -5,7 +5,7 @@
 //!
 //! CONSOLE-1: pages of other origins cannot call anything, whatever `--cors` allows: a browser adds its client
 //! certificate to their requests, too.
-//! CONSOLE-2: unless [`Console::Write`] is configured, only [`READS`] are called.
+//! CONSOLE-2: unless [`Console::Write`] is configured, only methods that read are called.
 //! CONSOLE-3: all other calls are logged with their outcome, without values and passwords.
 //! CONSOLE-4: a request that a proxy has forwarded is not from this machine.
 
@@ -21,8 +21,7 @@ use quorate_net::CONNECTION;
 use quorate_net::tls::ClientCertificate;
 
 use crate::audit::{AuditEntry, Outcome, Source};
-use crate::gateway::{CallOptions, Gateway};
-use crate::origin::READS;
+use crate::gateway::{self, CallOptions, Gateway};
 use crate::{Console, origin, v2};
 
 /// Has the value of [`access`] in all responses, so that open pages notice when a restart has changed it.
@@ -165,7 +164,7 @@ async fn call(
     request: &mut Request<Body>,
 ) -> Response<Body> {
     let certificate = request.extensions().get::<ClientCertificate>().cloned();
-    let is_read = READS.contains(&path);
+    let is_read = gateway::only_reads(path);
     if !is_read && console != Console::Write {
         let reason =
             "the console only reads: start this member with --console=write to allow changes\n";
@@ -179,7 +178,7 @@ async fn call(
         certificate,
         source,
     };
-    gateway.answer(path.as_bytes(), request, &options).await
+    gateway.respond(path.as_bytes(), request, &options).await
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! The JSON gateway: v3 calls as JSON over HTTP POST, in the format of etcd 3.7.
 //!
-//! Defines the paths of calls, the conversion between JSON and protobuf by message descriptors, the HTTP statuses, and
-//! the JSON lines for streams. Does not interpret calls, but passes them as gRPC messages to the same [`Api`] that gRPC
-//! clients use.
+//! Defines the conversion between JSON and protobuf by message descriptors, the HTTP statuses, and
+//! the JSON lines for streams. Does not interpret calls, but passes them as gRPC messages to the
+//! same [`Api`] that gRPC clients use. The [`Policy`] of a method has its paths.
 //!
 //! Source: docs/spec/v3-api.md §1.1, §1.3, §1.4; testdata/conformance/v3.json has recorded answers.
 
@@ -16,113 +16,84 @@ mod scan;
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::pin::Pin;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use axum_core::body::Body;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
-use http::{HeaderMap, Method, Request, Response, StatusCode};
+use http::{HeaderMap, Request, Response, StatusCode};
 #[cfg(fuzzing)]
 use prost::Message;
-use prost_reflect::{DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions};
+use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
+use quorate_proto::method::{Kind, Method};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use crate::audit::Source;
-use crate::grpc::{Api, DESCRIPTOR_POOL, caller};
+use crate::grpc::{Api, Effect, Policy, caller, descriptor};
 use call::Replies;
 use quorate_net::tls::ClientCertificate;
 use requests::Requests;
 #[cfg(fuzzing)]
 use scan::{Next, Reader};
 
-/// Path, service and method of each call.
-const ROUTES: &[(&str, &str, &str)] = &[
-    ("/v3/kv/range", "KV", "Range"),
-    ("/v3/kv/put", "KV", "Put"),
-    ("/v3/kv/deleterange", "KV", "DeleteRange"),
-    ("/v3/kv/txn", "KV", "Txn"),
-    ("/v3/kv/compaction", "KV", "Compact"),
-    ("/v3/watch", "Watch", "Watch"),
-    ("/v3/lease/grant", "Lease", "LeaseGrant"),
-    ("/v3/lease/revoke", "Lease", "LeaseRevoke"),
-    ("/v3/kv/lease/revoke", "Lease", "LeaseRevoke"),
-    ("/v3/lease/keepalive", "Lease", "LeaseKeepAlive"),
-    ("/v3/lease/timetolive", "Lease", "LeaseTimeToLive"),
-    ("/v3/kv/lease/timetolive", "Lease", "LeaseTimeToLive"),
-    ("/v3/lease/leases", "Lease", "LeaseLeases"),
-    ("/v3/kv/lease/leases", "Lease", "LeaseLeases"),
-    ("/v3/cluster/member/list", "Cluster", "MemberList"),
-    ("/v3/cluster/member/add", "Cluster", "MemberAdd"),
-    ("/v3/cluster/member/remove", "Cluster", "MemberRemove"),
-    ("/v3/cluster/member/update", "Cluster", "MemberUpdate"),
-    ("/v3/cluster/member/promote", "Cluster", "MemberPromote"),
-    ("/v3/maintenance/alarm", "Maintenance", "Alarm"),
-    ("/v3/maintenance/status", "Maintenance", "Status"),
-    ("/v3/maintenance/defragment", "Maintenance", "Defragment"),
-    ("/v3/maintenance/hash", "Maintenance", "Hash"),
-    ("/v3/maintenance/hashkv", "Maintenance", "HashKV"),
-    ("/v3/maintenance/downgrade", "Maintenance", "Downgrade"),
-    ("/v3/maintenance/snapshot", "Maintenance", "Snapshot"),
-    ("/v3/auth/enable", "Auth", "AuthEnable"),
-    ("/v3/auth/disable", "Auth", "AuthDisable"),
-    ("/v3/auth/status", "Auth", "AuthStatus"),
-    ("/v3/auth/authenticate", "Auth", "Authenticate"),
-    ("/v3/auth/user/add", "Auth", "UserAdd"),
-    ("/v3/auth/user/get", "Auth", "UserGet"),
-    ("/v3/auth/user/list", "Auth", "UserList"),
-    ("/v3/auth/user/delete", "Auth", "UserDelete"),
-    ("/v3/auth/user/changepw", "Auth", "UserChangePassword"),
-    ("/v3/auth/user/grant", "Auth", "UserGrantRole"),
-    ("/v3/auth/user/revoke", "Auth", "UserRevokeRole"),
-    ("/v3/auth/role/add", "Auth", "RoleAdd"),
-    ("/v3/auth/role/get", "Auth", "RoleGet"),
-    ("/v3/auth/role/list", "Auth", "RoleList"),
-    ("/v3/auth/role/delete", "Auth", "RoleDelete"),
-    ("/v3/auth/role/grant", "Auth", "RoleGrantPermission"),
-    ("/v3/auth/role/revoke", "Auth", "RoleRevokePermission"),
-    (
-        "/v3/maintenance/transfer-leadership",
-        "Maintenance",
-        "MoveLeader",
-    ),
-    ("/v3/lock/lock", "Lock", "Lock"),
-    ("/v3/lock/unlock", "Lock", "Unlock"),
-    ("/v3/election/campaign", "Election", "Campaign"),
-    ("/v3/election/proclaim", "Election", "Proclaim"),
-    ("/v3/election/leader", "Election", "Leader"),
-    ("/v3/election/observe", "Election", "Observe"),
-    ("/v3/election/resign", "Election", "Resign"),
-    ("/v3/inspect/members", "Inspect", "Members"),
-    ("/v3/inspect/clients", "Inspect", "Clients"),
-    ("/v3/inspect/client/close", "Inspect", "CloseClient"),
-    ("/v3/inspect/watches", "Inspect", "Watches"),
-    ("/v3/inspect/names", "Inspect", "Names"),
-    ("/v3/inspect/usage", "Inspect", "Usage"),
-    ("/v3/inspect/writes", "Inspect", "Writes"),
-    ("/v3/inspect/history", "Inspect", "History"),
-    ("/v3/inspect/undo", "Inspect", "Undo"),
-    ("/v3/inspect/backups", "Inspect", "Backups"),
-];
 /// Limits of a range response that is converted at once, in keys and bytes. That takes about 1 ms.
 const MAX_UNSPLIT_RANGE: (usize, usize) = (512, 128 << 10);
 const METADATA: &str = "grpc-metadata-";
 
-fn method(service: &str, name: &str) -> MethodDescriptor {
-    let found = DESCRIPTOR_POOL
-        .services()
-        .find(|found| found.name() == service);
-    let method = found.and_then(|found| found.methods().find(|method| method.name() == name));
-    method.expect("a method of our own .proto files")
+/// The method at a path, and the descriptors of its messages.
+struct Route {
+    method: Method,
+    input: MessageDescriptor,
+    output: MessageDescriptor,
+}
+
+/// The routes, by their paths after `/v3/`.
+static ROUTES: LazyLock<HashMap<&str, Route>> = LazyLock::new(|| {
+    let routes = Method::ALL.into_iter().flat_map(|method| {
+        Policy::of(method).paths.iter().map(move |path| {
+            let descriptor = descriptor(method);
+            let (input, output) = (descriptor.input(), descriptor.output());
+            (
+                *path,
+                Route {
+                    method,
+                    input,
+                    output,
+                },
+            )
+        })
+    });
+    routes.collect()
+});
+
+/// Returns the part of a path after the gateway's prefix, if it has one.
+fn strip_prefix(path: &[u8]) -> Option<&[u8]> {
+    path.strip_prefix(b"/v3/")
+        .or_else(|| path.strip_prefix(b"/v3beta/"))
+}
+
+fn route(path: &[u8]) -> Option<&'static Route> {
+    ROUTES.get(std::str::from_utf8(strip_prefix(path)?).ok()?)
+}
+
+/// Whether the gateway serves requests to a path.
+pub(crate) fn serves(path: &[u8]) -> bool {
+    strip_prefix(path).is_some()
+}
+
+/// Whether a path names a method that only reads.
+pub(crate) fn only_reads(path: &str) -> bool {
+    route(path.as_bytes()).is_some_and(|route| Policy::of(route.method).effect == Effect::Read)
 }
 
 /// Decodes JSON, cut into pieces, as the request of one of the routes. Everything that the gateway accepts must be a
 /// valid message for the services.
 #[cfg(fuzzing)]
 pub(crate) fn fuzz(pick: u8, piece: u8, text: &[u8]) {
-    let (_, service, name) = ROUTES[usize::from(pick) % ROUTES.len()];
-    let method = method(service, name);
+    let method = descriptor(Method::ALL[usize::from(pick) % Method::ALL.len()]);
     let mut reader = Reader::default();
     let mut pieces = text.chunks(usize::from(piece).max(1));
     let mut ended = false;
@@ -163,65 +134,56 @@ impl Default for CallOptions {
 /// The gateway in front of a member's services.
 pub(crate) struct Gateway {
     api: Api,
-    routes: HashMap<&'static str, MethodDescriptor>,
 }
 
 impl Gateway {
-    /// Serves the calls of `api` that have a path.
+    /// Serves the methods of `api` that have a path.
     pub(crate) fn new(api: Api) -> Self {
-        let routes = ROUTES.iter();
-        let routes = routes.map(|(path, service, name)| (*path, method(service, name)));
-        Self {
-            routes: routes.collect(),
-            api: api.with_unsplit_range_limits(MAX_UNSPLIT_RANGE.0, MAX_UNSPLIT_RANGE.1),
-        }
+        let api = api.with_unsplit_range_limits(MAX_UNSPLIT_RANGE.0, MAX_UNSPLIT_RANGE.1);
+        Self { api }
     }
 
-    /// Whether the gateway answers requests to a path.
-    pub(crate) fn takes(path: &[u8]) -> bool {
-        path.starts_with(b"/v3/") || path.starts_with(b"/v3beta/")
-    }
-
-    /// Answers a request to one of the gateway's paths. `path` has been unescaped.
-    pub(crate) async fn answer(
+    /// Serves a request to one of the gateway's paths. `path` has been unescaped.
+    pub(crate) async fn respond(
         &self,
         path: &[u8],
         request: &mut Request<Body>,
         options: &CallOptions,
     ) -> Response<Body> {
-        let path = String::from_utf8_lossy(path).replacen("/v3beta/", "/v3/", 1);
-        let Some(method) = self.routes.get(path.as_str()) else {
+        let Some(route) = route(path) else {
             return refused(&Status::not_found("Not Found"));
         };
-        if *request.method() != Method::POST {
+        if *request.method() != http::Method::POST {
             return refused(&Status::unimplemented("Method Not Allowed"));
         }
         let is_change = options.source == Source::ConsoleChange;
-        let response = match (method.is_server_streaming(), is_change) {
-            (true, false) => self.stream(method, request, options).await,
-            (true, true) => Err(Status::unimplemented("streams cannot be logged")),
-            (false, _) => self.unary(method, request, options).await,
+        let response = match route.method {
+            Method::Unary(_) => self.unary(route, request, options).await,
+            Method::Stream(_) if is_change => {
+                Err(Status::unimplemented("streams cannot be logged"))
+            }
+            Method::Stream(_) => self.stream(route, request, options).await,
         };
         response.unwrap_or_else(|status| refused(&status))
     }
 
     async fn unary(
         &self,
-        method: &MethodDescriptor,
+        route: &Route,
         request: &mut Request<Body>,
         options: &CallOptions,
     ) -> Result<Response<Body>, Status> {
         let deadline = deadline(request.headers())?;
-        let message = self.single(method, request, options).await?;
+        let message = self.single(route, request, options).await?;
         let mut replies = self
-            .open(method, request.headers(), options, message.into(), deadline)
+            .open(route, request.headers(), options, message.into(), deadline)
             .await?;
         let empty = || Status::internal("the call has no reply");
         let first = replies.part().await?.ok_or_else(empty)?;
         // The call's status follows its message, and determines the HTTP status.
         let body = match replies.part().await? {
-            None => Body::from(encode(method.output(), first)?),
-            Some(second) => long::body([first, second], replies, method.output()),
+            None => Body::from(encode(route.output.clone(), first)?),
+            Some(second) => long::body([first, second], replies, route.output.clone()),
         };
         Ok(json(StatusCode::OK, body))
     }
@@ -229,17 +191,17 @@ impl Gateway {
     /// Sends no response header before the first reply, which determines the HTTP status.
     async fn stream(
         &self,
-        method: &MethodDescriptor,
+        route: &Route,
         request: &mut Request<Body>,
         options: &CallOptions,
     ) -> Result<Response<Body>, Status> {
         let deadline = deadline(request.headers())?;
-        let body = if method.is_client_streaming() {
-            Body::from_stream(self.requests(method, request, options).into_stream())
+        let body = if route.method.kind() == Kind::BidiStream {
+            Body::from_stream(self.requests(route, request, options).into_stream())
         } else {
-            self.single(method, request, options).await?.into()
+            self.single(route, request, options).await?.into()
         };
-        let opened = self.open(method, request.headers(), options, body, deadline);
+        let opened = self.open(route, request.headers(), options, body, deadline);
         let opened = opened.await;
         let mut replies: Pin<Box<dyn Stream<Item = _> + Send>> = match opened {
             Err(status) => Box::pin(stream::iter([Err(status)])),
@@ -260,35 +222,32 @@ impl Gateway {
             Some(Err(status)) => http_status(status.code()),
             Some(Ok(_)) | None => StatusCode::OK,
         };
-        let (replies, of) = (stream::iter(first).chain(replies), method.output());
+        let (replies, of) = (stream::iter(first).chain(replies), route.output.clone());
         let lines = replies.map(move |reply| Ok::<_, Infallible>(line(&of, reply)));
         Ok(json(status, Body::from_stream(lines)))
     }
 
     async fn open(
         &self,
-        method: &MethodDescriptor,
+        route: &Route,
         headers: &HeaderMap,
         options: &CallOptions,
         body: Body,
         deadline: Option<Instant>,
     ) -> Result<Replies, Status> {
-        let path = requests::grpc_path(method);
         let mut request = Request::new(body);
-        *request.method_mut() = Method::POST;
-        *request.uri_mut() = path.parse().expect("a method's path is a URI");
         *request.headers_mut() = metadata(headers);
         if let Some(certificate) = &options.certificate {
             request.extensions_mut().insert(certificate.clone());
         }
         let api = self.api.with_source(options.source);
-        Replies::open(&api, request, deadline).await
+        Replies::open(&api, route.method, request, deadline).await
     }
 
     /// Takes the body of a request.
     fn requests(
         &self,
-        method: &MethodDescriptor,
+        route: &Route,
         request: &mut Request<Body>,
         options: &CallOptions,
     ) -> Requests {
@@ -296,17 +255,18 @@ impl Gateway {
         let header = |name: &str| metadata.get(name).map(HeaderValue::as_bytes);
         let caller = caller(header, options.certificate.as_ref());
         let api = self.api.with_source(options.source);
-        Requests::new(api, method, caller, std::mem::take(request.body_mut()))
+        let body = std::mem::take(request.body_mut());
+        Requests::new(api, route.method, route.input.clone(), caller, body)
     }
 
     /// The single message of a request, framed for gRPC.
     async fn single(
         &self,
-        method: &MethodDescriptor,
+        route: &Route,
         request: &mut Request<Body>,
         options: &CallOptions,
     ) -> Result<Bytes, Status> {
-        let mut requests = self.requests(method, request, options);
+        let mut requests = self.requests(route, request, options);
         let message = requests.single().await;
         *request.body_mut() = requests.into_unwanted_body();
         message

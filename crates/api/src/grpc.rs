@@ -19,6 +19,7 @@ mod limits;
 pub(crate) mod listing;
 mod maintenance;
 mod messages;
+mod policy;
 mod range_stream;
 mod recipes;
 mod rows;
@@ -34,8 +35,9 @@ mod watch;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use prost_reflect::DescriptorPool;
+use prost_reflect::{DescriptorPool, MethodDescriptor};
 use quorate_proto::etcdserverpb::ResponseHeader;
+use quorate_proto::method::Method;
 use quorate_store::{Body, Outcome, Reply, Requester, Revision};
 use tokio::sync::Semaphore;
 use tonic::Status;
@@ -43,15 +45,25 @@ use tonic::Status;
 use crate::audit::Source;
 use quorate_node::{Node, Unavailable};
 
+pub(crate) use admission::caller;
 pub(crate) use maintenance::EMPTY_BYTES;
-pub(crate) use service::caller;
+pub(crate) use policy::Effect;
+pub use policy::{Permission, Policy};
+pub(crate) use service::Payload;
 pub(crate) use unary::{PREFIX_BYTES, framed};
 pub(crate) use watch::CHUNK_BYTES as WATCH_CHUNK_BYTES;
 
 /// The descriptors of all services and messages.
-pub(crate) static DESCRIPTOR_POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
+static DESCRIPTOR_POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(quorate_proto::DESCRIPTORS).expect("the build wrote these descriptors")
 });
+
+/// Returns the descriptor of a method, which has those of its request and response.
+pub(crate) fn descriptor(method: Method) -> MethodDescriptor {
+    let service = DESCRIPTOR_POOL.get_service_by_name(method.service());
+    let found = service.and_then(|all| all.methods().find(|one| one.name() == method.name()));
+    found.expect("the methods are generated from these descriptors")
+}
 
 /// Implements all v3 services.
 #[derive(Clone)]

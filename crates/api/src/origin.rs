@@ -17,44 +17,21 @@ use std::net::IpAddr;
 
 use axum_core::body::Body;
 use http::header::{self, HeaderMap, HeaderValue};
-use http::{Method, Request, StatusCode, Version};
+use http::{Request, StatusCode, Version};
 
 use crate::{AllowList, Config};
 use quorate_net::CONNECTION;
 use quorate_net::tls::Secured;
 
-/// Calls of the gateway that change nothing. A login only creates a token.
-pub(crate) const READS: &[&str] = &[
-    "/v3/kv/range",
-    "/v3/watch",
-    "/v3/lease/timetolive",
-    "/v3/lease/leases",
-    "/v3/cluster/member/list",
-    "/v3/maintenance/status",
-    "/v3/maintenance/snapshot",
-    "/v3/inspect/members",
-    "/v3/inspect/clients",
-    "/v3/inspect/watches",
-    "/v3/inspect/names",
-    "/v3/inspect/usage",
-    "/v3/inspect/writes",
-    "/v3/inspect/history",
-    "/v3/auth/status",
-    "/v3/auth/authenticate",
-    "/v3/auth/user/get",
-    "/v3/auth/user/list",
-    "/v3/auth/role/get",
-    "/v3/auth/role/list",
-];
-
-/// Checks a request. Returns the value of `Access-Control-Allow-Origin` if `--cors` allows the page to read the
-/// response.
+/// Checks a request; `only_reads` returns whether it cannot change anything. Returns the value of
+/// `Access-Control-Allow-Origin` if `--cors` allows the page to read the response.
 ///
 /// # Errors
 /// The status and text of the refusal.
 pub(crate) fn check(
     config: &Config,
     request: &Request<Body>,
+    only_reads: impl Fn() -> bool,
 ) -> Result<Option<HeaderValue>, (StatusCode, &'static str)> {
     let host = host(request);
     // With TLS, DNS rebinding fails: this server has no valid certificate for the attacker's host name.
@@ -72,14 +49,14 @@ pub(crate) fn check(
         }
         Some(_) => is_foreign(request),
         // Old browsers send forms without an `Origin`.
-        None => !only_reads(request) && is_foreign_without_origin(headers, host),
+        None => !only_reads() && is_foreign_without_origin(headers, host),
     };
     if is_foreign {
         let text = "web pages of other origins may not use this server: add the origin to --cors\n";
         return Err((StatusCode::FORBIDDEN, text));
     }
     let is_from_page = PAGE_HEADERS.iter().any(|name| headers.contains_key(*name));
-    if is_from_page && !is_secured && !only_reads(request) && !is_own_host(config, host) {
+    if is_from_page && !is_secured && !only_reads() && !is_own_host(config, host) {
         let text = "web pages may change nothing under a host name that this member does not \
                     know: add it to --host-whitelist, or add the page's origin to --cors\n";
         return Err((StatusCode::FORBIDDEN, text));
@@ -89,16 +66,6 @@ pub(crate) fn check(
 
 /// Headers that only browsers send. A request that could change something has at least one.
 pub(crate) const PAGE_HEADERS: [&str; 3] = ["origin", "referer", "sec-fetch-site"];
-
-/// Whether a request cannot change anything. `GET /new` can, and is checked by [`may_be_link`].
-fn only_reads(request: &Request<Body>) -> bool {
-    let path = request.uri().path();
-    let call = path.strip_prefix("/ui").unwrap_or(path);
-    matches!(
-        *request.method(),
-        Method::GET | Method::HEAD | Method::OPTIONS
-    ) || READS.contains(&call.replacen("/v3beta/", "/v3/", 1).as_str())
-}
 
 fn is_foreign_without_origin(headers: &HeaderMap, host: &str) -> bool {
     let is_own = |referer: &HeaderValue| {

@@ -6,7 +6,6 @@
 pub mod learner;
 mod peers;
 
-use std::future::ready;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -14,16 +13,18 @@ use axum_core::BoxError;
 use axum_core::body::Body;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, ORIGIN};
-use http::{Method, Request, Response, Version};
+use http::{Request, Response, Version};
+use http_body_util::Empty;
 use hyper::body::Body as HttpBody;
 use quorate_net::limits::Role;
 use quorate_net::tls::ClientCertificate;
 use quorate_net::{CallResponse, ClientThreads, Handler, Listener, Parsed, Port};
-use quorate_node::metrics::{KV, Kind, LEASE, MethodId};
 use quorate_node::{Node, peer};
+use quorate_proto::method::{Method, UnaryMethod};
 use tokio::sync::watch;
 
-use crate::gateway::Gateway;
+use crate::gateway::{self, Gateway};
+use crate::grpc::{Effect, Payload, Policy};
 use crate::v2::wire::{self, Plain};
 use crate::{Config, console, grpc, origin, v2};
 
@@ -53,12 +54,12 @@ impl Routes {
         if self.role == Role::Peer && peer::is_upgrade(request.headers()) {
             return peers::handle_peer(&self.node, request).await;
         }
-        let allowed_origin = match origin::check(&self.config, &request) {
+        let allowed_origin = match origin::check(&self.config, &request, || only_reads(&request)) {
             Ok(allowed_origin) => allowed_origin,
             Err((status, text)) => return v2::plain(status, text),
         };
         let mut response = match self.role {
-            Role::Client if is_grpc(&request) => self.v3.answer(request).await,
+            Role::Client if is_grpc(&request) => self.v3.respond(request).await,
             Role::Client => self.answer_client(request).await,
             Role::Peer => peers::handle_peer(&self.node, request).await,
             Role::Metrics => {
@@ -102,7 +103,7 @@ pub fn accept(
 }
 
 impl Handler for Routes {
-    type Method = MethodId;
+    type Method = UnaryMethod;
     type Plain = Plain;
 
     async fn answer<B>(&self, request: Request<B>) -> Response<Body>
@@ -112,45 +113,36 @@ impl Handler for Routes {
     {
         let is_from_page = request.headers().contains_key(ORIGIN);
         if self.role == Role::Client && is_grpc(&request) && !is_from_page {
-            return self.v3.answer(request).await;
+            return self.v3.respond(request).await;
         }
         // Boxed, because otherwise the future of each v3 call would reserve space for this one.
         Box::pin(self.answer_http(request.map(Body::new))).await
     }
 
-    fn method(path: &[u8]) -> Option<MethodId> {
-        let method = MethodId::find(std::str::from_utf8(path).ok()?);
-        method.filter(|method| method.get().2 == Kind::Unary)
+    fn method(path: &[u8]) -> Option<UnaryMethod> {
+        match Method::find(std::str::from_utf8(path).ok()?)? {
+            Method::Unary(method) => Some(method),
+            Method::Stream(_) => None,
+        }
     }
 
-    fn is_write(method: MethodId) -> bool {
-        let (service, name, _) = method.get();
-        match service {
-            KV => name != "Range",
-            LEASE => matches!(name, "LeaseGrant" | "LeaseRevoke"),
-            _ => false,
-        }
+    fn is_write(method: UnaryMethod) -> bool {
+        Policy::of(Method::Unary(method)).effect == Effect::Write
     }
 
     fn call(
         self: &Arc<Self>,
-        method: MethodId,
+        method: UnaryMethod,
         request: &quorate_http2::Request,
         client: Option<&ClientCertificate>,
         message: Bytes,
     ) -> impl Future<Output = CallResponse> + Send + use<> {
-        let path = std::str::from_utf8(request.path()).expect("it named the method");
         let header = |name: &str| request.get(name.as_bytes());
-        let admitted = self.v3.admit(path, header);
-        let caller = grpc::caller(header, client);
-        let span = self.v3.trace(method, header);
-        let routes = self.clone();
+        let admitted = self.v3.admit(Method::Unary(method), header, client);
+        let (router, payload) = (self.clone(), Payload::<Empty<Bytes>>::Received(message));
         async move {
             match admitted {
-                Ok(()) => {
-                    let message = ready(Ok(message));
-                    routes.v3.call(method, &caller, span, message).await
-                }
+                Ok(admitted) => router.v3.unary(method, admitted, payload).await,
                 Err(status) => CallResponse::Http(status.into_http()),
             }
         }
@@ -177,9 +169,16 @@ impl Handler for Routes {
 /// gRPC requires HTTP/2, so a request over HTTP/1.1 is never gRPC, whatever its content type.
 fn is_grpc<B>(request: &Request<B>) -> bool {
     request.version() == Version::HTTP_2
-        && request.method() == Method::POST
+        && request.method() == http::Method::POST
         && request
             .headers()
             .get(CONTENT_TYPE)
             .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// Whether a request cannot change anything. `GET /new` can, and checks for itself who sent it.
+fn only_reads(request: &Request<Body>) -> bool {
+    let path = request.uri().path();
+    matches!(request.method().as_str(), "GET" | "HEAD" | "OPTIONS")
+        || gateway::only_reads(path.strip_prefix("/ui").unwrap_or(path))
 }

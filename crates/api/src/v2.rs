@@ -157,8 +157,10 @@ async fn dispatch(
     if !path::is_clean(path) {
         return redirect(&path::clean(path), request);
     }
-    if let Some(gateway) = gateway.filter(|_| Gateway::takes(path)) {
-        return gateway.answer(path, request, &CallOptions::default()).await;
+    if let Some(gateway) = gateway.filter(|_| crate::gateway::serves(path)) {
+        return gateway
+            .respond(path, request, &CallOptions::default())
+            .await;
     }
     let token_key = discovery::key(path);
     let is_v2 = path.starts_with(b"/v2/") || path == b"/new" || token_key.is_some();

@@ -18,10 +18,7 @@ use std::time::Duration;
 use quorate_metrics::{Counter, Doubling, Histogram};
 
 pub use applied::Applied;
-pub use calls::{
-    AUTH, CLUSTER, Call, Calls, ELECTION, INSPECT, KV, Kind, LEASE, LOCK, MAINTENANCE, MIRROR,
-    MethodId, WATCH,
-};
+pub use calls::{Call, Calls};
 pub use last_long::LastLong;
 pub use peers::{Peer, Peers};
 pub use tree::{TreeCounts, WriteKind};

@@ -13,6 +13,8 @@ pub mod convert;
 #[warn(missing_docs, clippy::all)]
 pub mod duration;
 
+pub mod method;
+
 #[warn(missing_docs, clippy::all)]
 pub mod time;
 

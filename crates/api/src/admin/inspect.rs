@@ -24,13 +24,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use prost::Message;
 use quorate_net::{CONNECTION, OpenConnection};
-use quorate_node::auth::Caller;
 use quorate_node::watch::{OpenWatch, Target};
 use quorate_proto::inspect::{
     Client, ClientsRequest, ClientsResponse, CloseClientRequest, CloseClientResponse, Watch,
     WatchesRequest, WatchesResponse,
 };
-use quorate_store::{KeyEnd, Revision};
+use quorate_proto::method::InspectMethod;
+use quorate_store::{KeyEnd, Requester, Revision};
 use tonic::Status;
 
 use crate::grpc::unary::{decode, framed};
@@ -47,29 +47,21 @@ impl Api {
     /// Executes a call of the Inspect service.
     pub(crate) async fn inspect(
         &self,
-        method: &str,
-        caller: &Caller,
+        method: InspectMethod,
+        requester: &Requester,
         message: Bytes,
     ) -> Result<Bytes, Status> {
-        match method {
-            "Names" | "Usage" | "Writes" | "History" | "Undo" => {
-                let requester = self.requester(caller).await?;
-                return match method {
-                    "Names" => self.names(&requester, decode(message)?).await,
-                    "Usage" => self.usage(&requester, decode(message)?).await,
-                    "Writes" => self.writes(&requester, decode(message)?).await,
-                    "Undo" => self.undo(&requester, decode(message)?).await,
-                    _ => self.history(&requester, decode(message)?).await,
-                };
-            }
-            _ => self.permit_root(caller).await?,
-        }
         Ok(match method {
-            "Members" => framed(&self.inspect_members().await),
-            "Backups" => framed(&self.backups(decode(message)?).await?),
-            "Clients" => framed(&self.clients(&decode(message)?)),
-            "Watches" => framed(&self.watches(&decode(message)?)),
-            _ => framed(&self.close_client(decode(message)?).await?),
+            InspectMethod::Names => self.names(requester, decode(message)?).await?,
+            InspectMethod::Usage => self.usage(requester, decode(message)?).await?,
+            InspectMethod::Writes => self.writes(requester, decode(message)?).await?,
+            InspectMethod::History => self.history(requester, decode(message)?).await?,
+            InspectMethod::Undo => self.undo(requester, decode(message)?).await?,
+            InspectMethod::Members => framed(&self.inspect_members().await),
+            InspectMethod::Backups => framed(&self.backups(decode(message)?).await?),
+            InspectMethod::Clients => framed(&self.clients(&decode(message)?)),
+            InspectMethod::Watches => framed(&self.watches(&decode(message)?)),
+            InspectMethod::CloseClient => framed(&self.close_client(decode(message)?).await?),
         })
     }
 

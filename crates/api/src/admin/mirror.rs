@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::convert;
+use quorate_proto::method::MirrorMethod;
 use quorate_proto::mirrorpb::{
     self, BeginRequest, EndRequest, Lease, SetLeasesRequest, SetUsersRequest, StatusRequest,
     StatusResponse, Write, WriteRequest, WriteV2Request,
@@ -29,24 +30,23 @@ impl Api {
     /// Executes a call of the Mirror service.
     pub(crate) async fn mirror(
         &self,
-        method: &str,
+        method: MirrorMethod,
         caller: &Caller,
         message: Bytes,
     ) -> Result<Bytes, Status> {
-        self.permit_root(caller).await?;
         let change = match method {
-            "Begin" => begin(&decode(message)?),
-            "Write" => write(decode(message)?),
-            "WriteV2" => write_v2(decode(message)?),
-            "SetLeases" => {
+            MirrorMethod::Begin => begin(&decode(message)?),
+            MirrorMethod::Write => write(decode(message)?),
+            MirrorMethod::WriteV2 => write_v2(decode(message)?),
+            MirrorMethod::SetLeases => {
                 let SetLeasesRequest { leases } = decode(message)?;
                 Ok(Change::Leases(ids_and_ttls(&leases)))
             }
-            "End" => end(decode(message)?),
-            "Freeze" => Ok(Change::Freeze),
-            "ResumeExpiry" => Ok(Change::ResumeExpiry),
-            "SetUsers" => Ok(users(decode(message)?)),
-            _ => {
+            MirrorMethod::End => end(decode(message)?),
+            MirrorMethod::Freeze => Ok(Change::Freeze),
+            MirrorMethod::ResumeExpiry => Ok(Change::ResumeExpiry),
+            MirrorMethod::SetUsers => Ok(users(decode(message)?)),
+            MirrorMethod::Status => {
                 let StatusRequest { with_leases } = decode(message)?;
                 self.linearize().await?;
                 return Ok(framed(&self.mirror_status(with_leases)));

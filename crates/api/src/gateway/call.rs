@@ -2,9 +2,9 @@
 
 use axum_core::body::Body;
 use bytes::{Buf, Bytes, BytesMut};
-use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Request};
 use http_body_util::BodyExt;
+use quorate_proto::method::Method;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
@@ -26,12 +26,11 @@ impl Replies {
     /// The status of a call that failed before its first reply.
     pub(super) async fn open(
         api: &Api,
-        mut request: Request<Body>,
+        method: Method,
+        request: Request<Body>,
         deadline: Option<Instant>,
     ) -> Result<Self, Status> {
-        let grpc = HeaderValue::from_static("application/grpc");
-        request.headers_mut().insert(CONTENT_TYPE, grpc);
-        let response = within(deadline, api.answer(request)).await?;
+        let response = within(deadline, api.serve(method, request)).await?;
         succeeded(response.headers())?;
         Ok(Self {
             body: response.into_body(),

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use futures_util::{Stream, stream};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Frame};
-use prost_reflect::{MessageDescriptor, MethodDescriptor};
+use prost_reflect::MessageDescriptor;
 use quorate_net::body::{ArrivingBytes, BodyError, MAX_ANONYMOUS_BYTES, OverBudget, next_frame};
 use quorate_node::auth::Caller;
-use quorate_node::metrics::MethodId;
+use quorate_proto::method::Method;
 use tonic::Status;
 
 use super::decode;
@@ -25,7 +25,7 @@ const JSON_FACTOR: usize = 4;
 /// The messages in the body of a request.
 pub(super) struct Requests {
     api: Api,
-    method: MethodId,
+    method: Method,
     caller: Caller,
     body: Body,
     reader: Reader,
@@ -37,17 +37,23 @@ pub(super) struct Requests {
 }
 
 impl Requests {
-    pub(super) fn new(api: Api, method: &MethodDescriptor, caller: Caller, body: Body) -> Self {
+    pub(super) fn new(
+        api: Api,
+        method: Method,
+        input: MessageDescriptor,
+        caller: Caller,
+        body: Body,
+    ) -> Self {
         Self {
             arriving: api.arriving(),
             api,
-            method: MethodId::find(&grpc_path(method)).expect("every route has a method"),
+            method,
             caller,
             body,
             reader: Reader::default(),
             has_ended: false,
             is_admitted: None,
-            input: method.input(),
+            input,
         }
     }
 
@@ -125,7 +131,10 @@ impl Requests {
         };
         let piece = frame.map_err(broken)?.into_data().unwrap_or_default();
         let len = self.reader.len() + piece.len();
-        let limit = self.api.receive_bytes().saturating_mul(JSON_FACTOR);
+        let limit = self
+            .api
+            .max_request_bytes(self.method)
+            .saturating_mul(JSON_FACTOR);
         if len > limit {
             let reason = format!("grpc: received message larger than max ({len} vs. {limit})");
             return Err(Status::resource_exhausted(reason));
@@ -145,11 +154,6 @@ impl Requests {
         self.is_admitted = Some(admitted.is_ok());
         admitted
     }
-}
-
-/// The path of a method in gRPC.
-pub(super) fn grpc_path(method: &MethodDescriptor) -> String {
-    format!("/{}/{}", method.parent_service().full_name(), method.name())
 }
 
 fn broken(error: BodyError) -> Status {

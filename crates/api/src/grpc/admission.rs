@@ -1,82 +1,134 @@
-//! Checks the metadata of every v3 call.
+//! Admits calls: enforces the [`Policy`] of their method, before a handler sees them.
+//!
+//! ADMISSION-1: every call passes [`Api::admit`], whether it arrives as gRPC, through the gateway or
+//!     from the console: only it creates an [`Admitted`], and a call cannot be served without one.
 //!
 //! Source: docs/spec/v3-api.md §1.3, §2.13.
 
-use http::HeaderMap;
+use quorate_net::tls::ClientCertificate;
+use quorate_node::auth::Caller;
+use quorate_node::trace::RequestSpan;
+use quorate_proto::method::Method;
+use quorate_store::Requester;
+use quorate_store::auth::Refusal;
 use tonic::Status;
 
-use super::status;
-use quorate_node::Node;
+use super::policy::{Permission, Policy, Requires};
+use super::{Api, status};
 
-/// Status calls, which are answered even while this member's state is not trusted.
-const ALWAYS: [&str; 2] = [
-    "/etcdserverpb.Maintenance/Status",
-    "/grpc.health.v1.Health/Check",
-];
-
-/// Calls answered by a learner. [`super::kv`] refuses ranges that are not serializable.
-const LEARNERS: [&str; 3] = [
-    "/etcdserverpb.KV/Range",
-    "/etcdserverpb.Maintenance/Status",
-    "/etcdserverpb.Maintenance/Snapshot",
-];
-
-/// Calls of the Inspect service are answered by a learner, too. These need no state that is trusted.
-const INSPECT: &str = "/quorate.Inspect/";
-const INSPECT_ALWAYS: [&str; 4] = ["Members", "Clients", "CloseClient", "Watches"];
-
-/// Beginnings of the paths of calls that read keys. `Names` has a check of its own.
-const READERS: [&str; 10] = [
-    "/etcdserverpb.Maintenance/Hash",
-    "/etcdserverpb.Maintenance/Snapshot",
-    "/quorate.Inspect/History",
-    "/quorate.Inspect/Undo",
-    "/quorate.Inspect/Usage",
-    "/quorate.Inspect/Writes",
-    "/etcdserverpb.KV/",
-    "/etcdserverpb.Watch/",
-    "/v3lockpb.Lock/",
-    "/v3electionpb.Election/",
-];
-
-/// Metadata key. If it is `true`, the call ends when there is no leader.
-const NEEDS_LEADER: &str = "hasleader";
-
-/// Whether a call must end when there is no leader.
-pub(super) fn needs_leader(headers: &HeaderMap) -> bool {
-    headers
-        .get(NEEDS_LEADER)
-        .is_some_and(|value| value == "true")
+/// A call whose method and metadata were accepted (ADMISSION-1).
+pub(crate) struct Admitted {
+    pub(super) caller: Caller,
+    /// Present if the call is traced.
+    pub(super) span: Option<RequestSpan>,
+    /// Whether the call ends when there is no leader.
+    pub(super) needs_leader: bool,
 }
 
-/// Checks a call's method and metadata.
-pub(super) fn check<'a>(
-    path: &str,
+impl Api {
+    /// Checks whether this member serves a call now, reads its credentials, and starts its span.
+    ///
+    /// # Errors
+    /// The status to respond with.
+    pub(crate) fn admit<'a>(
+        &self,
+        method: Method,
+        header: impl Fn(&str) -> Option<&'a [u8]>,
+        certificate: Option<&ClientCertificate>,
+    ) -> Result<Admitted, Status> {
+        let (node, policy) = (&self.node, Policy::of(method));
+        if !policy.on_learner && node.is_learner() {
+            return Err(status::not_for_learner());
+        }
+        let state = match policy.requires {
+            Requires::Nothing => Ok(()),
+            Requires::TrustedState => node.admit(),
+            Requires::AllKeys => node.admit_reader(),
+        };
+        state.map_err(status::unavailable)?;
+        if header("client-api-version").is_some_and(|text| std::str::from_utf8(text).is_err()) {
+            let reason = "etcdserver: invalid client api version";
+            return Err(Status::invalid_argument(reason));
+        }
+        let needs_leader = header("hasleader") == Some(b"true");
+        if needs_leader && node.status().leader.is_none() {
+            return Err(status::no_leader());
+        }
+        let tracer = node.tracer();
+        Ok(Admitted {
+            caller: caller(&header, certificate),
+            span: tracer.and_then(|tracer| tracer.call(method.service(), method.name(), header)),
+            needs_leader,
+        })
+    }
+
+    /// Identifies the user of a call, and checks the permission that its method declares.
+    pub(super) async fn authorize(
+        &self,
+        method: Method,
+        caller: &Caller,
+    ) -> Result<Requester, Status> {
+        let permission = Policy::of(method).permission;
+        let needs_root = match permission {
+            Permission::Public | Permission::Login => return Ok(Requester::Anonymous),
+            Permission::Keys | Permission::User => false,
+            Permission::Root => true,
+        };
+        let requester = self.requester(caller).await;
+        let requester = requester.map_err(|status| error_of(method, status))?;
+        if permission != Permission::Keys && self.node.identities().is_enabled() {
+            // Boxed to keep the future of the frequent calls small.
+            Box::pin(self.permit(&requester, |_, rights| !needs_root || rights.is_root())).await?;
+        }
+        Ok(requester)
+    }
+
+    /// Checks the caller of a long message before it is read, so that anonymous clients cannot fill
+    /// this member's memory.
+    pub(crate) async fn admit_long(&self, method: Method, caller: &Caller) -> Result<(), Status> {
+        let permission = Policy::of(method).permission;
+        let admitted = async {
+            match permission {
+                // The caller cannot be logged in yet, and a name and a password are short.
+                Permission::Login if self.node.identities().is_enabled() => {
+                    Err(status::auth(Refusal::LoginFailed))
+                }
+                Permission::Login => Ok(()),
+                Permission::User | Permission::Root => {
+                    self.authorize(method, caller).await.map(drop)
+                }
+                // The keys are not known yet.
+                Permission::Public | Permission::Keys => {
+                    let requester = self.requester(caller).await?;
+                    self.permit(&requester, |_, _| true).await
+                }
+            }
+        };
+        let admitted = admitted.await.map_err(|status| error_of(method, status));
+        admitted.inspect_err(|status| self.audit_unread(method, caller, status))
+    }
+
+    /// Maximum size of a request, in bytes.
+    pub(crate) fn max_request_bytes(&self, method: Method) -> usize {
+        let declared = Policy::of(method).max_bytes;
+        declared.map_or(self.receive_bytes, |bytes| bytes as usize)
+    }
+}
+
+/// Reads the caller's credentials. gRPC clients send their token in the header `token`, clients of
+/// the HTTP gateway in `authorization`.
+pub(crate) fn caller<'a>(
     header: impl Fn(&str) -> Option<&'a [u8]>,
-    node: &Node,
-) -> Result<(), Status> {
-    if node.is_learner() && !LEARNERS.contains(&path) && !path.starts_with(INSPECT) {
-        return Err(status::not_for_learner());
+    certificate: Option<&ClientCertificate>,
+) -> Caller {
+    let token = header("token").or_else(|| header("authorization"));
+    Caller::of(token, certificate)
+}
+
+/// Returns an error of authentication as the method reports it.
+fn error_of(method: Method, status: Status) -> Status {
+    if Policy::of(method).hides_codes {
+        return Status::unknown(status.message());
     }
-    if let Err(why) = node.admit()
-        && !ALWAYS.contains(&path)
-        && !path
-            .strip_prefix(INSPECT)
-            .is_some_and(|method| INSPECT_ALWAYS.contains(&method))
-    {
-        return Err(status::unavailable(why));
-    }
-    if let Err(why) = node.admit_reader()
-        && READERS.iter().any(|service| path.starts_with(service))
-    {
-        return Err(status::unavailable(why));
-    }
-    if header("client-api-version").is_some_and(|version| std::str::from_utf8(version).is_err()) {
-        let why = "etcdserver: invalid client api version";
-        return Err(Status::invalid_argument(why));
-    }
-    if header(NEEDS_LEADER) == Some(b"true") && node.status().leader.is_none() {
-        return Err(status::no_leader());
-    }
-    Ok(())
+    status
 }

@@ -1,16 +1,16 @@
-//! Selects the v3 calls that are security events, and describes their requests for
-//! [`crate::audit`].
+//! Logs the calls that are security events, and describes their requests for [`crate::audit`].
 
 use bytes::Bytes;
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, Value};
 use quorate_node::auth::Caller;
-use quorate_node::metrics::{AUTH, CLUSTER, INSPECT, KV, MAINTENANCE, MIRROR, MethodId};
 use quorate_proto::etcdserverpb::{AuthenticateRequest, TxnResponse};
+use quorate_proto::method::{AuthMethod, KvMethod, Method, UnaryMethod};
 use tonic::{Code, Status};
 
+use super::policy::Policy;
 use super::unary::{PREFIX_BYTES, UnaryResponse};
-use super::{Api, DESCRIPTOR_POOL};
+use super::{Api, descriptor};
 use crate::audit::{AuditEntry, Outcome, Source};
 
 /// The fields that are logged. None of them can contain a value or a password.
@@ -36,38 +36,21 @@ const LOGGED: &[&str] = &[
     "user",
 ];
 
-/// Whether a call is a security event. Except for a login, only root may make these calls.
-pub(super) fn is_security_event(method: MethodId) -> bool {
-    let (service, name, _) = method.get();
-    match service {
-        KV => false,
-        AUTH => !matches!(
-            name,
-            "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList"
-        ),
-        CLUSTER => name != "MemberList",
-        MAINTENANCE => matches!(name, "Snapshot" | "MoveLeader"),
-        INSPECT => name == "CloseClient",
-        MIRROR => name == "SetUsers",
-        _ => false,
-    }
-}
-
 impl Api {
     /// Whether a call is logged. A login is logged only if it fails.
-    pub(super) fn is_audited(&self, method: MethodId) -> bool {
-        self.source == Source::ConsoleChange || is_security_event(method)
+    pub(super) fn is_audited(&self, method: Method) -> bool {
+        self.source == Source::ConsoleChange || Policy::of(method).is_audited
     }
 
     /// Executes a unary call, and logs it with its outcome.
     pub(super) async fn execute_audited(
         &self,
-        method: MethodId,
+        method: UnaryMethod,
         caller: &Caller,
         message: Bytes,
     ) -> Result<UnaryResponse, Status> {
-        let (_, name, _) = method.get();
-        if name == "Authenticate" {
+        let name = Method::Unary(method).name();
+        if method == UnaryMethod::Auth(AuthMethod::Authenticate) {
             let request = AuthenticateRequest::decode(message.clone()).unwrap_or_default();
             let mut entry = AuditEntry::new(self.source, name);
             entry.set_claimed_user(&request.name);
@@ -81,12 +64,14 @@ impl Api {
             return response;
         }
         let mut entry = self.begin_audit(name, caller).await;
-        if let Some(request) = decode(method, message.clone()) {
+        let input = descriptor(Method::Unary(method)).input();
+        if let Ok(request) = DynamicMessage::decode(input, message.clone()) {
             describe(&mut entry, "", &request);
         }
         let response = self.dispatch(method, caller, message).await;
+        let is_txn = method == UnaryMethod::Kv(KvMethod::Txn);
         entry.finish(match &response {
-            Ok(response) if name == "Txn" && has_failed(response) => Outcome::ComparisonFailed,
+            Ok(response) if is_txn && has_failed(response) => Outcome::ComparisonFailed,
             Ok(_) => Outcome::Done,
             Err(status) => outcome(status),
         });
@@ -104,9 +89,9 @@ impl Api {
     }
 
     /// Logs a call that was refused before its message was read.
-    pub(super) fn audit_unread(&self, method: MethodId, caller: &Caller, status: &Status) {
+    pub(super) fn audit_unread(&self, method: Method, caller: &Caller, status: &Status) {
         if self.is_audited(method) {
-            let mut entry = AuditEntry::new(self.source, method.get().1);
+            let mut entry = AuditEntry::new(self.source, method.name());
             self.identify(&mut entry, caller);
             entry.finish(Outcome::Refused(status.message()));
         }
@@ -138,13 +123,6 @@ fn has_failed(response: &UnaryResponse) -> bool {
         return false;
     };
     TxnResponse::decode(message.slice(PREFIX_BYTES..)).is_ok_and(|txn| !txn.succeeded)
-}
-
-fn decode(method: MethodId, message: Bytes) -> Option<DynamicMessage> {
-    let (service, name, _) = method.get();
-    let service = DESCRIPTOR_POOL.get_service_by_name(service)?;
-    let method = service.methods().find(|method| method.name() == name)?;
-    DynamicMessage::decode(method.input(), message).ok()
 }
 
 /// Adds the fields of a request that are [`LOGGED`], with their paths.
@@ -189,6 +167,7 @@ mod tests {
     };
 
     use super::*;
+    use crate::grpc::DESCRIPTOR_POOL;
 
     fn logged(name: &str, message: &impl Message) -> String {
         let name = format!("etcdserverpb.{name}");

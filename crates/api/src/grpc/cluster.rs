@@ -7,6 +7,7 @@ use quorate_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
 };
+use quorate_proto::method::ClusterMethod;
 use quorate_store::{MemberChange, Requester, Revision, Role};
 use tonic::Status;
 
@@ -15,45 +16,42 @@ use super::{Api, status};
 use crate::MAX_LIST_ITEMS;
 use quorate_net::Url;
 use quorate_node::Node;
-use quorate_node::auth::Caller;
 
 impl Api {
     /// Executes a call of the Cluster service.
     pub(super) async fn cluster(
         &self,
-        method: &str,
-        caller: &Caller,
+        method: ClusterMethod,
+        requester: &Requester,
         message: Bytes,
     ) -> Result<Bytes, Status> {
-        if method == "MemberList" {
-            self.permit_user(caller).await?;
-            let MemberListRequest { linearizable } = decode(message)?;
-            if linearizable {
-                self.linearize().await?;
-            }
-            return Ok(framed(&self.members()));
-        }
-        let requester = self.requester(caller).await?;
         let (id, change) = match method {
-            "MemberAdd" => return self.add_member(&requester, decode(message)?).await,
-            "MemberRemove" => {
+            ClusterMethod::MemberList => {
+                let MemberListRequest { linearizable } = decode(message)?;
+                if linearizable {
+                    self.linearize().await?;
+                }
+                return Ok(framed(&self.members()));
+            }
+            ClusterMethod::MemberAdd => return self.add_member(requester, decode(message)?).await,
+            ClusterMethod::MemberRemove => {
                 let MemberRemoveRequest { id } = decode(message)?;
                 (id, MemberChange::Remove)
             }
-            "MemberUpdate" => {
+            ClusterMethod::MemberUpdate => {
                 let MemberUpdateRequest { id, peer_ur_ls } = decode(message)?;
                 let urls = parse_urls(&peer_ur_ls)?;
                 let peer_urls = urls.iter().map(Url::to_string).collect();
                 (id, MemberChange::Update { peer_urls })
             }
-            _ => {
+            ClusterMethod::MemberPromote => {
                 let MemberPromoteRequest { id } = decode(message)?;
                 (id, MemberChange::Promote)
             }
         };
         let is_removal = change == MemberChange::Remove;
-        self.change_members(&requester, id, change).await?;
-        if method == "MemberPromote" {
+        self.change_members(requester, id, change).await?;
+        if method == ClusterMethod::MemberPromote {
             self.node.metrics().promotions.increment();
         }
         // The responses to these changes have the same fields as the response to MemberList.

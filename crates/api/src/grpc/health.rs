@@ -11,6 +11,7 @@ use quorate_proto::health::{
     HealthCheckRequest, HealthCheckResponse, HealthListResponse,
     health_check_response::ServingStatus,
 };
+use quorate_proto::method::HealthMethod;
 use tonic::Status;
 
 use super::Api;
@@ -22,17 +23,19 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Api {
     /// Executes a call of the health service.
-    pub(super) fn health(&self, method: &str, message: Bytes) -> Result<Bytes, Status> {
+    pub(super) fn health(&self, method: HealthMethod, message: Bytes) -> Result<Bytes, Status> {
         let health = response(serving_status(&self.node));
-        if method == "List" {
-            let statuses = [(String::new(), health)].into();
-            return Ok(framed(&HealthListResponse { statuses }));
+        match method {
+            HealthMethod::List => {
+                let statuses = [(String::new(), health)].into();
+                Ok(framed(&HealthListResponse { statuses }))
+            }
+            HealthMethod::Check => {
+                let HealthCheckRequest { service } = decode(message)?;
+                let response = service.is_empty().then(|| framed(&health));
+                response.ok_or_else(|| Status::not_found("unknown service"))
+            }
         }
-        let HealthCheckRequest { service } = decode(message)?;
-        if !service.is_empty() {
-            return Err(Status::not_found("unknown service"));
-        }
-        Ok(framed(&health))
     }
 }
 

@@ -9,6 +9,7 @@ use quorate_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, RangeRequest, ResponseHeader, TxnRequest,
     request_op::Request as Op,
 };
+use quorate_proto::method::KvMethod;
 use quorate_store::command::{Range, Txn};
 use quorate_store::{Body, ReadError, Refusal, Reply, Requester, Revision, TxnReply, Values};
 use tonic::Status;
@@ -17,7 +18,6 @@ use super::listing::{Listing, Pinned};
 use super::unary::{UnaryResponse, decode, framed};
 use super::{Api, encode, limits, rows, status};
 use quorate_net::{has_response_room, long_read_turn, response_room, thread_turn};
-use quorate_node::auth::Caller;
 use quorate_node::{MAX_RESPONSE_BYTES, MAX_TXN_KEYS, Unavailable};
 
 /// Number of attempts to read a long range in pieces. After them, it is read at once under the state machine's lock.
@@ -62,20 +62,19 @@ impl Api {
     /// Executes a unary call of the KV service.
     pub(super) async fn kv(
         &self,
-        method: &str,
-        caller: &Caller,
+        method: KvMethod,
+        requester: Requester,
         message: Bytes,
     ) -> Result<UnaryResponse, Status> {
         let bytes = message.len();
-        let requester = self.requester(caller).await?;
         let mut awaits_purge = false;
         let body = match method {
-            "Range" => return self.range(requester, decode(message)?).await,
-            "Put" => convert::put(decode(message)?).map(Body::Put),
-            "DeleteRange" => convert::delete(decode(message)?).map(Body::DeleteRange),
+            KvMethod::Range => return self.range(requester, decode(message)?).await,
+            KvMethod::Put => convert::put(decode(message)?).map(Body::Put),
+            KvMethod::DeleteRange => convert::delete(decode(message)?).map(Body::DeleteRange),
             // Boxed to keep the future of the other calls small.
-            "Txn" => return Box::pin(self.txn(requester, message)).await,
-            _ => {
+            KvMethod::Txn => return Box::pin(self.txn(requester, message)).await,
+            KvMethod::Compact => {
                 let CompactionRequest { revision, physical } = decode(message)?;
                 awaits_purge = physical;
                 Ok(Body::Compact { revision })

@@ -14,7 +14,8 @@ use quorate_proto::etcdserverpb::{
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use quorate_store::{AlarmKind, Body, Refusal, Reply, Revision};
+use quorate_proto::method::LeaseMethod;
+use quorate_store::{AlarmKind, Body, Refusal, Reply, Requester, Revision};
 use tonic::Status;
 
 use super::messages::{self, Messages, Responses};
@@ -30,21 +31,23 @@ impl Api {
     /// Executes a unary call of the Lease service.
     pub(super) async fn lease(
         &self,
-        method: &str,
-        caller: &Caller,
+        method: LeaseMethod,
+        requester: &Requester,
         message: Bytes,
     ) -> Result<Bytes, Status> {
         Ok(match method {
-            "LeaseGrant" => framed(&self.grant(caller, decode(message)?).await?),
-            "LeaseRevoke" => framed(&self.revoke(caller, decode(message)?).await?),
-            "LeaseTimeToLive" => framed(&self.time_to_live(caller, decode(message)?).await?),
-            _ => framed(&self.leases(caller).await?),
+            LeaseMethod::LeaseGrant => framed(&self.grant(requester, decode(message)?).await?),
+            LeaseMethod::LeaseRevoke => framed(&self.revoke(requester, decode(message)?).await?),
+            LeaseMethod::LeaseTimeToLive => {
+                framed(&self.time_to_live(requester, decode(message)?).await?)
+            }
+            LeaseMethod::LeaseLeases => framed(&self.leases(requester).await?),
         })
     }
 
     pub(super) async fn grant(
         &self,
-        caller: &Caller,
+        requester: &Requester,
         request: LeaseGrantRequest,
     ) -> Result<LeaseGrantResponse, Status> {
         let bytes = request.encoded_len();
@@ -56,8 +59,7 @@ impl Api {
         let body = Body::LeaseGrant { id, ttl_s };
         let checked = body.check(limits::commands(self.node.config()));
         checked.map_err(status::refused)?;
-        let requester = self.requester(caller).await?;
-        match self.propose(&requester, bytes, body).await? {
+        match self.propose(requester, bytes, body).await? {
             (header, Reply::LeaseGranted { id, ttl_s: ttl }) => Ok(LeaseGrantResponse {
                 header: Some(header),
                 id,
@@ -70,30 +72,25 @@ impl Api {
 
     pub(super) async fn revoke(
         &self,
-        caller: &Caller,
+        requester: &Requester,
         request: LeaseRevokeRequest,
     ) -> Result<LeaseRevokeResponse, Status> {
-        let requester = self.requester(caller).await?;
         // The alarm is checked here, not by the store: expired leases are revoked by the same command, which must work
         // while the alarm is raised.
         if self.node.machine().store().is_raised(AlarmKind::Corrupt) {
             return Err(status::refused(Refusal::Corrupt));
         }
         let body = Body::LeaseRevoke { id: request.id };
-        let (header, _) = self
-            .propose(&requester, request.encoded_len(), body)
-            .await?;
+        let (header, _) = self.propose(requester, request.encoded_len(), body).await?;
         let header = Some(header);
         Ok(LeaseRevokeResponse { header })
     }
 
     async fn time_to_live(
         &self,
-        caller: &Caller,
+        requester: &Requester,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Status> {
-        let requester = self.requester(caller).await?;
-        self.permit(&requester, |_, _| true).await?;
         self.refuse_in_mirror()?;
         let LeaseTimeToLiveRequest { id, keys } = request;
         if keys {
@@ -103,7 +100,7 @@ impl Api {
         let left = self.node.lease_left(id).await;
         let left = left.map_err(status::unavailable)?;
         // Checked last: otherwise a key attached in the meantime would be revealed.
-        self.permit(&requester, |store, rights| {
+        self.permit(requester, |store, rights| {
             let lease = store.leases().get(&id).filter(|_| keys);
             lease.is_none_or(|lease| rights.may_read_lease(lease))
         })
@@ -125,10 +122,9 @@ impl Api {
         Ok(response)
     }
 
-    async fn leases(&self, caller: &Caller) -> Result<LeaseLeasesResponse, Status> {
-        let requester = self.requester(caller).await?;
+    async fn leases(&self, requester: &Requester) -> Result<LeaseLeasesResponse, Status> {
         self.refuse_in_mirror()?;
-        self.permit(&requester, |store, rights| {
+        self.permit(requester, |store, rights| {
             let mut all = store.leases().values();
             all.all(|lease| rights.may_read_lease(lease))
         })

@@ -9,9 +9,6 @@ use tonic::Status;
 use super::status;
 use quorate_node::Config;
 
-/// Maximum size of a request of the Mirror service, in bytes. It must contain all that one revision
-/// changes.
-pub(super) const MIRROR_REQUEST_BYTES: usize = 64 << 20;
 /// Bytes by which a gRPC message may exceed `max-request-bytes`.
 const OVERHEAD_BYTES: usize = 512 << 10;
 /// Bytes that etcd adds to the size of a request: the envelope of its log entry. The random id in

@@ -8,13 +8,13 @@ use quorate_proto::etcdserverpb::{
     MoveLeaderResponse, StatusResponse, alarm_request::AlarmAction,
     downgrade_request::DowngradeAction,
 };
-use quorate_store::{Alarm, AlarmBy, Body, Reply, Revision};
+use quorate_proto::method::MaintenanceMethod;
+use quorate_store::{Alarm, AlarmBy, Body, Reply, Requester, Revision};
 use tonic::Status;
 
 use super::messages::{self, Responses};
 use super::unary::{decode, framed};
 use super::{Api, encode, hash, snapshot, status};
-use crate::audit::Outcome;
 use crate::version;
 use quorate_node::Unavailable;
 use quorate_node::auth::Caller;
@@ -28,27 +28,21 @@ impl Api {
     /// Executes a unary call of the Maintenance service.
     pub(super) async fn maintenance(
         &self,
-        method: &str,
-        caller: &Caller,
+        method: MaintenanceMethod,
+        requester: &Requester,
         message: Bytes,
     ) -> Result<Bytes, Status> {
-        match method {
-            "Alarm" => return self.alarm(caller, decode(message)?).await,
-            "Status" => {
-                self.permit_user(caller).await?;
-                return Ok(framed(&self.status()));
-            }
-            _ => self.permit_root(caller).await?,
-        }
         Ok(match method {
+            MaintenanceMethod::Alarm => self.alarm(requester, decode(message)?).await?,
+            MaintenanceMethod::Status => framed(&self.status()),
             // Space is reclaimed automatically.
-            "Defragment" => framed(&DefragmentResponse::default()),
-            "Hash" => {
+            MaintenanceMethod::Defragment => framed(&DefragmentResponse::default()),
+            MaintenanceMethod::Hash => {
                 let hash = hash::state(&self.node).await?;
                 let header = Some(self.header(self.revision()));
                 framed(&HashResponse { header, hash })
             }
-            "HashKV" => {
+            MaintenanceMethod::HashKV => {
                 let HashKvRequest { revision } = decode(message)?;
                 let found = hash::keys(&self.node, &self.hashes, revision).await?;
                 framed(&HashKvResponse {
@@ -58,13 +52,13 @@ impl Api {
                     hash_revision: found.revision.to_wire(),
                 })
             }
-            "MoveLeader" => {
+            MaintenanceMethod::MoveLeader => {
                 let MoveLeaderRequest { target_id } = decode(message)?;
                 self.move_leader(target_id).await?;
                 // etcd sends no header either.
                 framed(&MoveLeaderResponse { header: None })
             }
-            _ => framed(&self.downgrade(&decode(message)?)?),
+            MaintenanceMethod::Downgrade => framed(&self.downgrade(&decode(message)?)?),
         })
     }
 
@@ -103,13 +97,11 @@ impl Api {
         }
     }
 
-    async fn alarm(&self, caller: &Caller, request: AlarmRequest) -> Result<Bytes, Status> {
-        let requester = self.requester(caller).await?;
+    async fn alarm(&self, requester: &Requester, request: AlarmRequest) -> Result<Bytes, Status> {
         let kind = convert::alarm_kind(request.alarm);
         let action = AlarmAction::try_from(request.action);
         let alarms = match (action, kind) {
             (Ok(AlarmAction::Get), _) => {
-                self.permit(&requester, |_, _| true).await?;
                 self.linearize().await?;
                 let machine = self.node.machine();
                 let raised = machine.store().alarms().keys();
@@ -125,15 +117,14 @@ impl Api {
                     raise: action == AlarmAction::Activate,
                     by: AlarmBy::Client,
                 };
-                match self.propose(&requester, 0, body).await? {
+                match self.propose(requester, 0, body).await? {
                     (_, Reply::Alarm(affected)) => affected.iter().map(convert::alarm).collect(),
                     (_, other) => return Err(status::mismatch(&other)),
                 }
             }
             // As in etcd, a request without a valid alarm or action does nothing.
             _ => {
-                self.permit(&requester, |_, rights| rights.is_root())
-                    .await?;
+                self.permit_root(requester).await?;
                 Vec::new()
             }
         };
@@ -146,10 +137,6 @@ impl Api {
     /// Sends a snapshot of the store.
     pub(super) async fn snapshot(&self, caller: &Caller) -> Result<Responses, Status> {
         let entry = self.begin_audit("Snapshot", caller).await;
-        if let Err(status) = self.permit_root(caller).await {
-            entry.finish(Outcome::Refused(status.message()));
-            return Err(status);
-        }
         Ok(messages::framed(snapshot::stream(self, entry)?))
     }
 

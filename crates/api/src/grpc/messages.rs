@@ -22,7 +22,8 @@ use tonic::{Code, Status};
 use super::status;
 use super::unary::{self, PREFIX_BYTES};
 use quorate_net::body::{ArrivingBytes, BodyError, MAX_ANONYMOUS_BYTES, PAUSE_TIMEOUT};
-use quorate_node::metrics::{Call, MethodId, Metrics};
+use quorate_node::metrics::{Call, Metrics};
+use quorate_proto::method::Method;
 
 /// The framed responses of a call.
 pub(super) type Responses = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
@@ -78,7 +79,7 @@ pub(super) struct Messages<Q> {
     pause: Option<Pin<Box<Sleep>>>,
     admit_long: AdmitLong,
     metrics: Arc<Metrics>,
-    method: MethodId,
+    method: Method,
     of: PhantomData<fn() -> Q>,
 }
 
@@ -199,7 +200,7 @@ mod tests {
     }
 
     fn messages(body: Body) -> Messages<WatchRequest> {
-        let method = MethodId::find("/etcdserverpb.Watch/Watch").expect("a method");
+        let method = Method::find("/etcdserverpb.Watch/Watch").expect("a method");
         let call = Call::begin(Arc::default(), method, None);
         Messages::new(body, 100, &call, Box::new(|| Ok(())))
     }

@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, ResponseHeader};
+use quorate_proto::method::{ElectionMethod, LockMethod};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
@@ -46,15 +47,15 @@ const RENEW_EVERY: Duration = Duration::from_secs(20);
 type Outcome = Result<Option<(ResponseHeader, Held)>, Status>;
 
 impl Api {
-    /// Executes a unary call of the Lock or Election service.
-    pub(super) async fn recipe(
+    /// Executes a call of the Lock service.
+    pub(super) async fn lock(
         &self,
-        method: &str,
+        method: LockMethod,
         caller: &Caller,
         message: Bytes,
     ) -> Result<Bytes, Status> {
         Ok(match method {
-            "Lock" => {
+            LockMethod::Lock => {
                 let LockRequest { name, lease } = decode(message)?;
                 let contender = |lease| Contender::lock(&name, lease);
                 let (_, held) = self.hold(caller, lease, contender).await?;
@@ -66,13 +67,24 @@ impl Api {
                     create_revision: held.revision,
                 })
             }
-            "Unlock" => {
+            LockMethod::Unlock => {
                 let UnlockRequest { key } = decode(message)?;
                 let (header, _) = self.ask(caller, &Txn::always(Op::Delete(key))).await?;
                 let header = Some(header);
                 framed(&UnlockResponse { header })
             }
-            "Campaign" => {
+        })
+    }
+
+    /// Executes a unary call of the Election service.
+    pub(super) async fn election(
+        &self,
+        method: ElectionMethod,
+        caller: &Caller,
+        message: Bytes,
+    ) -> Result<Bytes, Status> {
+        Ok(match method {
+            ElectionMethod::Campaign => {
                 let CampaignRequest { name, lease, value } = decode(message)?;
                 let contender = |lease| Contender::campaign(&name, lease, value);
                 let (lease, held) = self.hold(caller, lease, contender).await?;
@@ -88,7 +100,7 @@ impl Api {
                     leader: Some(leader),
                 })
             }
-            "Proclaim" => {
+            ElectionMethod::Proclaim => {
                 let ProclaimRequest { leader, value } = decode(message)?;
                 let (held, lease) = leads(leader)?;
                 let lease = self.lease_or_new(caller, lease).await?;
@@ -99,14 +111,14 @@ impl Api {
                 let header = Some(header);
                 framed(&ProclaimResponse { header })
             }
-            "Resign" => {
+            ElectionMethod::Resign => {
                 let ResignRequest { leader } = decode(message)?;
                 let (held, _) = leads(leader)?;
                 let (header, _) = self.ask(caller, &held.release()).await?;
                 let header = Some(header);
                 framed(&ResignResponse { header })
             }
-            _ => {
+            ElectionMethod::Leader => {
                 let LeaderRequest { name } = decode(message)?;
                 let (header, answer) = self.ask(caller, &leader(&name)).await?;
                 match LeaderStatus::new(&name, &answer) {
@@ -160,7 +172,8 @@ impl Api {
             return Ok(lease);
         }
         let (ttl, id) = (LEASE_S, 0);
-        let granted = self.grant(caller, LeaseGrantRequest { ttl, id }).await;
+        let requester = self.requester(caller).await.map_err(unknown)?;
+        let granted = self.grant(&requester, LeaseGrantRequest { ttl, id }).await;
         Ok(granted.map_err(unknown)?.id)
     }
 
@@ -218,7 +231,9 @@ impl Api {
 
     /// Revokes a lease that only this call knows, with the keys attached to it. If this fails, it expires.
     async fn end(&self, caller: &Caller, id: i64) {
-        let _ = self.revoke(caller, LeaseRevokeRequest { id }).await;
+        if let Ok(requester) = self.requester(caller).await {
+            let _ = self.revoke(&requester, LeaseRevokeRequest { id }).await;
+        }
     }
 
     /// Contends until the outcome is known, or the client has disconnected.

@@ -1,9 +1,13 @@
-//! Answers v3 calls: checks their metadata, counts them, and passes them to the module of their service.
+//! Serves admitted calls: receives their requests, counts them, and passes them to their handlers.
 //!
-//! [`Api::call`] answers unary calls, [`Api::stream`] all others.
+//! A call takes these steps, however it has arrived:
+//!
+//! 1. [`Api::admit`] checks its method and metadata.
+//! 2. [`Api::unary`] receives its message, or [`Api::stream`] opens its streams.
+//! 3. [`Api::authorize`] identifies its user and checks the declared permission.
+//! 4. A `match` without a wildcard selects its handler.
 
 use std::convert::Infallible;
-use std::future::ready;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -11,27 +15,32 @@ use std::time::Duration;
 
 use axum_core::body::Body;
 use bytes::Bytes;
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use http::{HeaderValue, Request, Response};
 use hyper::body::Body as HttpBody;
 use quorate_net::body::ArrivingBytes;
-use quorate_net::tls::ClientCertificate;
 use quorate_net::{CallResponse, Continuous};
 use tokio::sync::Semaphore;
 use tonic::{Code, Status};
 use tower::Service;
 
+use super::admission::Admitted;
 use super::messages::{self, Messages, Responses};
+use super::policy::{Permission, Policy};
 use super::unary::{self, PREFIX_BYTES, UnaryResponse, decode};
-use super::{Api, admission, health, kv, lease, limits, snapshot, status};
+use super::{Api, health, kv, lease, limits, snapshot, status};
 use crate::audit::Source;
 use quorate_node::Node;
 use quorate_node::auth::Caller;
-use quorate_node::metrics::{
-    AUTH, CLUSTER, Call, ELECTION, INSPECT, KV, Kind, LEASE, LOCK, MAINTENANCE, MIRROR, MethodId,
-    Metrics, WATCH,
-};
-use quorate_node::trace::RequestSpan;
+use quorate_node::metrics::{Call, Metrics};
+use quorate_proto::method::{Kind, Method, StreamMethod, UnaryMethod};
+
+/// The body of a unary call: one message with its prefix.
+pub(crate) enum Payload<B> {
+    /// It arrived in one piece, like that of nearly every call.
+    Received(Bytes),
+    Arriving(B),
+}
 
 impl Api {
     /// Creates the v3 API of a member. `progress_interval` is etcd's `watch-progress-notify-interval`.
@@ -66,101 +75,63 @@ impl Api {
         }
     }
 
-    /// Maximum request size, in bytes.
-    pub(crate) fn receive_bytes(&self) -> usize {
-        self.receive_bytes
-    }
-
-    /// Maximum size of a unary request, in bytes.
-    fn limit(&self, method: MethodId) -> usize {
-        match method.get().0 {
-            MIRROR => limits::MIRROR_REQUEST_BYTES,
-            _ => self.receive_bytes,
-        }
-    }
-
     /// Counts the bytes of a request while it is being received.
     pub(crate) fn arriving(&self) -> ArrivingBytes {
         ArrivingBytes::new(&self.node.metrics().network)
     }
 
-    /// Answers a call.
-    pub async fn answer<B>(&self, request: Request<B>) -> Response<Body>
+    /// Serves a gRPC request.
+    pub async fn respond<B>(&self, request: Request<B>) -> Response<Body>
+    where
+        B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
+        B::Error: Into<axum_core::BoxError>,
+    {
+        match Method::find(request.uri().path()) {
+            Some(method) => self.serve(method, request).await,
+            None => status::unknown_path(request.uri().path()).into_http(),
+        }
+    }
+
+    /// Serves a call of `method`. Ignores the request's path.
+    pub(crate) async fn serve<B>(&self, method: Method, request: Request<B>) -> Response<Body>
     where
         B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<axum_core::BoxError>,
     {
         let header = |name: &str| request.headers().get(name).map(HeaderValue::as_bytes);
-        let path = request.uri().path();
-        if let Err(status) = self.admit(path, header) {
-            return status.into_http();
-        }
-        let Some(method) = MethodId::find(path) else {
-            return status::unknown_path(path).into_http();
+        let admitted = match self.admit(method, header, request.extensions().get()) {
+            Ok(admitted) => admitted,
+            Err(status) => return status.into_http(),
         };
-        let caller = caller(header, request.extensions().get());
-        let span = self.trace(method, header);
-        if method.get().2 != Kind::Unary {
+        let body = request.into_body();
+        match method {
             // Boxed to keep the future of the frequent calls small.
-            return Box::pin(self.stream(method, caller, span, request.map(Body::new))).await;
-        }
-        let request = self.receive(method, &caller, request.into_body());
-        match self.call(method, &caller, span, request).await {
-            CallResponse::Message(message) => unary::respond(message),
-            CallResponse::Http(response) => response,
+            Method::Stream(method) => {
+                Box::pin(self.stream(method, admitted, Body::new(body))).await
+            }
+            Method::Unary(method) => {
+                match self.unary(method, admitted, Payload::Arriving(body)).await {
+                    CallResponse::Message(message) => unary::respond(message),
+                    CallResponse::Http(response) => response,
+                }
+            }
         }
     }
 
-    /// Receives the body of a call that has one message.
-    fn receive<'a, B>(
-        &'a self,
-        method: MethodId,
-        caller: &'a Caller,
-        body: B,
-    ) -> impl Future<Output = Result<Bytes, Status>>
+    /// Serves a unary call.
+    pub(crate) async fn unary<B>(
+        &self,
+        method: UnaryMethod,
+        admitted: Admitted,
+        payload: Payload<B>,
+    ) -> CallResponse
     where
         B: HttpBody<Data = Bytes> + Unpin,
         B::Error: Into<axum_core::BoxError>,
     {
-        let network = &self.node.metrics().network;
-        let admit_long = move || self.admit_long(method, caller).boxed();
-        unary::receive(body, self.limit(method), network, admit_long)
-    }
-
-    /// Checks whether the call is allowed now, by its method and headers.
-    ///
-    /// # Errors
-    /// The status to respond with.
-    pub(crate) fn admit<'a>(
-        &self,
-        path: &str,
-        header: impl Fn(&str) -> Option<&'a [u8]>,
-    ) -> Result<(), Status> {
-        admission::check(path, header, &self.node)
-    }
-
-    /// Starts the span of a call, if it is traced.
-    pub(crate) fn trace<'a>(
-        &self,
-        method: MethodId,
-        header: impl Fn(&str) -> Option<&'a [u8]>,
-    ) -> Option<RequestSpan> {
-        let (service, name, _) = method.get();
-        self.node.tracer()?.call(service, name, header)
-    }
-
-    /// Answers a unary call. The caller has checked the headers with [`Self::admit`].
-    pub(crate) async fn call(
-        &self,
-        method: MethodId,
-        caller: &Caller,
-        span: Option<RequestSpan>,
-        request: impl Future<Output = Result<Bytes, Status>>,
-    ) -> CallResponse {
-        let metrics = self.node.metrics();
-        let call = Call::begin(&**metrics, method, span);
-        let message = |received| unary::message(received, self.limit(method));
-        let answer = match request.await.and_then(message) {
+        let (metrics, caller) = (self.node.metrics(), &admitted.caller);
+        let call = Call::begin(&**metrics, Method::Unary(method), admitted.span);
+        let result = match self.receive(call.method, caller, payload).await {
             Ok(message) => {
                 metrics.received_bytes.add(message.len() as u64);
                 match &call.span {
@@ -171,11 +142,11 @@ impl Api {
             }
             Err(status) => Err(status),
         };
-        match answer {
+        match result {
             Ok(UnaryResponse::Whole(message)) => {
                 let bytes = message.len() - PREFIX_BYTES;
                 metrics.sent_bytes.add(bytes as u64);
-                self.report_if_slow(method, call.end(Code::Ok));
+                self.end_unary(call, Code::Ok);
                 CallResponse::Message(message)
             }
             Ok(UnaryResponse::Pieces(listing)) => {
@@ -183,92 +154,126 @@ impl Api {
                 CallResponse::Http(unary::grpc(listing.into_body(call)))
             }
             Err(status) => {
-                self.report_if_slow(method, call.end(status.code()));
+                self.end_unary(call, status.code());
                 CallResponse::Http(status.into_http())
             }
         }
     }
 
-    /// Logs a call that took long, unless it waits for something by design.
-    fn report_if_slow(&self, method: MethodId, took: Duration) {
-        let (service, name, _) = method.get();
-        let waits = service == LOCK || service == ELECTION || name == "Compact";
-        if !waits {
-            self.node.report_if_slow(name, took);
+    /// Returns the message of a call that has one, without its prefix.
+    async fn receive<B>(
+        &self,
+        method: Method,
+        caller: &Caller,
+        payload: Payload<B>,
+    ) -> Result<Bytes, Status>
+    where
+        B: HttpBody<Data = Bytes> + Unpin,
+        B::Error: Into<axum_core::BoxError>,
+    {
+        let limit = self.max_request_bytes(method);
+        let received = match payload {
+            Payload::Received(received) => received,
+            Payload::Arriving(body) => {
+                let admit_long = move || self.admit_long(method, caller).boxed();
+                unary::receive(body, limit, &self.node.metrics().network, admit_long).await?
+            }
+        };
+        unary::message(received, limit)
+    }
+
+    /// Counts a call, and logs it if it was slow.
+    fn end_unary(&self, call: Call<&Metrics>, code: Code) {
+        let method = call.method;
+        let duration = call.end(code);
+        if !Policy::of(method).may_wait {
+            self.node.report_if_slow(method.name(), duration);
         }
     }
 
     async fn execute(
         &self,
-        method: MethodId,
+        method: UnaryMethod,
         caller: &Caller,
         message: Bytes,
     ) -> Result<UnaryResponse, Status> {
-        match self.is_audited(method) {
+        if self.is_audited(Method::Unary(method)) {
             // Boxed to keep the future of the frequent calls small.
-            true => Box::pin(self.execute_audited(method, caller, message)).await,
-            false => self.dispatch(method, caller, message).await,
+            return Box::pin(self.execute_audited(method, caller, message)).await;
         }
+        self.dispatch(method, caller, message).await
     }
 
-    /// Passes a unary call to the module of its service.
+    /// Checks the permission of a unary call, and passes it to the module of its service.
     pub(super) async fn dispatch(
         &self,
-        method: MethodId,
+        method: UnaryMethod,
         caller: &Caller,
         message: Bytes,
     ) -> Result<UnaryResponse, Status> {
-        let (service, name, _) = method.get();
-        // Boxed to keep the future of the frequent calls small.
-        let answer: Pin<Box<dyn Future<Output = Result<Bytes, Status>> + Send>> = match service {
-            KV => return self.kv(name, caller, message).await,
-            LEASE => Box::pin(self.lease(name, caller, message)),
-            CLUSTER => Box::pin(self.cluster(name, caller, message)),
-            MAINTENANCE => Box::pin(self.maintenance(name, caller, message)),
-            AUTH => Box::pin(self.auth(name, caller, message)),
-            INSPECT => Box::pin(self.inspect(name, caller, message)),
-            MIRROR => Box::pin(self.mirror(name, caller, message)),
-            LOCK | ELECTION => Box::pin(self.recipe(name, caller, message)),
-            _ => Box::pin(ready(self.health(name, message))),
+        let requester = self.authorize(Method::Unary(method), caller).await?;
+        // All but KV are boxed, to keep the future of the frequent calls small.
+        let response = match method {
+            UnaryMethod::Kv(method) => return self.kv(method, requester, message).await,
+            UnaryMethod::Lease(method) => self.lease(method, &requester, message).boxed(),
+            UnaryMethod::Cluster(method) => self.cluster(method, &requester, message).boxed(),
+            UnaryMethod::Maintenance(method) => {
+                self.maintenance(method, &requester, message).boxed()
+            }
+            UnaryMethod::Inspect(method) => self.inspect(method, &requester, message).boxed(),
+            // These wait before they read or write, and then identify the caller again.
+            UnaryMethod::Auth(method) => self.auth(method, caller, message).boxed(),
+            UnaryMethod::Mirror(method) => self.mirror(method, caller, message).boxed(),
+            UnaryMethod::Lock(method) => self.lock(method, caller, message).boxed(),
+            UnaryMethod::Election(method) => self.election(method, caller, message).boxed(),
+            UnaryMethod::Health(method) => {
+                return self.health(method, message).map(UnaryResponse::Whole);
+            }
         };
-        answer.await.map(UnaryResponse::Whole)
+        response.await.map(UnaryResponse::Whole)
     }
 
-    /// Answers a streaming call.
-    async fn stream(
-        &self,
-        method: MethodId,
-        caller: Caller,
-        span: Option<RequestSpan>,
-        request: Request<Body>,
-    ) -> Response<Body> {
-        let call = Call::begin(self.node.metrics().clone(), method, span);
-        let over = self.over(admission::needs_leader(request.headers()));
-        let body = request.into_body();
-        let responses = match method.get() {
-            (WATCH, ..) => {
+    /// Serves a streaming call.
+    async fn stream(&self, method: StreamMethod, admitted: Admitted, body: Body) -> Response<Body> {
+        let metrics = self.node.metrics().clone();
+        let call = Call::begin(metrics, Method::Stream(method), admitted.span);
+        let (caller, over) = (admitted.caller, self.over(admitted.needs_leader));
+        // A stream that needs rights for keys reports a refusal in its responses, as in etcd.
+        if Policy::of(call.method).permission != Permission::Keys
+            && let Err(status) = self.authorize(call.method, &caller).await
+        {
+            self.audit_unread(call.method, &caller, &status);
+            return refuse(call, status);
+        }
+        let responses = match method {
+            StreamMethod::Watch => {
                 let requests = self.messages(&caller, body, &call);
                 return self.watch(call, caller, requests, over).await;
             }
-            (LEASE, ..) => {
+            StreamMethod::LeaseKeepAlive => {
                 let requests = self.messages(&caller, body, &call);
                 Ok(self.keep_alives(caller, requests))
             }
-            (service, ..) => self.responses(service, caller, body, &call).await,
+            StreamMethod::KvRangeStream => {
+                let request = self.request(&caller, body, &call);
+                request
+                    .and_then(|request| self.range_stream(&caller, request))
+                    .await
+            }
+            StreamMethod::MaintenanceSnapshot => {
+                let request = self.request(&caller, body, &call);
+                request.and_then(|()| self.snapshot(&caller)).await
+            }
+            StreamMethod::ElectionObserve => {
+                let request = self.request(&caller, body, &call).await;
+                request.map(|request| self.observe(caller, request))
+            }
+            StreamMethod::HealthWatch => {
+                let request = self.request(&caller, body, &call).await;
+                request.map(|request| health::watch(self.node.clone(), request))
+            }
         };
-        match responses {
-            Ok(responses) => {
-                let mut response = messages::respond(call, over, responses);
-                if method.get().2 == Kind::BidiStream {
-                    response.extensions_mut().insert(Continuous);
-                }
-                response
-            }
-            Err(status) => {
-                call.end(status.code());
-                status.into_http()
-            }
-        }
+        respond_with(call, over, responses)
     }
 
     /// Returns the requests of a call that has several.
@@ -280,37 +285,44 @@ impl Api {
     ) -> Messages<Q> {
         let (api, caller) = (self.clone(), caller.clone());
         let admit_long = Box::new(move || api.check_login(&caller));
-        Messages::new(body, self.receive_bytes, call, admit_long)
+        Messages::new(body, self.max_request_bytes(call.method), call, admit_long)
     }
 
-    /// Starts a server-streaming call. Each service has at most one method of this kind.
-    async fn responses(
+    /// Returns the request of a streaming call that has only one.
+    async fn request<Q: prost::Message + Default>(
         &self,
-        service: &str,
-        caller: Caller,
+        caller: &Caller,
         body: Body,
         call: &Call<Arc<Metrics>>,
-    ) -> Result<Responses, Status> {
-        let received = self.receive(call.method, &caller, body).await?;
-        let message = unary::message(received, self.receive_bytes)?;
+    ) -> Result<Q, Status> {
+        let message = self.receive(call.method, caller, Payload::Arriving(body));
+        let message = message.await?;
         call.metrics.received(call.method, message.len());
-        match service {
-            KV => self.range_stream(&caller, decode(message)?).await,
-            MAINTENANCE => self.snapshot(&caller).await,
-            ELECTION => Ok(self.observe(caller, decode(message)?)),
-            _ => Ok(health::watch(self.node.clone(), decode(message)?)),
-        }
+        decode(message)
     }
 }
 
-/// Reads the caller's credentials. gRPC clients send their token in the header `token`, clients of
-/// the HTTP gateway in `authorization`.
-pub(crate) fn caller<'a>(
-    header: impl Fn(&str) -> Option<&'a [u8]>,
-    certificate: Option<&ClientCertificate>,
-) -> Caller {
-    let shown = header("token").or_else(|| header("authorization"));
-    Caller::of(shown, certificate)
+/// Returns the response of a streaming call, which ends early if `over` resolves.
+fn respond_with(
+    call: Call<Arc<Metrics>>,
+    over: impl Future<Output = Status> + Send + 'static,
+    responses: Result<Responses, Status>,
+) -> Response<Body> {
+    let responses = match responses {
+        Ok(responses) => responses,
+        Err(status) => return refuse(call, status),
+    };
+    let is_bidirectional = call.method.kind() == Kind::BidiStream;
+    let mut response = messages::respond(call, over, responses);
+    if is_bidirectional {
+        response.extensions_mut().insert(Continuous);
+    }
+    response
+}
+
+fn refuse(call: Call<Arc<Metrics>>, status: Status) -> Response<Body> {
+    call.end(status.code());
+    status.into_http()
 }
 
 /// Lets a client in the same process use this instead of a connection.
@@ -329,6 +341,6 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let api = self.clone();
-        Box::pin(async move { Ok(api.answer(request).await) })
+        Box::pin(async move { Ok(api.respond(request).await) })
     }
 }

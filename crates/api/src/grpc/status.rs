@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 use quorate_net::body::BodyError;
 use quorate_node::IdentifyError;
 use quorate_node::Unavailable;
-use quorate_node::metrics::MethodId;
+use quorate_proto::method::Method;
 
 pub(super) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 pub(super) const NO_LEADER: &str = "etcdserver: no leader";
@@ -187,7 +187,8 @@ pub(super) fn no_leader() -> Status {
 pub(super) fn unknown_path(path: &str) -> Status {
     let path = path.trim_start_matches('/');
     let (service, method) = path.rsplit_once('/').unwrap_or((path, ""));
-    Status::unimplemented(match MethodId::is_service(service) {
+    let is_known = Method::ALL.iter().any(|known| known.service() == service);
+    Status::unimplemented(match is_known {
         true => format!("unknown method {method} for service {service}"),
         false => format!("unknown service {service}"),
     })

@@ -15,6 +15,7 @@ use quorate_proto::etcdserverpb::{
     AuthUserGrantRoleRequest, AuthUserListResponse, AuthUserRevokeRoleRequest, AuthenticateRequest,
     AuthenticateResponse,
 };
+use quorate_proto::method::AuthMethod;
 use quorate_store::auth::{Change, ROOT, Refusal};
 use quorate_store::{Body, KeyRange, Requester};
 use tonic::Status;
@@ -28,26 +29,55 @@ impl Api {
     /// Executes a call of the Auth service.
     pub(super) async fn auth(
         &self,
-        method: &str,
+        method: AuthMethod,
         caller: &Caller,
         message: Bytes,
     ) -> Result<Bytes, Status> {
-        match method {
-            "Authenticate" => self.authenticate(decode(message)?).await,
-            "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList" => {
-                self.linearize().await?;
-                self.read_auth(method, caller, message).await
+        let bytes = message.len();
+        let change = match method {
+            AuthMethod::Authenticate => return self.authenticate(decode(message)?).await,
+            AuthMethod::AuthStatus => return self.auth_status().await,
+            AuthMethod::UserList => return self.user_names(caller).await,
+            AuthMethod::RoleList => return self.role_names(caller).await,
+            AuthMethod::UserGet => return self.user(caller, decode(message)?).await,
+            AuthMethod::RoleGet => return self.role(caller, decode(message)?).await,
+            AuthMethod::AuthEnable => Change::Enable,
+            AuthMethod::AuthDisable => Change::Disable,
+            AuthMethod::UserAdd => self.add_user(decode(message)?).await?,
+            AuthMethod::UserChangePassword => self.set_password(decode(message)?).await?,
+            AuthMethod::UserDelete => {
+                let AuthUserDeleteRequest { name } = decode(message)?;
+                Change::DeleteUser { name }
             }
-            _ => {
-                let bytes = message.len();
-                let change = self.change_of(method, caller, message).await?;
-                let requester = self.requester(caller).await?;
-                let (header, _) = self.propose(&requester, bytes, Body::Auth(change)).await?;
-                // The responses to all changes have only a header.
-                let header = Some(header);
-                Ok(framed(&AuthEnableResponse { header }))
+            AuthMethod::UserGrantRole => {
+                let AuthUserGrantRoleRequest { user, role } = decode(message)?;
+                Change::GrantRole { user, role }
             }
-        }
+            AuthMethod::UserRevokeRole => {
+                let AuthUserRevokeRoleRequest { name: user, role } = decode(message)?;
+                Change::RevokeRole { user, role }
+            }
+            AuthMethod::RoleAdd => {
+                let AuthRoleAddRequest { name } = decode(message)?;
+                Change::AddRole { name }
+            }
+            AuthMethod::RoleDelete => {
+                let AuthRoleDeleteRequest { role: name } = decode(message)?;
+                Change::DeleteRole { name }
+            }
+            AuthMethod::RoleGrantPermission => grant_permission(decode(message)?)?,
+            AuthMethod::RoleRevokePermission => {
+                let request: AuthRoleRevokePermissionRequest = decode(message)?;
+                let range = KeyRange::from_parts(request.key, request.range_end);
+                let role = request.role;
+                Change::RevokePermission { role, range }
+            }
+        };
+        let requester = self.requester(caller).await?;
+        let (header, _) = self.propose(&requester, bytes, Body::Auth(change)).await?;
+        // The responses to all changes have only a header.
+        let header = Some(header);
+        Ok(framed(&AuthEnableResponse { header }))
     }
 
     async fn authenticate(&self, request: AuthenticateRequest) -> Result<Bytes, Status> {
@@ -65,138 +95,81 @@ impl Api {
         }))
     }
 
-    /// Returns the change that a request asks for.
-    async fn change_of(
-        &self,
-        method: &str,
-        caller: &Caller,
-        message: Bytes,
-    ) -> Result<Change, Status> {
-        Ok(match method {
-            "AuthEnable" => Change::Enable,
-            "AuthDisable" => Change::Disable,
-            "UserAdd" => {
-                // Only root may make this member hash passwords.
-                self.permit_root(caller).await?;
-                let asked: AuthUserAddRequest = decode(message)?;
-                let password = match asked.options.is_some_and(|options| options.no_password) {
-                    true => None,
-                    false => Some(self.hash_password(&asked.name, &asked.password).await?),
-                };
-                let name = asked.name;
-                Change::AddUser { name, password }
-            }
-            "UserDelete" => {
-                let AuthUserDeleteRequest { name } = decode(message)?;
-                Change::DeleteUser { name }
-            }
-            "UserChangePassword" => {
-                self.permit_root(caller).await?;
-                let asked: AuthUserChangePasswordRequest = decode(message)?;
-                let password = if asked.password.is_empty() {
-                    // The client sends the hash instead. If that is empty too, no password will match.
-                    let hash = STANDARD.decode(&asked.hashed_password).ok();
-                    let hash = hash.and_then(|hash| String::from_utf8(hash).ok());
-                    hash.ok_or_else(|| status::auth(Refusal::Invalid))?
-                } else {
-                    self.hash_password(&asked.name, &asked.password).await?
-                };
-                let name = asked.name;
-                Change::SetPassword { name, password }
-            }
-            "UserGrantRole" => {
-                let AuthUserGrantRoleRequest { user, role } = decode(message)?;
-                Change::GrantRole { user, role }
-            }
-            "UserRevokeRole" => {
-                let AuthUserRevokeRoleRequest { name: user, role } = decode(message)?;
-                Change::RevokeRole { user, role }
-            }
-            "RoleAdd" => {
-                let AuthRoleAddRequest { name } = decode(message)?;
-                Change::AddRole { name }
-            }
-            "RoleDelete" => {
-                let AuthRoleDeleteRequest { role: name } = decode(message)?;
-                Change::DeleteRole { name }
-            }
-            "RoleGrantPermission" => {
-                self.permit_root(caller).await?;
-                let AuthRoleGrantPermissionRequest { name: role, perm } = decode(message)?;
-                let missing = || Status::invalid_argument("etcdserver: permission not given");
-                let granted = convert::access(perm.ok_or_else(missing)?);
-                let (range, access) = granted.ok_or_else(|| status::auth(Refusal::Invalid))?;
-                Change::GrantPermission {
-                    role,
-                    range,
-                    access,
-                }
-            }
-            _ => {
-                let asked: AuthRoleRevokePermissionRequest = decode(message)?;
-                let range = KeyRange::from_parts(asked.key, asked.range_end);
-                let role = asked.role;
-                Change::RevokePermission { role, range }
-            }
-        })
+    async fn add_user(&self, request: AuthUserAddRequest) -> Result<Change, Status> {
+        let password = match request.options.is_some_and(|options| options.no_password) {
+            true => None,
+            false => Some(self.hash_password(&request.name, &request.password).await?),
+        };
+        let name = request.name;
+        Ok(Change::AddUser { name, password })
     }
 
-    async fn read_auth(
-        &self,
-        method: &str,
-        caller: &Caller,
-        message: Bytes,
-    ) -> Result<Bytes, Status> {
-        Ok(match method {
-            // Allowed for every client: otherwise it could not find out that it must log in.
-            "AuthStatus" => {
-                let header = Some(self.header(self.revision()));
-                let machine = self.node.machine();
-                let auth = machine.store().auth();
-                framed(&AuthStatusResponse {
-                    header,
-                    enabled: auth.is_enabled(),
-                    auth_revision: auth.revision(),
-                })
-            }
-            "UserList" => {
-                self.permit_root(caller).await?;
-                let header = Some(self.header(self.revision()));
-                let machine = self.node.machine();
-                let users = machine.store().auth().users().keys().cloned().collect();
-                framed(&AuthUserListResponse { header, users })
-            }
-            "RoleList" => {
-                self.permit_root(caller).await?;
-                let header = Some(self.header(self.revision()));
-                let machine = self.node.machine();
-                let roles = machine.store().auth().roles().keys().cloned().collect();
-                framed(&AuthRoleListResponse { header, roles })
-            }
-            "UserGet" => {
-                let AuthUserGetRequest { name } = decode(message)?;
-                let requester = self.requester(caller).await?;
-                let is_own =
-                    matches!(&requester, Requester::User { name: own, .. } if **own == name);
-                self.permit(&requester, |_, rights| is_own || rights.is_root())
-                    .await?;
-                let header = Some(self.header(self.revision()));
-                let machine = self.node.machine();
-                let auth = machine.store().auth();
-                let user = auth.users().get(&name);
-                let user = user.ok_or_else(|| status::auth(Refusal::UserNotFound(name)))?;
-                let roles = auth.present_roles(user).cloned().collect();
-                framed(&AuthUserGetResponse { header, roles })
-            }
-            _ => {
-                let AuthRoleGetRequest { role } = decode(message)?;
-                self.role(caller, role).await?
-            }
-        })
+    async fn set_password(&self, request: AuthUserChangePasswordRequest) -> Result<Change, Status> {
+        let password = if request.password.is_empty() {
+            // The client sends the hash instead. If that is empty too, no password will match.
+            let hash = STANDARD.decode(&request.hashed_password).ok();
+            let hash = hash.and_then(|hash| String::from_utf8(hash).ok());
+            hash.ok_or_else(|| status::auth(Refusal::Invalid))?
+        } else {
+            self.hash_password(&request.name, &request.password).await?
+        };
+        let name = request.name;
+        Ok(Change::SetPassword { name, password })
     }
 
-    async fn role(&self, caller: &Caller, name: String) -> Result<Bytes, Status> {
-        let requester = self.requester(caller).await?;
+    /// Catches up with the leader, and returns the user of a call. The admission may have checked
+    /// the permission against an older state than the call reads, so the handler checks it again.
+    async fn current_requester(&self, caller: &Caller) -> Result<Requester, Status> {
+        self.linearize().await?;
+        self.requester(caller).await
+    }
+
+    async fn auth_status(&self) -> Result<Bytes, Status> {
+        self.linearize().await?;
+        let header = Some(self.header(self.revision()));
+        let machine = self.node.machine();
+        let auth = machine.store().auth();
+        Ok(framed(&AuthStatusResponse {
+            header,
+            enabled: auth.is_enabled(),
+            auth_revision: auth.revision(),
+        }))
+    }
+
+    async fn user_names(&self, caller: &Caller) -> Result<Bytes, Status> {
+        let requester = self.current_requester(caller).await?;
+        self.permit_root(&requester).await?;
+        let header = Some(self.header(self.revision()));
+        let machine = self.node.machine();
+        let users = machine.store().auth().users().keys().cloned().collect();
+        Ok(framed(&AuthUserListResponse { header, users }))
+    }
+
+    async fn role_names(&self, caller: &Caller) -> Result<Bytes, Status> {
+        let requester = self.current_requester(caller).await?;
+        self.permit_root(&requester).await?;
+        let header = Some(self.header(self.revision()));
+        let machine = self.node.machine();
+        let roles = machine.store().auth().roles().keys().cloned().collect();
+        Ok(framed(&AuthRoleListResponse { header, roles }))
+    }
+
+    async fn user(&self, caller: &Caller, request: AuthUserGetRequest) -> Result<Bytes, Status> {
+        let (requester, name) = (self.current_requester(caller).await?, request.name);
+        let is_own = matches!(&requester, Requester::User { name: own, .. } if **own == name);
+        self.permit(&requester, |_, rights| is_own || rights.is_root())
+            .await?;
+        let header = Some(self.header(self.revision()));
+        let machine = self.node.machine();
+        let auth = machine.store().auth();
+        let user = auth.users().get(&name);
+        let user = user.ok_or_else(|| status::auth(Refusal::UserNotFound(name)))?;
+        let roles = auth.present_roles(user).cloned().collect();
+        Ok(framed(&AuthUserGetResponse { header, roles }))
+    }
+
+    async fn role(&self, caller: &Caller, request: AuthRoleGetRequest) -> Result<Bytes, Status> {
+        let (requester, name) = (self.current_requester(caller).await?, request.role);
         self.permit(&requester, |store, rights| {
             let Requester::User { name: own, .. } = &requester else {
                 return rights.is_root();
@@ -227,4 +200,15 @@ impl Api {
         let hash = passwords.hash(user, password).await;
         hash.map_err(|error| Status::invalid_argument(error.to_string()))
     }
+}
+
+fn grant_permission(request: AuthRoleGrantPermissionRequest) -> Result<Change, Status> {
+    let missing = || Status::invalid_argument("etcdserver: permission not given");
+    let granted = convert::access(request.perm.ok_or_else(missing)?);
+    let (range, access) = granted.ok_or_else(|| status::auth(Refusal::Invalid))?;
+    Ok(Change::GrantPermission {
+        role: request.name,
+        range,
+        access,
+    })
 }

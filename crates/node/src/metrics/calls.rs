@@ -5,111 +5,14 @@ use std::ops::Deref;
 use std::time::{Duration, Instant};
 
 use quorate_metrics::{Bounds, Counter, Doubling, Histogram, Text};
+use quorate_proto::method::Kind::{self, BidiStream, ServerStream, Unary};
+use quorate_proto::method::{
+    KvMethod, LeaseMethod, MaintenanceMethod, Method, StreamMethod, UnaryMethod,
+};
 use tonic::Code;
 
 use super::Metrics;
 use crate::trace::RequestSpan;
-
-/// Which sides of a call send a stream of messages.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Kind {
-    Unary,
-    ServerStream,
-    BidiStream,
-}
-
-/// A method: its index in [`METHODS`].
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct MethodId(usize);
-
-pub const KV: &str = "etcdserverpb.KV";
-pub const WATCH: &str = "etcdserverpb.Watch";
-pub const LEASE: &str = "etcdserverpb.Lease";
-pub const CLUSTER: &str = "etcdserverpb.Cluster";
-pub const MAINTENANCE: &str = "etcdserverpb.Maintenance";
-pub const AUTH: &str = "etcdserverpb.Auth";
-pub const LOCK: &str = "v3lockpb.Lock";
-pub const ELECTION: &str = "v3electionpb.Election";
-pub const INSPECT: &str = "quorate.Inspect";
-pub const MIRROR: &str = "mirrorpb.Mirror";
-pub(crate) const HEALTH: &str = "grpc.health.v1.Health";
-
-use Kind::{BidiStream, ServerStream, Unary};
-
-/// All methods of all services, the most frequent ones first.
-pub(super) const METHODS: [(&str, &str, Kind); 71] = [
-    (KV, "Range", Unary),
-    (KV, "Put", Unary),
-    (KV, "DeleteRange", Unary),
-    (KV, "Txn", Unary),
-    (KV, "Compact", Unary),
-    (LEASE, "LeaseGrant", Unary),
-    (LEASE, "LeaseRevoke", Unary),
-    (KV, "RangeStream", ServerStream),
-    (WATCH, "Watch", BidiStream),
-    (LEASE, "LeaseKeepAlive", BidiStream),
-    (LEASE, "LeaseTimeToLive", Unary),
-    (LEASE, "LeaseLeases", Unary),
-    (CLUSTER, "MemberAdd", Unary),
-    (CLUSTER, "MemberRemove", Unary),
-    (CLUSTER, "MemberUpdate", Unary),
-    (CLUSTER, "MemberList", Unary),
-    (CLUSTER, "MemberPromote", Unary),
-    (MAINTENANCE, "Alarm", Unary),
-    (MAINTENANCE, "Status", Unary),
-    (MAINTENANCE, "Defragment", Unary),
-    (MAINTENANCE, "Hash", Unary),
-    (MAINTENANCE, "HashKV", Unary),
-    (MAINTENANCE, "Snapshot", ServerStream),
-    (MAINTENANCE, "MoveLeader", Unary),
-    (MAINTENANCE, "Downgrade", Unary),
-    (AUTH, "AuthEnable", Unary),
-    (AUTH, "AuthDisable", Unary),
-    (AUTH, "AuthStatus", Unary),
-    (AUTH, "Authenticate", Unary),
-    (AUTH, "UserAdd", Unary),
-    (AUTH, "UserGet", Unary),
-    (AUTH, "UserList", Unary),
-    (AUTH, "UserDelete", Unary),
-    (AUTH, "UserChangePassword", Unary),
-    (AUTH, "UserGrantRole", Unary),
-    (AUTH, "UserRevokeRole", Unary),
-    (AUTH, "RoleAdd", Unary),
-    (AUTH, "RoleGet", Unary),
-    (AUTH, "RoleList", Unary),
-    (AUTH, "RoleDelete", Unary),
-    (AUTH, "RoleGrantPermission", Unary),
-    (AUTH, "RoleRevokePermission", Unary),
-    (LOCK, "Lock", Unary),
-    (LOCK, "Unlock", Unary),
-    (ELECTION, "Campaign", Unary),
-    (ELECTION, "Proclaim", Unary),
-    (ELECTION, "Leader", Unary),
-    (ELECTION, "Observe", ServerStream),
-    (ELECTION, "Resign", Unary),
-    (HEALTH, "Check", Unary),
-    (HEALTH, "List", Unary),
-    (HEALTH, "Watch", ServerStream),
-    (INSPECT, "Members", Unary),
-    (INSPECT, "Clients", Unary),
-    (INSPECT, "CloseClient", Unary),
-    (INSPECT, "Watches", Unary),
-    (INSPECT, "Names", Unary),
-    (INSPECT, "Usage", Unary),
-    (INSPECT, "Writes", Unary),
-    (INSPECT, "History", Unary),
-    (INSPECT, "Undo", Unary),
-    (INSPECT, "Backups", Unary),
-    (MIRROR, "Status", Unary),
-    (MIRROR, "Begin", Unary),
-    (MIRROR, "Write", Unary),
-    (MIRROR, "WriteV2", Unary),
-    (MIRROR, "SetLeases", Unary),
-    (MIRROR, "End", Unary),
-    (MIRROR, "Freeze", Unary),
-    (MIRROR, "SetUsers", Unary),
-    (MIRROR, "ResumeExpiry", Unary),
-];
 
 /// The number of gRPC's status codes.
 const CODES: usize = 17;
@@ -144,28 +47,9 @@ fn name(code: usize) -> String {
     }
 }
 
-impl MethodId {
-    /// The method of a path, `/service/method`.
-    pub fn find(path: &str) -> Option<Self> {
-        let (service, method) = path.strip_prefix('/')?.split_once('/')?;
-        let is_it = |known: &(&str, &str, Kind)| (known.0, known.1) == (service, method);
-        METHODS.iter().position(is_it).map(Self)
-    }
-
-    /// Whether there is a service of this name.
-    pub fn is_service(name: &str) -> bool {
-        METHODS.iter().any(|(service, ..)| *service == name)
-    }
-
-    /// Its service, name and kind.
-    pub fn get(self) -> (&'static str, &'static str, Kind) {
-        METHODS[self.0]
-    }
-}
-
 /// The counters of all methods.
 #[derive(Debug)]
-pub struct Calls([Counts; METHODS.len()]);
+pub struct Calls([Counts; Method::ALL.len()]);
 
 /// Messages of unary calls are not counted: each receives one, and sends one if it succeeds.
 #[derive(Debug, Default)]
@@ -186,8 +70,8 @@ impl Default for Calls {
 
 impl Metrics {
     /// Counts a message that was received on a stream, and its length in bytes.
-    pub fn received(&self, method: MethodId, bytes: usize) {
-        self.calls.0[method.0].received.increment();
+    pub fn received(&self, method: Method, bytes: usize) {
+        self.calls.0[method.index()].received.increment();
         self.received_bytes.add(bytes as u64);
     }
 }
@@ -203,7 +87,7 @@ impl Calls {
         });
         out.family("grpc_server_handled_total", "counter");
         let codes: Vec<String> = (0..CODES).map(name).collect();
-        for (method, counts) in METHODS.iter().zip(&self.0) {
+        for (method, counts) in Method::ALL.into_iter().zip(&self.0) {
             for (code, count) in codes.iter().zip(&counts.handled) {
                 let labels = [&[("grpc_code", &code[..])], &labels(method)[..]].concat();
                 out.sample("grpc_server_handled_total", &labels, count.get());
@@ -230,7 +114,7 @@ impl Calls {
 
     /// Renders the durations of the methods that were called.
     fn render_times(&self, out: &mut Text) {
-        let called = METHODS.iter().zip(&self.0);
+        let called = Method::ALL.into_iter().zip(&self.0);
         let called = called.filter(|(_, counts)| counts.started.get() > 0);
         let name = "grpc_server_handling_seconds";
         out.family(name, "histogram");
@@ -240,8 +124,8 @@ impl Calls {
         }
         let name = "etcd_server_request_duration_seconds";
         out.family(name, "histogram");
-        for ((service, method, _), counts) in called {
-            let Some(kind) = request_type(service, method) else {
+        for (method, counts) in called {
+            let Some(kind) = request_type(method) else {
                 continue;
             };
             for (success, times) in ["false", "true"].into_iter().zip(&counts.times) {
@@ -253,50 +137,48 @@ impl Calls {
 
     fn family(&self, out: &mut Text, name: &str, value: impl Fn(&Counts, Kind) -> u64) {
         out.family(name, "counter");
-        for (method, counts) in METHODS.iter().zip(&self.0) {
-            out.sample(name, &labels(method), value(counts, method.2));
+        for (method, counts) in Method::ALL.into_iter().zip(&self.0) {
+            out.sample(name, &labels(method), value(counts, method.kind()));
         }
     }
 }
 
-fn labels(
-    (service, method, kind): &(&'static str, &'static str, Kind),
-) -> [(&'static str, &'static str); 3] {
+fn labels(method: Method) -> [(&'static str, &'static str); 3] {
+    let kind = match method.kind() {
+        Unary => "unary",
+        ServerStream => "server_stream",
+        BidiStream => "bidi_stream",
+    };
     [
-        ("grpc_method", method),
-        ("grpc_service", service),
-        ("grpc_type", kind.name()),
+        ("grpc_method", method.name()),
+        ("grpc_service", method.service()),
+        ("grpc_type", kind),
     ]
 }
 
 /// The `type` of a method in `etcd_server_request_duration_seconds`, if it is one that etcd times.
-fn request_type(service: &str, method: &str) -> Option<String> {
-    match (service, method) {
-        (KV, "Compact") => Some("Compaction".to_owned()),
-        (KV, _) | (LEASE, "LeaseGrant" | "LeaseRevoke") | (MAINTENANCE, "Alarm") => {
-            Some(method.to_owned())
-        }
-        (AUTH, _) if method.starts_with("Auth") => Some(method.to_owned()),
-        (AUTH, _) => Some(format!("Auth{method}")),
-        _ => None,
-    }
-}
-
-impl Kind {
-    fn name(self) -> &'static str {
-        match self {
-            Unary => "unary",
-            ServerStream => "server_stream",
-            BidiStream => "bidi_stream",
-        }
-    }
+fn request_type(method: Method) -> Option<String> {
+    use UnaryMethod::{Auth, Kv, Lease, Maintenance};
+    let name = method.name();
+    Some(match method {
+        Method::Unary(Kv(KvMethod::Compact)) => "Compaction".to_owned(),
+        Method::Unary(Auth(_)) if !name.starts_with("Auth") => format!("Auth{name}"),
+        Method::Unary(
+            Kv(_)
+            | Auth(_)
+            | Lease(LeaseMethod::LeaseGrant | LeaseMethod::LeaseRevoke)
+            | Maintenance(MaintenanceMethod::Alarm),
+        )
+        | Method::Stream(StreamMethod::KvRangeStream) => name.to_owned(),
+        Method::Unary(_) | Method::Stream(_) => return None,
+    })
 }
 
 /// A running call. If it is dropped before [`Self::end`], its client has cancelled it, or its
 /// handler has panicked.
 pub struct Call<M: Deref<Target = Metrics>> {
     pub metrics: M,
-    pub method: MethodId,
+    pub method: Method,
     /// Present if the call is traced.
     pub span: Option<RequestSpan>,
     began: Instant,
@@ -304,8 +186,8 @@ pub struct Call<M: Deref<Target = Metrics>> {
 }
 
 impl<M: Deref<Target = Metrics>> Call<M> {
-    pub fn begin(metrics: M, method: MethodId, span: Option<RequestSpan>) -> Self {
-        metrics.calls.0[method.0].started.increment();
+    pub fn begin(metrics: M, method: Method, span: Option<RequestSpan>) -> Self {
+        metrics.calls.0[method.index()].started.increment();
         Self {
             metrics,
             method,
@@ -329,7 +211,7 @@ impl<M: Deref<Target = Metrics>> Call<M> {
 
     /// Counts messages that were sent on a stream, and their length in bytes.
     pub fn sent(&self, messages: u64, bytes: usize) {
-        self.metrics.calls.0[self.method.0].sent.add(messages);
+        self.metrics.calls.0[self.method.index()].sent.add(messages);
         self.metrics.sent_bytes.add(bytes as u64);
     }
 
@@ -340,7 +222,7 @@ impl<M: Deref<Target = Metrics>> Call<M> {
 
     fn handled(&mut self, code: Code) -> Duration {
         self.ended = true;
-        let counts = &self.metrics.calls.0[self.method.0];
+        let counts = &self.metrics.calls.0[self.method.index()];
         counts.handled[code as usize].increment();
         let took = self.began.elapsed();
         counts.times[usize::from(code == Code::Ok)].record(took);
@@ -370,20 +252,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_method_is_found_by_its_path() {
-        let path = "/etcdserverpb.Lease/LeaseRevoke";
-        let found = MethodId::find(path).expect("a method");
-        assert_eq!(found.get(), (LEASE, "LeaseRevoke", Unary));
-        assert_eq!(MethodId::find("/etcdserverpb.KV/Nothing"), None);
-    }
-
-    #[test]
     fn a_call_ends_once_with_its_code_or_as_given_up() {
         let metrics = Metrics::default();
-        let put = MethodId::find("/etcdserverpb.KV/Put").expect("a method");
+        let put = Method::find("/etcdserverpb.KV/Put").expect("a method");
         Call::begin(&metrics, put, None).end(Code::Ok);
         drop(Call::begin(&metrics, put, None));
-        let counts = &metrics.calls.0[put.0];
+        let counts = &metrics.calls.0[put.index()];
         let handled: Vec<u64> = counts.handled.iter().map(Counter::get).collect();
         assert_eq!(
             (counts.started.get(), handled[..3].to_vec()),
@@ -396,13 +270,13 @@ mod tests {
     #[test]
     fn a_call_that_panics_counts_as_a_server_error() {
         let metrics = Metrics::default();
-        let put = MethodId::find("/etcdserverpb.KV/Put").expect("a method");
+        let put = Method::find("/etcdserverpb.KV/Put").expect("a method");
         let handler = std::panic::AssertUnwindSafe(|| {
             let _call = Call::begin(&metrics, put, None);
             panic!("a bug");
         });
         assert!(std::panic::catch_unwind(handler).is_err());
-        let handled = &metrics.calls.0[put.0].handled;
+        let handled = &metrics.calls.0[put.index()].handled;
         assert_eq!(handled[Code::Internal as usize].get(), 1);
     }
 

@@ -238,7 +238,7 @@ fn a_path_that_names_nothing_is_told_so() {
             ),
         ] {
             let request = axum::http::Request::post(path).body(axum::body::Body::empty());
-            let response = services.answer(request.expect("a request")).await;
+            let response = services.respond(request.expect("a request")).await;
             let status = tonic::Status::from_header_map(response.headers()).expect("a status");
             assert_eq!(
                 (status.code(), status.message()),
