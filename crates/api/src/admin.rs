@@ -1,10 +1,57 @@
-//! What operators use and etcd's APIs lack: monitoring over HTTP, and the gRPC services Inspect and
-//! Mirror.
+//! What operators use: monitoring and debugging over HTTP, and the gRPC services Inspect and Mirror,
+//! which etcd does not have.
 
-pub(crate) mod debug;
-pub(crate) mod health;
+mod debug;
+mod health;
 mod inspect;
-pub(crate) mod metrics;
+mod metrics;
 mod mirror;
 mod process;
 mod undo;
+
+use axum_core::body::Body;
+use http::{Method, Request, Response, StatusCode, Uri};
+use quorate_node::Node;
+
+use crate::Config;
+use crate::version::{API_VERSION, CLUSTER_VERSION};
+use crate::web::{json_only, method_not_allowed, not_found};
+
+/// Serves a request to a client port that belongs to no API. `path` is unescaped and clean.
+pub(crate) async fn respond(
+    node: &Node,
+    config: &Config,
+    path: &[u8],
+    request: &mut Request<Body>,
+) -> Response<Body> {
+    match path {
+        b"/version" => version(request.method()),
+        b"/debug/vars" => debug::vars(node, request).await,
+        b"/config/local/log" => debug::log_level(node, config.set_log_level, request).await,
+        _ => monitor(node, request.method(), request.uri()).await,
+    }
+}
+
+/// Serves the monitoring endpoints, which are all that a metrics port serves.
+pub(crate) async fn monitor(node: &Node, method: &Method, uri: &Uri) -> Response<Body> {
+    match uri.path() {
+        "/metrics" => metrics::respond(node).await,
+        "/health" => health::health(node, method, uri.query()).await,
+        path if path.starts_with("/livez") || path.starts_with("/readyz") => {
+            health::probe(node, method, path, uri.query()).await
+        }
+        _ => not_found(),
+    }
+}
+
+/// `/version`: the etcd version that this server reports.
+pub(crate) fn version(method: &Method) -> Response<Body> {
+    if method != Method::GET {
+        return method_not_allowed("GET");
+    }
+    let text = format!(
+        "{{\"etcdserver\":\"{API_VERSION}\",\"etcdcluster\":\"{CLUSTER_VERSION}\",\
+         \"storage\":\"{CLUSTER_VERSION}\"}}"
+    );
+    json_only(StatusCode::OK, text)
+}

@@ -22,7 +22,7 @@ use quorate_net::tls::ClientCertificate;
 
 use crate::audit::{AuditEntry, Outcome, Source};
 use crate::gateway::{self, CallOptions, Gateway};
-use crate::{Console, origin, v2};
+use crate::{Console, origin, web};
 
 /// Has the value of [`access`] in all responses, so that open pages notice when a restart has changed it.
 const ACCESS: HeaderName = HeaderName::from_static("quorate-console");
@@ -48,7 +48,7 @@ const HEADERS: [(HeaderName, &str); 6] = [
 ];
 
 /// Whether the console answers a request. At `/`, it redirects browsers; other clients get what etcd answers.
-pub(crate) fn takes(console: Console, request: &Request<Body>) -> bool {
+pub(crate) fn serves(console: Console, request: &Request<Body>) -> bool {
     let accept = || request.headers().get(header::ACCEPT);
     match request.uri().path() {
         "/" if console != Console::Off && request.method() == Method::GET => {
@@ -59,22 +59,22 @@ pub(crate) fn takes(console: Console, request: &Request<Body>) -> bool {
 }
 
 /// Answers a request to one of the console's paths.
-pub(crate) async fn answer(
+pub(crate) async fn respond(
     console: Console,
     gateway: &Gateway,
-    mut request: Request<Body>,
+    request: &mut Request<Body>,
 ) -> Response<Body> {
     let path = request.uri().path().to_owned();
     let mut response = match (
-        refusal(console, client_ip(), &request),
+        refusal(console, client_ip(), request),
         path.strip_prefix("/ui"),
     ) {
         (Some((status, reason)), Some(call)) if call.starts_with("/v3/") => {
             refuse_call(call, status, reason)
         }
-        (Some((status, reason)), _) => v2::plain(status, reason),
+        (Some((status, reason)), _) => web::text_response(status, reason),
         (None, Some(call)) if call.starts_with("/v3/") => {
-            self::call(console, gateway, call, &mut request).await
+            self::call(console, gateway, call, request).await
         }
         (None, Some(file)) if file.starts_with('/') => {
             files::respond(&file[1..], access(console), request.headers())
@@ -83,7 +83,6 @@ pub(crate) async fn answer(
         // Not permanent: without the console, `/` is not found.
         (None, None) => redirect(StatusCode::TEMPORARY_REDIRECT),
     };
-    v2::discard_unneeded(&mut request, &mut response).await;
     let access = HeaderValue::from_static(access(console));
     response.headers_mut().insert(ACCESS, access);
     for (name, value) in HEADERS {
@@ -147,7 +146,7 @@ fn refuse_call(path: &str, status: StatusCode, reason: &'static str) -> Response
     let mut entry = AuditEntry::new(Source::ConsoleRead, "ConsoleCall");
     entry.describe(format_args!("{path}"));
     entry.finish(Outcome::Refused(reason.trim_end()));
-    v2::plain(status, reason)
+    web::text_response(status, reason)
 }
 
 /// The address of the client whose connection this task serves.

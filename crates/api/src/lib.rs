@@ -1,7 +1,7 @@
 //! The APIs that clients see: etcd's v2 and v3, v3 as JSON, and the monitoring endpoints.
 //!
-//! [`Routes`] selects the API that answers a request. Each API converts requests for [`quorate_node::Node`] and its
-//! results back; they keep no state that other members need.
+//! [`Router`] selects the API that serves a request. Each API converts requests for
+//! [`quorate_node::Node`] and its results back; they keep no state that other members need.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
@@ -15,12 +15,12 @@ mod gateway;
 pub mod grpc;
 mod origin;
 mod router;
-pub mod v2;
+mod v2;
 pub mod version;
+mod web;
 
 pub use config::{AllowList, Config, Console};
-pub use grpc as v3;
-pub use router::{Routes, accept, learner};
+pub use router::{Router, accept, learner};
 
 /// Maximum number of roles, patterns or URLs in one list of a request. Every member processes them
 /// under the state machine's lock.

@@ -1,7 +1,16 @@
-//! Selects the API that answers a request.
+//! Selects the API that serves a request. Every request to every port passes here.
 //!
-//! Looks only at a request's content type, path and origin. gRPC goes to `v3`, `/ui/` to `console`, everything else to
-//! `v2`, which also serves endpoints such as `/health` and passes JSON requests for v3 to the gateway.
+//! | port | request | module |
+//! |---|---|---|
+//! | client | HTTP/2 with the content type of gRPC | `grpc` |
+//! | client | `/ui/` | `console`, which passes calls on to `gateway` |
+//! | client | `/v3/`, `/v3beta/` | `gateway`, which passes calls on to `grpc` |
+//! | client | `/v2/`, `/new`, a discovery token | `v2` |
+//! | client | any other path, such as `/health` or `/version` | `admin` |
+//! | metrics | any | `admin::monitor` |
+//! | peer | any | `router::peers` |
+//!
+//! Requests of web pages must pass `origin` first.
 
 pub mod learner;
 mod peers;
@@ -11,9 +20,10 @@ use std::sync::Arc;
 
 use axum_core::BoxError;
 use axum_core::body::Body;
+use axum_core::response::IntoResponse;
 use bytes::Bytes;
-use http::header::{CONTENT_TYPE, ORIGIN};
-use http::{Request, Response, Version};
+use http::header::{CONNECTION, CONTENT_TYPE, ORIGIN};
+use http::{Request, Response, StatusCode, Version};
 use http_body_util::Empty;
 use hyper::body::Body as HttpBody;
 use quorate_net::limits::Role;
@@ -23,49 +33,47 @@ use quorate_node::{Node, peer};
 use quorate_proto::method::{Method, UnaryMethod};
 use tokio::sync::watch;
 
-use crate::gateway::{self, Gateway};
+use crate::gateway::{self, CallOptions, Gateway};
 use crate::grpc::{Effect, Payload, Policy};
 use crate::v2::wire::{self, Plain};
-use crate::{Config, console, grpc, origin, v2};
+use crate::web::{self, path};
+use crate::{Config, admin, console, grpc, origin, v2};
 
-/// Answers the requests of one port.
-pub struct Routes {
+/// Serves the requests of one port.
+pub struct Router {
     role: Role,
     config: Config,
     node: Node,
-    v3: grpc::Api,
-    /// Present on ports for clients.
-    gateway: Option<Gateway>,
+    grpc: grpc::Api,
+    gateway: Gateway,
 }
 
-impl Routes {
-    /// The routes of a port with this role.
-    pub fn new(role: Role, config: Config, node: Node, v3: grpc::Api) -> Self {
+impl Router {
+    /// The router of a port with this role.
+    pub fn new(role: Role, config: Config, grpc: grpc::Api) -> Self {
         Self {
             role,
             config,
-            node,
-            gateway: (role == Role::Client).then(|| Gateway::new(v3.clone())),
-            v3,
+            node: grpc.node.clone(),
+            gateway: Gateway::new(grpc.clone()),
+            grpc,
         }
     }
 
-    async fn answer_http(&self, request: Request<Body>) -> Response<Body> {
+    /// Serves a request that a web page may have sent.
+    async fn respond_http(&self, request: Request<Body>) -> Response<Body> {
         if self.role == Role::Peer && peer::is_upgrade(request.headers()) {
-            return peers::handle_peer(&self.node, request).await;
+            return peers::respond(&self.node, request).await;
         }
         let allowed_origin = match origin::check(&self.config, &request, || only_reads(&request)) {
             Ok(allowed_origin) => allowed_origin,
-            Err((status, text)) => return v2::plain(status, text),
+            Err((status, text)) => return web::text_response(status, text),
         };
         let mut response = match self.role {
-            Role::Client if is_grpc(&request) => self.v3.respond(request).await,
-            Role::Client => self.answer_client(request).await,
-            Role::Peer => peers::handle_peer(&self.node, request).await,
-            Role::Metrics => {
-                let observed = v2::observe(&self.node, request.method(), request.uri()).await;
-                observed.unwrap_or_else(v2::not_found)
-            }
+            Role::Client if is_grpc(&request) => self.grpc.respond(request).await,
+            Role::Client => self.respond_client(request).await,
+            Role::Peer => peers::respond(&self.node, request).await,
+            Role::Metrics => admin::monitor(&self.node, request.method(), request.uri()).await,
         };
         if let Some(allowed_origin) = allowed_origin {
             origin::allow(allowed_origin, response.headers_mut());
@@ -73,20 +81,34 @@ impl Routes {
         response
     }
 
-    async fn answer_client(&self, request: Request<Body>) -> Response<Body> {
-        let (node, config) = (&self.node, &self.config);
-        let gateway = self.gateway.as_ref();
-        if let Some(gateway) = gateway.filter(|_| console::takes(config.console, &request)) {
-            return console::answer(config.console, gateway, request).await;
-        }
-        let gateway = gateway.filter(|_| config.enable_grpc_gateway);
-        let Some(span) = v2::trace(node, &request) else {
-            return v2::handle_with(node.clone(), config, gateway, request).await;
+    async fn respond_client(&self, mut request: Request<Body>) -> Response<Body> {
+        let console = self.config.console;
+        let mut response = if console::serves(console, &request) {
+            console::respond(console, &self.gateway, &mut request).await
+        } else if let Ok(path) = path::unescape(request.uri().path().as_bytes(), false) {
+            self.respond_by_path(&path, &mut request).await
+        } else {
+            return web::bad_request();
         };
-        let response = v2::handle_with(node.clone(), config, gateway, request);
-        let response = Box::pin(span.run(response)).await;
-        span.end_http(response.status().as_u16());
+        web::discard_unneeded(&mut request, &mut response).await;
         response
+    }
+
+    /// `path` is unescaped.
+    async fn respond_by_path(&self, path: &[u8], request: &mut Request<Body>) -> Response<Body> {
+        let (node, config) = (&self.node, &self.config);
+        match path {
+            _ if request.method() == http::Method::OPTIONS => Response::new(Body::empty()),
+            b"" => web::not_found(),
+            b"*" => (StatusCode::BAD_REQUEST, [(CONNECTION, "close")]).into_response(),
+            _ if !path::is_clean(path) => web::redirect(&path::clean(path), request),
+            _ if config.enable_v2 && v2::serves(path) => v2::respond(node, path, request).await,
+            _ if config.enable_grpc_gateway && gateway::serves(path) => {
+                let options = CallOptions::default();
+                self.gateway.respond(path, request, &options).await
+            }
+            _ => admin::respond(node, config, path, request).await,
+        }
     }
 }
 
@@ -95,14 +117,14 @@ impl Routes {
 /// Returns a boxed future, so that the code for requests is compiled only once, in this crate.
 pub fn accept(
     listener: Listener,
-    port: Arc<Port<Routes>>,
+    port: Arc<Port<Router>>,
     threads: Arc<ClientThreads>,
     stopping: watch::Receiver<bool>,
 ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
     Box::pin(quorate_net::accept(listener, port, threads, stopping))
 }
 
-impl Handler for Routes {
+impl Handler for Router {
     type Method = UnaryMethod;
     type Plain = Plain;
 
@@ -113,10 +135,10 @@ impl Handler for Routes {
     {
         let is_from_page = request.headers().contains_key(ORIGIN);
         if self.role == Role::Client && is_grpc(&request) && !is_from_page {
-            return self.v3.respond(request).await;
+            return self.grpc.respond(request).await;
         }
-        // Boxed, because otherwise the future of each v3 call would reserve space for this one.
-        Box::pin(self.answer_http(request.map(Body::new))).await
+        // Boxed, because otherwise the future of each gRPC call would reserve space for this one.
+        Box::pin(self.respond_http(request.map(Body::new))).await
     }
 
     fn method(path: &[u8]) -> Option<UnaryMethod> {
@@ -138,11 +160,11 @@ impl Handler for Routes {
         message: Bytes,
     ) -> impl Future<Output = CallResponse> + Send + use<> {
         let header = |name: &str| request.get(name.as_bytes());
-        let admitted = self.v3.admit(Method::Unary(method), header, client);
+        let admitted = self.grpc.admit(Method::Unary(method), header, client);
         let (router, payload) = (self.clone(), Payload::<Empty<Bytes>>::Received(message));
         async move {
             match admitted {
-                Ok(admitted) => router.v3.unary(method, admitted, payload).await,
+                Ok(admitted) => router.grpc.unary(method, admitted, payload).await,
                 Err(status) => CallResponse::Http(status.into_http()),
             }
         }

@@ -1,7 +1,7 @@
 //! The counters of a member since its start.
 //!
 //! Counting is one relaxed atomic addition. This module uses no other module of the crate except `trace`:
-//! `quorate_api::v2` renders `/metrics` from these counters and the state of the node.
+//! `quorate_api::admin` renders `/metrics` from these counters and the state of the node.
 
 #![allow(missing_docs, reason = "a counter's name says what it counts")]
 

@@ -6,7 +6,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_api::{Routes, accept, v3};
+use quorate_api::{Router, accept, grpc};
 use quorate_net::limits::Role;
 use quorate_net::tls::{Tls, TlsError};
 use quorate_net::{ClientThreads, ListenError, Listener, Port, Scheme};
@@ -240,7 +240,7 @@ fn log_client_urls(listener: &Listener) {
 struct Ports<'a> {
     config: &'a Config,
     node: Node,
-    v3: v3::Api,
+    grpc: grpc::Api,
     client_threads: Arc<ClientThreads>,
     listeners: JoinSet<()>,
     stopping: watch::Sender<bool>,
@@ -251,7 +251,7 @@ impl<'a> Ports<'a> {
         Self {
             config,
             node: node.clone(),
-            v3: v3::Api::new(node.clone(), config.member.watch_progress_interval),
+            grpc: grpc::Api::new(node.clone(), config.member.watch_progress_interval),
             client_threads,
             listeners: JoinSet::new(),
             stopping: watch::Sender::new(false),
@@ -275,7 +275,7 @@ impl<'a> Ports<'a> {
         };
         let port = Port::new(
             role,
-            Routes::new(role, api, node.clone(), self.v3.clone()),
+            Router::new(role, api, self.grpc.clone()),
             node.tls().clone(),
             node.metrics().network.clone(),
             config.member.max_concurrent_streams,

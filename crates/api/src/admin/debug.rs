@@ -11,9 +11,9 @@ use serde_json::Value;
 use tracing::Level;
 
 use crate::audit::Outcome;
-use crate::v2::access::Credentials;
+use crate::v2::access::{self, Credentials};
 use crate::v2::stats::raft_state;
-use crate::v2::{access, json, json_only, method_not_allowed};
+use crate::web::{json, json_only, method_not_allowed};
 use quorate_net::limits::max_open_files;
 use quorate_node::Node;
 
@@ -22,8 +22,11 @@ const MAX_BODY_BYTES: usize = 4 << 10;
 
 /// `/debug/vars`: the variables of Go's `expvar`, without the memory statistics. While authentication is enabled,
 /// only root sees the command line. Passwords in it are masked.
-pub(crate) async fn vars(node: &Node, credentials: Credentials) -> Response<Body> {
-    let root = access::root(node, credentials).await;
+pub(super) async fn vars(node: &Node, request: &mut Request<Body>) -> Response<Body> {
+    if request.method() != Method::GET {
+        return method_not_allowed("GET");
+    }
+    let root = access::root(node, Credentials::of(request)).await;
     let arguments = root.into_iter().flat_map(|_| std::env::args_os());
     let arguments = arguments.map(|argument| argument.to_string_lossy().into_owned());
     let arguments = json::encode(quorate_net::redact_arguments(arguments));
@@ -44,7 +47,7 @@ pub(crate) async fn vars(node: &Node, credentials: Credentials) -> Response<Body
 
 /// `/config/local/log`: changes the log level until it is changed again. While authentication is
 /// enabled, only root may do this.
-pub(crate) async fn log_level(
+pub(super) async fn log_level(
     node: &Node,
     set_level: fn(Level),
     request: &mut Request<Body>,

@@ -10,8 +10,8 @@ use axum_core::response::IntoResponse;
 use http::{Method, Response, StatusCode};
 use quorate_store::{AlarmKind, KeyRange, command};
 
-use crate::v2::form::Form;
-use crate::v2::{NOSNIFF, json, method_not_allowed, not_found, plain};
+use crate::web::form::Form;
+use crate::web::{NOSNIFF, json, method_not_allowed, not_found, text_response};
 use quorate_node::metrics::CHECKS;
 use quorate_node::{Node, Unavailable, describe};
 
@@ -20,7 +20,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Answers `/health`. `?serializable=true` checks only this member; `?exclude=` names an alarm to
 /// ignore, and may be repeated.
-pub(crate) async fn health(node: &Node, method: &Method, query: Option<&str>) -> Response<Body> {
+pub(super) async fn health(node: &Node, method: &Method, query: Option<&str>) -> Response<Body> {
     if method != Method::GET {
         return method_not_allowed("GET");
     }
@@ -32,11 +32,11 @@ pub(crate) async fn health(node: &Node, method: &Method, query: Option<&str>) ->
     };
     node.metrics().health.add(health_error.is_ok());
     match health_error {
-        Ok(()) => plain(StatusCode::OK, "{\"health\":\"true\",\"reason\":\"\"}"),
+        Ok(()) => text_response(StatusCode::OK, "{\"health\":\"true\",\"reason\":\"\"}"),
         Err(reason) => {
             let reason = json::encode(reason);
             let body = format!("{{\"health\":\"false\",\"reason\":{reason}}}\n");
-            plain(StatusCode::SERVICE_UNAVAILABLE, body)
+            text_response(StatusCode::SERVICE_UNAVAILABLE, body)
         }
     }
 }
@@ -100,7 +100,7 @@ async fn linearizable_read(node: &Node) -> Result<(), String> {
 /// Answers `/livez`, `/readyz` and the paths below: `path` names a probe, and optionally one check.
 ///
 /// `?exclude=` names a check to skip, and may be repeated; `?verbose` shows each check.
-pub(crate) async fn probe(
+pub(super) async fn probe(
     node: &Node,
     method: &Method,
     path: &str,
@@ -156,7 +156,7 @@ pub(crate) async fn probe(
         report.push('\n');
         StatusCode::SERVICE_UNAVAILABLE
     };
-    (NOSNIFF, plain(status, report)).into_response()
+    (NOSNIFF, text_response(status, report)).into_response()
 }
 
 /// Runs one check.

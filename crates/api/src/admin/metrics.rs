@@ -15,8 +15,8 @@ use quorate_metrics::{Bounds, Text};
 
 use super::process;
 use crate::grpc::{EMPTY_BYTES, WATCH_CHUNK_BYTES};
-use crate::v2::plain;
 use crate::version::{API_VERSION, CLUSTER_VERSION, GIT_SHA, QUORATE_VERSION};
+use crate::web::text_response;
 use quorate_net::MAX_UNREAD_BYTES;
 use quorate_net::body::MAX_ARRIVING_BYTES;
 use quorate_net::tls::MAX_HANDSHAKES;
@@ -24,12 +24,12 @@ use quorate_node::metrics::{CHECKS, Metrics, StepBounds};
 use quorate_node::{MAX_WAITING, Node};
 
 /// Answers `/metrics`.
-pub(crate) async fn respond(node: &Node) -> Response<Body> {
+pub(super) async fn respond(node: &Node) -> Response<Body> {
     let node = node.clone();
     // This lists the process's open files and the data directory, which may block.
     let rendered = tokio::task::spawn_blocking(move || render(&node)).await;
     let Ok(text) = rendered else {
-        return plain(
+        return text_response(
             StatusCode::INTERNAL_SERVER_ERROR,
             "the metrics could not be rendered; the panic is in the log\n",
         );

@@ -7,7 +7,7 @@ use axum_core::response::IntoResponse;
 use http::header::{self, HeaderMap};
 use http::{Response, StatusCode};
 
-use crate::v2;
+use crate::web;
 
 /// Replaced in the page by what its users may do.
 const ACCESS: &str = "{access}";
@@ -63,7 +63,7 @@ const FILES: &[(&str, &[u8])] = files! {
 pub(super) fn respond(name: &str, access: &str, headers: &HeaderMap) -> Response<Body> {
     let name = if name.is_empty() { "index.html" } else { name };
     let Some((_, bytes)) = FILES.iter().find(|(known, _)| *known == name) else {
-        return v2::not_found();
+        return web::not_found();
     };
     let mut bytes = bytes.to_vec();
     if name == "index.html" {

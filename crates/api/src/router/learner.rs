@@ -12,7 +12,7 @@ use quorate_store::{Refusal, Requester, Store};
 
 use crate::audit::{AuditEntry, Outcome, Source};
 use crate::v2::members::peer_members;
-use crate::v2::plain;
+use crate::web::text_response;
 use quorate_node::{Node, member_id};
 
 /// Path of the request on a peer port. The response is that of `GET /members`, or the reason for a refusal.
@@ -27,7 +27,7 @@ pub(super) async fn add(node: &Node, headers: &HeaderMap) -> Response<Body> {
     let header = |name: HeaderName| headers.get(name)?.to_str().ok();
     let urls = Url::parse_list(header(PEER_URLS).unwrap_or_default());
     let Some(urls) = urls.ok().filter(|urls| !urls.is_empty()) else {
-        return plain(StatusCode::BAD_REQUEST, "no valid peer URLs given\n");
+        return text_response(StatusCode::BAD_REQUEST, "no valid peer URLs given\n");
     };
     let texts: Vec<_> = urls.iter().map(Url::to_string).collect();
     let (is_permitted, exists) = {
@@ -60,7 +60,7 @@ pub(super) async fn add(node: &Node, headers: &HeaderMap) -> Response<Body> {
     });
     match added {
         Ok(()) => peer_members(node, &Method::GET),
-        Err((status, reason)) => plain(status, reason + "\n"),
+        Err((status, reason)) => text_response(status, reason + "\n"),
     }
 }
 

@@ -5,13 +5,14 @@ use axum_core::body::Body;
 use http::{Method, Request, Response, StatusCode};
 
 use super::learner;
-use crate::v2::members::{peer_members, version};
-use crate::v2::{method_not_allowed, not_found, plain};
+use crate::admin::version;
+use crate::v2::members::peer_members;
+use crate::web::{method_not_allowed, not_found, text_response};
 use quorate_node::Node;
 use quorate_node::peer::{self, PeerRefusal};
 
 /// Answers a request to the peer port.
-pub(crate) async fn handle_peer(node: &Node, request: Request<Body>) -> Response<Body> {
+pub(super) async fn respond(node: &Node, request: Request<Body>) -> Response<Body> {
     match request.uri().path() {
         "/version" => version(request.method()),
         "/members" => peer_members(node, request.method()),
@@ -19,7 +20,7 @@ pub(crate) async fn handle_peer(node: &Node, request: Request<Body>) -> Response
             let status = StatusCode::from_u16(why.status());
             refuse(&why, status.unwrap_or(StatusCode::BAD_REQUEST))
         }),
-        peer::LEADER => plain(peer::confirm_leader(node.reader()).await, ""),
+        peer::LEADER => text_response(peer::confirm_leader(node.reader()).await, ""),
         // Web pages may send GET requests under any host name (ORIGIN-1).
         learner::PATH if request.method() != Method::POST => method_not_allowed("POST"),
         learner::PATH => learner::add(node, request.headers()).await,
@@ -31,5 +32,5 @@ pub(crate) async fn handle_peer(node: &Node, request: Request<Body>) -> Response
 }
 
 fn refuse(why: &PeerRefusal, status: StatusCode) -> Response<Body> {
-    plain(status, format!("{why}\n"))
+    text_response(status, format!("{why}\n"))
 }

@@ -16,7 +16,8 @@ use quorate_store::auth::{Refusal, Rights};
 use quorate_store::tree::Event;
 use quorate_store::{KeyRange, Requester, Store, tree};
 
-use super::{V2Error, users};
+use super::error::Error;
+use super::response::{V2Error, insufficient};
 use crate::audit::{AuditEntry, Outcome, Source};
 use quorate_net::tls::ClientCertificate;
 use quorate_node::IdentifyError;
@@ -38,6 +39,24 @@ impl Credentials {
             authorization: header.map(|value| value.as_bytes().to_vec()),
             certificate: request.extensions().get().cloned(),
         }
+    }
+}
+
+/// The caller, and the path as the client sent it, including a slash at the end.
+pub(super) struct Client<'a> {
+    pub(super) requester: Requester,
+    pub(super) path: &'a [u8],
+}
+
+impl Client<'_> {
+    /// Returns the caller's rights, if they permit the read.
+    pub(super) fn may_read<'a>(
+        &self,
+        store: &'a Store,
+        recursive: bool,
+    ) -> Result<&'a Rights, Error> {
+        let rights = may_read(store, &self.requester, self.path, recursive);
+        rights.map_err(|_| Error::unauthorized())
     }
 }
 
@@ -203,7 +222,7 @@ enum RootError {
 impl RootError {
     fn into_response(self, node: &Node) -> Response<Body> {
         match self {
-            Self::Login | Self::Denied => users::insufficient(),
+            Self::Login | Self::Denied => insufficient(),
             Self::Unavailable(_) => V2Error(503, self.to_string()).into_response(node),
         }
     }

@@ -15,10 +15,11 @@ use http::{Method, Request, Response, StatusCode};
 use quorate_store::tree::{Lister, Step};
 
 use super::access::Credentials;
-use super::form::Form;
-use super::keys::KeysRequest;
-use super::{keys, method_not_allowed, plain};
+use super::keys::{self, KeysRequest};
+use super::request::{BodyKind, parameters, read_form};
 use crate::origin::{host, is_cross_origin, is_loopback, may_be_link};
+use crate::web::form::Form;
+use crate::web::{method_not_allowed, text_response};
 use quorate_net::body::MAX_ANONYMOUS_BYTES;
 use quorate_net::{Scheme, Url};
 use quorate_node::Node;
@@ -51,21 +52,21 @@ pub(super) async fn new(node: &Node, request: &mut Request<Body>) -> Response<Bo
     let is_link = request.method() == Method::GET && may_be_link(request.headers());
     if is_link || is_cross_origin(request.headers()) {
         let text = "web pages cannot create tokens: request this URL with curl\n";
-        return plain(StatusCode::FORBIDDEN, text);
+        return text_response(StatusCode::FORBIDDEN, text);
     }
-    let form = keys::read_form(node, request, MAX_ANONYMOUS_BYTES as u64).await;
+    let form = read_form(node, request, MAX_ANONYMOUS_BYTES as u64).await;
     let size = match form
         .map_err(|wrong| format!("{wrong}\n"))
         .and_then(|form| size(&form))
     {
         Ok(size) => size,
-        Err(why) => return plain(StatusCode::BAD_REQUEST, why),
+        Err(why) => return text_response(StatusCode::BAD_REQUEST, why),
     };
     if !has_room(node) {
         let text = format!(
             "too many discovery tokens: {MAX_TOKENS} exist, and each expires after a week\n"
         );
-        return plain(StatusCode::TOO_MANY_REQUESTS, text);
+        return text_response(StatusCode::TOO_MANY_REQUESTS, text);
     }
     let token = format!("{:032x}", u128::from_ne_bytes(random()));
     let directory = format!("{REGISTRY}/{token}");
@@ -80,7 +81,7 @@ pub(super) async fn new(node: &Node, request: &mut Request<Body>) -> Response<Bo
             method: Method::PUT,
             key: key.clone().into_bytes(),
             credentials: Credentials::of(request),
-            form: keys::parameters(keys::BodyKind::Form, form.as_bytes(), b""),
+            form: parameters(BodyKind::Form, form.as_bytes(), b""),
             event_source: None,
         };
         let made = keys::answer(node, put).await;
@@ -89,7 +90,7 @@ pub(super) async fn new(node: &Node, request: &mut Request<Body>) -> Response<Bo
         }
     }
     let address = address(&node.config().advertise_client_urls, host(request));
-    plain(StatusCode::OK, format!("{address}/{token}"))
+    text_response(StatusCode::OK, format!("{address}/{token}"))
 }
 
 fn size(form: &Form) -> Result<u32, String> {

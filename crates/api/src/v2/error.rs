@@ -110,10 +110,10 @@ impl Error {
     /// Returns the body, including its newline.
     pub(super) fn body(&self) -> Vec<u8> {
         let mut out = format!("{{\"errorCode\":{},\"message\":", self.code as u16).into_bytes();
-        super::json::string(&mut out, self.code.status_and_message().1.as_bytes());
+        crate::web::json::string(&mut out, self.code.status_and_message().1.as_bytes());
         if !self.cause.is_empty() {
             out.extend_from_slice(b",\"cause\":");
-            super::json::string(&mut out, &self.cause);
+            crate::web::json::string(&mut out, &self.cause);
         }
         out.extend_from_slice(format!(",\"index\":{}}}\n", self.index).as_bytes());
         out

@@ -7,32 +7,30 @@ use std::time::Instant;
 
 use axum_core::body::Body;
 use bytes::Bytes;
-use http::header::{self, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Body as _;
-use quorate_store::auth::Rights;
 use quorate_store::command::{Blob, Body as Command};
 use quorate_store::tree::{self, Condition, Event, Op, Path, View, Write};
 use quorate_store::{Action, Outcome, Refusal, Reply, Requester, Revision, Store};
 
-use super::access::{self, Credentials};
+use super::access::{self, Client, Credentials};
 use super::error::{Code, Error};
 use super::events::EventSource;
-use super::form::{Form, FormError, media_type};
 use super::listing::{self, Listing};
-use super::params::{self, Params};
-use super::{discard, method_not_allowed, render, watch};
-use quorate_net::body::{ArrivingBytes, BodyError, MAX_ANONYMOUS_BYTES, next_frame};
+use super::params::Params;
+use super::request::read_form;
+use super::response::{Content, KeysResponse, failure, found};
+use super::{render, watch};
+use crate::web::form::{Form, FormError};
+use crate::web::method_not_allowed;
+use quorate_net::body::MAX_ANONYMOUS_BYTES;
 use quorate_net::long_read_turn;
 use quorate_node::IdentifyError;
 use quorate_node::metrics::WriteKind;
 use quorate_node::{Node, Unavailable};
 
-const JSON: &str = "application/json";
 /// Maximum length of one byte of a form after escaping.
 const ESCAPED_BYTES: u64 = 3;
-/// Number of bytes discarded from a body that is too large: clients send the whole body before they read the error.
-const MAX_DISCARDED_BYTES: usize = 16 << 20;
 /// Bytes that a form may have in addition to its value.
 const FORM_SLACK_BYTES: u64 = 64 << 10;
 
@@ -100,53 +98,6 @@ pub(super) struct KeysRequest {
     pub(super) event_source: Option<EventSource>,
 }
 
-/// A response, independent of how it is sent.
-pub(super) struct KeysResponse {
-    pub(super) status: StatusCode,
-    /// The body's content type.
-    pub(super) kind: &'static str,
-    index: u64,
-    /// The committed index and the current term. Only successful responses have them.
-    raft: Option<(u64, u64)>,
-    pub(super) body: Content,
-}
-
-pub(super) enum Content {
-    Whole(Vec<u8>),
-    Stream(Body),
-}
-
-impl KeysResponse {
-    /// Passes the headers to `tell`, in order.
-    pub(super) fn headers(&self, node: &Node, mut tell: impl FnMut(&'static str, &dyn Display)) {
-        tell("Content-Type", &self.kind);
-        tell(
-            "X-Etcd-Cluster-Id",
-            &format_args!("{:x}", node.cluster_id()),
-        );
-        tell("X-Etcd-Index", &self.index);
-        if let Some((index, term)) = &self.raft {
-            tell("X-Raft-Index", index);
-            tell("X-Raft-Term", term);
-        }
-    }
-
-    pub(super) fn into_response(self, node: &Node) -> Response<Body> {
-        let mut response = Response::new(Body::empty());
-        *response.status_mut() = self.status;
-        self.headers(node, |name, value| {
-            let value = HeaderValue::try_from(value.to_string());
-            let value = value.expect("numbers and a media type are visible ASCII");
-            response.headers_mut().insert(name, value);
-        });
-        *response.body_mut() = match self.body {
-            Content::Whole(bytes) => Body::from(bytes),
-            Content::Stream(body) => body,
-        };
-        response
-    }
-}
-
 /// Executes a request.
 pub(super) async fn answer(node: &Node, request: KeysRequest) -> KeysResponse {
     let (counts, method) = (&node.metrics().tree, request.method.clone());
@@ -158,19 +109,6 @@ pub(super) async fn answer(node: &Node, request: KeysRequest) -> KeysResponse {
         node.report_if_slow(method.as_str(), began.elapsed());
     }
     response.unwrap_or_else(|error| failure(node, &method, &error))
-}
-
-/// Counts a failed request, and returns its response.
-fn failure(node: &Node, method: &Method, error: &Error) -> KeysResponse {
-    let (status, _) = error.code.status_and_message();
-    node.metrics().tree.failed(method.as_str(), status);
-    KeysResponse {
-        status: StatusCode::from_u16(status).expect("a constant of `Code`"),
-        kind: JSON,
-        index: error.index,
-        raft: None,
-        body: Content::Whole(error.body()),
-    }
 }
 
 async fn perform(node: &Node, request: KeysRequest) -> Result<KeysResponse, Error> {
@@ -200,118 +138,6 @@ async fn perform(node: &Node, request: KeysRequest) -> Result<KeysResponse, Erro
     let permitted = permitted.map_err(unavailable)?;
     permitted.map_err(|_| Error::unauthorized())?;
     write(node, &by, tree::Request { path, op }, &params).await
-}
-
-/// The caller, and the path as the client sent it, including a slash at the end.
-pub(super) struct Client<'a> {
-    pub(super) requester: Requester,
-    pub(super) path: &'a [u8],
-}
-
-impl Client<'_> {
-    /// Returns the caller's rights, if they permit the read.
-    pub(super) fn may_read<'a>(
-        &self,
-        store: &'a Store,
-        recursive: bool,
-    ) -> Result<&'a Rights, Error> {
-        let rights = access::may_read(store, &self.requester, self.path, recursive);
-        rights.map_err(|_| Error::unauthorized())
-    }
-}
-
-/// Reads the parameters of a request from its body, of at most `limit` bytes, and its query.
-pub(super) async fn read_form(
-    node: &Node,
-    request: &mut Request<Body>,
-    limit: u64,
-) -> Result<Form, FormError> {
-    let kind = request.headers().get(header::CONTENT_TYPE);
-    let kind = BodyKind::of(request.method(), kind.map(HeaderValue::as_bytes))?;
-    let mut text = Vec::new();
-    if kind != BodyKind::Unread {
-        let body = std::mem::take(request.body_mut());
-        text = read_body(body, limit, ArrivingBytes::new(&node.metrics().network)).await?;
-    }
-    let query = request.uri().query().unwrap_or_default();
-    parameters(kind, &text, query.as_bytes())
-}
-
-/// How to treat a request's body.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum BodyKind {
-    /// It is not read, and may be anything.
-    Unread,
-    /// It contains parameters, or nothing.
-    Form,
-    /// It is not a form: a write is refused unless the body is empty.
-    Absent,
-}
-
-impl BodyKind {
-    /// Returns the kind for a method and a Content-Type.
-    ///
-    /// # Errors
-    /// The Content-Type is invalid.
-    pub(super) fn of(method: &Method, kind: Option<&[u8]>) -> Result<Self, FormError> {
-        match *method {
-            Method::DELETE => return Ok(Self::Absent),
-            Method::PUT | Method::POST => {}
-            _ => return Ok(Self::Unread),
-        }
-        let Some(kind) = kind.filter(|kind| !kind.is_empty()) else {
-            return Ok(Self::Absent);
-        };
-        let (kind, judged) = media_type(&String::from_utf8_lossy(kind));
-        judged.map(|()| match &*kind {
-            "application/x-www-form-urlencoded" => Self::Form,
-            _ => Self::Absent,
-        })
-    }
-}
-
-/// Parses the parameters in a body and a query.
-///
-/// # Errors
-/// An invalid query or form; [`FormError::NotUnderstood`] for a body of another kind.
-pub(super) fn parameters(kind: BodyKind, text: &[u8], query: &[u8]) -> Result<Form, FormError> {
-    let mut form = Form::default();
-    if kind != BodyKind::Unread && !text.is_empty() {
-        if kind == BodyKind::Form {
-            form.add(text)?;
-        }
-        if !params::is_form(&form) {
-            return Err(FormError::NotUnderstood);
-        }
-    }
-    form.add(query)?;
-    Ok(form)
-}
-
-pub(super) async fn read_body(
-    mut body: Body,
-    limit: u64,
-    mut arriving: ArrivingBytes,
-) -> Result<Vec<u8>, FormError> {
-    let mut text = Vec::new();
-    while let Some(frame) = next_frame(&mut body).await {
-        let piece = match frame {
-            Ok(frame) => frame.into_data().unwrap_or_default(),
-            Err(late @ BodyError::TimedOut) => return Err(FormError::Late(late.to_string())),
-            Err(BodyError::OverBudget) => return Err(FormError::TooMany),
-            Err(BodyError::Broken(_)) => return Err(FormError::CutShort),
-        };
-        if (text.len() + piece.len()) as u64 > limit {
-            drop((text, arriving));
-            discard(&mut body, MAX_DISCARDED_BYTES).await;
-            return Err(FormError::TooLarge);
-        }
-        if arriving.set(text.len() + piece.len()).is_err() {
-            return Err(FormError::TooMany);
-        }
-        text.extend_from_slice(&piece);
-    }
-    Ok(text)
 }
 
 /// Returns the write that a request asks for; `None` for methods that read.
@@ -466,23 +292,6 @@ fn revision_asked(store: &Store, asked: u64) -> Result<Revision, Error> {
 
 fn broken(why: impl Display) -> Error {
     Error::of_request(Code::RaftInternal, format!("quorate: {why}"))
-}
-
-/// Returns a successful response at `index`.
-pub(super) fn found(
-    node: &Node,
-    status: StatusCode,
-    index: Revision,
-    body: Content,
-) -> KeysResponse {
-    let raft = node.status();
-    KeysResponse {
-        status,
-        kind: JSON,
-        index: index.get(),
-        raft: Some((raft.committed, raft.term)),
-        body,
-    }
 }
 
 fn unavailable(why: Unavailable) -> Error {

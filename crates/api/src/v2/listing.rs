@@ -17,8 +17,8 @@ use quorate_store::{ClusterTime, Revision, Store, ValueError, Values};
 
 use axum_core::body::Body;
 
-use super::keys::Content;
 use super::render::Nodes;
+use super::response::Content;
 use quorate_net::long_read_turn;
 use quorate_node::{LongRead, Node};
 

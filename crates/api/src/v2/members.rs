@@ -1,4 +1,4 @@
-//! Lists and changes the members: `/v2/members`, `/v2/machines`, `/version`.
+//! Lists and changes the members: `/v2/members`, `/v2/machines`.
 //!
 //! Source: docs/spec/v2-api.md §3.1, §3.2.
 
@@ -13,26 +13,13 @@ use serde_json::Value;
 use serde_json::error::Category;
 
 use super::access::{self, Credentials};
-use super::json::encode;
-use super::{
-    V2Error, check_list, cluster_id, json_only, json_response, method_not_allowed, plain, read_body,
-};
+use super::request::{check_list, read_body};
+use super::response::{V2Error, cluster_id, json_response};
 use crate::audit::AuditEntry;
-use crate::version::{API_VERSION, CLUSTER_VERSION};
+use crate::web::json::encode;
+use crate::web::{method_not_allowed, text_response};
 use quorate_net::Url;
 use quorate_node::Node;
-
-/// `/version`: the etcd version that this server reports.
-pub(crate) fn version(method: &Method) -> Response<Body> {
-    if method != Method::GET {
-        return method_not_allowed("GET");
-    }
-    let text = format!(
-        "{{\"etcdserver\":\"{API_VERSION}\",\"etcdcluster\":\"{CLUSTER_VERSION}\",\
-         \"storage\":\"{CLUSTER_VERSION}\"}}"
-    );
-    json_only(StatusCode::OK, text)
-}
 
 /// `/v2/machines`: the client URLs of the members.
 pub(super) fn machines(node: &Node, method: &Method) -> Response<Body> {
@@ -46,7 +33,7 @@ pub(super) fn machines(node: &Node, method: &Method) -> Response<Body> {
         .map(String::as_str)
         .collect();
     let text = Vec::from_iter(urls).join(", ");
-    plain(StatusCode::OK, text)
+    text_response(StatusCode::OK, text)
 }
 
 /// `/members` on the peer port: all members, without the outer object of `/v2/members`.
@@ -103,7 +90,7 @@ pub(super) async fn members(
         }
         (&Method::PUT | &Method::DELETE, None) => {
             // etcd sends no `Allow` header here.
-            let text = plain(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
+            let text = text_response(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
             return (cluster_id(node), text).into_response();
         }
         _ => return method_not_allowed("GET,POST,DELETE,PUT"),

@@ -8,7 +8,7 @@
 use http::Method;
 
 use super::error::{Code, Error};
-use super::form::Form;
+use crate::web::form::Form;
 
 const NAMES: [&str; 15] = [
     "value",

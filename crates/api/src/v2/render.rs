@@ -8,7 +8,7 @@ use quorate_store::{
     Action, ClusterTime, Deadline, KeyRange, Revision, UnixMs, ValueError, Values,
 };
 
-use super::json;
+use crate::web::json;
 
 /// Writes nested nodes as they are opened and closed.
 #[derive(Clone, Debug)]

@@ -10,7 +10,7 @@ use axum_core::body::Body;
 use http::{Method, Response, StatusCode};
 use quorate_store::UnixMs;
 
-use super::{json, json_only, method_not_allowed, not_found};
+use crate::web::{json, json_only, method_not_allowed, not_found};
 use quorate_node::Node;
 
 /// Answers requests below `/v2/stats`.

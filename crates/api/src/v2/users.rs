@@ -15,9 +15,11 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::access::{self, Credentials};
-use super::json::encode;
-use super::{V2Error, check_list, json_only, json_response, method_not_allowed, read_body};
+use super::request::{check_list, read_body};
+use super::response::{V2Error, json_response};
 use crate::audit::AuditEntry;
+use crate::web::json::encode;
+use crate::web::{json_only, method_not_allowed};
 use quorate_node::Node;
 
 type UsersResult = Result<Response<Body>, V2Error>;
@@ -88,12 +90,6 @@ fn accept_list(entry: &mut AuditEntry, field: &str, list: &[String]) -> Result<(
         entry.describe(format_args!("{field}={list:?}"));
     }
     check_list(list)
-}
-
-/// Response for a client without the necessary permission. As in etcd, it has no cluster id.
-pub(super) fn insufficient() -> Response<Body> {
-    let text = "{\"message\":\"Insufficient credentials\"}";
-    json_only(StatusCode::UNAUTHORIZED, text)
 }
 
 fn done(node: &Node) -> Response<Body> {

@@ -18,12 +18,12 @@ use quorate_store::tree::{self, Event, Path, Scan, Watch};
 use quorate_store::{Position, Requester, Revision, Store, ValueError, Values};
 use tokio::time::timeout;
 
-use super::access;
+use super::access::{self, Client};
 use super::error::{Code, Error};
 use super::events::{self, EventSource};
-use super::keys::{self, Client, Content, KeysResponse};
 use super::params::Params;
 use super::render;
+use super::response::{self, Content, KeysResponse};
 use quorate_net::long_read_turn;
 use quorate_node::Node;
 use quorate_node::watch::TreeRegistration;
@@ -96,7 +96,7 @@ pub(super) fn begin(
     });
     let pieces = futures_util::stream::iter(first).chain(pieces);
     let body = Content::Stream(Body::from_stream(pieces));
-    let mut answer = keys::found(node, StatusCode::OK, accepted, body);
+    let mut answer = response::found(node, StatusCode::OK, accepted, body);
     if as_events {
         answer.kind = events::KIND;
     }

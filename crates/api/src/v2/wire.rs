@@ -14,10 +14,12 @@ use axum_core::body::Body;
 use http::Method;
 
 use super::access::Credentials;
-use super::keys::{self, BodyKind, Content, KeysRequest};
-use super::{below, path};
+use super::keys::{self, KeysRequest};
+use super::request::{BodyKind, parameters};
+use super::response::Content;
 use crate::Config;
 use crate::origin::{PAGE_HEADERS, is_host_allowed};
+use crate::web::path::{self, below};
 use quorate_net::Parsed;
 use quorate_net::plain::MAX_BYTES;
 use quorate_net::tls::ClientCertificate;
@@ -84,8 +86,8 @@ pub(crate) fn read(config: &Config, input: &[u8]) -> Parsed<Plain> {
     let Some(body) = input.get(begin..end) else {
         return Parsed::Partial;
     };
-    let form = BodyKind::of(&head.method, head.kind)
-        .and_then(|kind| keys::parameters(kind, body, head.query));
+    let form =
+        BodyKind::of(&head.method, head.kind).and_then(|kind| parameters(kind, body, head.query));
     if form.as_ref().is_ok_and(|form| form.get("wait").is_some()) {
         return Parsed::Other;
     }

@@ -5,9 +5,15 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::time::Duration;
 
+use axum::body::Body;
+use axum::http::{Request, Response};
 use quorate::config::Config;
 use quorate::serve::{self, ServeError};
+use quorate_api::{Router, grpc};
+use quorate_net::Handler as _;
+use quorate_net::limits::Role;
 use quorate_net::{ListenUrl, Url};
 use quorate_node::{Node, Running};
 use quorate_testkit::Port;
@@ -155,4 +161,15 @@ pub(crate) async fn with_node<T>(config: &Config, test: impl AsyncFnOnce(&Runnin
     let result = test(&running).await;
     running.stop().await;
     result
+}
+
+/// The router of a client port, with the default settings.
+pub(crate) fn router(node: &Node) -> Router {
+    let grpc = grpc::Api::new(node.clone(), Duration::MAX);
+    Router::new(Role::Client, quorate_api::Config::default(), grpc)
+}
+
+/// Serves an HTTP request without a connection.
+pub(crate) async fn respond(node: &Node, request: Request<Body>) -> Response<Body> {
+    router(node).answer(request).await
 }

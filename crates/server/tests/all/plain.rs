@@ -3,7 +3,6 @@
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Waker};
-use std::time::Duration;
 
 use bytes::BytesMut;
 use futures_util::FutureExt;
@@ -16,13 +15,11 @@ use tokio::sync::watch;
 
 use axum::body::Body;
 use axum::http::Request;
-use quorate_api::{Config, Routes, v2, v3};
-use quorate_net::limits::Role;
 use quorate_net::timeouts::{HeadTimeout, Stage};
 use quorate_net::{Handler as _, Parsed, Unread, http1_builder, plain};
 use quorate_node::Node;
 
-use crate::member::Member;
+use crate::member::{Member, router};
 
 /// Requests, and whether they are plain. An empty line separates the head from the body.
 const ODD: &[(&str, bool)] = &[
@@ -93,11 +90,6 @@ const ODD: &[(&str, bool)] = &[
     ),
 ];
 
-fn routes(node: &Node) -> Routes {
-    let v3 = v3::Api::new(node.clone(), Duration::MAX);
-    Routes::new(Role::Client, Config::default(), node.clone(), v3)
-}
-
 async fn all_of(mut answers: DuplexStream) -> String {
     let mut bytes = Vec::new();
     answers.read_to_end(&mut bytes).await.expect("answers");
@@ -108,7 +100,7 @@ async fn all_of(mut answers: DuplexStream) -> String {
 async fn plainly(node: &Node, pieces: &[&[u8]], is_closing: bool) -> String {
     let (mut client, mut server) = duplex(1 << 20);
     let (_closing, closed) = watch::channel(is_closing);
-    let routes = routes(node);
+    let routes = router(node);
     let serving = async {
         let (mut input, stage) = (BytesMut::from(pieces[0]), Stage::new());
         let mut unread = Unread::new(&Arc::default());
@@ -147,7 +139,9 @@ async fn by_hyper(node: &Node, requests: &[u8], is_closing: bool) -> String {
     client.write_all(requests).await.expect("taken");
     let service = service_fn(|request: Request<Incoming>| async {
         tokio::task::yield_now().await;
-        Ok::<_, std::convert::Infallible>(v2::handle(node.clone(), request.map(Body::new)).await)
+        Ok::<_, std::convert::Infallible>(
+            crate::member::respond(node, request.map(Body::new)).await,
+        )
     });
     let mut serving = pin!(http1_builder().serve_connection(TokioIo::new(server), service));
     if is_closing {
@@ -218,7 +212,7 @@ fn recorded() -> Vec<Vec<u8>> {
 #[tokio::test]
 async fn plain_requests_are_answered_as_hyper_does() {
     let (plain, hyper) = tokio::join!(Member::start(), Member::start());
-    let plain_routes = routes(&plain.node);
+    let plain_routes = router(&plain.node);
     let is_plain = |request: &[u8]| {
         let next = plain_routes.read_plain(request);
         matches!(next, Parsed::Plain(_, length) if length == request.len())
@@ -294,7 +288,7 @@ async fn a_head_that_hyper_is_given_has_its_own_time() {
     let member = Member::start().await;
     let (mut client, mut server) = duplex(1 << 10);
     let (_closing, closed) = watch::channel(false);
-    let routes = routes(&member.node);
+    let routes = router(&member.node);
     let (stage, mut head_timeout) = (Stage::new(), HeadTimeout::default());
     let mut deadline = || {
         let mut context = Context::from_waker(Waker::noop());
@@ -332,7 +326,7 @@ async fn ask(node: &Node, requests: impl IntoIterator<Item = String>) -> Vec<Str
         client.write_all(request.as_bytes()).await.expect("taken");
         client.shutdown().await.expect("ended");
         let service = service_fn(|request: Request<Incoming>| async {
-            let answer = v2::handle(node.clone(), request.map(Body::new)).await;
+            let answer = crate::member::respond(node, request.map(Body::new)).await;
             Ok::<_, std::convert::Infallible>(answer)
         });
         let mut builder = http1_builder();

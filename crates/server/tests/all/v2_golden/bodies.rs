@@ -71,7 +71,7 @@ async fn get(session: &Session, path: &str) -> Body {
     let request = Request::get(path)
         .header("host", "localhost")
         .body(Body::empty());
-    let response = quorate_api::v2::handle(session.node.clone(), request.expect("a request")).await;
+    let response = crate::member::respond(&session.node, request.expect("a request")).await;
     assert!(response.status().is_success());
     response.into_body()
 }

@@ -101,7 +101,7 @@ async fn send(session: &Session, method: &str, request: &str) -> Response<Body> 
     } else {
         builder.uri(format!("{path}?{pairs}")).body(Body::empty())
     };
-    quorate_api::v2::handle(session.node.clone(), built.expect("a request")).await
+    crate::member::respond(&session.node, built.expect("a request")).await
 }
 
 /// `name=value` with the value escaped.

@@ -3,7 +3,6 @@
 use axum::body::Body;
 use axum::http::Request;
 use http_body_util::BodyExt;
-use quorate_api::v2;
 use quorate_node::Node;
 
 use crate::member::{Member, block_on};
@@ -37,7 +36,7 @@ fn a_thousand_long_polls_and_a_hundred_streams_of_v2_miss_nothing() {
             let request = Request::put(format!("/v2/keys/c/{}", put % KEYS))
                 .header("content-type", "application/x-www-form-urlencoded")
                 .body(Body::from("value=v"));
-            let response = v2::handle(node.clone(), request.expect("a request")).await;
+            let response = crate::member::respond(node, request.expect("a request")).await;
             assert!(response.status().is_success());
             expected.push((format!("/c/{}", put % KEYS), first + put));
         }
@@ -58,7 +57,7 @@ fn a_thousand_long_polls_and_a_hundred_streams_of_v2_miss_nothing() {
 
 async fn open(node: &Node, query: &str) -> Body {
     let request = Request::get(query).body(Body::empty()).expect("a request");
-    v2::handle(node.clone(), request).await.into_body()
+    crate::member::respond(node, request).await.into_body()
 }
 
 async fn stream(mut body: Body) -> Vec<(String, u64)> {

@@ -7,7 +7,6 @@ use axum::http::Request;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http_body_util::BodyExt;
-use quorate_api::v2;
 use quorate_proto::convert;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -59,7 +58,9 @@ async fn watch(member: &Member, start_revision: i64) -> Streaming<WatchResponse>
 /// Counts the lines or other separators in the body of a v2 request, up to `max`.
 async fn count_in_v2(member: &Member, query: &str, separator: u8, max: usize) -> usize {
     let request = Request::get(query).body(Body::empty()).expect("a request");
-    let mut body = v2::handle(member.node.clone(), request).await.into_body();
+    let mut body = crate::member::respond(&member.node, request)
+        .await
+        .into_body();
     let mut count = 0;
     while count < max
         && let Some(frame) = body.frame().await

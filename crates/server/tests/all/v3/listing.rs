@@ -10,7 +10,7 @@ use base64::Engine as _;
 use bytes::{BufMut, Bytes, BytesMut};
 use http_body_util::BodyExt;
 use prost::Message;
-use quorate_api::v3::Api;
+use quorate_api::grpc::Api;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp,
@@ -91,7 +91,7 @@ async fn filled() -> (Member, KvClient<Channel>, i64) {
 }
 
 fn services(member: &Member, keys: usize, bytes: usize) -> Api {
-    quorate_api::v3::Api::new(member.node.clone(), Duration::MAX)
+    quorate_api::grpc::Api::new(member.node.clone(), Duration::MAX)
         .with_unsplit_range_limits(keys, bytes)
 }
 

@@ -311,7 +311,7 @@ fn a_compaction_ends_a_stream_that_it_overtakes() {
             ..RangeRequest::default()
         };
         // Without a socket, a piece is only created when the test requests it.
-        let services = quorate_api::v3::Api::new(member.node.clone(), std::time::Duration::MAX);
+        let services = quorate_api::grpc::Api::new(member.node.clone(), std::time::Duration::MAX);
         let mut stream = KvClient::new(services)
             .range_stream(Request::new(request))
             .await

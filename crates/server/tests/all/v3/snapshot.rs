@@ -301,7 +301,7 @@ fn snapshots_beyond_the_limit_are_refused_until_others_end() {
         };
         let mut kv = KvClient::new(member.channel().await);
         kv.put(put).await.unwrap();
-        let api = quorate_api::v3::Api::new(member.node.clone(), std::time::Duration::MAX);
+        let api = quorate_api::grpc::Api::new(member.node.clone(), std::time::Duration::MAX);
         let mut client = MaintenanceClient::new(api);
         let mut streams = Vec::new();
         for _ in 0..1_600 {

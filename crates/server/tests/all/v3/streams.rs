@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use quorate::config::Config;
-use quorate_api::v3;
+use quorate_api::grpc;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
@@ -61,7 +61,7 @@ fn a_reader_overtaken_by_compaction_is_told_where_to_start_again() {
             revision: 5,
             physical: true,
         };
-        let routes = v3::Api::new(member.node.clone(), LONG);
+        let routes = grpc::Api::new(member.node.clone(), LONG);
         KvClient::new(routes)
             .compact(compaction)
             .await
@@ -101,7 +101,7 @@ fn a_quiet_watcher_is_told_how_far_it_was_served() {
 fn a_keep_alive_stream_ends_well_when_its_client_is_done() {
     block_on(async {
         let member = Member::start().await;
-        let mut client = LeaseClient::new(v3::Api::new(member.node.clone(), LONG));
+        let mut client = LeaseClient::new(grpc::Api::new(member.node.clone(), LONG));
         let grant = LeaseGrantRequest { id: 5, ttl: 100 };
         client.lease_grant(grant).await.expect("a lease");
         let requests = [5, 6].map(|id| LeaseKeepAliveRequest { id });
@@ -136,7 +136,7 @@ fn a_client_that_asks_and_does_not_read_is_not_listened_to() {
                 request_union: Some(request_union),
             }
         });
-        let mut client = WatchClient::new(v3::Api::new(member.node.clone(), LONG));
+        let mut client = WatchClient::new(grpc::Api::new(member.node.clone(), LONG));
         let opened = client.watch(tokio_stream::iter(progress)).await;
         let mut responses = opened.expect("a stream").into_inner();
         assert!(next(&mut responses).await.created);
@@ -222,7 +222,7 @@ fn open_streams_hear_that_the_member_stops() {
 fn a_path_that_names_nothing_is_told_so() {
     block_on(async {
         let member = Member::start().await;
-        let services = v3::Api::new(member.node.clone(), LONG);
+        let services = grpc::Api::new(member.node.clone(), LONG);
         for (path, text) in [
             (
                 "/etcdserverpb.Nothing/AuthEnable",
@@ -271,7 +271,7 @@ async fn watch(
         .send(WatchRequest { request_union })
         .await
         .expect("room for a request");
-    let routes = v3::Api::new(member.node.clone(), progress_interval);
+    let routes = grpc::Api::new(member.node.clone(), progress_interval);
     let opened = WatchClient::new(routes)
         .watch(ReceiverStream::new(receiver))
         .await;
@@ -291,6 +291,6 @@ async fn put(member: &Member, key: &str) {
         key: key.to_owned().into(),
         ..Default::default()
     };
-    let routes = v3::Api::new(member.node.clone(), LONG);
+    let routes = grpc::Api::new(member.node.clone(), LONG);
     KvClient::new(routes).put(request).await.expect("a put");
 }

@@ -20,7 +20,7 @@ pub(crate) fn encode(value: impl Serialize) -> String {
 }
 
 /// Appends a quoted string. Each byte that is not valid UTF-8 becomes U+FFFD.
-pub(super) fn string(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(crate) fn string(out: &mut Vec<u8>, bytes: &[u8]) {
     // Includes room for the text around a long value, because growing would copy the value.
     out.reserve(bytes.len() + bytes.len() / 8);
     out.push(b'"');
@@ -84,19 +84,19 @@ fn escaped(out: &mut Vec<u8>, text: &[u8]) {
 }
 
 /// Appends a decimal number.
-pub(super) fn number(out: &mut Vec<u8>, number: impl std::fmt::Display) {
+pub(crate) fn number(out: &mut Vec<u8>, number: impl std::fmt::Display) {
     write!(out, "{number}").expect("a vector takes all");
 }
 
 /// Formats a time as RFC 3339 in UTC, without trailing zeros in its fraction.
-pub(super) fn rfc3339(time: UnixMs) -> String {
+pub(crate) fn rfc3339(time: UnixMs) -> String {
     let text = quorate_proto::time::rfc3339(time.0);
     let text = text.trim_end_matches('Z').trim_end_matches('0');
     format!("{}Z", text.trim_end_matches('.'))
 }
 
 /// Converts milliseconds to seconds, rounded up.
-pub(super) fn seconds(ms: i128) -> i64 {
+pub(crate) fn seconds(ms: i128) -> i64 {
     let seconds = -(-ms).div_euclid(1000);
     i64::try_from(seconds).expect("milliseconds of 64 bits are fewer seconds")
 }

@@ -4,10 +4,10 @@
 
 /// A `%` without two hexadecimal digits, and the bytes after it; three bytes at most.
 #[derive(Debug, PartialEq)]
-pub(super) struct BadEscape(pub(super) Vec<u8>);
+pub(crate) struct BadEscape(pub(crate) Vec<u8>);
 
 /// Decodes percent escapes. In a form, `+` is a space.
-pub(super) fn unescape(text: &[u8], form: bool) -> Result<Vec<u8>, BadEscape> {
+pub(crate) fn unescape(text: &[u8], form: bool) -> Result<Vec<u8>, BadEscape> {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text;
     while let Some((&byte, after)) = rest.split_first() {
@@ -32,7 +32,7 @@ fn hex_pair(text: &[u8]) -> Option<u8> {
 }
 
 /// Removes empty, `.` and `..` elements. A slash at the end is kept.
-pub(super) fn clean(path: &[u8]) -> Vec<u8> {
+pub(crate) fn clean(path: &[u8]) -> Vec<u8> {
     let mut elements: Vec<&[u8]> = Vec::new();
     for element in path.split(|&byte| byte == b'/') {
         match element {
@@ -55,7 +55,7 @@ pub(super) fn clean(path: &[u8]) -> Vec<u8> {
 }
 
 /// Whether cleaning would not change the path.
-pub(super) fn is_clean(path: &[u8]) -> bool {
+pub(crate) fn is_clean(path: &[u8]) -> bool {
     path.strip_prefix(b"/").is_some_and(|rest| {
         let mut elements = rest
             .strip_suffix(b"/")
@@ -66,7 +66,7 @@ pub(super) fn is_clean(path: &[u8]) -> bool {
 }
 
 /// Escapes a path for a URL.
-pub(super) fn escape(path: &[u8]) -> String {
+pub(crate) fn escape(path: &[u8]) -> String {
     let mut out = String::with_capacity(path.len());
     for &byte in path {
         if byte.is_ascii_alphanumeric() || b"-_.~$&+,/:;=@".contains(&byte) {
@@ -79,7 +79,7 @@ pub(super) fn escape(path: &[u8]) -> String {
 }
 
 /// Escapes the bytes of a URL that are not ASCII, in lower case like Go.
-pub(super) fn escape_non_ascii(url: &str) -> String {
+pub(crate) fn escape_non_ascii(url: &str) -> String {
     let mut out = String::with_capacity(url.len());
     for byte in url.bytes() {
         if byte.is_ascii() {
@@ -89,6 +89,12 @@ pub(super) fn escape_non_ascii(url: &str) -> String {
         }
     }
     out
+}
+
+/// Returns the part of `path` after `prefix`, if it is empty or begins with a slash.
+pub(crate) fn below<'a>(path: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> {
+    path.strip_prefix(prefix)
+        .filter(|rest| rest.is_empty() || rest.starts_with(b"/"))
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ pub(crate) enum FormError {
 
 impl Form {
     /// Returns all names and values.
-    pub(super) fn pairs(&self) -> &[(Vec<u8>, Vec<u8>)] {
+    pub(crate) fn pairs(&self) -> &[(Vec<u8>, Vec<u8>)] {
         &self.0
     }
 
@@ -57,7 +57,7 @@ impl Form {
     }
 
     /// Takes the first value of `name`.
-    pub(super) fn take(&mut self, name: &str) -> Vec<u8> {
+    pub(crate) fn take(&mut self, name: &str) -> Vec<u8> {
         let found = self.0.iter_mut().find(|(key, _)| key == name.as_bytes());
         found
             .map(|(_, value)| std::mem::take(value))
@@ -98,7 +98,7 @@ impl Form {
 }
 
 /// Returns the media type of a Content-Type in lower case, and whether its parameters are valid.
-pub(super) fn media_type(header: &str) -> (String, Result<(), FormError>) {
+pub(crate) fn media_type(header: &str) -> (String, Result<(), FormError>) {
     let base = header.split(';').next().unwrap_or_default();
     let kind = base.trim().to_ascii_lowercase();
     let wrong = |why| (String::new(), Err(FormError::MediaType(why)));

@@ -1,0 +1,132 @@
+//! Reads the bodies and parameters of v2 requests, within their limits.
+
+use axum_core::body::Body;
+use http::header::{self, HeaderValue};
+use http::{Method, Request};
+use quorate_net::body::{ArrivingBytes, BodyError, next_frame};
+use quorate_node::Node;
+
+use super::params;
+use super::response::V2Error;
+use crate::MAX_LIST_ITEMS;
+use crate::web::discard;
+use crate::web::form::{Form, FormError, media_type};
+
+/// Number of bytes discarded from a body that is too large: clients send the whole body before they read the error.
+const MAX_DISCARDED_BYTES: usize = 16 << 20;
+
+/// Reads the parameters of a request from its body, of at most `limit` bytes, and its query.
+pub(super) async fn read_form(
+    node: &Node,
+    request: &mut Request<Body>,
+    limit: u64,
+) -> Result<Form, FormError> {
+    let kind = request.headers().get(header::CONTENT_TYPE);
+    let kind = BodyKind::of(request.method(), kind.map(HeaderValue::as_bytes))?;
+    let mut text = Vec::new();
+    if kind != BodyKind::Unread {
+        let body = std::mem::take(request.body_mut());
+        text = read_limited(body, limit, ArrivingBytes::new(&node.metrics().network)).await?;
+    }
+    let query = request.uri().query().unwrap_or_default();
+    parameters(kind, &text, query.as_bytes())
+}
+
+/// How to treat a request's body.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum BodyKind {
+    /// It is not read, and may be anything.
+    Unread,
+    /// It contains parameters, or nothing.
+    Form,
+    /// It is not a form: a write is refused unless the body is empty.
+    Absent,
+}
+
+impl BodyKind {
+    /// Returns the kind for a method and a Content-Type.
+    ///
+    /// # Errors
+    /// The Content-Type is invalid.
+    pub(super) fn of(method: &Method, kind: Option<&[u8]>) -> Result<Self, FormError> {
+        match *method {
+            Method::DELETE => return Ok(Self::Absent),
+            Method::PUT | Method::POST => {}
+            _ => return Ok(Self::Unread),
+        }
+        let Some(kind) = kind.filter(|kind| !kind.is_empty()) else {
+            return Ok(Self::Absent);
+        };
+        let (kind, judged) = media_type(&String::from_utf8_lossy(kind));
+        judged.map(|()| match &*kind {
+            "application/x-www-form-urlencoded" => Self::Form,
+            _ => Self::Absent,
+        })
+    }
+}
+
+/// Parses the parameters in a body and a query.
+///
+/// # Errors
+/// An invalid query or form; [`FormError::NotUnderstood`] for a body of another kind.
+pub(super) fn parameters(kind: BodyKind, text: &[u8], query: &[u8]) -> Result<Form, FormError> {
+    let mut form = Form::default();
+    if kind != BodyKind::Unread && !text.is_empty() {
+        if kind == BodyKind::Form {
+            form.add(text)?;
+        }
+        if !params::is_form(&form) {
+            return Err(FormError::NotUnderstood);
+        }
+    }
+    form.add(query)?;
+    Ok(form)
+}
+
+async fn read_limited(
+    mut body: Body,
+    limit: u64,
+    mut arriving: ArrivingBytes,
+) -> Result<Vec<u8>, FormError> {
+    let mut text = Vec::new();
+    while let Some(frame) = next_frame(&mut body).await {
+        let piece = match frame {
+            Ok(frame) => frame.into_data().unwrap_or_default(),
+            Err(late @ BodyError::TimedOut) => return Err(FormError::Late(late.to_string())),
+            Err(BodyError::OverBudget) => return Err(FormError::TooMany),
+            Err(BodyError::Broken(_)) => return Err(FormError::CutShort),
+        };
+        if (text.len() + piece.len()) as u64 > limit {
+            drop((text, arriving));
+            discard(&mut body, MAX_DISCARDED_BYTES).await;
+            return Err(FormError::TooLarge);
+        }
+        if arriving.set(text.len() + piece.len()).is_err() {
+            return Err(FormError::TooMany);
+        }
+        text.extend_from_slice(&piece);
+    }
+    Ok(text)
+}
+
+/// Reads the body of a request outside `/v2/keys`.
+pub(super) async fn read_body(
+    node: &Node,
+    request: &mut Request<Body>,
+) -> Result<Vec<u8>, V2Error> {
+    let body = std::mem::take(request.body_mut());
+    let arriving = ArrivingBytes::new(&node.metrics().network);
+    let body = read_limited(body, node.config().max_request_bytes, arriving).await;
+    body.map_err(V2Error::bad_request)
+}
+
+/// Refuses a list that has more than [`MAX_LIST_ITEMS`].
+pub(super) fn check_list<T>(list: &[T]) -> Result<(), V2Error> {
+    if list.len() <= MAX_LIST_ITEMS {
+        return Ok(());
+    }
+    Err(V2Error::bad_request(format!(
+        "a list in the request has {} items: send at most {MAX_LIST_ITEMS} at once",
+        list.len()
+    )))
+}

@@ -1,0 +1,135 @@
+//! The responses of the v2 API, with its headers.
+
+use std::fmt::Display;
+
+use axum_core::body::Body;
+use axum_core::response::IntoResponse;
+use http::header::{HeaderName, HeaderValue};
+use http::{Method, Response, StatusCode};
+use quorate_node::Node;
+use quorate_store::Revision;
+
+use super::error::Error;
+use crate::web::{json, json_only};
+
+const JSON: &str = "application/json";
+
+/// A response, independent of how it is sent.
+pub(super) struct KeysResponse {
+    pub(super) status: StatusCode,
+    /// The body's content type.
+    pub(super) kind: &'static str,
+    index: u64,
+    /// The committed index and the current term. Only successful responses have them.
+    raft: Option<(u64, u64)>,
+    pub(super) body: Content,
+}
+
+pub(super) enum Content {
+    Whole(Vec<u8>),
+    Stream(Body),
+}
+
+impl KeysResponse {
+    /// Passes the headers to `tell`, in order.
+    pub(super) fn headers(&self, node: &Node, mut tell: impl FnMut(&'static str, &dyn Display)) {
+        tell("Content-Type", &self.kind);
+        tell(
+            "X-Etcd-Cluster-Id",
+            &format_args!("{:x}", node.cluster_id()),
+        );
+        tell("X-Etcd-Index", &self.index);
+        if let Some((index, term)) = &self.raft {
+            tell("X-Raft-Index", index);
+            tell("X-Raft-Term", term);
+        }
+    }
+
+    pub(super) fn into_response(self, node: &Node) -> Response<Body> {
+        let mut response = Response::new(Body::empty());
+        *response.status_mut() = self.status;
+        self.headers(node, |name, value| {
+            let value = HeaderValue::try_from(value.to_string());
+            let value = value.expect("numbers and a media type are visible ASCII");
+            response.headers_mut().insert(name, value);
+        });
+        *response.body_mut() = match self.body {
+            Content::Whole(bytes) => Body::from(bytes),
+            Content::Stream(body) => body,
+        };
+        response
+    }
+}
+
+/// Returns a successful response at `index`.
+pub(super) fn found(
+    node: &Node,
+    status: StatusCode,
+    index: Revision,
+    body: Content,
+) -> KeysResponse {
+    let raft = node.status();
+    KeysResponse {
+        status,
+        kind: JSON,
+        index: index.get(),
+        raft: Some((raft.committed, raft.term)),
+        body,
+    }
+}
+
+/// Counts a failed request, and returns its response.
+pub(super) fn failure(node: &Node, method: &Method, error: &Error) -> KeysResponse {
+    let (status, _) = error.code.status_and_message();
+    node.metrics().tree.failed(method.as_str(), status);
+    KeysResponse {
+        status: StatusCode::from_u16(status).expect("a constant of `Code`"),
+        kind: JSON,
+        index: error.index,
+        raft: None,
+        body: Content::Whole(error.body()),
+    }
+}
+
+/// Returns a JSON response whose headers contain the cluster id.
+pub(super) fn json_response(
+    node: &Node,
+    status: StatusCode,
+    body: impl Into<Body>,
+) -> Response<Body> {
+    (cluster_id(node), json_only(status, body)).into_response()
+}
+
+/// HTTP status and text of an error outside `/v2/keys`.
+pub(super) struct V2Error(pub(super) u16, pub(super) String);
+
+impl V2Error {
+    /// Returns the response. Its body has no newline at the end.
+    pub(super) fn into_response(self, node: &Node) -> Response<Body> {
+        let status = StatusCode::from_u16(self.0).expect("a constant of this API");
+        let text = json::encode(&self.1);
+        json_response(node, status, format!("{{\"message\":{text}}}"))
+    }
+
+    pub(super) fn bad_request(why: impl ToString) -> Self {
+        Self(400, why.to_string())
+    }
+
+    /// The error of a change that was not made. As in etcd, the details are only in the log.
+    pub(super) fn not_changed(why: impl Display) -> Self {
+        tracing::warn!(%why, "a v2 request to change members or users failed");
+        Self(500, "Internal Server Error".to_owned())
+    }
+}
+
+/// Response for a client without the necessary permission. As in etcd, it has no cluster id.
+pub(super) fn insufficient() -> Response<Body> {
+    let text = "{\"message\":\"Insufficient credentials\"}";
+    json_only(StatusCode::UNAUTHORIZED, text)
+}
+
+/// Returns the header with the cluster id.
+pub(super) fn cluster_id(node: &Node) -> [(HeaderName, String); 1] {
+    let name = HeaderName::from_static("x-etcd-cluster-id");
+    [(name, format!("{:x}", node.cluster_id()))]
+}

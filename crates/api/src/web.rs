@@ -1,0 +1,99 @@
+//! HTTP as Go's standard library speaks it, for the router and all APIs that are not gRPC: paths,
+//! forms, JSON, the responses that do not depend on an API, and unread bodies.
+
+pub(crate) mod form;
+pub(crate) mod json;
+pub(crate) mod path;
+
+use axum_core::body::Body;
+use axum_core::response::IntoResponse;
+use bytes::Bytes;
+use http::header::{self, HeaderName, HeaderValue};
+use http::{Method, Request, Response, StatusCode};
+use hyper::body::Body as _;
+use quorate_net::body::next_frame;
+
+/// Number of bytes of an unneeded body that are discarded. A larger one closes the connection.
+const MAX_UNNEEDED_BYTES: usize = 256 << 10;
+
+pub(crate) const NOSNIFF: [(HeaderName, &str); 1] = [(header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
+
+/// Returns a text response. For client errors, `nosniff` stops browsers from guessing another type.
+pub(crate) fn text_response(status: StatusCode, text: impl Into<Body>) -> Response<Body> {
+    let kind = [(header::CONTENT_TYPE, "text/plain; charset=utf-8")];
+    let response = (status, kind, text.into()).into_response();
+    match status.is_client_error() {
+        true => (NOSNIFF, response).into_response(),
+        false => response,
+    }
+}
+
+/// Returns Go's response for an unknown path.
+pub(crate) fn not_found() -> Response<Body> {
+    text_response(StatusCode::NOT_FOUND, "404 page not found\n")
+}
+
+/// Refuses an invalid request and closes the connection.
+pub(crate) fn bad_request() -> Response<Body> {
+    let close = [(header::CONNECTION, "close")];
+    (StatusCode::BAD_REQUEST, close, "400 Bad Request").into_response()
+}
+
+pub(crate) fn method_not_allowed(allow: &'static str) -> Response<Body> {
+    let text = text_response(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
+    ([(header::ALLOW, allow)], text).into_response()
+}
+
+/// Returns a JSON response without the cluster id.
+pub(crate) fn json_only(status: StatusCode, body: impl Into<Body>) -> Response<Body> {
+    let kind = [(header::CONTENT_TYPE, "application/json")];
+    (status, kind, body.into()).into_response()
+}
+
+/// Redirects to the clean path. As in Go, only GET has a body, and only GET and HEAD a content type.
+pub(crate) fn redirect(clean: &[u8], request: &Request<Body>) -> Response<Body> {
+    let query = request.uri().query().filter(|query| !query.is_empty());
+    let query = query.map(|query| format!("?{query}")).unwrap_or_default();
+    let target = path::escape(clean) + &query;
+    let mut body = Body::empty();
+    if request.method() == Method::GET {
+        let html = target
+            .replace('&', "&amp;")
+            .replace('<', "&lt;")
+            .replace('>', "&gt;");
+        let html = html.replace('"', "&#34;").replace('\'', "&#39;");
+        body = Body::from(format!("<a href=\"{html}\">Moved Permanently</a>.\n\n"));
+    }
+    let headers = [(header::LOCATION, path::escape_non_ascii(&target))];
+    let response = (StatusCode::MOVED_PERMANENTLY, headers, body).into_response();
+    match *request.method() {
+        Method::GET | Method::HEAD => {
+            let kind = [(header::CONTENT_TYPE, "text/html; charset=utf-8")];
+            (kind, response).into_response()
+        }
+        _ => response,
+    }
+}
+
+/// Discards the part of a request's body that its response did not need, or else announces that the
+/// connection closes.
+pub(crate) async fn discard_unneeded(request: &mut Request<Body>, response: &mut Response<Body>) {
+    if request.body().size_hint().lower() > MAX_UNNEEDED_BYTES as u64 {
+        let close = HeaderValue::from_static("close");
+        response.headers_mut().insert(header::CONNECTION, close);
+    } else if !request.headers().contains_key(header::EXPECT) {
+        // A client that waits for `100 Continue` is not asked for an unneeded body.
+        discard(request.body_mut(), MAX_UNNEEDED_BYTES).await;
+    }
+}
+
+/// Discards up to about `limit` bytes of the rest of a body, so that the connection's next request
+/// can be read. If that fails, only the connection ends.
+pub(crate) async fn discard(body: &mut Body, limit: usize) {
+    let mut left = limit;
+    while left > 0
+        && let Some(Ok(frame)) = next_frame(body).await
+    {
+        left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len));
+    }
+}
