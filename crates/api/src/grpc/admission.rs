@@ -1,6 +1,6 @@
 //! Admits calls: enforces the [`Policy`] of their method, before a handler sees them.
 //!
-//! ADMISSION-1: every call passes [`Api::admit`], whether it arrives as gRPC, through the gateway or
+//! ENTRY-1: every call passes [`Api::admit`], whether it arrives as gRPC, through the gateway or
 //!     from the console: only it creates an [`Admitted`], and a call cannot be served without one.
 //!
 //! Source: docs/spec/v3-api.md §1.3, §2.13.
@@ -16,7 +16,7 @@ use tonic::Status;
 use super::policy::{Permission, Policy, Requires};
 use super::{Api, status};
 
-/// A call whose method and metadata were accepted (ADMISSION-1).
+/// A call whose method and metadata were accepted (ENTRY-1).
 pub(crate) struct Admitted {
     pub(super) caller: Caller,
     /// Present if the call is traced.

@@ -17,6 +17,7 @@ mod mirror;
 mod overload;
 mod pages;
 mod panics;
+mod permissions;
 mod recorded;
 mod snapshot;
 mod streams;

@@ -89,7 +89,7 @@ async fn grant_role(auth: &mut AuthClient<Channel>, token: &str, user: &str, rol
 }
 
 /// Adds root, and al with full access to `a` up to `b`, then enables authentication.
-async fn enable(auth: &mut AuthClient<Channel>) {
+pub(super) async fn enable(auth: &mut AuthClient<Channel>) {
     for name in ["root", "al"] {
         let user = AuthUserAddRequest {
             name: name.to_owned(),
@@ -109,7 +109,7 @@ async fn enable(auth: &mut AuthClient<Channel>) {
         .expect("root is there");
 }
 
-async fn log_in(auth: &mut AuthClient<Channel>, name: &str) -> String {
+pub(super) async fn log_in(auth: &mut AuthClient<Channel>, name: &str) -> String {
     let request = AuthenticateRequest {
         name: name.to_owned(),
         password: "pw".to_owned(),
