@@ -14,6 +14,6 @@ pub fn v2_request(bytes: &[u8]) {
 }
 
 /// Parses the input of an HTTP/1.1 connection.
-pub fn plain(bytes: &[u8]) {
-    crate::v2::wire::fuzz(bytes);
+pub fn fast_path(bytes: &[u8]) {
+    crate::router::fast_path::fuzz(bytes);
 }

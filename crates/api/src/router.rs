@@ -12,8 +12,10 @@
 //!
 //! Requests of web pages must pass `origin` first.
 
+pub(crate) mod fast_path;
 pub mod learner;
 mod peers;
+mod route;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -35,9 +37,10 @@ use tokio::sync::watch;
 
 use crate::gateway::{self, CallOptions, Gateway};
 use crate::grpc::{Effect, Payload, Policy};
-use crate::v2::wire::{self, Plain};
 use crate::web::{self, path};
 use crate::{Config, admin, console, grpc, origin, v2};
+use fast_path::FastRequest;
+use route::Route;
 
 /// Serves the requests of one port.
 pub struct Router {
@@ -97,17 +100,16 @@ impl Router {
     /// `path` is unescaped.
     async fn respond_by_path(&self, path: &[u8], request: &mut Request<Body>) -> Response<Body> {
         let (node, config) = (&self.node, &self.config);
-        match path {
-            _ if request.method() == http::Method::OPTIONS => Response::new(Body::empty()),
-            b"" => web::not_found(),
-            b"*" => (StatusCode::BAD_REQUEST, [(CONNECTION, "close")]).into_response(),
-            _ if !path::is_clean(path) => web::redirect(&path::clean(path), request),
-            _ if config.enable_v2 && v2::serves(path) => v2::respond(node, path, request).await,
-            _ if config.enable_grpc_gateway && gateway::serves(path) => {
+        match Route::of(config, request.method(), path) {
+            Route::Options => Response::new(Body::empty()),
+            Route::Asterisk => (StatusCode::BAD_REQUEST, [(CONNECTION, "close")]).into_response(),
+            Route::Redirect => web::redirect(&path::clean(path), request),
+            Route::V2 => v2::respond(node, path, request).await,
+            Route::Gateway => {
                 let options = CallOptions::default();
                 self.gateway.respond(path, request, &options).await
             }
-            _ => admin::respond(node, config, path, request).await,
+            Route::Admin => admin::respond(node, config, path, request).await,
         }
     }
 }
@@ -126,7 +128,7 @@ pub fn accept(
 
 impl Handler for Router {
     type Method = UnaryMethod;
-    type Plain = Plain;
+    type FastRequest = FastRequest;
 
     async fn answer<B>(&self, request: Request<B>) -> Response<Body>
     where
@@ -170,21 +172,17 @@ impl Handler for Router {
         }
     }
 
-    fn read_plain(&self, input: &[u8]) -> Parsed<Plain> {
-        match self.node.tracer() {
-            None => wire::read(&self.config, input),
-            // `answer_client` traces requests.
-            Some(_) => Parsed::Other,
-        }
+    fn parse_fast(&self, input: &[u8]) -> Parsed<FastRequest> {
+        fast_path::parse(&self.config, Some(&self.node), input)
     }
 
-    async fn answer_plain(
+    async fn respond_fast(
         &self,
-        request: Plain,
+        request: FastRequest,
         client: Option<&ClientCertificate>,
         is_last: impl Fn() -> bool + Send,
     ) -> (Vec<u8>, Option<Body>) {
-        request.answer(&self.node, client, is_last).await
+        request.respond(&self.node, client, is_last).await
     }
 }
 

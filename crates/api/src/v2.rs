@@ -12,25 +12,23 @@
 pub(crate) mod access;
 mod discovery;
 mod error;
-mod events;
-mod keys;
+pub(crate) mod events;
+pub(crate) mod keys;
 mod listing;
 pub(crate) mod members;
 mod params;
 mod render;
-mod request;
-mod response;
+pub(crate) mod request;
+pub(crate) mod response;
 pub(crate) mod stats;
+pub(crate) mod trace;
 mod users;
 mod watch;
-pub(crate) mod wire;
 
 use axum_core::body::Body;
 use http::header::HeaderValue;
 use http::{Request, Response};
-use quorate_net::tls::Secured;
 use quorate_node::Node;
-use quorate_node::trace::RequestSpan;
 
 use crate::web::not_found;
 use crate::web::path::below;
@@ -71,28 +69,6 @@ pub(crate) fn fuzz(bytes: &[u8]) {
     }
 }
 
-/// The paths whose requests are traced, without the part that varies.
-const TRACED: [&str; 5] = [
-    "/v2/keys",
-    "/v2/members",
-    "/v2/machines",
-    "/v2/stats",
-    "/v2/auth",
-];
-
-/// Starts the span of a request, if it is traced.
-fn trace(node: &Node, request: &Request<Body>) -> Option<RequestSpan> {
-    let tracer = node.tracer()?;
-    let path = request.uri().path();
-    let route = TRACED.into_iter().find(|route| path.starts_with(route))?;
-    let scheme = match request.extensions().get::<Secured>() {
-        Some(_) => "https",
-        None => "http",
-    };
-    let header = |name: &str| request.headers().get(name).map(HeaderValue::as_bytes);
-    tracer.http(request.method().as_str(), route, (scheme, path), header)
-}
-
 /// Whether a path belongs to this API.
 pub(crate) fn serves(path: &[u8]) -> bool {
     path.starts_with(b"/v2/") || path == b"/new" || discovery::key(path).is_some()
@@ -104,12 +80,14 @@ pub(crate) async fn respond(
     path: &[u8],
     request: &mut Request<Body>,
 ) -> Response<Body> {
-    let Some(span) = trace(node, request) else {
-        return dispatch(node, path, request).await;
-    };
-    let response = Box::pin(span.run(dispatch(node, path, request))).await;
-    span.end_http(response.status().as_u16());
-    response
+    let header = |name: &str| request.headers().get(name).map(HeaderValue::as_bytes);
+    let span = trace::begin(node, request.method(), request.uri().path(), header);
+    trace::run(
+        span,
+        move || dispatch(node, path, request),
+        Response::status,
+    )
+    .await
 }
 
 async fn dispatch(node: &Node, path: &[u8], request: &mut Request<Body>) -> Response<Body> {

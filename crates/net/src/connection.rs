@@ -31,7 +31,7 @@ use crate::protocol::{self, Protocol, Rewind};
 use crate::timeouts::{HeadTimeout, Stage, close_with};
 use crate::tls::{Accepted, ClientCertificate, Secured, Stream, TLS_TO_HTTP_PORT};
 use crate::unread::Unread;
-use crate::{panics, plain};
+use crate::{fast_path, panics};
 
 /// The response to a request whose head did not arrive in time.
 const HEAD_TIMEOUT: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nContent-Type: text/plain; charset=utf-8\r\n\
@@ -145,7 +145,7 @@ impl<H: Handler> Connection<H> {
 
     async fn serve_http1(mut self) {
         let mut unread = Unread::new(&self.port.counters);
-        if self.port.role == Role::Client && !self.serve_plain(&mut unread).await {
+        if self.port.role == Role::Client && !self.serve_fast(&mut unread).await {
             return;
         }
         let service = self.service();
@@ -198,14 +198,14 @@ impl<H: Handler> Connection<H> {
         }
     }
 
-    /// Answers plain requests (see [`plain`]) until another kind of request arrives. Returns whether the connection is
-    /// still open.
-    async fn serve_plain(&mut self, unread: &mut Unread) -> bool {
+    /// Serves requests on the [`fast_path`] until another kind of request arrives. Returns whether
+    /// the connection is still open.
+    async fn serve_fast(&mut self, unread: &mut Unread) -> bool {
         let handler = &*self.port.handler;
         let (stream, first) = (&mut self.stream, &mut self.first);
         let client = self.client.as_ref();
         let (stage, stopping) = (&self.stage, &self.stopping);
-        let served = plain::serve(stream, first, handler, client, stage, unread, stopping);
+        let served = fast_path::serve(stream, first, handler, client, stage, unread, stopping);
         let served = served.await.inspect_err(|error| {
             tracing::debug!(%error, from = %self.stream.open.address, "connection ended");
         });

@@ -16,12 +16,12 @@ use crate::tls::{ClientCertificate, Tls};
 /// Answers the requests of a port.
 ///
 /// Every request can be answered by [`Self::answer`]. On ports for clients, the most frequent ones are read and
-/// answered as raw bytes: gRPC calls by [`Self::call`], small requests over HTTP/1.1 by [`Self::answer_plain`].
+/// answered as raw bytes: gRPC calls by [`Self::call`], small requests over HTTP/1.1 by [`Self::respond_fast`].
 pub trait Handler: Send + Sync + 'static {
     /// A unary gRPC method.
     type Method: Copy + Send;
     /// A request over HTTP/1.1 that is answered as raw bytes.
-    type Plain: Send;
+    type FastRequest: Send;
 
     /// Answers a request.
     fn answer<B>(&self, request: Request<B>) -> impl Future<Output = Response<Body>> + Send
@@ -46,13 +46,13 @@ pub trait Handler: Send + Sync + 'static {
     ) -> impl Future<Output = CallResponse> + Send + use<Self>;
 
     /// Reads the first request of `input`.
-    fn read_plain(&self, input: &[u8]) -> Parsed<Self::Plain>;
+    fn parse_fast(&self, input: &[u8]) -> Parsed<Self::FastRequest>;
 
     /// Returns the bytes of the response, and a body if the rest is to be sent in chunks. `is_last` returns whether the
     /// connection closes after this response.
-    fn answer_plain(
+    fn respond_fast(
         &self,
-        request: Self::Plain,
+        request: Self::FastRequest,
         client: Option<&ClientCertificate>,
         is_last: impl Fn() -> bool + Send,
     ) -> impl Future<Output = (Vec<u8>, Option<Body>)> + Send;
@@ -68,8 +68,8 @@ pub enum CallResponse {
 
 /// The beginning of a connection's input.
 pub enum Parsed<P> {
-    /// A request that [`Handler::answer_plain`] answers, and its length in bytes.
-    Plain(P, usize),
+    /// A request that [`Handler::respond_fast`] answers, and its length in bytes.
+    Complete(P, usize),
     /// The beginning of such a request.
     Partial,
     /// Anything else.

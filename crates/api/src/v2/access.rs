@@ -27,9 +27,9 @@ use quorate_node::{Node, Unavailable};
 #[derive(Debug, Default)]
 pub(crate) struct Credentials {
     /// The `Authorization` header.
-    pub(super) authorization: Option<Vec<u8>>,
+    pub(crate) authorization: Option<Vec<u8>>,
     /// The client certificate of the connection.
-    pub(super) certificate: Option<ClientCertificate>,
+    pub(crate) certificate: Option<ClientCertificate>,
 }
 
 impl Credentials {

@@ -24,7 +24,7 @@ pub(super) const KIND: &str = "text/event-stream";
 pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// A client that accepts server-sent events.
-pub(super) struct EventSource {
+pub(crate) struct EventSource {
     /// The last id that it read, as it was sent.
     last_id: Option<Vec<u8>>,
 }

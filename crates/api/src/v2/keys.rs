@@ -88,18 +88,18 @@ async fn identify(
 }
 
 /// A request, independent of how it was received.
-pub(super) struct KeysRequest {
-    pub(super) method: Method,
+pub(crate) struct KeysRequest {
+    pub(crate) method: Method,
     /// The decoded and clean path after `/v2/keys`.
-    pub(super) key: Vec<u8>,
-    pub(super) credentials: Credentials,
-    pub(super) form: Result<Form, FormError>,
+    pub(crate) key: Vec<u8>,
+    pub(crate) credentials: Credentials,
+    pub(crate) form: Result<Form, FormError>,
     /// A client that receives a watch as server-sent events.
-    pub(super) event_source: Option<EventSource>,
+    pub(crate) event_source: Option<EventSource>,
 }
 
 /// Executes a request.
-pub(super) async fn answer(node: &Node, request: KeysRequest) -> KeysResponse {
+pub(crate) async fn answer(node: &Node, request: KeysRequest) -> KeysResponse {
     let (counts, method) = (&node.metrics().tree, request.method.clone());
     counts.received(method.as_str());
     let began = Instant::now();

@@ -34,7 +34,7 @@ pub(super) async fn read_form(
 
 /// How to treat a request's body.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum BodyKind {
+pub(crate) enum BodyKind {
     /// It is not read, and may be anything.
     Unread,
     /// It contains parameters, or nothing.
@@ -48,7 +48,7 @@ impl BodyKind {
     ///
     /// # Errors
     /// The Content-Type is invalid.
-    pub(super) fn of(method: &Method, kind: Option<&[u8]>) -> Result<Self, FormError> {
+    pub(crate) fn of(method: &Method, kind: Option<&[u8]>) -> Result<Self, FormError> {
         match *method {
             Method::DELETE => return Ok(Self::Absent),
             Method::PUT | Method::POST => {}
@@ -69,7 +69,7 @@ impl BodyKind {
 ///
 /// # Errors
 /// An invalid query or form; [`FormError::NotUnderstood`] for a body of another kind.
-pub(super) fn parameters(kind: BodyKind, text: &[u8], query: &[u8]) -> Result<Form, FormError> {
+pub(crate) fn parameters(kind: BodyKind, text: &[u8], query: &[u8]) -> Result<Form, FormError> {
     let mut form = Form::default();
     if kind != BodyKind::Unread && !text.is_empty() {
         if kind == BodyKind::Form {

@@ -15,24 +15,24 @@ use crate::web::{json, json_only};
 const JSON: &str = "application/json";
 
 /// A response, independent of how it is sent.
-pub(super) struct KeysResponse {
-    pub(super) status: StatusCode,
+pub(crate) struct KeysResponse {
+    pub(crate) status: StatusCode,
     /// The body's content type.
     pub(super) kind: &'static str,
     index: u64,
     /// The committed index and the current term. Only successful responses have them.
     raft: Option<(u64, u64)>,
-    pub(super) body: Content,
+    pub(crate) body: Content,
 }
 
-pub(super) enum Content {
+pub(crate) enum Content {
     Whole(Vec<u8>),
     Stream(Body),
 }
 
 impl KeysResponse {
     /// Passes the headers to `tell`, in order.
-    pub(super) fn headers(&self, node: &Node, mut tell: impl FnMut(&'static str, &dyn Display)) {
+    pub(crate) fn headers(&self, node: &Node, mut tell: impl FnMut(&'static str, &dyn Display)) {
         tell("Content-Type", &self.kind);
         tell(
             "X-Etcd-Cluster-Id",

@@ -2,10 +2,10 @@
 
 mod bootstrap;
 mod config;
+mod fast_path;
 mod member;
 mod metrics;
 mod panic_check;
-mod plain;
 mod v2_golden;
 mod v3;
 

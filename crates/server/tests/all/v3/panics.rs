@@ -21,7 +21,7 @@ struct Faulty;
 
 impl Handler for Faulty {
     type Method = bool;
-    type Plain = ();
+    type FastRequest = ();
 
     async fn answer<B>(&self, request: Request<B>) -> Response<Body> {
         let path = request.uri().path().to_owned();
@@ -52,14 +52,14 @@ impl Handler for Faulty {
         async { panic!("a bug") }
     }
 
-    fn read_plain(&self, input: &[u8]) -> Parsed<()> {
+    fn parse_fast(&self, input: &[u8]) -> Parsed<()> {
         if input.starts_with(b"GET /plain") {
-            return Parsed::Plain((), input.len());
+            return Parsed::Complete((), input.len());
         }
         Parsed::Other
     }
 
-    async fn answer_plain(
+    async fn respond_fast(
         &self,
         (): (),
         _: Option<&ClientCertificate>,

@@ -1,10 +1,12 @@
-//! Parses plain requests for keys directly from HTTP/1.1, without hyper, and writes their responses.
+//! A second parser for the most frequent v2 requests: reads them from HTTP/1.1 without hyper, and
+//! writes their responses. docs/decisions/016-http1-fast-path.md has the reason.
 //!
-//! A plain request is small, completely received, for `/v2/keys`, and not a watch. Nearly all v2 requests are plain.
-//! hyper handles the others. `keys` creates the responses for both.
+//! It takes a request that is small, completely received, for `/v2/keys`, and not a watch; hyper
+//! parses all others. It decides nothing: the route, the allowed hosts, the span and the handler
+//! are those of a request that hyper has parsed.
 //!
-//! PLAIN-1: a plain request gets the same bytes as it would through hyper.
-//! PLAIN-2: a request with anything that this module does not understand is not plain.
+//! FASTPATH-1: a request gets the same bytes as it would through hyper.
+//! FASTPATH-2: a request with anything that this module does not understand is left to hyper.
 
 use std::cell::RefCell;
 use std::io::Write as _;
@@ -13,17 +15,20 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use axum_core::body::Body;
 use http::Method;
 
-use super::access::Credentials;
-use super::keys::{self, KeysRequest};
-use super::request::{BodyKind, parameters};
-use super::response::Content;
+use super::route::Route;
 use crate::Config;
 use crate::origin::{PAGE_HEADERS, is_host_allowed};
+use crate::v2::access::Credentials;
+use crate::v2::keys::{self, KeysRequest};
+use crate::v2::request::{BodyKind, parameters};
+use crate::v2::response::Content;
+use crate::v2::trace;
 use crate::web::path::{self, below};
 use quorate_net::Parsed;
-use quorate_net::plain::MAX_BYTES;
+use quorate_net::fast_path::MAX_BYTES;
 use quorate_net::tls::ClientCertificate;
 use quorate_node::Node;
+use quorate_node::trace::RequestSpan;
 
 const MAX_HEADERS: usize = 32;
 
@@ -31,13 +36,16 @@ const MAX_HEADERS: usize = 32;
 #[cfg(fuzzing)]
 pub(crate) fn fuzz(input: &[u8]) {
     let config = Config::default();
-    let Parsed::Plain(plain, length) = read(&config, input) else {
+    let Parsed::Complete(parsed, length) = parse(&config, None, input) else {
         return;
     };
-    let alone = read(&config, &input[..length]);
-    assert!(matches!(alone, Parsed::Plain(_, again) if again == length));
+    let alone = parse(&config, None, &input[..length]);
+    assert!(matches!(alone, Parsed::Complete(_, again) if again == length));
     for cut in 0..length {
-        assert!(!matches!(read(&config, &input[..cut]), Parsed::Plain(..)));
+        assert!(!matches!(
+            parse(&config, None, &input[..cut]),
+            Parsed::Complete(..)
+        ));
     }
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut request = httparse::Request::new(&mut headers);
@@ -53,16 +61,22 @@ pub(crate) fn fuzz(input: &[u8]) {
     let path = path::unescape(uri.path().as_bytes(), false);
     assert_eq!(
         path.as_deref(),
-        Ok(&[b"/v2/keys", &plain.0.key[..]].concat()[..])
+        Ok(&[b"/v2/keys", &parsed.request.key[..]].concat()[..])
     );
 }
 
-/// A plain request, without the client's certificate.
-pub struct Plain(KeysRequest);
+/// A parsed request.
+pub struct FastRequest {
+    /// Does not have the client's certificate yet.
+    request: KeysRequest,
+    span: Option<RequestSpan>,
+}
 
-/// Head of a plain request.
+/// Head of a request.
 struct Head<'a> {
     method: Method,
+    /// As the client sent it.
+    path: &'a str,
     key: Vec<u8>,
     query: &'a [u8],
     kind: Option<&'a [u8]>,
@@ -70,8 +84,8 @@ struct Head<'a> {
     authorization: Option<&'a [u8]>,
 }
 
-/// Reads the first request of `input`.
-pub(crate) fn read(config: &Config, input: &[u8]) -> Parsed<Plain> {
+/// Parses the first request of `input`, and starts its span on `node`, which only the fuzzer lacks.
+pub(super) fn parse(config: &Config, node: Option<&Node>, input: &[u8]) -> Parsed<FastRequest> {
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut request = httparse::Request::new(&mut headers);
     let begin = match request.parse(input) {
@@ -91,6 +105,12 @@ pub(crate) fn read(config: &Config, input: &[u8]) -> Parsed<Plain> {
     if form.as_ref().is_ok_and(|form| form.get("wait").is_some()) {
         return Parsed::Other;
     }
+    let header = |name: &str| {
+        let mut headers = request.headers.iter();
+        let header = headers.find(|header| header.name.eq_ignore_ascii_case(name));
+        header.map(|header| header.value)
+    };
+    let span = node.and_then(|node| trace::begin(node, &head.method, head.path, header));
     let credentials = Credentials {
         authorization: head.authorization.map(<[u8]>::to_vec),
         certificate: None,
@@ -102,11 +122,11 @@ pub(crate) fn read(config: &Config, input: &[u8]) -> Parsed<Plain> {
         form,
         event_source: None,
     };
-    Parsed::Plain(Plain(request), end)
+    Parsed::Complete(FastRequest { request, span }, end)
 }
 
 impl<'a> Head<'a> {
-    /// Returns `None` unless every relevant part is understood (PLAIN-2).
+    /// Returns `None` unless every relevant part is understood (FASTPATH-2).
     fn of(config: &Config, request: &httparse::Request<'_, 'a>) -> Option<Self> {
         let method = match request.method? {
             "GET" => Method::GET,
@@ -115,16 +135,16 @@ impl<'a> Head<'a> {
             "DELETE" => Method::DELETE,
             _ => return None,
         };
-        let target = request.path?.as_bytes();
+        let target = request.path?;
         let is_known =
             |byte: &u8| byte.is_ascii_alphanumeric() || b"/-_.~%?=&+,:;@!$*".contains(byte);
-        if request.version != Some(1) || !config.enable_v2 || !target.iter().all(is_known) {
+        if request.version != Some(1) || !target.as_bytes().iter().all(is_known) {
             return None;
         }
-        let mark = target.iter().position(|&byte| byte == b'?');
-        let (path, query) = target.split_at(mark.unwrap_or(target.len()));
-        let path = path::unescape(path, false).ok()?;
-        let key = below(&path, b"/v2/keys").filter(|_| path::is_clean(&path))?;
+        let (escaped, query) = target.split_once('?').unwrap_or((target, ""));
+        let path = path::unescape(escaped.as_bytes(), false).ok()?;
+        let is_v2 = Route::of(config, &method, &path) == Route::V2;
+        let key = below(&path, b"/v2/keys").filter(|_| is_v2)?;
         let (mut host, mut kind, mut body_bytes) = (None, None, None);
         let mut authorization = None;
         for header in &*request.headers {
@@ -154,8 +174,9 @@ impl<'a> Head<'a> {
             return None;
         }
         Some(Self {
+            path: escaped,
             key: key.to_vec(),
-            query: query.get(1..).unwrap_or_default(),
+            query: query.as_bytes(),
             kind,
             body_bytes: body_bytes.unwrap_or_default(),
             authorization,
@@ -171,32 +192,33 @@ fn length(digits: &[u8]) -> Option<usize> {
     length.parse().ok().filter(|length| *length <= MAX_BYTES)
 }
 
-impl Plain {
-    /// Executes the request, and returns the bytes of the response. If there is also a body, it must be sent after them
-    /// in chunks. `is_last` returns whether the connection will end after the response.
-    pub(crate) async fn answer(
+impl FastRequest {
+    /// Executes the request, and returns the bytes of the response. If there is also a body, it
+    /// must be sent after them in chunks. `is_last` returns whether the connection will end then.
+    pub(super) async fn respond(
         self,
         node: &Node,
         certificate: Option<&ClientCertificate>,
         is_last: impl Fn() -> bool,
     ) -> (Vec<u8>, Option<Body>) {
-        let Self(mut request) = self;
+        let Self { mut request, span } = self;
         request.credentials.certificate = certificate.cloned();
-        let answer = keys::answer(node, request).await;
+        let handler = || keys::answer(node, request);
+        let response = trace::run(span, handler, |response| response.status).await;
         let mut out = Vec::with_capacity(1024);
         out.extend_from_slice(b"HTTP/1.1 ");
-        out.extend_from_slice(answer.status.as_str().as_bytes());
+        out.extend_from_slice(response.status.as_str().as_bytes());
         out.push(b' ');
-        let reason = answer.status.canonical_reason().unwrap_or_default();
+        let reason = response.status.canonical_reason().unwrap_or_default();
         out.extend_from_slice(reason.as_bytes());
         out.extend_from_slice(b"\r\n");
-        answer.headers(node, |name, value| {
+        response.headers(node, |name, value| {
             write!(out, "{name}: {value}\r\n").expect("a vector takes all");
         });
         if is_last() {
             line(&mut out, "Connection", b"close");
         }
-        let (whole, body) = match answer.body {
+        let (buffered, body) = match response.body {
             Content::Whole(bytes) => {
                 write!(out, "Content-Length: {}\r\n", bytes.len()).expect("a vector takes all");
                 (bytes, None)
@@ -208,7 +230,7 @@ impl Plain {
         };
         with_date(|date| line(&mut out, "Date", date.as_bytes()));
         out.extend_from_slice(b"\r\n");
-        out.extend_from_slice(&whole);
+        out.extend_from_slice(&buffered);
         (out, body)
     }
 }

@@ -1,7 +1,7 @@
-//! Plain requests over HTTP/1.1: small requests that arrive completely, and that the handler reads and answers as raw
-//! bytes.
+//! The fast path of HTTP/1.1: small requests that arrive completely, and that the handler parses and
+//! responds to as raw bytes (docs/decisions/016-http1-fast-path.md).
 //!
-//! hyper serves the first request that is not plain, and the rest of the connection.
+//! hyper serves the first request that the handler declines, and the rest of the connection.
 
 use std::future::poll_fn;
 use std::io;
@@ -23,14 +23,15 @@ use crate::timeouts::Stage;
 use crate::tls::ClientCertificate;
 use crate::unread::{LONG_BYTES, Unread};
 
-/// Maximum length of a plain request, in bytes.
+/// Maximum length of a request, in bytes.
 pub const MAX_BYTES: usize = 16 << 10;
 /// Time in which the rest of a request must arrive. After that, hyper serves it, and [`crate::timeouts`] limits its
 /// time.
 const REST_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Answers the plain requests in `input` and those that arrive after them. Stops at the first request that is not
-/// plain, and leaves it in `input`. Updates `stage` for each request. Returns false if the connection has ended.
+/// Serves the requests in `input` and those that arrive after them. Stops at the first request that
+/// the handler declines, and leaves it in `input`. Updates `stage` for each request. Returns false
+/// if the connection has ended.
 ///
 /// # Errors
 /// When the connection breaks.
@@ -50,12 +51,12 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin, H: Handler>(
     loop {
         while !input.is_empty() {
             stage.received();
-            match handler.read_plain(input) {
-                Parsed::Plain(request, length) => {
+            match handler.parse_fast(input) {
+                Parsed::Complete(request, length) => {
                     stage.asked();
                     input.advance(length);
                     let response = {
-                        let response = pin!(handler.answer_plain(request, client, is_last));
+                        let response = pin!(handler.respond_fast(request, client, is_last));
                         panics::catch_future(unread.counters(), response).await
                     };
                     let Some((head, body)) = response else {

@@ -1,4 +1,4 @@
-//! Tests PLAIN-1 of `v2::wire`: a plain request gets the same bytes as it would through hyper.
+//! Tests FASTPATH-1: a request on the fast path gets the same bytes as it would through hyper.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use tokio::sync::watch;
 use axum::body::Body;
 use axum::http::Request;
 use quorate_net::timeouts::{HeadTimeout, Stage};
-use quorate_net::{Handler as _, Parsed, Unread, http1_builder, plain};
+use quorate_net::{Handler as _, Parsed, Unread, fast_path, http1_builder};
 use quorate_node::Node;
 
 use crate::member::{Member, router};
 
-/// Requests, and whether they are plain. An empty line separates the head from the body.
+/// Requests, and whether the fast path takes them. An empty line separates the head from the body.
 const ODD: &[(&str, bool)] = &[
     ("GET /v2/keys HTTP/1.1\n\n", true),
     (
@@ -96,16 +96,16 @@ async fn all_of(mut answers: DuplexStream) -> String {
     String::from_utf8(bytes).expect("JSON and headers")
 }
 
-/// The plain responses to requests that arrive in these pieces.
-async fn plainly(node: &Node, pieces: &[&[u8]], is_closing: bool) -> String {
+/// The fast path's responses to requests that arrive in these pieces.
+async fn by_fast_path(node: &Node, pieces: &[&[u8]], is_closing: bool) -> String {
     let (mut client, mut server) = duplex(1 << 20);
     let (_closing, closed) = watch::channel(is_closing);
     let routes = router(node);
     let serving = async {
         let (mut input, stage) = (BytesMut::from(pieces[0]), Stage::new());
         let mut unread = Unread::new(&Arc::default());
-        // If the rest of a request arrives late, `plain::serve` leaves it to hyper. Continue with it here instead.
-        while plain::serve(
+        // If the rest of a request arrives late, `fast_path::serve` leaves it to hyper. Continue with it here instead.
+        while fast_path::serve(
             &mut server,
             &mut input,
             &routes,
@@ -117,8 +117,8 @@ async fn plainly(node: &Node, pieces: &[&[u8]], is_closing: bool) -> String {
         .await
         .expect("served")
         {
-            let next = routes.read_plain(&input);
-            assert!(!matches!(next, Parsed::Other), "{input:?} is not plain");
+            let next = routes.parse_fast(&input);
+            assert!(!matches!(next, Parsed::Other), "{input:?} is declined");
         }
         drop(server);
     };
@@ -210,20 +210,20 @@ fn recorded() -> Vec<Vec<u8>> {
 }
 
 #[tokio::test]
-async fn plain_requests_are_answered_as_hyper_does() {
-    let (plain, hyper) = tokio::join!(Member::start(), Member::start());
-    let plain_routes = router(&plain.node);
-    let is_plain = |request: &[u8]| {
-        let next = plain_routes.read_plain(request);
-        matches!(next, Parsed::Plain(_, length) if length == request.len())
+async fn fast_path_and_hyper_send_the_same_bytes() {
+    let (fast, hyper) = tokio::join!(Member::start(), Member::start());
+    let fast_router = router(&fast.node);
+    let is_taken = |request: &[u8]| {
+        let next = fast_router.parse_fast(request);
+        matches!(next, Parsed::Complete(_, length) if length == request.len())
     };
     let mut requests = recorded();
-    requests.retain(|request| is_plain(request));
-    assert!(requests.len() > 200, "only {} are plain", requests.len());
+    requests.retain(|request| is_taken(request));
+    assert!(requests.len() > 200, "only {} are taken", requests.len());
     for (request, expected) in ODD {
         let request = request.replace('\n', "\r\n").into_bytes();
-        // PLAIN-2.
-        assert_eq!(is_plain(&request), *expected, "{}", request.escape_ascii());
+        // FASTPATH-2.
+        assert_eq!(is_taken(&request), *expected, "{}", request.escape_ascii());
         if *expected {
             requests.push(request);
         }
@@ -236,7 +236,7 @@ async fn plain_requests_are_answered_as_hyper_does() {
     }
     requests.push(b"GET /v2/keys/long HTTP/1.1\r\n\r\n".to_vec());
     let mut all = requests.concat();
-    let answers = plainly(&plain.node, &[&all], false).await;
+    let answers = by_fast_path(&fast.node, &[&all], false).await;
     assert!(answers.contains("\r\nTransfer-Encoding: chunked\r\n"));
     all.extend(b"GET /version HTTP/1.1\r\nConnection: close\r\n\r\n");
     let (ours, theirs) = (
@@ -248,10 +248,10 @@ async fn plain_requests_are_answered_as_hyper_does() {
         (requests.len(), requests.len() + 1)
     );
     for ((ours, theirs), request) in ours.iter().zip(&theirs).zip(&requests) {
-        // PLAIN-1.
+        // FASTPATH-1.
         assert_eq!(ours, theirs, "{}", request.escape_ascii());
     }
-    plain.stop().await;
+    fast.stop().await;
     hyper.stop().await;
 }
 
@@ -260,15 +260,18 @@ async fn requests_may_come_in_pieces_and_together() {
     let member = Member::start().await;
     let requests = b"PUT /v2/keys/none?prevExist=true HTTP/1.1\r\nContent-Length: 7\r\n\
         Content-Type: application/x-www-form-urlencoded\r\n\r\nvalue=xGET /v2/keys/no HTTP/1.1\r\n\r\n";
-    let whole = alike(&plainly(&member.node, &[requests], false).await);
+    let whole = alike(&by_fast_path(&member.node, &[requests], false).await);
     assert_eq!(whole.len(), 2);
     for cut in 1..requests.len() {
         let (first, rest) = requests.split_at(cut);
-        let answers = plainly(&member.node, &[first, rest], false).await;
+        let answers = by_fast_path(&member.node, &[first, rest], false).await;
         assert_eq!(alike(&answers), whole, "cut at {cut}");
     }
     let bytes: Vec<&[u8]> = requests.chunks(1).collect();
-    assert_eq!(alike(&plainly(&member.node, &bytes, false).await), whole);
+    assert_eq!(
+        alike(&by_fast_path(&member.node, &bytes, false).await),
+        whole
+    );
     member.stop().await;
 }
 
@@ -276,7 +279,7 @@ async fn requests_may_come_in_pieces_and_together() {
 async fn the_last_answer_says_that_it_is_the_last() {
     let member = Member::start().await;
     let requests = b"GET /v2/keys HTTP/1.1\r\n\r\n".repeat(2);
-    let ours = plainly(&member.node, &[&requests], true).await;
+    let ours = by_fast_path(&member.node, &[&requests], true).await;
     assert!(ours.contains("\r\nConnection: close\r\n"), "{ours}");
     let theirs = by_hyper(&member.node, &requests, true).await;
     assert_eq!(alike(&ours), alike(&theirs));
@@ -302,7 +305,7 @@ async fn a_head_that_hyper_is_given_has_its_own_time() {
         .await
         .expect("taken");
     let (mut input, mut unread) = (BytesMut::new(), Unread::new(&Arc::default()));
-    let served = plain::serve(
+    let served = fast_path::serve(
         &mut server,
         &mut input,
         &routes,
@@ -345,7 +348,7 @@ async fn what_is_not_understood_or_not_whole_writes_nothing() {
     let member = Member::start().await;
     let node = &member.node;
     let kept = "PUT /v2/keys/a?value=kept&ttl=1000 HTTP/1.1\r\n\r\n";
-    plainly(node, &[kept.as_bytes()], false).await;
+    by_fast_path(node, &[kept.as_bytes()], false).await;
     let with = |method: &str, kind: &str, length: usize, body: &str| {
         format!("{method} /v2/keys/a HTTP/1.1\n{kind}Content-Length: {length}\n\n{body}")
     };
@@ -375,7 +378,7 @@ async fn what_is_not_understood_or_not_whole_writes_nothing() {
     ];
     for request in &refused {
         let request = request.replace('\n', "\r\n");
-        let answer = plainly(node, &[request.as_bytes()], false).await;
+        let answer = by_fast_path(node, &[request.as_bytes()], false).await;
         let is_refused = answer.starts_with("HTTP/1.1 400") && answer.contains("not understood");
         assert!(is_refused, "{request}: {answer}");
     }
@@ -387,7 +390,7 @@ async fn what_is_not_understood_or_not_whole_writes_nothing() {
         assert!(!answer.starts_with("HTTP/1.1 2"), "{request}: {answer}");
     }
     let get = b"GET /v2/keys/a HTTP/1.1\r\n\r\n";
-    let answer = plainly(node, &[get], false).await;
+    let answer = by_fast_path(node, &[get], false).await;
     assert!(
         answer.contains(r#""value":"kept""#) && answer.contains(r#""ttl":"#),
         "{answer}"
@@ -399,7 +402,7 @@ async fn what_is_not_understood_or_not_whole_writes_nothing() {
         whole("PUT", FORM, "value=x&unknown=1&"),
     ] {
         let taken = taken.replace('\n', "\r\n");
-        let answer = plainly(node, &[taken.as_bytes()], false).await;
+        let answer = by_fast_path(node, &[taken.as_bytes()], false).await;
         assert!(answer.starts_with("HTTP/1.1 200"), "{taken}: {answer}");
     }
     member.stop().await;
