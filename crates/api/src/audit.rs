@@ -7,6 +7,7 @@
 //! logged.
 
 mod limiter;
+mod source;
 
 use std::fmt::{self, Write as _};
 use std::net::SocketAddr;
@@ -17,6 +18,7 @@ use quorate_net::CONNECTION;
 use quorate_store::Requester;
 
 use limiter::{Decision, Limiter, WINDOW};
+pub(crate) use source::Source;
 
 /// Maximum length of a name, a key or an error in a line, in bytes.
 const MAX_FIELD_BYTES: usize = 256;
@@ -25,19 +27,6 @@ const MAX_REQUEST_BYTES: usize = 1 << 10;
 
 /// Shared by all members of a process, like the log.
 static LIMITER: Mutex<Limiter> = Mutex::new(Limiter::new());
-
-/// How a request reached this member.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) enum Source {
-    Grpc,
-    Gateway,
-    /// A call of the console that changes nothing.
-    ConsoleRead,
-    /// Any other call of the console. All of them are logged.
-    ConsoleChange,
-    V2,
-    Peer,
-}
 
 /// The result of a request.
 #[derive(Clone, Copy)]

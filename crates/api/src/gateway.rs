@@ -8,6 +8,7 @@
 
 mod call;
 mod decode;
+mod encode;
 mod long;
 mod requests;
 mod scalar;
@@ -26,7 +27,9 @@ use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{HeaderMap, Request, Response, StatusCode};
 #[cfg(fuzzing)]
 use prost::Message;
-use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
+#[cfg(fuzzing)]
+use prost_reflect::DynamicMessage;
+use prost_reflect::MessageDescriptor;
 use quorate_proto::method::{Kind, Method};
 use tokio::time::Instant;
 use tonic::{Code, Status};
@@ -34,6 +37,7 @@ use tonic::{Code, Status};
 use crate::audit::Source;
 use crate::grpc::{Api, Effect, Policy, caller, descriptor};
 use call::Replies;
+use encode::{encode, error, line};
 use quorate_net::tls::ClientCertificate;
 use requests::Requests;
 #[cfg(fuzzing)]
@@ -273,25 +277,6 @@ impl Gateway {
     }
 }
 
-/// Encodes a reply of a streaming call as a line of the response.
-fn line(of: &MessageDescriptor, reply: Result<Bytes, Status>) -> Vec<u8> {
-    match reply.and_then(|reply| encode(of.clone(), reply)) {
-        Ok(reply) => [b"{\"result\":", &reply[..], b"}\n"].concat(),
-        Err(status) => format!("{{\"error\":{}}}\n", error(&status)).into_bytes(),
-    }
-}
-
-fn encode(of: MessageDescriptor, reply: Bytes) -> Result<Vec<u8>, Status> {
-    let message = DynamicMessage::decode(of, reply);
-    let message = message.map_err(|error| Status::internal(error.to_string()))?;
-    let mut text = Vec::new();
-    let options = SerializeOptions::new().use_proto_field_name(true);
-    message
-        .serialize_with_options(&mut serde_json::Serializer::new(&mut text), &options)
-        .map_err(|error| Status::internal(error.to_string()))?;
-    Ok(text)
-}
-
 /// Returns the headers that are metadata of the call. Names that gRPC reserves (`grpc-*`) are dropped.
 fn metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
@@ -350,10 +335,6 @@ fn refused(status: &Status) -> Response<Body> {
         http_status(status.code()),
         Body::from(error(status).to_string()),
     )
-}
-
-fn error(status: &Status) -> serde_json::Value {
-    serde_json::json!({ "code": i32::from(status.code()), "message": status.message() })
 }
 
 fn http_status(code: Code) -> StatusCode {

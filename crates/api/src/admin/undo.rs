@@ -24,7 +24,7 @@ use super::inspect::limit;
 use super::inspect::pace::Pace;
 use crate::grpc::unary::framed;
 use crate::grpc::{Api, encode, status};
-use scope::Scope;
+use scope::{Difference, Scope};
 
 /// Number of keys in a response.
 const LIMIT: usize = 100;
@@ -35,19 +35,6 @@ const MAX_COMMAND_BYTES: usize = 16 << 20;
 /// Bytes of an operation and a comparison without keys and values, at most; also those of a command without them.
 const OP_BYTES: usize = 64;
 const HEADER_BYTES: usize = 1 << 10;
-
-/// A key that differs from its earlier state.
-struct Difference {
-    key: Key,
-    /// The revision that wrote its earlier version, if it existed.
-    before: Option<Revision>,
-    /// The revision that wrote its current version, if it exists.
-    now: Option<Revision>,
-    /// The last revision that changed it after the one to undo, if any.
-    changed_again: Option<Revision>,
-    /// What restores it, or why it is left out.
-    op: Result<Op, String>,
-}
 
 impl Api {
     /// Answers `Undo`.

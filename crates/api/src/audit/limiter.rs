@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use super::Source;
+use super::source::Source;
 
 /// The period to which the limits apply.
 pub(super) const WINDOW: Duration = Duration::from_secs(10);

@@ -14,7 +14,7 @@ use prost_reflect::MessageDescriptor;
 use tonic::Status;
 
 use super::call::Replies;
-use super::encode;
+use super::encode::encode;
 
 /// Start of the array of keys in a range reply.
 const ARRAY: &[u8] = b"\"kvs\":[";

@@ -12,13 +12,25 @@ use quorate_store::{
 };
 use tonic::Status;
 
-use super::Difference;
 use crate::admin::inspect::pace::Pace;
 use crate::grpc::listing::Pinned;
 use crate::grpc::status;
 
 /// Number of keys or changes that are read each time the state machine is locked.
 pub(super) const PIECE: usize = 2_048;
+
+/// A key that differs from its earlier state.
+pub(super) struct Difference {
+    pub(super) key: Key,
+    /// The revision that wrote its earlier version, if it existed.
+    pub(super) before: Option<Revision>,
+    /// The revision that wrote its current version, if it exists.
+    pub(super) now: Option<Revision>,
+    /// The last revision that changed it after the one to undo, if any.
+    pub(super) changed_again: Option<Revision>,
+    /// What restores it, or why it is left out.
+    pub(super) op: Result<Op, String>,
+}
 
 /// The keys to restore, and the revisions to compare.
 pub(super) struct Scope {
