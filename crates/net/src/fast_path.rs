@@ -1,5 +1,5 @@
 //! The fast path of HTTP/1.1: small requests that arrive completely, and that the handler parses and
-//! responds to as raw bytes (docs/decisions/016-http1-fast-path.md).
+//! responds to as raw bytes (docs/decisions/015-http1-fast-path.md).
 //!
 //! hyper serves the first request that the handler declines, and the rest of the connection.
 

@@ -1,5 +1,5 @@
 //! A second parser for the most frequent v2 requests: reads them from HTTP/1.1 without hyper, and
-//! writes their responses. docs/decisions/016-http1-fast-path.md has the reason.
+//! writes their responses. docs/decisions/015-http1-fast-path.md has the reason.
 //!
 //! It takes a request that is small, completely received, for `/v2/keys`, and not a watch; hyper
 //! parses all others. It decides nothing: the route, the allowed hosts, the span and the handler
