@@ -160,6 +160,12 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
         let entries = persisted.iter().flat_map(|done| &done.at).map(|(_, at)| at);
         for at in entries.chain(copied.iter().flat_map(|(_, places)| places)) {
             self.files.written(at.segment);
+            // The journal has prepared this segment itself, perhaps from the reserve. Only a job
+            // notices that, and until then more writes would be admitted (ADMISSION-1).
+            if at.segment > self.requested {
+                self.requested = at.segment;
+                self.files.send(FileJob::Reserve(0));
+            }
         }
         for (answer, places) in copied {
             let _ = answer.send(places);
