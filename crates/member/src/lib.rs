@@ -10,6 +10,7 @@
 //!
 //! The promises are in docs/promises.md.
 
+pub mod admission;
 mod agreement;
 mod boot;
 mod checkpoint;
@@ -19,6 +20,7 @@ mod core;
 mod effect;
 mod engine;
 mod frame;
+pub mod handshake;
 mod input;
 mod leases;
 mod log_writer;

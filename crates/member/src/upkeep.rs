@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use quorate_planted::planted;
 use quorate_store::{Alarm, AlarmBy, AlarmKind, Body, Revision, Store};
 
 use crate::clocks::{Monotonic, Now};
@@ -87,6 +88,19 @@ pub struct Space {
     pub refused_for_disk: bool,
     /// The size of the largest write that was refused because of the quota, in bytes; 0 for none.
     pub refused_for_quota: u64,
+}
+
+impl Space {
+    /// Adds the refusals of `other`.
+    pub fn merge(&mut self, other: Self) {
+        self.refused_for_disk |= other.refused_for_disk;
+        self.refused_for_quota = self.refused_for_quota.max(other.refused_for_quota);
+    }
+
+    /// Whether a write was refused, so that a decision is due.
+    pub fn has_refused(&self) -> bool {
+        self.refused_for_disk || self.refused_for_quota > 0
+    }
 }
 
 /// Decides for one member, at its ticks and after refused writes.
@@ -186,7 +200,7 @@ impl Upkeep {
                 continue;
             }
             let mut due = previous.remove(&alarm).unwrap_or(after(now, SILENCE_MS));
-            if now >= due && self.limits.has_space(store, 0) {
+            if now >= due && self.limits.has_space(store, 0) && !planted!(KeepsOrphanedAlarm) {
                 due = after(now, INTERVAL_MS);
                 commands.push(Body::Alarm { alarm, raise, by });
             }

@@ -125,6 +125,34 @@ bugs! {
     // Watch streams and keep-alive streams.
 
     // Admission of peers and of writes.
+    /// A restored cluster has the id of the original one, whatever it was restored from.
+    RestoreKeepsClusterId,
+    /// Two clusters that were restored from the same data are not told apart.
+    IgnoresLineage,
+    /// Until a quorum has started, a member believes any peer that reports its removal.
+    TrustsStaleRemoval,
+    /// A former leader refuses a member whose log a later leader has truncated.
+    StaleLeaderRefuses,
+    /// A peer is admitted with a copy of its directory from before its last starts.
+    AdmitsOldCopy,
+    /// A member refuses a leader that was added while it was down.
+    RefusesNewLeader,
+    /// `--force-new-cluster` acts although the other members have a leader.
+    ForcesDespiteLeader,
+    /// `--force-new-cluster` keeps the cluster's id, so the others are told that they were removed.
+    ForceKeepsClusterId,
+    /// `--force-new-cluster` acts at every start while it is set.
+    ForcesAtEveryStart,
+    /// The NOSPACE alarm of a member that is down is never cleared.
+    KeepsOrphanedAlarm,
+    /// A write is refused for space by a member that has not caught up with the leader.
+    RefusesOnStaleState,
+    /// A write is refused for the quota although compacted versions are about to be purged.
+    RefusesBeforePurge,
+    /// A write is refused for space before the alarm is raised.
+    RefusesBeforeAlarm,
+    /// A member with short segments queues more writes than its reserve can take.
+    QueueExceedsReserve,
 
     // Backup.
 

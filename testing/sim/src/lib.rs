@@ -9,6 +9,7 @@
 //!
 //! See docs/simulation.md.
 
+mod admission;
 pub mod cluster;
 mod compare;
 pub mod disk;
@@ -27,6 +28,7 @@ mod watchers;
 mod workload;
 mod world;
 
+pub use admission::{AdmissionStats, peer_admission, write_admission};
 pub use cluster::{ClusterPlan, ClusterStats, cluster};
 pub use plan::Plan;
 pub use runs::{Budget, CrashPointStats, KINDS, crash_points, full_disk, reserve_used_up, swarm};

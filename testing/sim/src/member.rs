@@ -11,10 +11,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use quorate_log::{DirectoryId, LogError};
+use quorate_member::handshake::ForceError;
 use quorate_member::transfer::Sending;
 use quorate_member::{
     Committed, Conditions, DiskValues, Done, Effect, Engine, Halt, Input, LogRequest, LogWriter,
-    Machine, Now, OpenError, Persisted, ReadId, Renewal, Replica, Space, Status, Upkeep,
+    Machine, Now, OpenError, Persisted, ReadId, Renewal, Replica, Space, StateLimits, Status,
+    Upkeep,
 };
 use quorate_store::command::{Draft, RequestId};
 use quorate_store::{Body, Outcome, Values};
@@ -22,7 +24,7 @@ use quorate_store::{Body, Outcome, Values};
 use crate::disk::SimDisk;
 use crate::rng::Rng;
 use files::SimFiles;
-pub(crate) use open::{ALONE, Bootstrap, RecoveredState, first_member};
+pub(crate) use open::{ALONE, Bootstrap, ForceRequest, RecoveredState, first_member};
 use tasks::{Copying, Reclaiming, Saving};
 use transfer::Incoming;
 
@@ -40,6 +42,8 @@ pub(crate) enum StopReason {
     Halt(#[from] Halt),
     #[error("{0}")]
     Open(#[from] OpenError),
+    #[error("{0}")]
+    Force(#[from] ForceError),
 }
 
 /// An externally visible action of a member.
@@ -81,6 +85,11 @@ pub(crate) struct SimMember {
     pub(crate) values: SimValues,
     engine: Engine,
     upkeep: Upkeep,
+    pub(crate) limits: StateLimits,
+    /// The writes that were refused for space since the last decision of `upkeep`.
+    pub(crate) refusals: Space,
+    /// `--force-new-cluster` has acted at this start.
+    pub(crate) is_forced: bool,
     log: LogWriter<SimDisk, SimFiles>,
     directory: DirectoryId,
     incarnation: u64,
@@ -153,6 +162,10 @@ impl SimMember {
         self.log.files().kept.is_short
     }
 
+    pub(crate) fn is_purged(&self) -> bool {
+        self.engine.is_purged()
+    }
+
     /// Whether no request is pending.
     pub(crate) fn is_quiet(&self) -> bool {
         let is_logged = self.requests.is_empty() && self.persisted.is_empty();
@@ -221,9 +234,11 @@ impl SimMember {
         }
         if ticked {
             self.step(now, Input::Tick, out)?;
+        }
+        if ticked || self.refusals.has_refused() {
             let space = Space {
                 is_short: self.is_short(),
-                ..Space::default()
+                ..std::mem::take(&mut self.refusals)
             };
             let (store, engine) = (self.machine.store(), &self.engine);
             let commands = self.upkeep.decide(now, store, engine, space);

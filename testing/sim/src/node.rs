@@ -6,7 +6,9 @@ use quorate_planted::planted;
 use quorate_store::UnixMs;
 
 use crate::disk::{Crash, SimDisk};
-use crate::member::{Bootstrap, MemberEvent, RecoveredState, SimMember, StopReason, TICK_MS};
+use crate::member::{
+    Bootstrap, ForceRequest, MemberEvent, RecoveredState, SimMember, StopReason, TICK_MS,
+};
 use crate::plan::Plan;
 use crate::rng::Rng;
 
@@ -19,6 +21,7 @@ const WALL_START: u64 = 1_700_000_000_000;
 #[derive(Default)]
 pub(crate) struct Node {
     pub(crate) bootstrap: Bootstrap,
+    pub(crate) force: Option<ForceRequest>,
     pub(crate) disk: SimDisk,
     pub(crate) plan: Plan,
     pub(crate) member: Option<SimMember>,
@@ -118,8 +121,8 @@ impl Node {
             seed: rng.next(),
             ..self.plan.clone()
         };
-        let (mut member, found) =
-            SimMember::open(&self.disk, &plan, self.now(now_ms), &self.bootstrap)?;
+        let (now, force) = (self.now(now_ms), self.force.as_ref());
+        let (mut member, found) = SimMember::open(&self.disk, &plan, now, &self.bootstrap, force)?;
         member.is_corrupt = self.is_corrupt;
         self.member = Some(member);
         Ok(found)

@@ -5,6 +5,7 @@ use std::fmt;
 use clap::ValueEnum;
 use quorate_planted::Bug;
 
+use crate::admission::{peer_admission, write_admission};
 use crate::runs::{self, KINDS};
 use crate::tally::{Fault, Tally};
 use crate::trace::Trace;
@@ -14,6 +15,10 @@ use crate::trace::Trace;
 pub enum Scenario {
     /// One member or a cluster, on faulty disks and networks.
     Members,
+    /// Members that are wiped, copied, removed, restored or forced, and their handshakes.
+    Peers,
+    /// Writes that fill the quota or a disk.
+    Space,
 }
 
 impl Scenario {
@@ -29,6 +34,8 @@ impl Scenario {
     pub fn run(self, seed: u64, without: &[Fault], trace: Trace) -> Tally {
         let mut tally = match self {
             Self::Members => runs::run(seed, without, trace),
+            Self::Peers => peer_admission(seed, trace).tally,
+            Self::Space => write_admission(seed, trace).tally,
         };
         tally.runs = 1;
         tally
@@ -64,6 +71,20 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         // Watch streams and keep-alive streams.
 
         // Admission of peers and of writes.
+        Bug::RestoreKeepsClusterId => (Peers, 550),
+        Bug::IgnoresLineage => (Peers, 79),
+        Bug::TrustsStaleRemoval => (Peers, 79),
+        Bug::StaleLeaderRefuses => (Peers, 29),
+        Bug::AdmitsOldCopy => (Peers, 51224),
+        Bug::RefusesNewLeader => (Peers, 40),
+        Bug::ForcesDespiteLeader => (Peers, 5),
+        Bug::ForceKeepsClusterId => (Peers, 51224),
+        Bug::ForcesAtEveryStart => (Peers, 247),
+        Bug::KeepsOrphanedAlarm => (Space, 550),
+        Bug::RefusesOnStaleState => (Space, 79),
+        Bug::RefusesBeforePurge => (Space, 36236),
+        Bug::RefusesBeforeAlarm => (Space, 550),
+        Bug::QueueExceedsReserve => (Space, 793),
 
         // Backup.
 

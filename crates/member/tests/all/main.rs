@@ -3,5 +3,6 @@
 mod common;
 mod expiry;
 mod forged;
+mod handshake;
 mod leader;
 mod mirror;

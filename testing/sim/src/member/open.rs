@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate_log::{Config, Identity, Reserve};
+use quorate_member::handshake::{Force, ForceFlag};
 use quorate_member::{
-    AutoCompaction, Committed, DiskValues, Engine, LogWriter, Now, Opened, Settings, Sizes,
+    AutoCompaction, Committed, DiskValues, Engine, LogWriter, Now, Opened, Settings, Sizes, Space,
     StateLimits, Upkeep, has_no_state, write_genesis,
 };
 use quorate_store::Member;
@@ -40,6 +41,14 @@ impl Bootstrap {
     }
 }
 
+/// `--force-new-cluster`, and what the peers would respond to its probes.
+#[derive(Clone, Debug)]
+pub(crate) struct ForceRequest {
+    pub(crate) despite_leader: bool,
+    /// The peer URLs at which a quorum confirms a leader.
+    pub(crate) leader_urls: Vec<String>,
+}
+
 /// An initial member of a cluster.
 pub(crate) fn first_member(id: u64) -> Member {
     Member {
@@ -67,10 +76,11 @@ impl SimMember {
         plan: &Plan,
         now: Now,
         bootstrap: &Bootstrap,
+        force: Option<&ForceRequest>,
     ) -> Result<(Self, RecoveredState), StopReason> {
         let segment_bytes = plan.segment_bytes;
         let config = Config { segment_bytes };
-        let identity = match Identity::load(disk)? {
+        let mut identity = match Identity::load(disk)? {
             Some(mut identity) => {
                 identity.increase_incarnation(disk)?;
                 identity
@@ -81,7 +91,8 @@ impl SimMember {
                 Identity::create(disk, config, random, CLUSTER, bootstrap.id)?
             }
         };
-        if !bootstrap.members.is_empty() && has_no_state(disk)? {
+        let has_state = !has_no_state(disk)?;
+        if !bootstrap.members.is_empty() && !has_state {
             write_genesis(
                 disk.clone(),
                 identity.directory,
@@ -96,6 +107,13 @@ impl SimMember {
             let (disk, recent) = (disk.clone(), plan.recent_bytes);
             Opened::read(disk, directory, config, recent, &values, &mut note)?
         };
+        let is_forced = ForceFlag::check(disk, force.is_some(), has_state)? == ForceFlag::Acts;
+        if let Some(request) = force.filter(|_| is_forced) {
+            let force = Force::new(&opened, identity.member, request.despite_leader)?;
+            let mut urls = force.probe_urls.iter();
+            let leader_url = urls.find(|url| request.leader_urls.contains(url)).cloned();
+            force.leave_cluster(leader_url, disk, &mut identity, plan.seed)?;
+        }
         let recovered = opened.recovered.entries.iter().cloned();
         entries.extend(recovered.map(Committed::from));
         let start = entries
@@ -128,7 +146,11 @@ impl SimMember {
             reclaim_bytes: 4 * u64::from(plan.segment_bytes),
             purge_changes: plan.purge_chunk,
         };
-        let engine = Engine::new(opened.boot(settings), sizes, schedule)?;
+        let boot = match is_forced {
+            true => opened.boot_alone(settings),
+            false => opened.boot(settings),
+        };
+        let engine = Engine::new(boot, sizes, schedule)?;
         // The history is compacted only by requests of clients.
         let limits = StateLimits {
             quota_bytes: plan.quota_bytes,
@@ -143,6 +165,9 @@ impl SimMember {
             values,
             engine,
             upkeep: Upkeep::new(identity.member, limits, now.monotonic),
+            limits,
+            refusals: Space::default(),
+            is_forced,
             log: LogWriter::new(opened.journal, SimFiles::new(reserve), BATCH_BYTES),
             directory,
             incarnation: identity.incarnation,

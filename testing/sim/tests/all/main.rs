@@ -1,5 +1,6 @@
 //! Tests the log, a single member and clusters in the simulator.
 
+mod admission;
 mod cluster;
 mod log;
 mod member;

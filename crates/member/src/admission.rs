@@ -1,0 +1,157 @@
+//! Admission of writes: whether the quota, the disk and the queue have room for a client's write.
+//!
+//! An entry in the log cannot be refused any more: a member that has no disk space for it stops. So
+//! each member checks the writes of its own clients before it proposes them, in two steps.
+//!
+//! [`SpaceCheck`] refuses a write that makes the state grow if the quota is full, the disk is down
+//! to its reserve, or any member has raised the NOSPACE alarm. Nearly all writes pass at the first
+//! call. The others get a second and a third chance, because the member's view may be out of date:
+//!
+//! ```text
+//! no space -> catch up with the leader -> wait for the purge -> wait for the alarm -> refuse
+//!                 `-> admit                   `-> admit
+//! ```
+//!
+//! [`Upkeep`] raises the alarm, which makes the other members refuse writes too, and clears it.
+//!
+//! [`QueueLimits`] bounds the writes that are admitted but not applied. They reach the log even if
+//! the disk fills up meanwhile, so they must fit into the reserve: docs/decisions/006-full-disk.md.
+//!
+//! ADMISSION-1: admitted writes do not use up the reserve. This assumes that a segment is prepared,
+//!     and an alarm is committed, faster than clients fill a segment.
+//! ADMISSION-2: deletes and compactions are never refused for space, nor a member's own alarm for a
+//!     full queue.
+//! ADMISSION-3: a refusal for space is linearizable, and does not count compacted versions.
+//! ADMISSION-4: as in etcd, the alarm is raised before the client learns of the refusal.
+//! ADMISSION-5: once space is freed, writes are admitted again without an operator.
+//!
+//! [`Upkeep`]: crate::Upkeep
+
+use std::time::Duration;
+
+use quorate_planted::planted;
+use quorate_store::{AlarmBy, AlarmKind, Body, Store};
+
+use crate::upkeep::{Space, StateLimits};
+
+/// How long a refused write waits for its alarm. A member proposes at most one alarm per second.
+const ALARM_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a write that exceeds the quota waits for compacted versions to be purged.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The check of one write for space.
+#[derive(Clone, Copy, Debug)]
+pub struct SpaceCheck {
+    growth_bytes: u64,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Stage {
+    New,
+    CaughtUp,
+    Purged,
+    AlarmRequested,
+}
+
+/// What to do with a write. After a wait, call [`SpaceCheck::advance`] again.
+#[derive(Clone, Copy, Debug)]
+pub enum SpaceStep {
+    /// Propose it.
+    Admit,
+    /// Wait as for a linearizable read.
+    AwaitReadIndex,
+    /// Wait until all compacted versions are purged, or for this long.
+    AwaitPurge(Duration),
+    /// Pass the refusal to [`crate::Upkeep::decide`] at once. Then wait until the state has a
+    /// NOSPACE alarm, or for this long.
+    AwaitAlarm(Space, Duration),
+    /// Respond with [`quorate_store::Refusal::NoSpace`].
+    Refuse,
+}
+
+impl SpaceCheck {
+    /// `None` if the command needs no check, because it adds nothing to the state (ADMISSION-2).
+    #[inline]
+    pub fn of(body: &Body) -> Option<Self> {
+        let (growth_bytes, stage) = (body.growth_bytes()?, Stage::New);
+        Some(Self {
+            growth_bytes,
+            stage,
+        })
+    }
+
+    /// Returns the next step. `is_disk_low`: only the reserve is left on this member's disk.
+    #[inline]
+    pub fn advance(&mut self, limits: &StateLimits, store: &Store, is_disk_low: bool) -> SpaceStep {
+        let is_over_quota = limits.is_over_quota(store, self.growth_bytes);
+        // With the CORRUPT alarm, the write is refused for that reason when it is applied.
+        let has_alarm = store.is_raised(AlarmKind::NoSpace) && !store.is_raised(AlarmKind::Corrupt);
+        // A write that is larger than the whole quota raises no alarm: smaller ones may still fit.
+        let needs_alarm = !has_alarm && (is_disk_low || limits.fits_quota(self.growth_bytes));
+        match self.stage {
+            // The write is refused even if the alarm could not be logged.
+            Stage::AlarmRequested => SpaceStep::Refuse,
+            _ if !is_over_quota && !has_alarm && !is_disk_low => SpaceStep::Admit,
+            // Another member may have told a client that there is space again.
+            Stage::New if !planted!(RefusesOnStaleState) => {
+                self.stage = Stage::CaughtUp;
+                SpaceStep::AwaitReadIndex
+            }
+            // Compacted versions count until they are purged, which a walk of the state delays.
+            Stage::New | Stage::CaughtUp
+                if !has_alarm && !is_disk_low && !planted!(RefusesBeforePurge) =>
+            {
+                self.stage = Stage::Purged;
+                SpaceStep::AwaitPurge(PURGE_TIMEOUT)
+            }
+            _ if needs_alarm && !planted!(RefusesBeforeAlarm) => {
+                self.stage = Stage::AlarmRequested;
+                let refusal = Space {
+                    is_short: is_disk_low,
+                    refused_for_disk: is_disk_low,
+                    refused_for_quota: if is_over_quota { self.growth_bytes } else { 0 },
+                };
+                SpaceStep::AwaitAlarm(refusal, ALARM_TIMEOUT)
+            }
+            Stage::New | Stage::CaughtUp | Stage::Purged => SpaceStep::Refuse,
+        }
+    }
+}
+
+/// Limits on the proposals that wait for their result.
+#[derive(Clone, Copy, Debug)]
+pub struct QueueLimits {
+    max_requests: usize,
+    /// For all members together: a follower logs the proposals of every member.
+    max_cluster_bytes: usize,
+}
+
+impl QueueLimits {
+    /// `segment_bytes` is the length of the segment that the disk's reserve has for these writes.
+    pub fn new(max_requests: usize, segment_bytes: usize) -> Self {
+        let max_cluster_bytes = match planted!(QueueExceedsReserve) {
+            true => 64 << 20,
+            false => segment_bytes,
+        };
+        Self {
+            max_requests,
+            max_cluster_bytes,
+        }
+    }
+
+    /// The share of a member that has this many peers, in bytes.
+    #[inline]
+    pub fn max_bytes(&self, peers: usize) -> usize {
+        self.max_cluster_bytes / (1 + peers)
+    }
+
+    /// Whether `body` may join this many waiting `requests`, which have this many `bytes`.
+    #[inline]
+    pub fn admits(&self, body: &Body, requests: usize, bytes: usize, peers: usize) -> bool {
+        // A disk fills up when the queue is full, and until the alarm is logged, the other members
+        // keep writing. `Upkeep` proposes few alarms, so the queue stays bounded.
+        (requests < self.max_requests && bytes < self.max_bytes(peers))
+            || matches!(body, Body::Alarm { by, .. } if *by == AlarmBy::Member)
+    }
+}

@@ -1,0 +1,392 @@
+//! Admission of peers: which members may exchange messages, and what a refused member does (P7).
+//!
+//! Raft is safe only if all members share one history, and each remembers its votes and entries.
+//! Operators can break both: they wipe, copy and roll back data directories, restore snapshots and
+//! force new clusters. So every connection begins with an exchange of [`Hello`]s:
+//!
+//! ```text
+//! caller                                        recipient
+//! dial            ------------ Hello ---------> accept
+//! check_response  <----------- Hello ----------   the caller is admitted
+//! refused         <-- status of PeerRefusal ---   the caller retries, probes or stops
+//! ```
+//!
+//! The order of the checks matters. The first question is whether both belong to the same cluster:
+//! by its id, and by its [`Lineage`] if a cluster was created twice with one id. If they do not,
+//! neither knows which of them the operator wants, so both keep running. Only then does the
+//! recipient compare the caller with its records: removed members, the id of each directory, the
+//! number of its starts, and the entries that it has acknowledged. These refusals stop the caller.
+//!
+//! [`Handshake`] makes these decisions, and chooses the peers to connect to. Its owner has the
+//! sockets. [`Startup`] creates the records, and [`Force`] and [`restored_cluster_id`] give a
+//! cluster that is made from old data a new id.
+//!
+//! HANDSHAKE-1: members with different histories exchange no messages. A wiped directory is another
+//!     history, and so is a copy that is at least two starts behind the recorded one.
+//! HANDSHAKE-2: a refusal by a stale member or another cluster never stops a legitimate member.
+//! HANDSHAKE-3: a removed, wiped or outdated member stops once it reaches its cluster.
+//! HANDSHAKE-4: a legitimate member is admitted eventually, also by one that missed its addition.
+//!
+//! Limits: a record protects only once the recipient has applied it. And each start of a copy
+//! counts, so a copy that is started often enough catches up with the recorded number. Then only
+//! its missing entries give it away ([`PeerRefusal::LogTruncated`], [`crate::Halt::LostEntries`]).
+
+mod force;
+mod hello;
+mod ids;
+mod lineage;
+mod startup;
+
+use std::collections::BTreeMap;
+
+use quorate_log::Identity;
+use quorate_planted::planted;
+use quorate_store::command::FORMAT;
+use quorate_store::{Member, Refusal, Role, StorageId, Store};
+
+pub use self::force::{FORCE_MARKER, Force, ForceError, ForceFlag};
+use self::hello::proof;
+pub use self::hello::{Hello, MISMATCH, PROTOCOL, PeerRefusal};
+pub use self::ids::{cluster_id, member_id, restored_cluster_id};
+pub use self::lineage::Lineage;
+pub use self::startup::Startup;
+use crate::clocks::Now;
+use crate::machine::Machine;
+use crate::progress::quorum;
+use crate::replica::Replica;
+
+/// Ids and peer URLs of members.
+pub type PeerUrls = Vec<(u64, Vec<String>)>;
+
+/// This member at the moment of a decision.
+#[derive(Clone, Copy)]
+pub struct MemberView<'a> {
+    /// Its applied state.
+    pub machine: &'a Machine,
+    /// Its Raft state.
+    pub replica: &'a Replica,
+    /// Its clocks.
+    pub now: Now,
+}
+
+/// One attempt to connect to a peer.
+#[derive(Clone, Debug)]
+pub struct Dial {
+    /// The hello to send.
+    pub hello: Hello,
+    // These follow from the same state as the hello, which may change before the response arrives.
+    is_trusted: bool,
+    if_outdated: Reaction,
+    if_removed: Reaction,
+}
+
+/// What a refused member does next.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Reaction {
+    /// Dial again later.
+    Retry,
+    /// Stop, and report the refusal.
+    Stop,
+    /// Ask the peer whether a quorum confirms its leader, then call [`Handshake::refused`] again.
+    ProbeLeader,
+    /// Find out whether the peer runs etcd, then call [`Handshake::refused`] again.
+    ProbeEtcd,
+}
+
+/// Decides about the connections of one process of a member.
+#[derive(Debug)]
+pub struct Handshake {
+    cluster: u64,
+    member: u64,
+    storage: StorageId,
+    /// The other members according to the flags, for a member without a state.
+    initial_peers: PeerUrls,
+    /// Admitted peers that the state does not contain, oldest first.
+    unknown_peers: PeerUrls,
+    max_unknown_peers: usize,
+    /// The directory and incarnation in each peer's last hello. They may be newer than the state's.
+    last_seen: BTreeMap<u64, StorageId>,
+    /// A peer has reported that the cluster has removed this member.
+    is_removed: bool,
+}
+
+impl Handshake {
+    /// Beyond `max_unknown_peers` peers that the state does not contain, the oldest is dropped.
+    pub fn new(identity: &Identity, initial_peers: PeerUrls, max_unknown_peers: usize) -> Self {
+        Self {
+            cluster: identity.cluster,
+            member: identity.member,
+            storage: hello::storage_id(identity),
+            initial_peers,
+            unknown_peers: Vec::new(),
+            max_unknown_peers,
+            last_seen: BTreeMap::new(),
+            is_removed: false,
+        }
+    }
+
+    /// The peers to connect to; all other connections must be closed. Call it when the members
+    /// change, and regularly while [`Self::has_unknown_peers`].
+    pub fn peers(&mut self, view: MemberView<'_>) -> PeerUrls {
+        let (own, store) = (self.member, view.store());
+        // A peer that was admitted while there was no leader is dropped if the next leader does not
+        // know it either.
+        self.unknown_peers.retain(|(id, _)| {
+            let is_recorded = store.members().contains_key(id) || store.removed().contains(id);
+            !is_recorded && view.may_be_new(own, *id)
+        });
+        let others = store.members().values().filter(|member| member.id != own);
+        let mut peers: PeerUrls = others
+            .map(|peer| (peer.id, peer.peer_urls.clone()))
+            .collect();
+        if store.members().is_empty() {
+            peers.clone_from(&self.initial_peers);
+        }
+        for peer in &self.unknown_peers {
+            if !contains(&peers, peer.0) {
+                peers.push(peer.clone());
+            }
+        }
+        self.last_seen.retain(|id, _| contains(&peers, *id));
+        peers
+    }
+
+    /// Whether a peer was admitted that the state does not contain.
+    pub fn has_unknown_peers(&self) -> bool {
+        !self.unknown_peers.is_empty()
+    }
+
+    /// Whether the cluster has removed this member, as far as it knows.
+    pub fn is_removed(&self, store: &Store) -> bool {
+        self.is_removed || store.removed().contains(&self.member)
+    }
+
+    /// Begins an attempt to connect to `peer`.
+    pub fn dial(&self, view: MemberView<'_>, peer: u64) -> Dial {
+        // To a member that is left from an earlier restore of the same data, a newly restored one
+        // looks wiped. That member has no leader, unless the earlier cluster still works.
+        let if_outdated = match view.is_newly_restored(self.member) {
+            true => Reaction::ProbeLeader,
+            false => Reaction::Stop,
+        };
+        // A cluster forgets the directories of removed members, so the lineages of two clusters may
+        // show no conflict. Only a peer whose start is recorded here is surely of this cluster.
+        let recorded = view.store().members().get(&peer);
+        let if_removed = if recorded.is_some_and(Member::has_started) {
+            if_outdated
+        } else if view.has_started_quorum() {
+            // After a real removal, the members of that quorum report it, too.
+            Reaction::Retry
+        } else if planted!(TrustsStaleRemoval) {
+            if_outdated
+        } else {
+            Reaction::ProbeLeader
+        };
+        Dial {
+            hello: Hello {
+                recipient: peer,
+                ..self.hello(view, peer)
+            },
+            is_trusted: self.trusts(view.store(), peer),
+            if_outdated,
+            if_removed,
+        }
+    }
+
+    /// Admits a caller that has these peer URLs, and returns the hello for the response.
+    ///
+    /// # Errors
+    /// [`PeerRefusal`], for the caller.
+    pub fn accept(
+        &mut self,
+        view: MemberView<'_>,
+        theirs: &Hello,
+        peer_urls: Vec<String>,
+    ) -> Result<Hello, PeerRefusal> {
+        self.check_cluster(view, theirs)?;
+        if theirs.recipient != self.member {
+            return Err(PeerRefusal::WrongMember { ours: self.member });
+        }
+        let (peer, storage) = (theirs.member, self.check_member(view, theirs)?);
+        let progress = view.replica.progress();
+        let progress = progress.iter().find(|progress| progress.member == peer);
+        let acknowledged = progress.map_or(0, |progress| progress.matched);
+        theirs.check_log(view.replica.status().term, acknowledged)?;
+        let last_seen = self.last_seen.entry(peer).or_insert(storage);
+        check_storage(last_seen, &storage)?;
+        *last_seen = storage;
+        // Messages travel only from the caller to the recipient, so responses need a link back.
+        if !view.store().members().contains_key(&peer) {
+            self.unknown_peers.retain(|(id, _)| *id != peer);
+            self.unknown_peers.push((peer, peer_urls));
+            if self.unknown_peers.len() > self.max_unknown_peers {
+                self.unknown_peers.remove(0);
+            }
+        }
+        Ok(self.hello(view, peer))
+    }
+
+    /// Checks the hello with which a peer has admitted this member.
+    ///
+    /// # Errors
+    /// [`PeerRefusal`]: close the connection, and dial again later.
+    pub fn check_response(
+        &self,
+        view: MemberView<'_>,
+        dial: &Dial,
+        theirs: &Hello,
+    ) -> Result<(), PeerRefusal> {
+        self.check_cluster(view, theirs)?;
+        if theirs.member != dial.hello.recipient {
+            let ours = theirs.member;
+            return Err(PeerRefusal::WrongMember { ours });
+        }
+        self.check_member(view, theirs).map(drop)
+    }
+
+    /// Decides what to do after a response with this HTTP status. `probe` is the result of the
+    /// probe that the previous call has requested; with it, no further probe is requested.
+    pub fn refused(
+        &mut self,
+        view: MemberView<'_>,
+        dial: &Dial,
+        status: u16,
+        probe: Option<bool>,
+    ) -> Reaction {
+        let reaction = match status {
+            _ if !dial.is_trusted => Reaction::Retry,
+            PeerRefusal::OUTDATED => dial.if_outdated,
+            PeerRefusal::REMOVED => dial.if_removed,
+            // etcd responds so, too. A new member would wait for it, and serve an empty store.
+            PeerRefusal::UNKNOWN if has_never_had_leader(view.replica) => Reaction::ProbeEtcd,
+            _ => Reaction::Retry,
+        };
+        let reaction = match (reaction, probe) {
+            (Reaction::ProbeLeader | Reaction::ProbeEtcd, Some(true)) => Reaction::Stop,
+            (Reaction::ProbeLeader | Reaction::ProbeEtcd, Some(false)) => Reaction::Retry,
+            (reaction, _) => reaction,
+        };
+        self.is_removed |= reaction == Reaction::Stop && status == PeerRefusal::REMOVED;
+        reaction
+    }
+
+    fn hello(&self, view: MemberView<'_>, peer: u64) -> Hello {
+        let members = view.store().members();
+        let recorded = members.get(&peer).map(|member| member.storage);
+        let recorded = recorded.filter(|storage| storage.directory != 0);
+        let verifier = recorded.or(self.last_seen.get(&peer).copied());
+        // The directory's id is the secret that authenticates this member, so a peer that may not
+        // be a member gets only a proof of it.
+        let mut storage = self.storage;
+        if !self.trusts(view.store(), peer) {
+            storage.directory = 0;
+        }
+        Hello {
+            cluster: self.cluster,
+            member: self.member,
+            storage,
+            proof: proof(self.storage, verifier.unwrap_or_default()),
+            last_index: view.replica.last_index(),
+            term: view.replica.status().term,
+            recipient: 0,
+            format: FORMAT,
+            lineage: Lineage::of(members.values()),
+        }
+    }
+
+    /// Whether `peer` may learn this member's secret, and may stop it.
+    fn trusts(&self, store: &Store, peer: u64) -> bool {
+        contains(&self.initial_peers, peer) || store.members().contains_key(&peer)
+    }
+
+    /// HANDSHAKE-2: this comes before all other checks, whose refusals would stop the peer.
+    fn check_cluster(&self, view: MemberView<'_>, theirs: &Hello) -> Result<(), PeerRefusal> {
+        if theirs.cluster != self.cluster {
+            let (ours, theirs) = (self.cluster, theirs.cluster);
+            return Err(PeerRefusal::Cluster { ours, theirs });
+        }
+        let mut ours = Lineage::of(view.store().members().values());
+        if view.is_newly_restored(self.member) {
+            // Otherwise it would record the directory of a member of an earlier restore.
+            ours.insert(self.member, self.storage.directory);
+        }
+        match ours.conflict(&theirs.lineage) {
+            Some(member) if !planted!(IgnoresLineage) => Err(PeerRefusal::Lineage { member }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Compares the sender with the state's record of it. Returns its directory and incarnation.
+    fn check_member(&self, view: MemberView<'_>, theirs: &Hello) -> Result<StorageId, PeerRefusal> {
+        let (member, store) = (theirs.member, view.store());
+        if store.removed().contains(&member) {
+            return Err(PeerRefusal::Removed { member });
+        }
+        let is_proven = |storage| theirs.proof == proof(storage, self.storage);
+        if let Some(recorded) = store.members().get(&member) {
+            let mut storage = theirs.storage;
+            // A sender that has missed this member's addition sends only the proof.
+            if storage.directory == 0 && is_proven(recorded.storage) {
+                storage.directory = recorded.storage.directory;
+            }
+            check_storage(&recorded.storage, &storage)?;
+            return Ok(storage);
+        }
+        // A real member knows this one's directory from its state, once this one has started.
+        let own = store.members().get(&self.member);
+        let needs_proof = own.is_some_and(|own| own.storage.directory != 0);
+        if view.may_be_new(self.member, member) && (!needs_proof || is_proven(theirs.storage)) {
+            return Ok(theirs.storage);
+        }
+        Err(PeerRefusal::Unknown { member })
+    }
+}
+
+impl MemberView<'_> {
+    fn store(&self) -> &Store {
+        self.machine.store()
+    }
+
+    /// Whether the state has data, but no record of the first start of `own`, as after a restore.
+    fn is_newly_restored(&self, own: u64) -> bool {
+        let own = self.store().members().get(&own);
+        own.is_some_and(|own| !own.has_started())
+            && self.machine.applied() != Machine::genesis([]).applied()
+    }
+
+    fn has_started_quorum(&self) -> bool {
+        let members = self.store().members().values();
+        let voters = members.filter(|member| member.role == Role::Voter);
+        let started = voters.clone().filter(|voter| voter.has_started());
+        started.count() >= quorum(voters.count())
+    }
+
+    /// HANDSHAKE-4: whether a peer that the state does not contain may still be a member. Only the
+    /// leader can update an old state, and the leader may be that peer.
+    fn may_be_new(&self, own: u64, peer: u64) -> bool {
+        let is_behind = self.store().members().is_empty() || self.replica.quarantine().is_some();
+        // A learner remembers its last leader until another leader contacts it.
+        let is_active = |id: &u64| *id == own || self.replica.heard_from(self.now, *id);
+        let leader = self.replica.status().leader.filter(is_active);
+        is_behind || (leader.is_none_or(|leader| leader == peer) && !planted!(RefusesNewLeader))
+    }
+}
+
+/// Whether this is an initial member of a cluster that has never had a leader, as far as it knows.
+pub fn has_never_had_leader(replica: &Replica) -> bool {
+    let (status, genesis) = (replica.status(), Machine::genesis([]).applied());
+    status.leader.is_none() && (replica.last_index(), status.term) == genesis
+}
+
+fn contains(peers: &PeerUrls, member: u64) -> bool {
+    peers.iter().any(|(id, _)| *id == member)
+}
+
+fn check_storage(recorded: &StorageId, claimed: &StorageId) -> Result<(), PeerRefusal> {
+    match recorded.check(claimed) {
+        Ok(()) => Ok(()),
+        Err(Refusal::MemberOtherDirectory) => Err(PeerRefusal::OtherDirectory),
+        Err(_) if planted!(AdmitsOldCopy) => Ok(()),
+        Err(_) => Err(PeerRefusal::Outdated),
+    }
+}

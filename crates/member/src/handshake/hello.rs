@@ -1,0 +1,139 @@
+//! The hello that members exchange when they connect, and the reasons to refuse it.
+
+use quorate_log::Identity;
+use quorate_planted::planted;
+use quorate_store::StorageId;
+use sha2::{Digest as _, Sha256};
+
+use super::lineage::Lineage;
+
+/// The name and version of the protocol between members.
+pub const PROTOCOL: &str = "quorate-1";
+/// Part of the text of each refusal between two clusters.
+pub const MISMATCH: &str = "mismatch:";
+
+/// How a member identifies itself.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Hello {
+    /// The id of its cluster.
+    pub cluster: u64,
+    /// Its id.
+    pub member: u64,
+    /// `storage.directory` is 0 if the receiver may not be a member.
+    pub storage: StorageId,
+    /// Proves the directory to the receiver. Invalid if the sender does not know the receiver's.
+    pub proof: u128,
+    /// The index of the last entry in its log.
+    pub last_index: u64,
+    /// Its Raft term.
+    pub term: u64,
+    /// The member that it calls; 0 in a response.
+    pub recipient: u64,
+    /// The newest command format that it reads.
+    pub format: u8,
+    /// The members that have started, according to its state.
+    pub lineage: Lineage,
+}
+
+/// Why a member is refused.
+#[allow(missing_docs, reason = "the texts say it")]
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+pub enum PeerRefusal {
+    /// It is not a Quorate member, or has an incompatible version.
+    #[error(
+        "this is a Quorate member with the protocol {PROTOCOL}: it cannot form a cluster \
+         with members of etcd or of incompatible versions"
+    )]
+    InvalidHello,
+    #[error(
+        "cluster ID {MISMATCH} this member belongs to cluster {ours:x}, the other one to \
+         {theirs:x}. Either one of them has data from before a restore or --force-new-cluster: \
+         empty its data directory, and add it as a new member. Or they were restored or imported \
+         from different files, moments or flags: repeat that in the same way for all members. Or \
+         they were created with different settings: correct --initial-cluster, \
+         --initial-cluster-token and the peer URLs, and empty the data directory of the member \
+         that had wrong ones"
+    )]
+    Cluster { ours: u64, theirs: u64 },
+    #[error(
+        "cluster {MISMATCH} the two members know member {member:x} with different data \
+         directories, so their cluster was created or restored twice with the same ID. Empty the \
+         data directory of the one with the older data, and add it as a new member"
+    )]
+    Lineage { member: u64 },
+    #[error("this is member {ours:x}, not the expected one: check the peer URLs")]
+    WrongMember { ours: u64 },
+    /// The state does not contain it, perhaps not yet.
+    #[error("member {member:x} is unknown here; it may not have been added yet")]
+    Unknown { member: u64 },
+    #[error("the member {member:x} has been permanently removed from the cluster")]
+    Removed { member: u64 },
+    #[error(
+        "this member has used another data directory before, and cannot continue with a \
+         wiped or replaced one: remove the member, and add it again with an empty \
+         directory"
+    )]
+    OtherDirectory,
+    #[error(
+        "the data directory is older than the last one this member used: it was copied \
+         or rolled back; remove the member, and add it again with an empty directory"
+    )]
+    Outdated,
+    /// Its log ends before an entry that it has acknowledged.
+    #[error(
+        "the data directory has lost acknowledged entries: this member has acknowledged \
+         entry {acknowledged}, but its log ends at {last}; remove the member, and add it \
+         again with an empty directory"
+    )]
+    LogTruncated { acknowledged: u64, last: u64 },
+}
+
+impl PeerRefusal {
+    /// The HTTP status for a caller that is not known. etcd responds with it to every hello.
+    pub const UNKNOWN: u16 = 404;
+    /// The HTTP status for a caller whose directory has lost data.
+    pub(super) const OUTDATED: u16 = 409;
+    /// The HTTP status for a caller that was removed.
+    pub(super) const REMOVED: u16 = 410;
+
+    /// The HTTP status of the refusal. The caller's reaction depends on nothing else.
+    pub fn status(&self) -> u16 {
+        match self {
+            Self::InvalidHello => 400,
+            Self::Cluster { .. } | Self::Lineage { .. } | Self::WrongMember { .. } => 412,
+            Self::Unknown { .. } => Self::UNKNOWN,
+            Self::Removed { .. } => Self::REMOVED,
+            Self::OtherDirectory | Self::Outdated | Self::LogTruncated { .. } => Self::OUTDATED,
+        }
+    }
+}
+
+impl Hello {
+    /// Checks that the sender still has the entry that it has acknowledged to the leader of `term`.
+    /// A later leader may have removed it, so a stale leader refuses nobody (HANDSHAKE-2).
+    pub(super) fn check_log(&self, term: u64, acknowledged: u64) -> Result<(), PeerRefusal> {
+        let last = self.last_index;
+        match last < acknowledged && (self.term <= term || planted!(StaleLeaderRefuses)) {
+            true => Err(PeerRefusal::LogTruncated { acknowledged, last }),
+            false => Ok(()),
+        }
+    }
+}
+
+pub(super) fn storage_id(identity: &Identity) -> StorageId {
+    StorageId {
+        directory: u128::from_be_bytes(identity.directory.0),
+        incarnation: identity.incarnation,
+    }
+}
+
+/// Proves to the member with the directory of `verifier` that the sender has that of `own`. Only
+/// members of the cluster know both secrets, so others cannot create, check or reuse the proof.
+pub(super) fn proof(own: StorageId, verifier: StorageId) -> u128 {
+    let hash = Sha256::new_with_prefix(own.directory.to_be_bytes());
+    let digest = hash
+        .chain_update(verifier.directory.to_be_bytes())
+        .finalize();
+    let (half, _) = digest.split_first_chunk().expect("a SHA-256 has 32 bytes");
+    u128::from_be_bytes(*half)
+}

@@ -1,0 +1,67 @@
+//! The commands that a member proposes at each start, before it is ready.
+//!
+//! It publishes its name, its client URLs, and the directory and incarnation by which its peers
+//! will recognize it. After `--force-new-cluster`, it first removes all other members.
+
+use quorate_log::{Disk, Identity, LogError};
+use quorate_store::{Body, MemberChange};
+
+use super::force::mark_done;
+use super::hello::storage_id;
+use crate::machine::Machine;
+
+/// The progress of one start.
+#[derive(Clone, Debug)]
+pub struct Startup {
+    member: u64,
+    /// The changes that are not applied yet; the last is next.
+    changes: Vec<MemberChange>,
+    is_forced: bool,
+}
+
+impl Startup {
+    /// `is_forced`: the member was booted with [`crate::Opened::boot_alone`].
+    pub fn new(
+        identity: &Identity,
+        name: String,
+        client_urls: Vec<String>,
+        is_forced: bool,
+    ) -> Self {
+        let mut changes = vec![MemberChange::Publish {
+            name,
+            client_urls,
+            storage: storage_id(identity),
+        }];
+        changes.extend(is_forced.then_some(MemberChange::Alone));
+        Self {
+            member: identity.member,
+            changes,
+            is_forced,
+        }
+    }
+
+    /// Whether all commands are applied.
+    pub fn is_done(&self) -> bool {
+        self.changes.is_empty()
+    }
+
+    /// The command to propose until it is applied; if it is refused, the member must stop. `None`
+    /// while the member waits for another one's state, because it joins or has lost its log.
+    pub fn command(&self, machine: &Machine, is_quarantined: bool) -> Option<Body> {
+        let (id, change) = (self.member, self.changes.last()?.clone());
+        (machine.applied().0 > 0 && !is_quarantined).then_some(Body::Member { id, change })
+    }
+
+    /// Notes that [`Self::command`] was applied.
+    ///
+    /// # Errors
+    /// Those of the disk.
+    pub fn applied(&mut self, disk: &impl Disk) -> Result<(), LogError> {
+        self.changes.pop();
+        // Not earlier: only a later entry makes the commit index of `Alone` durable (FORCE-1).
+        if self.is_forced && self.is_done() {
+            mark_done(disk)?;
+        }
+        Ok(())
+    }
+}

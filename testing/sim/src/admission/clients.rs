@@ -1,0 +1,244 @@
+//! The way of a write through a member: the waits of `node::space`, and the queue of proposals.
+
+use quorate_member::admission::{SpaceCheck, SpaceStep};
+use quorate_store::command::{Blob, Body, Draft, Put, RequestId};
+use quorate_store::{AlarmKind, Outcome};
+
+use super::host::{Proposal, Response, Wait, Write};
+use super::site::Site;
+use crate::workload;
+
+/// How long a request waits for its result, in milliseconds.
+const REQUEST_TIMEOUT_MS: u64 = 3_000;
+/// A refusal may come without an alarm after this time, in milliseconds.
+const ALARM_GRACE_MS: u64 = 2_000;
+
+pub(super) fn put(key: u64, value_bytes: u64) -> Body {
+    Body::Put(Put {
+        key: format!("k{key}").into(),
+        value: Blob::new(vec![b'v'; value_bytes as usize].into()),
+        ..workload::plain_put()
+    })
+}
+
+impl Site {
+    pub(super) fn random_put(&mut self, max_value_bytes: u64) -> Body {
+        put(self.rng.below(6), 1 + self.rng.below(max_value_bytes))
+    }
+
+    /// Sends a write to a running host. Returns the key of its response in `self.responses`.
+    pub(super) fn submit(&mut self, index: usize, body: Body) -> u64 {
+        let (ticket, history) = (self.next_number(), self.hosts[index].history);
+        let write = Write {
+            ticket,
+            check: SpaceCheck::of(&body),
+            body,
+            wait: None,
+            sent_ms: self.now_ms,
+            min_index: self.acknowledged.get(&history).copied().unwrap_or(0),
+        };
+        self.hosts[index].process_mut().writes.push(write);
+        ticket
+    }
+
+    /// Sends a write to a running host, and waits for the response.
+    pub(super) fn call(&mut self, index: usize, body: Body) -> Response {
+        let ticket = self.submit(index, body);
+        self.wait("a response", |site| {
+            site.responses.contains_key(&ticket) || site.hosts[index].process.is_none()
+        });
+        self.responses
+            .remove(&ticket)
+            .unwrap_or(Response::Unavailable)
+    }
+
+    /// Sends a write to the leader until it is applied.
+    pub(super) fn execute(&mut self, history: u64, body: &Body) -> Outcome {
+        for _ in 0..50 {
+            self.wait("HANDSHAKE-4: a leader", |site| {
+                site.leader(history).is_some()
+            });
+            let leader = self.leader(history).expect("waited for");
+            match self.call(leader, body.clone()) {
+                Response::Applied(outcome) => return outcome,
+                Response::NoSpace => panic!("ADMISSION-2: refused for space: {body:?}"),
+                Response::Unavailable => self.run_for(300),
+            }
+        }
+        panic!("HANDSHAKE-4: the cluster does not apply {body:?}");
+    }
+
+    pub(super) fn run_clients(&mut self, index: usize) {
+        let now_ms = self.now_ms;
+        self.fail_proposals(index, |_, proposal| proposal.deadline_ms <= now_ms);
+        for write in std::mem::take(&mut self.hosts[index].process_mut().writes) {
+            let write = self.advance_write(index, write);
+            self.hosts[index].process_mut().writes.extend(write);
+        }
+        if !self.hosts[index].is_ready() {
+            self.run_startup(index);
+        }
+    }
+
+    fn run_startup(&mut self, index: usize) {
+        let host = &mut self.hosts[index];
+        let (disk, process) = (&host.node.disk, host.process.as_mut().expect("it is up"));
+        let Some(ticket) = process.startup_ticket else {
+            let (process, member) = (host.process(), host.member());
+            let command = process
+                .startup
+                .command(&member.machine, member.is_quarantined());
+            // `Alone` must be the first command of a forced member.
+            let is_due = process.startup_ms <= self.now_ms || member.is_forced;
+            if let Some(body) = command.filter(|_| is_due) {
+                self.hosts[index].process_mut().startup_ticket = Some(self.submit(index, body));
+            }
+            return;
+        };
+        let Some(response) = self.responses.remove(&ticket) else {
+            return;
+        };
+        (process.startup_ticket, process.startup_ms) = (None, self.now_ms + 100);
+        if let Response::Applied(outcome) = response {
+            match outcome.result {
+                Ok(_) => process.startup.applied(disk).expect("an intact disk"),
+                Err(refusal) => self.stop(index, format_args!("{refusal}")),
+            }
+        }
+    }
+
+    /// Returns the write if it must wait.
+    fn advance_write(&mut self, index: usize, mut write: Write) -> Option<Write> {
+        if let Some((wait, deadline_ms)) = write.wait {
+            match (self.is_over(index, wait), deadline_ms <= self.now_ms, wait) {
+                (false, false, _) => return Some(write),
+                (false, true, Wait::Read(_)) => return self.finish(&write, Response::Unavailable),
+                _ => {}
+            }
+        }
+        let (host, now_ms) = (&mut self.hosts[index], self.now_ms);
+        let member = host.member_mut();
+        let step = write.check.as_mut().map_or(SpaceStep::Admit, |check| {
+            check.advance(&member.limits, member.machine.store(), member.is_short())
+        });
+        let (wait, timeout_ms) = match step {
+            SpaceStep::Admit => return self.propose(index, &write),
+            SpaceStep::Refuse => return self.refuse(index, &write),
+            SpaceStep::AwaitReadIndex => (Wait::Read(host.read()), REQUEST_TIMEOUT_MS),
+            SpaceStep::AwaitPurge(timeout) => (Wait::Purge, timeout.as_millis() as u64),
+            SpaceStep::AwaitAlarm(refusal, timeout) => {
+                member.refusals.merge(refusal);
+                (Wait::Alarm, timeout.as_millis() as u64)
+            }
+        };
+        write.wait = Some((wait, now_ms + timeout_ms));
+        Some(write)
+    }
+
+    fn is_over(&self, index: usize, wait: Wait) -> bool {
+        let host = &self.hosts[index];
+        match wait {
+            Wait::Read(id) => host.process().confirmed_reads.contains(&id),
+            Wait::Purge => host.member().is_purged(),
+            Wait::Alarm => host.store().is_raised(AlarmKind::NoSpace),
+        }
+    }
+
+    fn refuse(&mut self, index: usize, write: &Write) -> Option<Write> {
+        let member = self.hosts[index].member();
+        let (applied, min_index) = (member.machine.applied().0, write.min_index);
+        assert!(
+            applied >= min_index,
+            "ADMISSION-3: refused at index {applied}, after a client has seen {min_index}"
+        );
+        let has_alarm = member.machine.store().is_raised(AlarmKind::NoSpace);
+        let growth_bytes = write.body.growth_bytes().expect("ADMISSION-2");
+        let is_oversized = member
+            .limits
+            .quota_bytes
+            .is_some_and(|quota| growth_bytes > quota);
+        let is_late = self.now_ms >= write.sent_ms + ALARM_GRACE_MS;
+        assert!(
+            has_alarm || is_oversized || is_late,
+            "ADMISSION-4: refused without an alarm"
+        );
+        let is_disk_low = member.is_short();
+        self.count(if is_disk_low {
+            "refuses for the disk"
+        } else {
+            "refuses for space"
+        });
+        self.finish(write, Response::NoSpace)
+    }
+
+    fn propose(&mut self, index: usize, write: &Write) -> Option<Write> {
+        match write.wait {
+            Some((Wait::Read(_), _)) => self.count("admits after catching up"),
+            Some((Wait::Purge, _)) => self.count("admits after a purge"),
+            Some((Wait::Alarm, _)) | None => {}
+        }
+        let host = &mut self.hosts[index];
+        let proposals = &host.process().proposals;
+        let bytes = proposals.values().map(|proposal| proposal.bytes).sum();
+        let peers = host.store().members().len().saturating_sub(1);
+        if !self
+            .queue
+            .admits(&write.body, proposals.len(), bytes, peers)
+        {
+            let is_alarm = matches!(write.body, Body::Alarm { .. });
+            assert!(
+                !is_alarm,
+                "ADMISSION-2: an alarm is refused for a full queue"
+            );
+            self.count("refuses for a full queue");
+            return self.finish(write, Response::Unavailable);
+        }
+        host.node.counter += 1;
+        let (counter, wall) = (host.node.counter, host.node.now(self.now_ms).wall);
+        let command = Draft::new(host.member().request_id(counter), wall, &write.body);
+        let proposal = Proposal {
+            ticket: write.ticket,
+            bytes: command.len(),
+            deadline_ms: self.now_ms + REQUEST_TIMEOUT_MS,
+        };
+        host.process_mut().proposals.insert(counter, proposal);
+        host.member_mut().propose(command);
+        None
+    }
+
+    fn finish(&mut self, write: &Write, response: Response) -> Option<Write> {
+        self.stats.tally.operations += 1;
+        self.responses.insert(write.ticket, response);
+        None
+    }
+
+    /// Responds to the host's own commands of a batch that ends at `last_index`.
+    pub(super) fn respond(
+        &mut self,
+        index: usize,
+        outcomes: Vec<(RequestId, Outcome)>,
+        last_index: u64,
+    ) {
+        let (history, process) = (self.hosts[index].history, self.hosts[index].process_mut());
+        let own = (process.identity.member, process.identity.incarnation);
+        for (id, outcome) in outcomes {
+            if (id.member, id.incarnation) == own
+                && let Some(proposal) = process.proposals.remove(&id.counter)
+            {
+                self.stats.tally.operations += 1;
+                self.responses
+                    .insert(proposal.ticket, Response::Applied(outcome));
+                let acknowledged = self.acknowledged.entry(history).or_default();
+                *acknowledged = last_index.max(*acknowledged);
+            }
+        }
+    }
+
+    pub(super) fn fail_proposals(&mut self, index: usize, fails: impl Fn(u64, &Proposal) -> bool) {
+        let proposals = &mut self.hosts[index].process_mut().proposals;
+        for (_, proposal) in proposals.extract_if(.., |counter, one| fails(*counter, one)) {
+            self.responses
+                .insert(proposal.ticket, Response::Unavailable);
+        }
+    }
+}

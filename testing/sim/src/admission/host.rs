@@ -1,0 +1,185 @@
+//! A machine with one address, its data directory, and the process that may run on it.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use quorate_log::Identity;
+use quorate_member::admission::SpaceCheck;
+use quorate_member::handshake::{Dial, Handshake, Hello, MemberView, PeerUrls, Startup};
+use quorate_store::{Body, Outcome, Store};
+
+use crate::member::SimMember;
+use crate::node::Node;
+
+/// The start time of a host that stays down.
+pub(super) const NEVER: u64 = u64::MAX;
+
+/// The peer URL of the host at this index.
+pub(super) fn url(index: usize) -> String {
+    format!("http://m{}:2380", index + 1)
+}
+
+/// The inverse of [`url`]. There are fewer than ten hosts.
+pub(super) fn address(url: &str) -> usize {
+    usize::from(url.as_bytes()["http://m".len()] - b'1')
+}
+
+/// Whether the member on a host may stop by itself.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(super) enum Fate {
+    #[default]
+    Runs,
+    MayStop,
+    MustStop,
+}
+
+#[derive(Default)]
+pub(super) struct Host {
+    pub(super) node: Node,
+    /// The truth that members cannot see: hosts with different numbers must not exchange frames.
+    pub(super) history: u64,
+    pub(super) fate: Fate,
+    /// The other members according to its flags.
+    pub(super) initial_peers: PeerUrls,
+    pub(super) process: Option<Process>,
+}
+
+/// What `node` has in memory beside the engine.
+pub(super) struct Process {
+    pub(super) identity: Identity,
+    pub(super) handshake: Handshake,
+    pub(super) startup: Startup,
+    /// The write with the current command of `startup`, and the earliest time for the next one.
+    pub(super) startup_ticket: Option<u64>,
+    pub(super) startup_ms: u64,
+    pub(super) links: BTreeMap<u64, Link>,
+    pub(super) are_links_stale: bool,
+    /// The number of each peer's newest connection, the only one that is read.
+    pub(super) inbound: BTreeMap<u64, u64>,
+    /// The members that are installing this one's state.
+    pub(super) transfers: BTreeMap<u64, Endpoint>,
+    pub(super) writes: Vec<Write>,
+    /// By request counter.
+    pub(super) proposals: BTreeMap<u64, Proposal>,
+    pub(super) confirmed_reads: BTreeSet<u64>,
+}
+
+/// One process on a host.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) struct Endpoint {
+    pub(super) host: usize,
+    pub(super) life: u64,
+}
+
+/// The connection to one peer.
+pub(super) struct Link {
+    pub(super) host: usize,
+    pub(super) state: LinkState,
+    /// The state lasts at least until this time.
+    pub(super) due_ms: u64,
+}
+
+pub(super) enum LinkState {
+    Down,
+    /// The hello is in flight.
+    Dialing(Endpoint, Dial),
+    /// The peer's hello is in flight. The number is that of the connection.
+    Admitted(Endpoint, Dial, Hello, u64),
+    /// A refusal with this status is in flight.
+    Refused(Endpoint, Dial, u16),
+    /// After a refusal with this status, the peer runs the linearizable read with this id.
+    Probing(Endpoint, Dial, u16, u64),
+    /// The number of the connection, and frames with their times of arrival.
+    Up(Endpoint, u64, VecDeque<(u64, Bytes)>),
+}
+
+/// A write that is not admitted yet.
+pub(super) struct Write {
+    pub(super) ticket: u64,
+    pub(super) body: Body,
+    pub(super) check: Option<SpaceCheck>,
+    /// What it waits for, and until when.
+    pub(super) wait: Option<(Wait, u64)>,
+    pub(super) sent_ms: u64,
+    /// The highest index that any client had seen when it was sent.
+    pub(super) min_index: u64,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Wait {
+    Read(u64),
+    Purge,
+    Alarm,
+}
+
+/// An admitted write that is not applied yet.
+pub(super) struct Proposal {
+    pub(super) ticket: u64,
+    pub(super) bytes: usize,
+    pub(super) deadline_ms: u64,
+}
+
+/// What a client receives.
+#[derive(Clone, Debug)]
+pub(super) enum Response {
+    Applied(Outcome),
+    NoSpace,
+    Unavailable,
+}
+
+impl Host {
+    pub(super) fn member(&self) -> &SimMember {
+        self.node.member.as_ref().expect("the host is up")
+    }
+
+    pub(super) fn member_mut(&mut self) -> &mut SimMember {
+        self.node.member.as_mut().expect("the host is up")
+    }
+
+    pub(super) fn store(&self) -> &Store {
+        self.member().machine.store()
+    }
+
+    pub(super) fn process(&self) -> &Process {
+        self.process.as_ref().expect("the host is up")
+    }
+
+    pub(super) fn process_mut(&mut self) -> &mut Process {
+        self.process.as_mut().expect("the host is up")
+    }
+
+    pub(super) fn identity(&self) -> Identity {
+        let identity = Identity::load(&self.node.disk).expect("an intact disk");
+        identity.expect("the host has a directory")
+    }
+
+    /// Whether it has published its start, and so serves clients.
+    pub(super) fn is_ready(&self) -> bool {
+        let process = self.process.as_ref();
+        process.is_some_and(|process| process.startup.is_done())
+    }
+
+    /// Whether it runs or will start.
+    pub(super) fn is_enabled(&self) -> bool {
+        self.node.starts_ms != NEVER
+    }
+
+    pub(super) fn handshake(&mut self, now_ms: u64) -> (&mut Handshake, MemberView<'_>) {
+        let member = self.node.member.as_ref().expect("the host is up");
+        let view = MemberView {
+            machine: &member.machine,
+            replica: member.replica(),
+            now: self.node.now(now_ms),
+        };
+        let process = self.process.as_mut().expect("the host is up");
+        (&mut process.handshake, view)
+    }
+
+    /// Starts a linearizable read, and returns its id.
+    pub(super) fn read(&mut self) -> u64 {
+        self.node.counter += 1;
+        let id = self.node.counter;
+        self.member_mut().read(id);
+        id
+    }
+}

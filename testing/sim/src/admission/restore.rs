@@ -1,0 +1,63 @@
+//! Writes the directory of a restored member, with the functions that `quorate restore` uses.
+
+use quorate_log::{Config, Identity, Journal};
+use quorate_member::handshake::restored_cluster_id;
+use quorate_member::{DiskValues, Machine, Opened, begin_restored, write_rows};
+use quorate_store::{Cursor, Head};
+
+use super::site::Site;
+use crate::disk::{Crash, SimDisk};
+
+impl Site {
+    /// The state of the leader. Its values are so short that they are not in the log.
+    pub(super) fn snapshot(&mut self, history: u64) -> Machine {
+        // After this write, it differs from all earlier snapshots.
+        self.settle(history);
+        let leader = self.leader(history).expect("it has settled");
+        self.read_state(&self.hosts[leader].node.disk.survivors(Crash::Clean))
+    }
+
+    /// Replaces the directory of a host with a restore of `snapshot`.
+    pub(super) fn restore(&mut self, index: usize, snapshot: &Machine, history: u64) {
+        let empty_id = self.initial_cluster_id();
+        let disk = self.create_directory(empty_id, index as u64 + 1);
+        let mut identity = identity(&disk);
+        let opened = Journal::open(disk.clone(), identity.directory, self.log_config(), None);
+        let (mut journal, _) = opened.expect("a new log");
+        let head = Head {
+            members: self.initial_members(),
+            removed: Vec::new(),
+            ..snapshot.store().begin_walk().head().clone()
+        };
+        let writer = begin_restored(&mut journal, snapshot.time()).expect("an intact disk");
+        let written = write_rows(writer, &head, snapshot.store(), Cursor::of_versions(&head));
+        written.expect("an intact disk");
+        let state = self.read_state(&disk);
+        let id = restored_cluster_id(empty_id, state.store().digest_with_history(), state.time());
+        identity.set_cluster(&disk, id).expect("an intact disk");
+        self.install(index, disk, history);
+    }
+
+    fn read_state(&self, disk: &SimDisk) -> Machine {
+        let (directory, values) = (identity(disk).directory, DiskValues(disk.clone()));
+        let opened = Opened::read(
+            disk.clone(),
+            directory,
+            self.log_config(),
+            0,
+            &values,
+            &mut |_| {},
+        );
+        opened.expect("an intact directory").machine
+    }
+
+    fn log_config(&self) -> Config {
+        let segment_bytes = self.plan.segment_bytes;
+        Config { segment_bytes }
+    }
+}
+
+fn identity(disk: &SimDisk) -> Identity {
+    let identity = Identity::load(disk).expect("an intact disk");
+    identity.expect("a directory")
+}

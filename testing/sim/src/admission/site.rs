@@ -1,0 +1,391 @@
+//! The hosts, virtual time, and the faults that need no operator.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Arguments;
+
+use bytes::Bytes;
+use quorate_log::{Config, Identity};
+use quorate_member::admission::QueueLimits;
+use quorate_member::handshake::{Handshake, PeerUrls, Startup, cluster_id};
+use quorate_member::{Committed, has_no_state};
+use quorate_store::{Body, Member};
+
+use super::host::{Fate, Host, NEVER, Process, Response, url};
+use crate::disk::{Crash, SimDisk};
+use crate::member::{Bootstrap, MemberEvent, first_member};
+use crate::node::Node;
+use crate::plan::Plan;
+use crate::rng::Rng;
+use crate::tally::{Fault, Tally};
+use crate::trace::Trace;
+
+/// Time limit for anything that must happen eventually, in milliseconds.
+const WAIT_LIMIT_MS: u64 = 40_000;
+/// Hosts without an initial member.
+const SPARE_HOSTS: usize = 1;
+
+/// Event counts of a run.
+#[derive(Clone, Debug, Default)]
+pub struct AdmissionStats {
+    /// How often each decision was made, by name.
+    pub decisions: BTreeMap<&'static str, u64>,
+    /// Statistics of the run.
+    pub tally: Tally,
+}
+
+pub(super) struct Site {
+    pub(super) rng: Rng,
+    trace: Trace,
+    pub(super) now_ms: u64,
+    pub(super) plan: Plan,
+    /// Number of initial members. They run on the first hosts.
+    pub(super) size: usize,
+    pub(super) hosts: Vec<Host>,
+    /// Pairs of hosts, the lower first, that cannot connect.
+    pub(super) cuts: BTreeSet<(usize, usize)>,
+    pub(super) max_delay_ms: u64,
+    pub(super) queue: QueueLimits,
+    pub(super) responses: BTreeMap<u64, Response>,
+    /// The highest index of a response, by history.
+    pub(super) acknowledged: BTreeMap<u64, u64>,
+    /// Term and data of each applied entry, by history and index.
+    entries: BTreeMap<(u64, u64), (u64, Bytes)>,
+    last_number: u64,
+    pub(super) stats: AdmissionStats,
+}
+
+impl Site {
+    /// A new cluster with the history 0. None of its members runs yet.
+    pub(super) fn new(plan: Plan, size: usize, max_delay_ms: u64, trace: Trace) -> Self {
+        let mut rng = Rng::new(plan.seed ^ 0xad31);
+        let max_requests = *rng.pick(&[4, 1_000, 1_000]);
+        let mut site = Self {
+            rng,
+            trace,
+            now_ms: 0,
+            size,
+            hosts: (0..size + SPARE_HOSTS).map(|_| Host::default()).collect(),
+            cuts: BTreeSet::new(),
+            max_delay_ms,
+            queue: QueueLimits::new(max_requests, plan.segment_bytes as usize),
+            responses: BTreeMap::new(),
+            acknowledged: BTreeMap::new(),
+            entries: BTreeMap::new(),
+            last_number: 100,
+            stats: AdmissionStats::default(),
+            plan,
+        };
+        (0..size).for_each(|index| site.install_initial(index, 0));
+        (size..size + SPARE_HOSTS).for_each(|index| site.hosts[index].node.starts_ms = NEVER);
+        site
+    }
+
+    pub(super) fn end(mut self) -> AdmissionStats {
+        self.stats.tally.ms = self.now_ms;
+        self.stats
+    }
+
+    pub(super) fn note(&mut self, what: Arguments<'_>) {
+        let now_ms = self.now_ms;
+        self.trace.note(format_args!("{now_ms}: {what}"));
+    }
+
+    pub(super) fn count(&mut self, decision: &'static str) {
+        *self.stats.decisions.entry(decision).or_default() += 1;
+    }
+
+    /// A number that was not returned before: for histories, members, connections and writes.
+    pub(super) fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    /// The members that the flags name, as in the first state of a new or restored cluster.
+    pub(super) fn initial_members(&self) -> Vec<Member> {
+        let member = |id| Member {
+            name: String::new(),
+            ..first_member(id)
+        };
+        (1..=self.size as u64).map(member).collect()
+    }
+
+    pub(super) fn initial_cluster_id(&self) -> u64 {
+        cluster_id(&Vec::from_iter(1..=self.size as u64))
+    }
+
+    /// A directory that has only an identity.
+    pub(super) fn create_directory(&mut self, cluster: u64, member: u64) -> SimDisk {
+        let (disk, segment_bytes) = (SimDisk::new(), self.plan.segment_bytes);
+        let random = u128::from(self.rng.next()).to_be_bytes();
+        let created = Identity::create(&disk, Config { segment_bytes }, random, cluster, member);
+        created.expect("an empty disk");
+        disk
+    }
+
+    /// Gives a host an empty directory and the flags of an initial member.
+    pub(super) fn install_initial(&mut self, index: usize, history: u64) {
+        let disk = self.create_directory(self.initial_cluster_id(), index as u64 + 1);
+        self.install(index, disk, history);
+        let members = self.initial_members();
+        self.hosts[index].initial_peers = peers_of(index as u64 + 1, &members);
+        self.hosts[index].node.bootstrap.members = members;
+    }
+
+    /// Replaces the directory of a host. It starts soon.
+    pub(super) fn install(&mut self, index: usize, disk: SimDisk, history: u64) {
+        let starts_ms = self.now_ms + self.rng.below(600);
+        let mut node = Node::new(Bootstrap::default(), self.plan.clone(), starts_ms);
+        (node.disk, node.life) = (disk, self.hosts[index].node.life);
+        self.hosts[index] = Host {
+            node,
+            history,
+            ..Host::default()
+        };
+        self.note(format_args!(
+            "host {index} gets a directory of history {history}"
+        ));
+    }
+
+    /// Kills the process of a host, if it has one, and sets the time of the next start.
+    pub(super) fn kill(&mut self, index: usize, starts_ms: u64) {
+        let crash = Crash::draw(&mut self.rng, self.plan.sector_bytes);
+        let host = &mut self.hosts[index];
+        host.node.end(crash, starts_ms);
+        if host.process.take().is_some() {
+            self.stats.tally.add(Fault::Crash, 1);
+            self.note(format_args!("host {index} is down"));
+        }
+    }
+
+    /// Handles a member that stops by itself. No supervisor restarts it.
+    pub(super) fn stop(&mut self, index: usize, reason: Arguments<'_>) {
+        assert!(
+            self.hosts[index].fate != Fate::Runs,
+            "HANDSHAKE-2, ADMISSION-1: host {index} stopped by itself: {reason}"
+        );
+        self.note(format_args!("host {index} stops: {reason}"));
+        self.kill(index, NEVER);
+    }
+
+    pub(super) fn is_awake(&self, index: usize) -> bool {
+        self.hosts[index].node.is_awake(self.now_ms)
+    }
+
+    /// The host whose member leads the cluster with this history, in the newest term.
+    pub(super) fn leader(&self, history: u64) -> Option<usize> {
+        let leads = |index: &usize| {
+            let host = &self.hosts[*index];
+            host.history == history && self.is_awake(*index) && host.member().leads()
+        };
+        let term = |index: &usize| self.hosts[*index].member().status().term;
+        (0..self.hosts.len()).filter(leads).max_by_key(term)
+    }
+
+    pub(super) fn cut(&mut self, one: usize, other: usize) {
+        self.cuts.insert((one.min(other), one.max(other)));
+    }
+
+    /// # Panics
+    /// If `is_reached` stays false.
+    pub(super) fn wait(&mut self, goal: &str, is_reached: impl Fn(&Self) -> bool) {
+        let deadline_ms = self.now_ms + WAIT_LIMIT_MS;
+        while !is_reached(self) {
+            assert!(
+                self.now_ms < deadline_ms,
+                "{goal}: timed out\n{}",
+                self.describe()
+            );
+            self.step();
+        }
+    }
+
+    pub(super) fn run_for(&mut self, ms: u64) {
+        let end_ms = self.now_ms + ms;
+        self.wait("a pause", |site| site.now_ms >= end_ms);
+    }
+
+    /// Runs for a while with writes, partitions, pauses and crashes, then ends these faults.
+    pub(super) fn run_with_faults(&mut self) {
+        let (end_ms, hosts) = (self.now_ms + self.rng.below(5_000), self.hosts.len() as u64);
+        // Initial partitions decide the order in which members meet.
+        for _ in 0..self.rng.below(2 * hosts) {
+            let (one, other) = (self.rng.below(hosts), self.rng.below(hosts));
+            self.cut(one as usize, other as usize);
+        }
+        while self.now_ms < end_ms {
+            let (one, other) = (
+                self.rng.below(hosts) as usize,
+                self.rng.below(hosts) as usize,
+            );
+            self.inject_fault(one, other);
+            self.step();
+        }
+        self.cuts.clear();
+    }
+
+    fn inject_fault(&mut self, index: usize, other: usize) {
+        let later_ms = self.now_ms + self.rng.below(1_500);
+        let host = &mut self.hosts[index];
+        match self.rng.below(150) {
+            0..=2 => {
+                self.cut(index, other);
+                self.stats.tally.add(Fault::Partition, 1);
+            }
+            3..=5 => self.cuts.retain(|pair| pair.0 != index && pair.1 != index),
+            // A copy must not restart: its number of starts would catch up with the recorded one.
+            6 if host.process.is_some() && host.fate == Fate::Runs => self.kill(index, later_ms),
+            7 => {
+                host.node.paused_ms = later_ms;
+                self.stats.tally.add(Fault::Pause, 1);
+            }
+            8..=19 if host.is_ready() => {
+                let put = self.random_put(16);
+                self.submit(index, put);
+            }
+            _ => {}
+        }
+    }
+
+    /// Advances time, and lets each host act.
+    pub(super) fn step(&mut self) {
+        self.now_ms += 1 + self.rng.below(30);
+        for index in 0..self.hosts.len() {
+            let host = &self.hosts[index];
+            if host.process.is_none() && host.node.starts_ms <= self.now_ms {
+                self.start(index);
+            }
+        }
+        // Each of these may stop a member.
+        for act in [Self::run_links, Self::run_clients, Self::run_member] {
+            for index in 0..self.hosts.len() {
+                if self.is_awake(index) {
+                    act(self, index);
+                }
+            }
+        }
+    }
+
+    pub(super) fn start(&mut self, index: usize) {
+        let host = &mut self.hosts[index];
+        let is_new = has_no_state(&host.node.disk).expect("an intact disk");
+        host.node.counter = 0;
+        if let Err(reason) = host.node.start(self.now_ms, 1_000, &mut self.rng) {
+            return self.stop(index, format_args!("{reason}"));
+        }
+        let (identity, is_forced) = (host.identity(), host.member().is_forced);
+        let initial_peers = if is_new {
+            host.initial_peers.clone()
+        } else {
+            Vec::new()
+        };
+        let max_unknown_peers = 1 + self.rng.below(3) as usize;
+        host.process = Some(Process {
+            handshake: Handshake::new(&identity, initial_peers, max_unknown_peers),
+            startup: Startup::new(&identity, format!("m{index}"), vec![url(index)], is_forced),
+            startup_ticket: None,
+            // Members publish their starts in any order, sometimes long after an election.
+            startup_ms: self.now_ms + *self.rng.pick(&[0, 0, 500, 3_000]),
+            links: BTreeMap::new(),
+            are_links_stale: true,
+            inbound: BTreeMap::new(),
+            transfers: BTreeMap::new(),
+            writes: Vec::new(),
+            proposals: BTreeMap::new(),
+            confirmed_reads: BTreeSet::new(),
+            identity: identity.clone(),
+        });
+        let (member, cluster) = (identity.member, identity.cluster);
+        self.note(format_args!(
+            "host {index} starts as {member} of {cluster:x}"
+        ));
+    }
+
+    fn run_member(&mut self, index: usize) {
+        let (host, mut events) = (&mut self.hosts[index], Vec::new());
+        let result = host
+            .node
+            .run_threads(self.now_ms, &mut self.rng, &mut events);
+        // The assumption of ADMISSION-1: the next segment is prepared before the current is full.
+        host.member_mut().work_on_files();
+        for event in events {
+            self.handle(index, event);
+        }
+        if let Err(reason) = result {
+            self.stop(index, format_args!("{reason}"));
+        }
+    }
+
+    fn handle(&mut self, index: usize, event: MemberEvent) {
+        let process = self.hosts[index].process_mut();
+        match event {
+            MemberEvent::Applied {
+                entries, outcomes, ..
+            } => {
+                process.are_links_stale = true;
+                self.check_entries(index, &entries);
+                let last_index = entries.last().map_or(0, |entry| entry.index);
+                self.respond(index, outcomes, last_index);
+            }
+            MemberEvent::Installed(_) => {
+                process.are_links_stale = true;
+                self.fail_proposals(index, |_, _| true);
+            }
+            MemberEvent::NotDone { first, last } => {
+                self.fail_proposals(index, |counter, _| (first..=last).contains(&counter));
+            }
+            MemberEvent::Read(id, _) => drop(process.confirmed_reads.insert(id)),
+            MemberEvent::Sends(peer, frame) => self.send(index, peer, frame),
+            MemberEvent::SendsState(peer) => self.send_state(index, peer),
+            MemberEvent::Proposes(body) => {
+                if let Body::Alarm { alarm, raise, .. } = &body {
+                    self.note(format_args!("host {index} proposes {alarm:?}: {raise}"));
+                }
+                self.submit(index, body);
+            }
+            MemberEvent::Diverged(_) | MemberEvent::Quarantined => {
+                panic!("HANDSHAKE-1: host {index} reports {event:?}")
+            }
+            _ => {}
+        }
+    }
+
+    /// P1: the members of one history apply the same entry at each index.
+    fn check_entries(&mut self, index: usize, entries: &[Committed]) {
+        let host = &self.hosts[index];
+        // After a crash, a forced start is repeated, and replaces its own entries.
+        if host.member().is_forced && !host.is_ready() {
+            return;
+        }
+        for entry in entries {
+            let content = (entry.term, entry.data.clone());
+            let slot = self.entries.entry((host.history, entry.index));
+            let first = slot.or_insert_with(|| content.clone());
+            assert!(
+                *first == content,
+                "P1: host {index} has another entry {}",
+                entry.index
+            );
+        }
+    }
+
+    fn describe(&self) -> String {
+        let lines = self.hosts.iter().enumerate().map(|(index, host)| {
+            let (history, fate, is_ready) = (host.history, host.fate, host.is_ready());
+            let member = host.node.member.as_ref();
+            let state = member.map(|member| {
+                let alarms = member.machine.store().alarms();
+                (member.id, member.status(), member.is_short(), alarms)
+            });
+            format!("host {index}: history {history}, {fate:?}, ready {is_ready}, {state:?}\n")
+        });
+        lines.collect()
+    }
+}
+
+/// The ids and URLs of the `members` other than `own`.
+pub(super) fn peers_of(own: u64, members: &[Member]) -> PeerUrls {
+    let others = members.iter().filter(|member| member.id != own);
+    others
+        .map(|peer| (peer.id, peer.peer_urls.clone()))
+        .collect()
+}

@@ -1,0 +1,57 @@
+//! Fixed seeds of the admission of peers and of writes, and the decisions that they must reach.
+
+use std::collections::BTreeSet;
+
+use quorate_sim::{AdmissionStats, Trace, peer_admission, write_admission};
+
+fn assert_reached(run: fn(u64, Trace) -> AdmissionStats, seeds: u64, decisions: &[&str]) {
+    let runs = (0..seeds).map(|seed| run(seed, Trace::Silent));
+    let reached: BTreeSet<_> = runs.flat_map(|stats| stats.decisions.into_keys()).collect();
+    for decision in decisions {
+        assert!(
+            reached.contains(decision),
+            "no member {decision}: {reached:?}"
+        );
+    }
+}
+
+#[test]
+fn peer_scenario_reaches_every_refusal_and_reaction() {
+    let decisions = [
+        "admits an unknown peer",
+        "refuses another cluster",
+        "refuses another lineage",
+        "refuses a call for another member",
+        "refuses a removed member",
+        "refuses another directory",
+        "refuses an old copy",
+        "refuses a truncated log",
+        "refuses a response",
+        "probes for a leader",
+        "stops",
+        "forces",
+        "refuses to force",
+    ];
+    assert_reached(peer_admission, 48, &decisions);
+}
+
+#[test]
+fn space_scenario_reaches_every_step_of_admission() {
+    let decisions = [
+        "admits after catching up",
+        "admits after a purge",
+        "refuses for space",
+        "refuses for the disk",
+        "refuses for a full queue",
+        "recovers",
+    ];
+    assert_reached(write_admission, 24, &decisions);
+}
+
+/// ADMISSION-1: in these runs, one burst fills a segment before the next one is prepared.
+#[test]
+fn member_notices_that_the_journal_has_used_the_reserve() {
+    for seed in [81, 197, 205] {
+        write_admission(seed, Trace::Silent);
+    }
+}
