@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_member::{Input, Machine, Status};
+use quorate_member::{Input, Status, handshake};
 use quorate_store::ClusterTime;
 
 use crate::engine::{EngineGuard, SharedEngine};
@@ -108,10 +108,6 @@ impl Cluster {
 
     /// Whether this is an initial member of a cluster that has never had a leader, as far as it knows.
     pub fn has_never_had_leader(&self) -> bool {
-        let first = Machine::genesis([]).applied();
-        let engine = self.engine();
-        let replica = engine.replica();
-        let status = replica.status();
-        status.leader.is_none() && (replica.last_index(), status.term) == first
+        handshake::has_never_had_leader(self.engine().replica())
     }
 }

@@ -7,7 +7,6 @@
 //!     released, and responses are sent after that. So a client that has seen a change, in a
 //!     response, a read or an event, also finds it in the lease table, the status and the purge.
 
-mod links;
 mod publish;
 mod reads;
 mod report;
@@ -25,7 +24,7 @@ use quorate_member::{
     Committed, Conditions, Done, Effect, Halt, Input, LogRequest, Machine, Upkeep,
 };
 use quorate_store::command::RequestId;
-use quorate_store::{Body, Outcome, Reply, ValueAt, Values as _, auth};
+use quorate_store::{Body, Outcome, Reply, Role, ValueAt, Values as _, auth};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -45,7 +44,6 @@ use crate::space::Space;
 use crate::state::State;
 use crate::trace::{SyncTimes, WriteTimes};
 use crate::watches::Watches;
-use links::UnknownPeers;
 use reads::Reads;
 pub(crate) use tasks::{TaskContext, Tasks};
 
@@ -72,7 +70,6 @@ pub(crate) struct Driver {
 #[derive(Default)]
 pub(crate) struct TurnState {
     reads: Reads,
-    unknown_peers: UnknownPeers,
     /// A state that another member sent, and the channel for the result.
     received: Option<(Arc<Machine>, Installed)>,
     /// Only kept if requests are traced.
@@ -176,7 +173,7 @@ impl Driver {
         if ticked {
             self.tick()?;
         }
-        if ticked || self.space.has_refused() {
+        if ticked || self.space.refusals().has_refused() {
             self.propose_upkeep();
         }
         self.schedule(arrived.done)
@@ -189,8 +186,28 @@ impl Driver {
         self.turns.reads.expire(Instant::now());
         self.step(Input::Tick)?;
         self.cluster.note_leader();
-        self.drop_unknown_peers();
+        let has_unknown_peers = self.peers.admission.handshake().has_unknown_peers();
+        if has_unknown_peers {
+            self.link();
+        }
         Ok(())
+    }
+
+    /// Updates the links, and what else depends on the members.
+    fn link(&mut self) {
+        let own = self.process.member_id();
+        let (peers, is_learner, others) = self.peers.admission.decide(|handshake, view| {
+            let store = view.machine.store();
+            let others = store.members().keys().filter(|id| **id != own).count();
+            let is_learner = store
+                .members()
+                .get(&own)
+                .is_some_and(|own| own.role == Role::Learner);
+            (handshake.peers(view), is_learner, others)
+        });
+        self.state.is_learner.store(is_learner, Ordering::Relaxed);
+        self.inbox.lock().others = others;
+        self.peers.link(&peers);
     }
 
     /// Proposes changes of this member's alarm, and compactions.
@@ -366,10 +383,7 @@ impl Driver {
     fn process_input(&mut self, input: PeerInput) -> Result<(), Halt> {
         match input {
             PeerInput::Step(input) => self.step(input)?,
-            PeerInput::UnknownPeer(member, urls) => {
-                self.turns.unknown_peers.add(member, urls);
-                self.link();
-            }
+            PeerInput::UnknownPeer => self.link(),
             PeerInput::Install(machine, answer) => {
                 self.cluster.engine().received_state(machine.applied());
                 self.turns.received = Some(((*machine).into(), answer));

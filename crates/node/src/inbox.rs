@@ -19,10 +19,6 @@ use crate::waiters::Waiters;
 
 /// Maximum number of waiting requests; further requests are refused.
 pub const MAX_WAITING: usize = 100_000;
-/// Maximum total size of the waiting requests of all members, in bytes; further requests are refused. The disk reserve
-/// has room for all of them, including record headers and unused ends of segments, because they may be logged after a
-/// member's disk has run out of space.
-const MAX_WAITING_BYTES: usize = 64 << 20;
 
 /// Limit on frames that wait for the driver, in bytes; beyond it, connections block.
 const MAX_FRAME_BYTES: usize = 64 << 20;
@@ -34,8 +30,8 @@ pub(crate) type Installed = oneshot::Sender<Result<(), String>>;
 pub(crate) enum PeerInput {
     /// For the engine.
     Step(Input),
-    /// A peer that the state does not contain, and its peer URLs.
-    UnknownPeer(u64, Vec<String>),
+    /// A peer was admitted that the state does not contain. It needs a link.
+    UnknownPeer,
     /// Replace this member's state with the received one, and report the result.
     Install(Box<Machine>, Installed),
 }
@@ -76,17 +72,10 @@ impl Arrived {
 pub(crate) struct Queue {
     pub(crate) arrived: Arrived,
     pub(crate) waiters: Waiters,
-    /// Number of other members, which share [`MAX_WAITING_BYTES`].
+    /// Number of other members, which share the limit on waiting bytes.
     pub(crate) others: usize,
     /// New requests are refused.
     pub(crate) closed: bool,
-}
-
-impl Queue {
-    /// This member's share of [`MAX_WAITING_BYTES`].
-    pub(crate) fn most_bytes(&self) -> usize {
-        MAX_WAITING_BYTES / (1 + self.others)
-    }
 }
 
 impl Inbox {

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use quorate_member::Engine;
+use quorate_member::handshake::Handshake;
 use quorate_net::tls::Tls;
 
 use crate::auth::Identities;
@@ -18,7 +19,7 @@ use crate::links::Links;
 use crate::login::Logins;
 use crate::members::Members;
 use crate::metrics::Metrics;
-use crate::peer::{Admission, PeerUrls, Peers};
+use crate::peer::{Admission, Peers};
 use crate::process::Process;
 use crate::proposer::Proposer;
 use crate::reader::Reader;
@@ -59,8 +60,7 @@ pub(crate) struct Base {
     pub engine: Engine,
     /// The applied entries that a backup may still need.
     pub backlog: Backlog,
-    /// Peer URLs of the other members, for a member without a state.
-    pub others: PeerUrls,
+    pub handshake: Handshake,
 }
 
 impl Node {
@@ -75,7 +75,7 @@ impl Node {
             tls,
             engine,
             backlog,
-            others,
+            handshake,
         } = base;
         let links = Arc::new(Links::default());
         let cluster = Arc::new(Cluster {
@@ -154,8 +154,8 @@ impl Node {
             state: state.clone(),
             cluster: cluster.clone(),
             inbox: inbox.clone(),
-            first: others,
-            known: Mutex::default(),
+            handshake: Mutex::new(handshake),
+            logged: Mutex::default(),
         });
         let members = Arc::new(Members {
             process: process.clone(),

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use quorate_log::{Disk as _, Identity, LogError};
+use quorate_member::handshake::{Force, ForceFlag, Handshake, Startup};
 use quorate_member::{Engine, Halt, Opened, Settings, Sizes, StateLimits, Upkeep};
-use quorate_store::command::Body;
-use quorate_store::{Alarm, AlarmBy, AlarmKind, MemberChange, Refusal, Requester};
+use quorate_store::{Alarm, AlarmBy, AlarmKind, Refusal, Requester};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
@@ -28,9 +28,9 @@ use crate::process::Process;
 use crate::random;
 use crate::space::Space;
 use crate::state::State;
-pub use force::ForceError;
 pub(crate) use member_dir::common_command_bytes;
 pub use member_dir::{MemberDir, Plan};
+pub use quorate_member::handshake::ForceError;
 use quorate_net::tls::Tls;
 
 /// Applied entries kept in memory for members that lag slightly, in bytes. Older ones are read from the log.
@@ -39,6 +39,8 @@ const RECENT_BYTES: usize = 1 << 20;
 const REPLAY_BYTES: u64 = 16 << 20;
 /// Maximum number of changes purged per turn; more if the turn itself made many.
 const PURGE_CHANGES: usize = 500;
+/// Maximum number of connected peers that the state does not contain.
+const MAX_UNKNOWN_PEERS: usize = 8;
 
 /// Why a member did not start.
 #[derive(Debug, thiserror::Error)]
@@ -122,6 +124,7 @@ pub struct Running {
     stop: oneshot::Sender<()>,
     driver: JoinHandle<()>,
     backup: Option<BackupThread>,
+    startup: Startup,
     /// Whether this start turns the member into a cluster of one.
     is_forced: bool,
     /// Held as long as the member runs.
@@ -185,11 +188,15 @@ impl Running {
                 write"
             );
         }
-        let is_forced = force::is_due(&config, &disk, has_state)?;
+        let flag = ForceFlag::check(&disk, config.force_new_cluster, has_state)?;
+        let is_forced = force::acts(&config, flag);
         if is_forced {
-            let peer_urls = force::peer_urls(&opened, identity.member)?;
-            force::leave_cluster(&config, &tls, peer_urls, &disk, &mut identity).await?;
+            let force = Force::new(&opened, identity.member, config.force_despite_leader)?;
+            force::leave_cluster(&config, &tls, force, &disk, &mut identity).await?;
         }
+        let handshake = Handshake::new(&identity, others, MAX_UNKNOWN_PEERS);
+        let urls = config.advertise_client_urls.iter().map(ToString::to_string);
+        let startup = Startup::new(&identity, config.name.clone(), urls.collect(), is_forced);
         tracing::info!(
             member_id = format!("{:x}", identity.member),
             cluster_id = format!("{:x}", identity.cluster),
@@ -239,12 +246,7 @@ impl Running {
             history_bytes: config.history_memory_bytes,
             compaction: config.auto_compaction,
         };
-        let space = Space::new(
-            disk.clone(),
-            limits,
-            config_of_journal.longest_entry(),
-            reserved,
-        );
+        let space = Space::new(disk.clone(), limits, config_of_journal, reserved);
         let identities = Arc::new(Identities::load(&config, machine.store().auth())?);
         let (space, inbox) = (Arc::new(space), Arc::new(Inbox::new()));
         let process = Arc::new(Process::new(config, identity, times));
@@ -264,7 +266,7 @@ impl Running {
             tls,
             engine,
             backlog,
-            others,
+            handshake,
         });
         let reports = inbox.clone();
         let log = LogThread::start((queue, requests), journal, segments, room, move |done| {
@@ -303,6 +305,7 @@ impl Running {
             node,
             stop,
             driver,
+            startup,
             is_forced,
             _lock: lock,
         })
@@ -316,36 +319,18 @@ impl Running {
         let node = &self.node;
         let config = node.config();
         let refused = |refusal| OpenError::Refused(refusal, WipeAdvice::new(&config.data_dir));
-        let texts = |urls: &[quorate_net::Url]| urls.iter().map(ToString::to_string).collect();
-        let id = node.member_id();
-        if self.is_forced {
-            let change = MemberChange::Alone;
-            let outcome = node
-                .proposer()
-                .propose(&Requester::Member, Body::Member { id, change });
-            outcome.await?.result.map_err(refused)?;
-        }
-        let change = MemberChange::Publish {
-            name: config.name.clone(),
-            client_urls: texts(&config.advertise_client_urls),
-            storage: node.process().storage_id(),
-        };
-        let body = Body::Member { id, change };
-        loop {
-            // A member that joins, or has lost its log, must first receive the state from another member.
-            while node.reader().state.machine().applied().0 == 0
-                || node.reader().state.quarantine().is_some()
-            {
+        let (state, mut startup) = (&node.reader().state, self.startup.clone());
+        while !startup.is_done() {
+            let is_quarantined = state.quarantine().is_some();
+            let command = startup.command(&state.machine(), is_quarantined);
+            let Some(body) = command else {
                 tokio::time::sleep(config.heartbeat_interval).await;
-            }
-            match node
-                .proposer()
-                .propose(&Requester::Member, body.clone())
-                .await
-            {
+                continue;
+            };
+            match node.proposer().propose(&Requester::Member, body).await {
                 Ok(outcome) => {
                     outcome.result.map_err(refused)?;
-                    break;
+                    startup.applied(state.segments.disk())?;
                 }
                 Err(Unavailable::Stopped) => return Err(Unavailable::Stopped.into()),
                 Err(error) => {
@@ -356,8 +341,6 @@ impl Running {
             }
         }
         if self.is_forced {
-            // Not earlier: only a later entry makes the commit index of `Alone` durable.
-            force::mark_done(node.reader().state.segments.disk())?;
             tracing::warn!(
                 cluster_id = format!("{:x}", node.cluster_id()),
                 "removed all other members permanently, because of --force-new-cluster; remove \

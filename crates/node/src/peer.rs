@@ -2,7 +2,7 @@
 //!
 //! Each member connects to every other one ([`dial`]) and sends its frames on that connection. The
 //! replica interprets them, except for requests outside the log. A state is sent on
-//! a separate connection ([`state`]).
+//! a separate connection ([`state`]). [`quorate_member::handshake`] decides who may connect.
 //!
 //! Source: docs/spec/v3-api.md §3.4.
 
@@ -10,7 +10,6 @@ mod admission;
 mod connect;
 mod dial;
 mod hello;
-mod lineage;
 mod peers;
 mod state;
 
@@ -20,14 +19,15 @@ use axum_core::body::Body;
 use http::header::{CONNECTION, HeaderMap, HeaderValue, UPGRADE};
 use http::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use quorate_member::handshake::PROTOCOL;
 
-pub(crate) use admission::{Admission, PeerUrls};
+pub(crate) use admission::Admission;
 use connect::Connected;
 pub(crate) use connect::has_leader;
 pub use connect::{EtcdMember, confirm_leader, is_etcd};
-use hello::Hello;
-pub use hello::{LEADER, LINK, PeerRefusal, STATE};
+pub use hello::{LEADER, LINK, STATE};
 pub use peers::Peers;
+pub use quorate_member::handshake::PeerRefusal;
 pub(crate) use state::send as send_state;
 
 use crate::wire;
@@ -37,7 +37,7 @@ use crate::wire;
 pub fn is_upgrade(headers: &HeaderMap) -> bool {
     headers
         .get(UPGRADE)
-        .is_some_and(|wanted| wanted == hello::PROTOCOL)
+        .is_some_and(|protocol| protocol == PROTOCOL)
 }
 
 /// Accepts a connection from another member, for [`LINK`] or [`STATE`].
@@ -49,25 +49,11 @@ pub fn accept(
     mut request: Request<Body>,
 ) -> Result<Response<Body>, PeerRefusal> {
     let headers = request.headers();
-    let theirs = Hello::read(headers).filter(|_| is_upgrade(headers));
-    let peer = theirs.as_ref().map(|theirs| theirs.member);
-    let checked = theirs.ok_or(PeerRefusal::InvalidHello).and_then(|theirs| {
-        peers.admission.check_hello(&theirs)?;
-        Ok(theirs)
-    });
-    let theirs = match checked {
-        Ok(theirs) => theirs,
-        Err(why) => {
-            if peers.admission.is_new_refusal(peer, &why) {
-                let peer = peer.map(|peer| format!("{peer:x}"));
-                tracing::warn!(%why, peer, "refused the connection of a peer");
-            }
-            return Err(why);
-        }
-    };
-    peers
+    let theirs = hello::read(headers).filter(|_| is_upgrade(headers));
+    let ours = peers
         .admission
-        .add_unknown_peer(theirs.member, hello::read_urls(request.headers()));
+        .accept(theirs.as_ref(), hello::read_urls(headers))?;
+    let theirs = theirs.expect("an invalid hello is refused");
     let is_state = request.uri().path() == hello::STATE;
     let upgraded = hyper::upgrade::on(&mut request);
     let serving = peers.clone();
@@ -85,9 +71,9 @@ pub fn accept(
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();
-    peers.admission.hello(theirs.member).write(headers);
+    hello::write(&ours, headers);
     headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
-    headers.insert(UPGRADE, HeaderValue::from_static(hello::PROTOCOL));
+    headers.insert(UPGRADE, HeaderValue::from_static(PROTOCOL));
     Ok(response)
 }
 

@@ -5,25 +5,21 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+use quorate_member::admission::{SpaceCheck, SpaceStep};
 use quorate_store::command::{Body, Draft, RequestId};
-use quorate_store::{AlarmKind, Outcome, Refusal, Requester, Store};
+use quorate_store::{Outcome, Refusal, Requester};
 use tokio::time::timeout;
 
 use crate::cluster::Cluster;
 use crate::error::{MAX_RESPONSE_BYTES, MAX_TXN_KEYS, TIMED_OUT, TimeoutCause, Unavailable};
-use crate::inbox::{Inbox, MAX_WAITING};
+use crate::inbox::Inbox;
 use crate::links::Links;
 use crate::process::{Process, wall_clock};
 use crate::reader::Reader;
 use crate::space::Space;
 use crate::state::State;
-
-/// How long a refused write waits for its alarm. A member proposes at most one alarm per second.
-const ALARM_TIMEOUT: Duration = Duration::from_secs(3);
-/// A write that exceeds the quota waits this long for compacted versions to be purged.
-const PURGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Number and size of the unanswered proposals.
 #[derive(Clone, Copy, Debug)]
@@ -88,7 +84,12 @@ impl Proposer {
             if inbox.closed {
                 return Err(Unavailable::Stopped);
             }
-            if inbox.waiters.len() >= MAX_WAITING || inbox.waiters.bytes() >= inbox.most_bytes() {
+            let (requests, bytes) = (inbox.waiters.len(), inbox.waiters.bytes());
+            if !self
+                .space
+                .queue
+                .admits(&body, requests, bytes, inbox.others)
+            {
                 self.process.metrics().requests_refused.increment();
                 return Err(Unavailable::TooManyRequests);
             }
@@ -133,55 +134,45 @@ impl Proposer {
         Waiting {
             requests: inbox.waiters.len(),
             bytes: inbox.waiters.bytes(),
-            most_bytes: inbox.most_bytes(),
+            most_bytes: self.space.queue.max_bytes(inbox.others),
         }
     }
 
-    /// Refuses a write for which there is no space. As in etcd, the alarm is raised before the
-    /// client gets the error.
+    /// Performs the waits of a [`SpaceCheck`]. Returns the outcome of a write that it refuses.
     async fn refuse_for_space(&self, body: &Body) -> Result<Option<Outcome>, Unavailable> {
-        let Some(bytes) = body.growth_bytes() else {
+        let Some(mut check) = SpaceCheck::of(body) else {
             return Ok(None);
         };
         let space = &self.space;
-        let check = |store: &Store| {
-            // If the CORRUPT alarm is raised too, the write is refused for that reason when it is applied.
-            let is_raised =
-                store.is_raised(AlarmKind::NoSpace) && !store.is_raised(AlarmKind::Corrupt);
-            (
-                space.limits.is_over_quota(store, bytes),
-                is_raised,
-                space.is_short(),
-            )
-        };
-        if check(self.state.machine().store()) == (false, false, false) {
-            return Ok(None);
+        loop {
+            let (step, revision) = {
+                let machine = self.state.machine();
+                let store = machine.store();
+                (
+                    check.advance(&space.limits, store, space.is_short()),
+                    store.revision(),
+                )
+            };
+            match step {
+                SpaceStep::Admit => return Ok(None),
+                SpaceStep::AwaitReadIndex => self.reader.read_index().await?,
+                SpaceStep::AwaitPurge(limit) => {
+                    space.delayed_writes.fetch_add(1, Relaxed);
+                    let _ = timeout(limit, self.state.purged()).await;
+                }
+                SpaceStep::AwaitAlarm(refusal, limit) => {
+                    let mut has_alarm = space.has_alarm.subscribe();
+                    space.refusals().merge(refusal);
+                    self.inbox.wake();
+                    let raised = async { has_alarm.wait_for(|has_alarm| *has_alarm).await.is_ok() };
+                    let _ = timeout(limit, raised).await;
+                }
+                SpaceStep::Refuse => {
+                    let result = Err(Refusal::NoSpace);
+                    return Ok(Some(Outcome { revision, result }));
+                }
+            }
         }
-        // Another member may have told a client that there is space again.
-        self.reader.read_index().await?;
-        if check(self.state.machine().store()) == (true, false, false) {
-            // Compacted versions count until they are purged, which a walk of the state delays.
-            space.delayed_writes.fetch_add(1, Relaxed);
-            let _ = timeout(PURGE_TIMEOUT, self.state.purged()).await;
-        }
-        let mut has_alarm = space.has_alarm.subscribe();
-        let (is_over, is_raised, is_short) = check(self.state.machine().store());
-        if !is_over && !is_raised && !is_short {
-            return Ok(None);
-        }
-        if !is_raised && (is_short || space.limits.fits_quota(bytes)) {
-            let over = if is_over { bytes } else { 0 };
-            space.refused_for_quota.fetch_max(over, Relaxed);
-            space.refused_for_disk.fetch_or(is_short, Relaxed);
-            self.inbox.wake();
-            // The write is refused even if the alarm cannot be logged.
-            let raised = async { has_alarm.wait_for(|has_alarm| *has_alarm).await.is_ok() };
-            let _ = timeout(ALARM_TIMEOUT, raised).await;
-        }
-        Ok(Some(Outcome {
-            revision: self.state.machine().store().revision(),
-            result: Err(Refusal::NoSpace),
-        }))
     }
 
     /// Proposes a command that this member has decided on.

@@ -1,29 +1,28 @@
-//! Refuses writes for which there is no space. [`Upkeep`] then raises the NOSPACE alarm.
-//!
-//! Each member checks its own quota and disk before it logs a write. Deletes, compaction and lease expiry continue.
-//!
-//! [`Upkeep`]: quorate_member::Upkeep
+//! The disk's reserve and the limits on writes, for [`quorate_member::admission`].
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use quorate_log::ReserveState;
+use quorate_log::{Config, ReserveState};
 use quorate_member::StateLimits;
+use quorate_member::admission::QueueLimits;
 use quorate_store::{AlarmKind, Store};
 use tokio::sync::watch;
 
 use crate::disk::FsDisk;
+use crate::inbox::MAX_WAITING;
 
 /// Available space, and the writes that were refused since [`Space::take`].
 #[derive(Debug)]
 pub(super) struct Space {
     disk: FsDisk,
     pub(super) limits: StateLimits,
+    pub(super) queue: QueueLimits,
     /// Length of the longest entry that fits into a segment.
     pub(super) longest_entry: usize,
     /// The disk's reserve, once it is known.
     pub(super) reserve: watch::Receiver<Option<ReserveState>>,
-    pub(super) refused_for_quota: AtomicU64,
-    pub(super) refused_for_disk: AtomicBool,
+    refusals: Mutex<quorate_member::Space>,
     /// Number of writes that had to wait for purging since the start.
     pub(super) delayed_writes: AtomicU64,
     /// Whether the state had a NOSPACE alarm when it last changed.
@@ -34,16 +33,16 @@ impl Space {
     pub(super) fn new(
         disk: FsDisk,
         limits: StateLimits,
-        longest_entry: usize,
+        log: Config,
         reserve: watch::Receiver<Option<ReserveState>>,
     ) -> Self {
         Self {
             disk,
             limits,
-            longest_entry,
+            queue: QueueLimits::new(MAX_WAITING, log.segment_bytes as usize),
+            longest_entry: log.longest_entry(),
             reserve,
-            refused_for_quota: AtomicU64::new(0),
-            refused_for_disk: AtomicBool::new(false),
+            refusals: Mutex::default(),
             delayed_writes: AtomicU64::new(0),
             has_alarm: watch::Sender::new(false),
         }
@@ -86,17 +85,16 @@ impl Space {
         self.delayed_writes.load(Relaxed)
     }
 
-    /// Whether writes were refused since the last [`Self::take`].
-    pub(super) fn has_refused(&self) -> bool {
-        self.refused_for_disk.load(Relaxed) || self.refused_for_quota.load(Relaxed) > 0
+    /// The writes that were refused since the last [`Self::take`].
+    pub(super) fn refusals(&self) -> MutexGuard<'_, quorate_member::Space> {
+        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The space for the next decision about the alarm; `None` before the disk's reserve is known.
     pub(super) fn take(&self) -> Option<quorate_member::Space> {
         self.reserve().map(|reserve| quorate_member::Space {
             is_short: reserve.is_short,
-            refused_for_disk: self.refused_for_disk.swap(false, Relaxed),
-            refused_for_quota: self.refused_for_quota.swap(0, Relaxed),
+            ..std::mem::take(&mut *self.refusals())
         })
     }
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_backup::{BackupError, Catalog, RecoveryTarget, Repository, Restored};
 use quorate_log::{Config as JournalConfig, Identity, Journal};
+use quorate_member::handshake::restored_cluster_id;
 use quorate_member::{DiskValues, Opened, begin_restored, write_rows};
 use quorate_node::disk::FsDisk;
 use quorate_node::{Plan, data_dir, random};
@@ -75,7 +76,11 @@ fn write(
         &mut |_| {},
     )?;
     let store = opened.machine.store();
-    let cluster = plan.restored_cluster_id(store.digest_with_history(), opened.machine.time());
+    let cluster = restored_cluster_id(
+        plan.cluster_id,
+        store.digest_with_history(),
+        opened.machine.time(),
+    );
     identity.set_cluster(&disk, cluster)?;
     let revision = store.revision();
     Ok(format!(

@@ -15,6 +15,7 @@ use quorate_log::{Config as JournalConfig, Identity, LogError};
 
 use crate::bootstrap;
 use crate::config::{self, Import, Restore, SnapshotCommand, UtilCommand, WriteOut};
+use quorate_member::handshake::restored_cluster_id;
 use quorate_node::disk::{DirLock, FsDisk};
 use quorate_node::{data_dir, random};
 
@@ -155,7 +156,7 @@ fn restore(
         };
         let imported = etcd_files::import(database, etcd_dir, target, command.options());
         let imported = imported.map_err(|error| explain(error, file, directory))?;
-        let cluster = plan.restored_cluster_id(imported.digest, imported.time);
+        let cluster = restored_cluster_id(plan.cluster_id, imported.digest, imported.time);
         let updated = identity.set_cluster(&disk, cluster);
         updated.map_err(|error| named(directory, &error))?;
         Ok((imported, cluster))

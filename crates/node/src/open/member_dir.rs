@@ -3,15 +3,15 @@
 use std::os::unix::fs::DirBuilderExt;
 
 use quorate_log::{Config as JournalConfig, DiskErrorKind, Identity, LogError};
+use quorate_member::handshake::PeerUrls;
 use quorate_member::{has_no_state, write_genesis};
-use quorate_store::{ClusterTime, Member};
+use quorate_store::Member;
 
 use super::OpenError;
 use crate::config::Config;
 use crate::data_dir::{self, WipeAdvice};
 use crate::disk::{DirLock, FsDisk};
-use crate::peer::PeerUrls;
-use crate::{cluster_id, random};
+use crate::random;
 
 /// If the disk has room for fewer segments than this, segments are shorter.
 const SEGMENTS_ON_DISK: u64 = 16;
@@ -41,16 +41,6 @@ impl Plan {
             name: String::new(),
             ..member.clone()
         })
-    }
-
-    /// The id of this cluster if it starts from restored or imported data, with this
-    /// [`quorate_store::Store::digest_with_history`] and cluster time.
-    ///
-    /// Raft assumes that members with the same log have the same state, and all restored logs are
-    /// equal. So members with different states must refuse each other, and so must the members of
-    /// the original cluster. The digest includes the revision, and thereby `--bump-revision`.
-    pub fn restored_cluster_id(&self, digest: u64, time: ClusterTime) -> u64 {
-        cluster_id(&[self.cluster_id, digest, time.0])
     }
 }
 

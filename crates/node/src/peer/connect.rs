@@ -11,9 +11,10 @@ use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::client::conn::http1;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use quorate_member::handshake::{Dial, Hello, PROTOCOL, PeerRefusal};
 
 use super::admission::Admission;
-use super::hello::{self, Hello, PROTOCOL, PeerRefusal};
+use super::hello;
 use crate::reader::Reader;
 use quorate_net::Url;
 use quorate_net::tls::Tls;
@@ -125,15 +126,15 @@ pub async fn confirm_leader(reader: &Reader) -> StatusCode {
     }
 }
 
-/// Connects to `member` at `url` for the stream at `path`. Also returns the hello of the member.
+/// Connects to the peer at `url` for the stream at `path`. Also returns the peer's hello.
 pub(super) async fn connect(
     admission: &Admission,
     tls: &Arc<Tls>,
-    member: u64,
+    dial: &Dial,
     url: &str,
     path: &'static str,
 ) -> Result<(Connected, Hello), LinkError> {
-    let connecting = dial(admission, tls, member, url, path);
+    let connecting = exchange_hellos(admission, tls, dial, url, path);
     tokio::time::timeout(CONNECT_TIMEOUT, connecting)
         .await
         .unwrap_or(Err(LinkError::TimedOut))
@@ -150,26 +151,22 @@ async fn open(tls: &Arc<Tls>, url: &Url) -> Result<http1::SendRequest<Empty<Byte
     Ok(sender)
 }
 
-async fn dial(
+async fn exchange_hellos(
     admission: &Admission,
     tls: &Arc<Tls>,
-    member: u64,
+    dial: &Dial,
     url: &str,
     path: &'static str,
 ) -> Result<(Connected, Hello), LinkError> {
     let url = Url::parse(url).map_err(invalid)?;
     let mut sender = open(tls, &url).await?;
-    let hello = Hello {
-        wanted: member,
-        ..admission.hello(member)
-    };
     let mut request = Request::get(path)
         .header(HOST, url.authority())
         .header(CONNECTION, "upgrade")
         .header(UPGRADE, PROTOCOL)
         .body(Empty::<Bytes>::new())
         .map_err(invalid)?;
-    hello.write(request.headers_mut());
+    hello::write(&dial.hello, request.headers_mut());
     hello::write_urls(request.headers_mut(), &admission.peer_urls());
     let mut response = sender.send_request(request).await?;
     if response.status() == StatusCode::NOT_FOUND {
@@ -184,9 +181,9 @@ async fn dial(
         return Err(LinkError::Refused { status, text });
     }
     let theirs =
-        Hello::read(response.headers()).ok_or(LinkError::WrongMember(PeerRefusal::InvalidHello))?;
+        hello::read(response.headers()).ok_or(LinkError::WrongMember(PeerRefusal::InvalidHello))?;
     admission
-        .check_answer(member, &theirs)
+        .decide(|handshake, view| handshake.check_response(view, dial, &theirs))
         .map_err(LinkError::WrongMember)?;
     Ok((TokioIo::new(hyper::upgrade::on(response).await?), theirs))
 }

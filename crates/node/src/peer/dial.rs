@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use quorate_member::Input;
+use quorate_member::handshake::{Dial, MISMATCH, PeerRefusal, Reaction};
 use quorate_net::tls::Tls;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::admission::Admission;
 use super::connect::{Connected, EtcdMember, LinkError, connect, has_leader, is_etcd};
-use super::hello::{LINK, MISMATCH};
+use super::hello::LINK;
 use crate::data_dir::WipeAdvice;
 use crate::links::{Outbox, PING, WRITE_BYTES};
 
@@ -33,86 +34,91 @@ pub(super) struct Dialer {
 
 impl Dialer {
     pub(super) async fn run(self) {
-        let (admission, outbox) = (&self.admission, &self.outbox);
-        let mut pause = FIRST_PAUSE;
-        let mut last_error = String::new();
-        let mut at = 0;
+        let (admission, member) = (&self.admission, self.outbox.member);
+        let (mut pause, mut last_error, mut failures) = (FIRST_PAUSE, String::new(), 0);
         loop {
-            let urls = outbox.urls().clone();
-            let url = urls.get(at % urls.len().max(1)).cloned();
-            at += 1;
-            let may_refuse_us = admission.accepts_refusal_from(outbox.member);
-            // Before the hello: this may change while the response is under way.
-            let is_newly_restored = admission.is_newly_restored();
-            let connected = match &url {
-                Some(url) => connect(admission, &self.tls, outbox.member, url, LINK).await,
+            // After each failure, the next URL is tried.
+            let urls = self.outbox.urls().clone();
+            let url = urls.get(failures % urls.len().max(1));
+            let dial = admission.decide(|handshake, view| handshake.dial(view, member));
+            let result = match url {
+                Some(url) => connect(admission, &self.tls, &dial, url, LINK).await,
                 None => Err(LinkError::NoAddress),
             };
-            match connected {
+            let error = match result {
                 Ok((connected, theirs)) => {
-                    pause = FIRST_PAUSE;
-                    last_error.clear();
-                    at -= 1;
-                    outbox.up();
-                    admission.inbox.step(Input::Reachable {
-                        member: outbox.member,
-                        format: theirs.format,
-                    });
-                    tracing::info!(peer = format!("{:x}", outbox.member), "connected to a peer");
-                    let error = self.serve(connected).await;
-                    outbox.down();
-                    admission.process.metrics().peers.broke(outbox.member);
-                    admission.inbox.step(Input::Unreachable {
-                        member: outbox.member,
-                    });
-                    tracing::warn!(peer = format!("{:x}", outbox.member), %error, "lost the \
-                    connection to a peer");
+                    self.use_connection(connected, theirs.format).await;
+                    (pause, last_error) = (FIRST_PAUSE, String::new());
+                    continue;
                 }
-                Err(error) => {
-                    if let LinkError::Refused { status, text } = &error
-                        && admission.is_final_refusal(outbox.member, *status)
-                        && may_refuse_us
-                        && (!is_newly_restored || self.is_working(url.as_deref()).await)
-                    {
-                        admission.stop_after_refusal(*status, text);
-                        return;
-                    }
-                    // The peer may run etcd. Otherwise a new member would wait for it, and serve an empty store.
-                    if matches!(error, LinkError::NotQuorate)
-                        && may_refuse_us
-                        && admission.cluster.has_never_had_leader()
-                        && let Some(url) = &url
-                        && is_etcd(&self.tls, url, PROBE_TIMEOUT).await
-                        && admission.cluster.has_never_had_leader()
-                    {
-                        let why = EtcdMember {
-                            url: url.clone(),
-                            flags: admission.process.config().import_flags.clone(),
-                        };
-                        admission.inbox.halt(why.to_string());
-                        return;
-                    }
-                    // Log each reason only once: the peer may be away for days.
-                    let text = error.to_string();
-                    if last_error != text {
-                        let hint = text.contains(MISMATCH).then(|| {
-                            let advice = WipeAdvice::new(&admission.process.config().data_dir);
-                            format!("If this member is the one with wrong data, stop it. {advice}")
-                        });
-                        tracing::warn!(
-                            peer = format!("{:x}", outbox.member),
-                            url = url.unwrap_or_default(),
-                            hint,
-                            error = text,
-                            "cannot connect to a peer"
-                        );
-                        last_error = text;
-                    }
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(LONGEST_PAUSE);
-                }
+                Err(error) => error,
+            };
+            let url = url.map_or("", String::as_str);
+            if let Some(reason) = self.stop_reason(&dial, url, &error).await {
+                return admission.inbox.halt(reason);
             }
+            // Log each reason only once: the peer may be away for days.
+            if last_error != error.to_string() {
+                last_error = error.to_string();
+                self.log_failure(url, &last_error);
+            }
+            tokio::time::sleep(pause).await;
+            (pause, failures) = ((pause * 2).min(LONGEST_PAUSE), failures + 1);
         }
+    }
+
+    /// Passes a refusal to the handshake, and runs the probe that it requests. Returns the text for
+    /// the operator if this member must stop.
+    async fn stop_reason(&self, dial: &Dial, url: &str, error: &LinkError) -> Option<String> {
+        let config = self.admission.process.config();
+        let (status, reason) = match error {
+            LinkError::Refused { status, text } => (
+                *status,
+                format!("{text}. {}", WipeAdvice::new(&config.data_dir)),
+            ),
+            LinkError::NotQuorate => {
+                let (url, flags) = (url.to_owned(), config.import_flags.clone());
+                (PeerRefusal::UNKNOWN, EtcdMember { url, flags }.to_string())
+            }
+            _ => return None,
+        };
+        let (admission, mut probe) = (&self.admission, None);
+        loop {
+            let reaction =
+                admission.decide(|handshake, view| handshake.refused(view, dial, status, probe));
+            probe = Some(match reaction {
+                Reaction::Retry => return None,
+                Reaction::Stop => return Some(reason),
+                Reaction::ProbeEtcd => is_etcd(&self.tls, url, PROBE_TIMEOUT).await,
+                Reaction::ProbeLeader => {
+                    let result = has_leader(&self.tls, url, config.election_timeout).await;
+                    result.unwrap_or(false)
+                }
+            });
+        }
+    }
+
+    fn log_failure(&self, url: &str, error: &str) {
+        let hint = error.contains(MISMATCH).then(|| {
+            let advice = WipeAdvice::new(&self.admission.process.config().data_dir);
+            format!("If this member is the one with wrong data, stop it. {advice}")
+        });
+        let peer = format!("{:x}", self.outbox.member);
+        tracing::warn!(peer, url, hint, error, "cannot connect to a peer");
+    }
+
+    /// Tells the engine that the peer is reachable, until the connection breaks.
+    async fn use_connection(&self, connected: Connected, format: u8) {
+        let (admission, member) = (&self.admission, self.outbox.member);
+        let peer = format!("{member:x}");
+        self.outbox.up();
+        admission.inbox.step(Input::Reachable { member, format });
+        tracing::info!(peer, "connected to a peer");
+        let error = self.serve(connected).await;
+        self.outbox.down();
+        admission.process.metrics().peers.broke(member);
+        admission.inbox.step(Input::Unreachable { member });
+        tracing::warn!(peer, %error, "lost the connection to a peer");
     }
 
     /// Writes queued frames until the connection breaks.
@@ -161,17 +167,5 @@ impl Dialer {
                 out = BytesMut::new();
             }
         }
-    }
-
-    /// Whether the member at `url` has a leader. If not, it may be left from an earlier restore of the
-    /// same data, to which newly restored members look like wiped ones (LINEAGE-1).
-    async fn is_working(&self, url: Option<&str>) -> bool {
-        let (url, election_timeout) = (
-            url.unwrap_or_default(),
-            self.admission.process.config().election_timeout,
-        );
-        has_leader(&self.tls, url, election_timeout)
-            .await
-            .unwrap_or(false)
     }
 }

@@ -83,7 +83,6 @@ impl Peers {
             )
         });
         let is_member = |id: &u64| members.iter().any(|(member, _)| member == id);
-        self.admission.retain(is_member);
         self.incoming().connections.retain(|id, _| is_member(id));
     }
 

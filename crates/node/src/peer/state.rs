@@ -86,7 +86,10 @@ async fn send_to(peers: &Arc<Peers>, member: u64) -> Result<u64, TransferError> 
     let urls = peers.links().urls(member);
     let mut connected = Err(LinkError::NoAddress);
     for url in &urls {
-        connected = connect(&peers.admission, &peers.tls, member, url, STATE).await;
+        let dial = peers
+            .admission
+            .decide(|handshake, view| handshake.dial(view, member));
+        connected = connect(&peers.admission, &peers.tls, &dial, url, STATE).await;
         if connected.is_ok() {
             break;
         }

@@ -87,7 +87,7 @@ fn assert_separate(working: &mut [Member], outsider: &mut Member) {
     }
 }
 
-/// LINEAGE-1
+/// HANDSHAKE-2
 #[test]
 fn old_member_does_not_stop_a_restored_cluster() {
     let mut members = cluster::<3>(&[]);
@@ -114,7 +114,7 @@ fn old_member_does_not_stop_a_restored_cluster() {
     assert_eq!(old.get("key").as_deref(), Some("good"));
 }
 
-/// LINEAGE-1, and P7.
+/// HANDSHAKE-2, and P7.
 #[test]
 fn member_of_an_earlier_restore_of_the_same_file_does_not_stop_the_cluster() {
     let [source] = cluster(&[]);
@@ -211,7 +211,7 @@ fn restored_cluster_id_depends_on_state_members_and_bump() {
     assert_eq!(distinct.len(), ids.len(), "{ids:?}");
 }
 
-/// LINEAGE-1
+/// HANDSHAKE-2
 #[test]
 fn force_is_refused_while_the_others_have_a_leader_and_never_stops_them() {
     let mut members = cluster::<3>(&[]);
