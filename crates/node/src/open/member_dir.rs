@@ -18,7 +18,7 @@ const SEGMENTS_ON_DISK: u64 = 16;
 /// Segments that a new member needs room for: two being written, one preallocated, the reserve, and two that the next
 /// checkpoints will free.
 const SEGMENTS_NEEDED: u64 = 6;
-const LEAST_SEGMENT_BYTES: u64 = 4 << 20;
+const MIN_SEGMENT_BYTES: u64 = 4 << 20;
 
 /// The cluster and the id of a new member.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -122,8 +122,8 @@ impl MemberDir {
         let free = self.disk.room_bytes().map_err(LogError::from)?;
         if free < needed {
             let (needed, free) = (needed >> 20, free >> 20);
-            let why = format!("{needed} MiB are needed, and {free} are free");
-            return Err(OpenError::NoRoom(path(), why));
+            let reason = format!("{needed} MiB are needed, and {free} are free");
+            return Err(OpenError::NoRoom(path(), reason));
         }
         let (cluster, member) = (plan.cluster_id, plan.member_id);
         let identity = match self.identity.take() {
@@ -150,23 +150,23 @@ impl MemberDir {
 }
 
 /// Length in bytes of the segments of a member with a small disk. The longest request must fit into one.
-fn least_segment_bytes(config: &Config) -> u64 {
-    LEAST_SEGMENT_BYTES.max((2 * config.max_request_bytes).next_power_of_two())
+fn min_segment_bytes(config: &Config) -> u64 {
+    MIN_SEGMENT_BYTES.max((2 * config.max_request_bytes).next_power_of_two())
 }
 
 /// Length in bytes of the longest command that fits into the log of every member, also on a small disk.
 pub(crate) fn common_command_bytes(config: &Config) -> usize {
-    let segment_bytes = u32::try_from(least_segment_bytes(config)).unwrap_or(u32::MAX);
+    let segment_bytes = u32::try_from(min_segment_bytes(config)).unwrap_or(u32::MAX);
     JournalConfig { segment_bytes }.longest_entry()
 }
 
 /// Length of new segments in bytes: the default, or less if a small disk would have room for only a few.
 fn journal_config(disk: &FsDisk, config: &Config) -> Result<JournalConfig, LogError> {
     let usual = JournalConfig::default().segment_bytes;
-    let least = least_segment_bytes(config);
+    let min = min_segment_bytes(config);
     // A power of two, so that it rarely changes between starts.
     let fitting = disk.room_bytes()? / SEGMENTS_ON_DISK;
-    let fitting = fitting.min(config.max_segment_bytes.into()).max(least);
+    let fitting = fitting.min(config.max_segment_bytes.into()).max(min);
     let fitting = u32::try_from(1_u64 << fitting.ilog2()).unwrap_or(usual);
     Ok(JournalConfig {
         segment_bytes: fitting.min(usual),

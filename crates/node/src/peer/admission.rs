@@ -44,7 +44,7 @@ impl Admission {
         decide(&mut self.handshake(), view)
     }
 
-    /// Admits a caller, and returns the hello for the response. `theirs` is `None` if it is invalid.
+    /// Admits a caller, and returns the hello for the response. An invalid hello is `None`.
     pub(super) fn accept(
         &self,
         theirs: Option<&Hello>,
