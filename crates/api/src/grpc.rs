@@ -16,7 +16,7 @@ mod health;
 mod kv;
 mod lease;
 mod limits;
-pub(crate) mod listing;
+mod listing;
 mod maintenance;
 mod messages;
 mod policy;
@@ -25,9 +25,7 @@ mod recipes;
 mod rows;
 mod service;
 mod snapshot;
-mod sorted;
 pub(crate) mod status;
-mod thread;
 pub(crate) mod unary;
 mod users;
 mod watch;
@@ -38,12 +36,12 @@ use std::time::Duration;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::method::Method;
-use quorate_store::{Body, Outcome, Reply, Requester, Revision};
+use quorate_store::{Body, Outcome, Reply, Requester, Revision, Store};
 use tokio::sync::Semaphore;
 use tonic::Status;
 
 use crate::audit::Source;
-use quorate_node::{Node, Unavailable};
+use quorate_node::{Node, RangeLimits, Unavailable};
 
 pub(crate) use admission::caller;
 pub(crate) use maintenance::EMPTY_BYTES;
@@ -77,7 +75,7 @@ pub struct Api {
     hashes: Arc<hash::HashCache>,
     progress_interval: Duration,
     /// Limits of a range response that is sent as a whole. Larger ones are sent in pieces.
-    whole: kv::Bounds,
+    range_limits: RangeLimits,
     recent_events: Arc<watch::EventCache>,
     /// Permits for concurrent snapshots.
     snapshots: Arc<Semaphore>,
@@ -98,7 +96,12 @@ impl Api {
 
     /// Returns the store's current revision.
     pub(crate) fn revision(&self) -> Revision {
-        self.node.machine().store().revision()
+        self.node.reader().revision()
+    }
+
+    /// See [`quorate_node::Reader::view`].
+    pub(crate) async fn view<T>(&self, look: impl FnOnce(&Store) -> T) -> T {
+        self.node.reader().view(look).await
     }
 
     /// Waits until this member has applied every write acknowledged by any member before this call.

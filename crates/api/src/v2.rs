@@ -103,7 +103,7 @@ async fn dispatch(node: &Node, path: &[u8], request: &mut Request<Body>) -> Resp
     }
     match path {
         b"/new" => discovery::new(node, request).await,
-        b"/v2/machines" => members::machines(node, request.method()),
+        b"/v2/machines" => members::machines(node, request.method()).await,
         _ if below(path, b"/v2/members").is_some() => members::members(node, path, request).await,
         _ if path.starts_with(b"/v2/stats/") => stats::stats(node, request.method(), path),
         _ => not_found(),

@@ -60,8 +60,8 @@ pub fn export<D: Disk>(
         return Err(ExportError::Incomplete);
     }
     let revision = header.head.revision.get();
-    let writer = SnapshotWriter::new((machine.store(), &values), header);
-    write(&writer, path).map_err(|error| ExportError::Write {
+    let mut writer = SnapshotWriter::new((machine.store(), &values), header);
+    write(&mut writer, path).map_err(|error| ExportError::Write {
         path: path.to_owned(),
         error,
     })?;
@@ -133,7 +133,7 @@ fn apply_rest<D: Disk>(
     Ok(())
 }
 
-fn write<S: Source>(writer: &SnapshotWriter<S>, path: &Path) -> Result<(), WriteError> {
+fn write<S: Source>(writer: &mut SnapshotWriter<S>, path: &Path) -> Result<(), WriteError> {
     let mut unfinished = path.to_owned().into_os_string();
     unfinished.push(".part");
     let unfinished = PathBuf::from(unfinished);

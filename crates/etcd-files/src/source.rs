@@ -6,26 +6,26 @@ use quorate_store::{ClusterTime, Head, Store, ValueError, Values};
 /// A state that stays readable while commands are applied. Nothing may be purged from it.
 pub trait Source {
     /// Looks at the store. A running member cannot apply commands meanwhile, so `work` must be short.
-    fn with_store<R>(&self, work: impl FnOnce(&Store) -> R) -> R;
+    fn with_store<R>(&mut self, work: impl FnOnce(&Store) -> R) -> R;
 
     /// Looks at the store and reads values. `attempt` is repeated if a value has to be fetched from disk first.
     ///
     /// # Errors
     /// Those of `attempt`.
     fn read<R>(
-        &self,
+        &mut self,
         attempt: impl FnMut(&Store, &dyn Values) -> Result<R, ValueError>,
     ) -> Result<R, ValueError>;
 }
 
 /// The state of a member that is not running.
 impl<V: Values> Source for (&Store, &V) {
-    fn with_store<R>(&self, work: impl FnOnce(&Store) -> R) -> R {
+    fn with_store<R>(&mut self, work: impl FnOnce(&Store) -> R) -> R {
         work(self.0)
     }
 
     fn read<R>(
-        &self,
+        &mut self,
         mut attempt: impl FnMut(&Store, &dyn Values) -> Result<R, ValueError>,
     ) -> Result<R, ValueError> {
         attempt(self.0, self.1)

@@ -60,15 +60,15 @@ pub struct SnapshotWriter<S> {
 
 impl<S: Source> SnapshotWriter<S> {
     /// Measures the snapshot of `source` as of `header`.
-    pub fn new(source: S, header: SnapshotHeader) -> Self {
-        let versions = versions(&source, &header);
+    pub fn new(mut source: S, header: SnapshotHeader) -> Self {
+        let versions = versions(&mut source, &header);
         let mut sizes = Vec::new();
         let mut buckets = Vec::new();
         for (name, bucket) in all_buckets(&header) {
             let bucket_sizes = match &bucket {
                 Bucket::InMemory(items) => BucketSizes::of(items),
                 Bucket::Keys => key_sizes(&header, &versions),
-                Bucket::Quorate => quorate_sizes(&source, &header, &versions),
+                Bucket::Quorate => quorate_sizes(&mut source, &header, &versions),
             };
             sizes.push((name.to_vec(), bucket_sizes));
             buckets.push(bucket);
@@ -91,7 +91,8 @@ impl<S: Source> SnapshotWriter<S> {
     ///
     /// # Errors
     /// [`WriteError`]; the output is incomplete then.
-    pub fn write<W: Write>(&self, out: W) -> Result<W, WriteError> {
+    pub fn write<W: Write>(&mut self, out: W) -> Result<W, WriteError> {
+        let (source, header, versions) = (&mut self.source, &self.header, &self.versions);
         let mut writer = bolt::Writer::begin(&self.layout, out)?;
         for (number, bucket) in self.buckets.iter().enumerate() {
             let mut bucket_writer = writer.bucket(number);
@@ -100,75 +101,85 @@ impl<S: Source> SnapshotWriter<S> {
                 Bucket::InMemory(items) => {
                     items.iter().try_for_each(|(key, value)| item(key, value))?
                 }
-                Bucket::Keys => self.write_keys(&mut item)?,
-                Bucket::Quorate => self.write_quorate(&mut item)?,
+                Bucket::Keys => write_keys(source, header, versions, &mut item)?,
+                Bucket::Quorate => write_quorate(source, header, versions, &mut item)?,
             }
             bucket_writer.finish()?;
         }
         Ok(writer.finish()?)
     }
+}
 
-    fn write_keys(&self, item: &mut WriteItem<'_>) -> Result<(), WriteError> {
-        let mut rest = &self.versions[..];
-        while !rest.is_empty() {
-            let values = self.source.read(|store, values| {
-                let (mut step, mut bytes) = (Vec::new(), 0);
-                for Version { key, revision, .. } in rest.iter().take(VALUES_STEP) {
-                    let version = store.file_written_at(key, *revision);
-                    let version = version.expect("the source purges nothing");
-                    let value = buckets::key_value(key, version, values)?;
-                    bytes += value.len();
-                    step.push(value);
-                    if bytes >= STEP_BYTES {
-                        break;
-                    }
+fn write_keys(
+    source: &mut impl Source,
+    header: &SnapshotHeader,
+    versions: &[Version],
+    item: &mut WriteItem<'_>,
+) -> Result<(), WriteError> {
+    let mut rest = versions;
+    while !rest.is_empty() {
+        let values = source.read(|store, values| {
+            let (mut step, mut bytes) = (Vec::new(), 0);
+            for Version { key, revision, .. } in rest.iter().take(VALUES_STEP) {
+                let version = store.file_written_at(key, *revision);
+                let version = version.expect("the source purges nothing");
+                let value = buckets::key_value(key, version, values)?;
+                bytes += value.len();
+                step.push(value);
+                if bytes >= STEP_BYTES {
+                    break;
                 }
-                Ok::<_, ValueError>(step)
-            })?;
-            let (step, later) = rest.split_at(values.len());
-            for (version, value) in step.iter().zip(values) {
-                let (revision, sub) = (version.revision, version.sub);
-                let key = buckets::revision_key(revision, sub, version.is_tombstone);
-                item(&key, &value)?;
             }
-            rest = later;
-        }
-        if let Some(key) = last_revision_key(&self.header, &self.versions) {
-            item(&key, &[])?;
-        }
-        Ok(())
-    }
-
-    fn write_quorate(&self, item: &mut WriteItem<'_>) -> Result<(), WriteError> {
-        item(buckets::QUORATE_HEAD, &quorate_head(&self.header))?;
-        let with_v2_row = self.versions.iter().filter(|version| version.has_v2_row);
-        for step in with_v2_row.collect::<Vec<_>>().chunks(STEP) {
-            let v2_rows = self.source.with_store(|store| {
-                let row = |version: &&Version| {
-                    let version = store.file_written_at(&version.key, version.revision);
-                    V2Row::of(version.expect("the source purges nothing")).encode()
-                };
-                step.iter().map(row).collect::<Vec<_>>()
-            });
-            for (version, row) in step.iter().zip(v2_rows) {
-                item(&buckets::v2_key(version.revision, version.sub), &row)?;
-            }
-        }
-        let mut number = 0;
-        state_rows(&self.source, &self.header, &mut |row| {
-            let key = buckets::row_key(number);
-            number += 1;
-            item(&key, row)
+            Ok::<_, ValueError>(step)
         })?;
-        Ok(())
+        let (step, later) = rest.split_at(values.len());
+        for (version, value) in step.iter().zip(values) {
+            let (revision, sub) = (version.revision, version.sub);
+            let key = buckets::revision_key(revision, sub, version.is_tombstone);
+            item(&key, &value)?;
+        }
+        rest = later;
     }
+    if let Some(key) = last_revision_key(header, versions) {
+        item(&key, &[])?;
+    }
+    Ok(())
+}
+
+fn write_quorate(
+    source: &mut impl Source,
+    header: &SnapshotHeader,
+    versions: &[Version],
+    item: &mut WriteItem<'_>,
+) -> Result<(), WriteError> {
+    item(buckets::QUORATE_HEAD, &quorate_head(header))?;
+    let with_v2_row = versions.iter().filter(|version| version.has_v2_row);
+    for step in with_v2_row.collect::<Vec<_>>().chunks(STEP) {
+        let v2_rows = source.with_store(|store| {
+            let row = |version: &&Version| {
+                let version = store.file_written_at(&version.key, version.revision);
+                V2Row::of(version.expect("the source purges nothing")).encode()
+            };
+            step.iter().map(row).collect::<Vec<_>>()
+        });
+        for (version, row) in step.iter().zip(v2_rows) {
+            item(&buckets::v2_key(version.revision, version.sub), &row)?;
+        }
+    }
+    let mut number = 0;
+    state_rows(source, header, &mut |row| {
+        let key = buckets::row_key(number);
+        number += 1;
+        item(&key, row)
+    })?;
+    Ok(())
 }
 
 /// Takes a key and a value.
 type WriteItem<'a> = dyn FnMut(&[u8], &[u8]) -> io::Result<()> + 'a;
 
 /// SNAPSHOT-1: all versions up to the revision of `header` that compaction kept, in the order of their revisions.
-fn versions(source: &impl Source, header: &SnapshotHeader) -> Vec<Version> {
+fn versions(source: &mut impl Source, header: &SnapshotHeader) -> Vec<Version> {
     let oldest = Revision::oldest_after(header.head.compacted);
     let bounds = (oldest, header.head.revision);
     let mut versions: Vec<Version> = Vec::new();
@@ -275,7 +286,7 @@ fn key_sizes(header: &SnapshotHeader, versions: &[Version]) -> BucketSizes {
 }
 
 fn quorate_sizes(
-    source: &impl Source,
+    source: &mut impl Source,
     header: &SnapshotHeader,
     versions: &[Version],
 ) -> BucketSizes {
@@ -295,7 +306,7 @@ fn quorate_sizes(
 /// Passes the rows of clock times and directories to `out`. Commands that are applied between two calls do not change
 /// them.
 fn state_rows(
-    source: &impl Source,
+    source: &mut impl Source,
     header: &SnapshotHeader,
     out: &mut dyn FnMut(&[u8]) -> io::Result<()>,
 ) -> io::Result<()> {

@@ -1,12 +1,13 @@
 //! This member's view of the cluster: the term, the leader, and transfers of leadership.
 
+use std::panic::{AssertUnwindSafe, RefUnwindSafe};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_member::{Input, Status, handshake};
+use quorate_member::{Engine, Input, Now, Status, handshake};
 use quorate_store::ClusterTime;
 
-use crate::engine::{EngineGuard, SharedEngine};
+use crate::engine::SharedEngine;
 use crate::inbox::Inbox;
 use crate::leader::Leadership;
 use crate::process::Process;
@@ -20,17 +21,25 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn engine(&self) -> EngineGuard<'_> {
-        self.engine.lock()
+    /// Runs `work` under the engine's lock, with the current time. See [`crate::engine`].
+    pub(crate) fn with_engine<T>(
+        &self,
+        work: impl FnOnce(&mut Engine, Now) -> T + RefUnwindSafe,
+    ) -> T {
+        let process = AssertUnwindSafe(&self.process);
+        // The clock is read under the lock, so that the engine's time never goes back.
+        self.engine.with(|engine| work(engine, process.now()))
     }
 
     /// Records the current leader, and counts a new one.
     pub(crate) fn note_leader(&self) {
-        // Keep the lock, so that two threads do not record their leaders in the wrong order.
-        let engine = self.engine();
-        let leader = engine.replica().status().leader;
         let election = self.process.config().election_timeout;
-        if self.leadership.note(leader, Instant::now(), election) {
+        let leadership = AssertUnwindSafe(&self.leadership);
+        // Under the lock, so that two threads do not record their leaders in the wrong order.
+        let is_new = self.engine.with(|engine| {
+            leadership.note(engine.replica().status().leader, Instant::now(), election)
+        });
+        if is_new {
             self.process.metrics().leader_changes.increment();
         }
     }
@@ -42,23 +51,18 @@ impl Cluster {
 
     /// Cluster time, by which leases and TTLs expire.
     pub fn cluster_time(&self) -> ClusterTime {
-        self.engine().replica().time(self.process.now())
+        self.with_engine(|engine, now| engine.replica().time(now))
     }
 
     /// This member's view of the cluster.
     pub fn status(&self) -> Status {
-        self.engine().replica().status()
+        self.engine.with(|engine| engine.replica().status())
     }
 
     /// Transfers leadership if this member is the leader and another one can take over, so that the cluster need not
     /// wait for an election timeout when this member stops.
     pub async fn hand_over(&self) {
-        if !self
-            .engine()
-            .replica()
-            .successors(self.process.now())
-            .is_empty()
-        {
+        if !self.with_engine(|engine, now| engine.replica().successors(now).is_empty()) {
             self.inbox.step(Input::HandOver);
             let own = self.process.member_id();
             let is_over = |leader| leader != Some(own);
@@ -108,6 +112,6 @@ impl Cluster {
 
     /// Whether this is an initial member of a cluster that has never had a leader, as far as it knows.
     pub fn has_never_had_leader(&self) -> bool {
-        handshake::has_never_had_leader(self.engine().replica())
+        self.with_engine(|engine, _| handshake::has_never_had_leader(engine.replica()))
     }
 }

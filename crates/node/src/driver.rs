@@ -26,7 +26,6 @@ use quorate_member::{
 use quorate_store::command::RequestId;
 use quorate_store::{Body, Outcome, Reply, Role, ValueAt, Values as _, auth};
 use tokio::sync::oneshot;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::auth::Identities;
@@ -43,6 +42,7 @@ use crate::reader::Reader;
 use crate::space::Space;
 use crate::state::State;
 use crate::trace::{SyncTimes, WriteTimes};
+use crate::unlocked::{Unlocked, spawn_blocking, unlocked};
 use crate::watches::Watches;
 use reads::Reads;
 pub(crate) use tasks::{TaskContext, Tasks};
@@ -80,16 +80,23 @@ pub(crate) struct TurnState {
 impl Driver {
     /// Runs until the member stops, then syncs the log and ends its thread.
     pub(super) async fn run(mut self, mut stop: oneshot::Receiver<()>) {
-        let quarantine = self.cluster.engine().replica().quarantine();
+        let quarantine = self
+            .cluster
+            .with_engine(|engine, _| engine.replica().quarantine());
         self.set_quarantine(quarantine);
-        self.link();
+        unlocked(|unlocked| self.link(unlocked)).await;
         let inbox = self.inbox.clone();
         let mut tick = tokio::time::interval(self.process.config().heartbeat_interval);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut flush, mut awaits_flush) = (pin!(sleep(Duration::ZERO)), false);
         loop {
             // Not moved when its append is sent early: setting a timer costs more than a needless turn.
-            if !awaits_flush && let Some(due) = self.cluster.engine().replica().flush_due() {
+            if !awaits_flush
+                && let Some(due) = self
+                    .cluster
+                    .engine
+                    .with(|engine| engine.replica().flush_due())
+            {
                 let due = self.process.started + Duration::from_millis(due.0);
                 flush.as_mut().reset(due.into());
                 awaits_flush = true;
@@ -110,8 +117,9 @@ impl Driver {
                 // Another task has stopped the member.
                 break;
             }
-            let turned = catch_unwind(AssertUnwindSafe(|| self.turn(ticked)));
-            let reason = match turned {
+            let turned =
+                unlocked(|unlocked| catch_unwind(AssertUnwindSafe(|| self.turn(unlocked, ticked))));
+            let reason = match turned.await {
                 Ok(Ok(())) => {
                     if !*self.state.is_purged.borrow() {
                         // Otherwise connections would wait until everything is purged.
@@ -141,7 +149,7 @@ impl Driver {
         }
     }
 
-    fn turn(&mut self, ticked: bool) -> Result<(), Halt> {
+    fn turn(&mut self, unlocked: &mut Unlocked, ticked: bool) -> Result<(), Halt> {
         let (arrived, expired) = {
             let mut inbox = self.inbox.lock();
             let arrived = mem::take(&mut inbox.arrived);
@@ -154,49 +162,50 @@ impl Driver {
                 if let (Some(_), Some((last, _))) = (self.process.tracer(), persisted.at.last()) {
                     self.turns.sync_times.synced(*last);
                 }
-                self.step(Input::Persisted(persisted))?;
+                self.step(unlocked, Input::Persisted(persisted))?;
             }
         }
         for peer in arrived.peers {
-            self.process_input(peer)?;
+            self.process_input(unlocked, peer)?;
         }
         if let Some(counter) = expired {
-            self.step(Input::Forget { counter })?;
+            self.step(unlocked, Input::Forget { counter })?;
         }
         if !arrived.drafts.is_empty() {
-            self.step(Input::Propose(arrived.drafts))?;
+            self.step(unlocked, Input::Propose(arrived.drafts))?;
         }
         if !arrived.reads.is_empty() {
             let id = self.turns.reads.add(arrived.reads, self.process.deadline());
-            self.step(Input::Read(id))?;
+            self.step(unlocked, Input::Read(id))?;
         }
         if ticked {
-            self.tick()?;
+            self.tick(unlocked)?;
         }
         if ticked || self.space.refusals().has_refused() {
-            self.propose_upkeep();
+            self.propose_upkeep(unlocked);
         }
-        self.schedule(arrived.done)
+        self.schedule(unlocked, arrived.done)
     }
 
-    fn tick(&mut self) -> Result<(), Halt> {
+    fn tick(&mut self, unlocked: &mut Unlocked) -> Result<(), Halt> {
         if let Some(last) = self.turns.last_tick.replace(Instant::now()) {
             report::late_tick(&self.cluster, &self.peers.links, last.elapsed());
         }
         self.turns.reads.expire(Instant::now());
-        self.step(Input::Tick)?;
+        self.step(unlocked, Input::Tick)?;
         self.cluster.note_leader();
         let has_unknown_peers = self.peers.admission.handshake().has_unknown_peers();
         if has_unknown_peers {
-            self.link();
+            self.link(unlocked);
         }
         Ok(())
     }
 
     /// Updates the links, and what else depends on the members.
-    fn link(&mut self) {
+    fn link(&mut self, unlocked: &mut Unlocked) {
         let own = self.process.member_id();
-        let (peers, is_learner, others) = self.peers.admission.decide(|handshake, view| {
+        let admission = &self.peers.admission;
+        let (peers, is_learner, others) = admission.decide_with(unlocked, |handshake, view| {
             let store = view.machine.store();
             let others = store.members().keys().filter(|id| **id != own).count();
             let is_learner = store
@@ -211,65 +220,75 @@ impl Driver {
     }
 
     /// Proposes changes of this member's alarm, and compactions.
-    fn propose_upkeep(&mut self) {
+    fn propose_upkeep(&mut self, unlocked: &mut Unlocked) {
         // The disk's reserve is unknown until the log thread has checked it.
         let Some(space) = self.space.take() else {
             return;
         };
-        let commands = {
-            let machine = self.state.machine();
-            let engine = self.cluster.engine();
-            let now = self.process.now();
-            self.upkeep.decide(now, machine.store(), &engine, space)
-        };
+        let (machine, upkeep) = (self.state.read(unlocked), &mut self.upkeep);
+        let store = machine.store();
+        let commands = self
+            .cluster
+            .with_engine(|engine, now| upkeep.decide(now, store, engine, space));
+        drop(machine);
         for command in commands {
             self.proposer.propose_own(command);
         }
     }
 
     /// Passes the results of tasks to the engine, and starts tasks that are due.
-    fn schedule(&mut self, done: Vec<Done>) -> Result<(), Halt> {
+    fn schedule(&mut self, unlocked: &mut Unlocked, done: Vec<Done>) -> Result<(), Halt> {
         let mut effects = Vec::new();
         for done in done {
             if let Done::Checkpoint(_) = done {
-                self.state.machine_mut().end_walk();
+                self.state.write(unlocked).end_walk();
             }
             report::done(&self.process, &done);
-            self.cluster.engine().done(done, &mut effects)?;
+            self.cluster
+                .engine
+                .with(|engine| engine.done(done, &mut effects))?;
         }
         let around = Conditions {
             kept: self.space.reserve().unwrap_or_default(),
             is_receiving: self.peers.is_receiving(),
         };
-        let mut engine = self.cluster.engine();
-        engine.schedule(self.process.now(), around, &mut effects)?;
-        self.state.publish_purge(&engine);
-        drop(engine);
-        self.perform(effects)
+        let (scheduled, is_purged) = self.cluster.with_engine(|engine, now| {
+            (
+                engine.schedule(now, around, &mut effects),
+                engine.is_purged(),
+            )
+        });
+        scheduled?;
+        self.state.publish_purge(is_purged);
+        self.perform(unlocked, effects)
     }
 
-    fn step(&mut self, input: Input) -> Result<(), Halt> {
+    fn step(&mut self, unlocked: &mut Unlocked, input: Input) -> Result<(), Halt> {
         let mut effects = Vec::new();
-        let now = self.process.now();
-        let stepped = self.cluster.engine().step(now, input, &mut effects);
-        stepped?;
-        self.perform(effects)
+        self.cluster
+            .with_engine(|engine, now| engine.step(now, input, &mut effects))?;
+        self.perform(unlocked, effects)
     }
 
-    fn perform(&mut self, mut effects: Vec<Effect>) -> Result<(), Halt> {
+    fn perform(&mut self, unlocked: &mut Unlocked, mut effects: Vec<Effect>) -> Result<(), Halt> {
         while !effects.is_empty() {
             for effect in mem::take(&mut effects) {
-                self.perform_one(effect, &mut effects)?;
+                self.perform_one(unlocked, effect, &mut effects)?;
             }
         }
         Ok(())
     }
 
     /// Appends the effects that this one causes to `out`.
-    fn perform_one(&mut self, effect: Effect, out: &mut Vec<Effect>) -> Result<(), Halt> {
+    fn perform_one(
+        &mut self,
+        unlocked: &mut Unlocked,
+        effect: Effect,
+        out: &mut Vec<Effect>,
+    ) -> Result<(), Halt> {
         match effect {
             Effect::Persist(persist) => self.state.log.request(LogRequest::Persist(persist)),
-            Effect::Apply(batch) => self.apply(&batch, out)?,
+            Effect::Apply(batch) => self.apply(unlocked, &batch, out)?,
             Effect::Send { member, frame } => {
                 self.peers.links.send(member, REPLICA, frame);
             }
@@ -286,13 +305,13 @@ impl Driver {
             Effect::Quarantine(why) => self.set_quarantine(why),
             Effect::Start(task) => {
                 let received = self.turns.received.as_mut().map(|(machine, _)| machine);
-                self.tasks.start(&self.reader, task, received);
+                self.tasks.start(unlocked, &self.reader, task, received);
             }
             Effect::CancelTasks => self.tasks.cancel(),
             Effect::Free(kept) => self.state.log.request(LogRequest::Free(kept)),
             Effect::Reserve(bytes) => self.state.log.request(LogRequest::Reserve(bytes)),
             Effect::ProposeTick => self.proposer.propose_own(Body::Tick),
-            Effect::ReplaceState => self.replace_state()?,
+            Effect::ReplaceState => self.replace_state(unlocked)?,
             Effect::DropState => {
                 let received = self.turns.received.take();
                 received.map(|(_, answer)| answer.send(Ok(())));
@@ -301,11 +320,16 @@ impl Driver {
         Ok(())
     }
 
-    fn apply(&mut self, batch: &[Committed], out: &mut Vec<Effect>) -> Result<(), Halt> {
-        let mut machine = self.state.machine_mut();
+    fn apply(
+        &mut self,
+        unlocked: &mut Unlocked,
+        batch: &[Committed],
+        out: &mut Vec<Effect>,
+    ) -> Result<(), Halt> {
+        let (mut machine, values) = self.state.write_with_values(unlocked);
         let rights = machine.store().auth().rights_version();
         let began = Instant::now();
-        let applied = machine.apply(batch, &self.state.segments.reader());
+        let applied = machine.apply(batch, &values);
         let took = began.elapsed();
         if self.process.config().backup.is_some() {
             self.backups.backlog().add(batch);
@@ -314,23 +338,24 @@ impl Driver {
             Ok(applied) => applied,
             Err(halt) => {
                 tracing::error!(%halt, "could not apply an entry of the log");
-                let mut engine = self.cluster.engine();
-                let input = engine.failed(halt)?;
-                return engine.step(self.process.now(), input, out);
+                return self.cluster.with_engine(|engine, now| {
+                    let input = engine.failed(halt)?;
+                    engine.step(now, input, out)
+                });
             }
         };
-        self.publish(machine.store(), &applied, rights);
+        self.publish(machine.store(), &values, &applied, rights);
+        drop(values);
         let has_new_members = applied.notice.members.is_some();
         // DRIVER-1.
-        let stepped = {
-            let mut engine = self.cluster.engine();
-            let stepped = engine.step(self.process.now(), Input::Applied(applied.notice), out);
-            self.state.publish_purge(&engine);
-            stepped
-        };
+        let input = Input::Applied(applied.notice);
+        let (stepped, is_purged) = self
+            .cluster
+            .with_engine(|engine, now| (engine.step(now, input, out), engine.is_purged()));
+        self.state.publish_purge(is_purged);
         drop(machine);
         if has_new_members {
-            self.link();
+            self.link(unlocked);
         }
         // The entries took effect, even if the member must stop now.
         self.respond(batch, applied.outcomes, (began, took));
@@ -380,12 +405,14 @@ impl Driver {
         }))
     }
 
-    fn process_input(&mut self, input: PeerInput) -> Result<(), Halt> {
+    fn process_input(&mut self, unlocked: &mut Unlocked, input: PeerInput) -> Result<(), Halt> {
         match input {
-            PeerInput::Step(input) => self.step(input)?,
-            PeerInput::UnknownPeer => self.link(),
+            PeerInput::Step(input) => self.step(unlocked, input)?,
+            PeerInput::UnknownPeer => self.link(unlocked),
             PeerInput::Install(machine, answer) => {
-                self.cluster.engine().received_state(machine.applied());
+                self.cluster
+                    .engine
+                    .with(|engine| engine.received_state(machine.applied()));
                 self.turns.received = Some(((*machine).into(), answer));
             }
         }
@@ -395,12 +422,12 @@ impl Driver {
     /// Reads log entries for a lagging member on a blocking thread, and passes them to the driver.
     fn fetch(&self, first: u64, places: Vec<ValueAt>) {
         let (segments, inbox) = (self.state.segments.clone(), self.inbox.clone());
-        spawn_blocking(move || {
+        spawn_blocking(move |thread| {
             let read = |reader: &disk::Reader<'_>, at| {
                 Some(Bytes::copy_from_slice(&reader.read(at).ok()?))
             };
             let entries = {
-                let reader = segments.reader();
+                let reader = segments.reader(thread);
                 places.iter().map(|at| read(&reader, at)).collect()
             };
             inbox.step(Input::Fetched { first, entries });
@@ -408,17 +435,14 @@ impl Driver {
     }
 
     /// Replaces this member's state with the received one.
-    fn replace_state(&mut self) -> Result<(), Halt> {
+    fn replace_state(&mut self, unlocked: &mut Unlocked) -> Result<(), Halt> {
         let (machine, answer) = self.turns.received.take().expect("a state was received");
         let machine = Arc::into_inner(machine).expect("the task that saved it has ended");
         let (index, _) = machine.applied();
-        let replaced = self
-            .cluster
-            .engine()
-            .replace_state(self.process.now(), &machine);
-        replaced?;
+        self.cluster
+            .with_engine(|engine, now| engine.replace_state(now, &machine))?;
         let old = {
-            let mut current = self.state.machine_mut();
+            let mut current = self.state.write(unlocked);
             let before = current.store().revision();
             let old = mem::replace(&mut *current, machine);
             self.follow(current.store());
@@ -433,7 +457,7 @@ impl Driver {
         std::thread::spawn(move || drop(old));
         // The received state may include the effects of waiting proposals.
         self.inbox.lock().waiters.give_up();
-        self.link();
+        self.link(unlocked);
         tracing::info!(index, "installed the state received from another member");
         // The task that received the state may have ended.
         let _ = answer.send(Ok(()));

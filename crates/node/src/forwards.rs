@@ -3,11 +3,10 @@
 #![allow(missing_docs, reason = "the parts document them")]
 
 use std::sync::{Arc, RwLockReadGuard};
-use std::task::{Context, Poll};
+use std::task::Context;
 use std::time::Duration;
 
 use quorate_backup::{BackupError, Location, Verified};
-use quorate_etcd_files::SnapshotHeader;
 use quorate_log::ReserveState;
 use quorate_member::{LeaseAnswer, Machine, Quarantine, Status};
 use quorate_net::Url;
@@ -64,23 +63,6 @@ impl Node {
     ) -> Result<Result<(), quorate_store::auth::Refusal>, Unavailable> {
         self.reader().permits(may).await
     }
-    pub async fn read<T, E>(
-        &self,
-        attempt: impl FnMut(&Machine, &dyn Values) -> Result<T, E>,
-    ) -> Result<T, E> {
-        self.reader().read(attempt).await
-    }
-    pub fn poll_read<T, E>(
-        &self,
-        context: &mut Context<'_>,
-        waits: &mut Waits,
-        attempt: impl FnMut(&Machine, &dyn Values) -> Result<T, E>,
-    ) -> Poll<Result<T, E>> {
-        self.reader().poll_read(context, waits, attempt)
-    }
-    pub fn hold(&self) -> (SnapshotHeader, HeldState) {
-        self.reader().hold()
-    }
     pub async fn propose(&self, requester: &Requester, body: Body) -> Result<Outcome, Unavailable> {
         self.proposer().propose(requester, body).await
     }
@@ -111,9 +93,6 @@ impl Node {
     }
     pub fn is_learner(&self) -> bool {
         self.members().is_learner()
-    }
-    pub fn has_no_vote(&self) -> bool {
-        self.members().has_no_vote()
     }
     pub async fn change_members(
         &self,
@@ -156,7 +135,9 @@ impl Node {
     pub fn report_if_slow(&self, request: &str, took: Duration) {
         self.slow_requests().report_if_slow(request, took)
     }
-    pub fn machine(&self) -> Ordered<RwLockReadGuard<'_, Machine>> {
+    #[deprecated = "use `Reader::view` or `Reader::view_with`"]
+    #[allow(deprecated)]
+    pub fn machine(&self) -> RwLockReadGuard<'_, Machine> {
         self.reader().state.machine()
     }
     pub fn quarantine(&self) -> Option<Quarantine> {
@@ -177,11 +158,8 @@ impl Node {
     pub async fn purged(&self) {
         self.reader().state.purged().await
     }
-    pub fn is_removed(&self) -> bool {
-        self.peers().admission.is_removed()
-    }
-    pub fn values(&self) -> disk::Reader<'_> {
-        self.reader().state.segments.reader()
+    pub async fn is_removed(&self) -> bool {
+        self.peers().admission.is_removed().await
     }
     pub fn identities(&self) -> &Identities {
         &self.logins().identities
@@ -197,11 +175,5 @@ impl Node {
     }
     pub fn new_member_id() -> u64 {
         Members::new_member_id()
-    }
-}
-
-impl LongRead {
-    pub fn begin(node: &Node, revision: Revision) -> Self {
-        Self::new(&node.reader().state, &node.reader().long_reads, revision)
     }
 }

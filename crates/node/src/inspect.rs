@@ -18,6 +18,7 @@ use crate::process::{Process, wall_clock};
 use crate::quarantine::describe;
 use crate::space::Space;
 use crate::state::State;
+use crate::unlocked::{Unlocked, spawn_blocking};
 
 /// The version of Quorate.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -61,7 +62,7 @@ impl Inspector {
     pub async fn own_status(self: &Arc<Self>) -> MemberStatus {
         let inspector = self.clone();
         // This lists the data directory and reads certificates, which may block.
-        let status = tokio::task::spawn_blocking(move || inspector.read_status()).await;
+        let status = spawn_blocking(move |thread| inspector.read_status(thread)).await;
         status.expect("reading the status does not panic")
     }
 
@@ -91,17 +92,18 @@ impl Inspector {
         Some(self.own_status().await.encode_to_vec().into())
     }
 
-    fn read_status(&self) -> MemberStatus {
+    fn read_status(&self, thread: &mut Unlocked) -> MemberStatus {
         let (raft, config) = (self.cluster.status(), self.process.config());
         let now = wall_clock().0;
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+        let live_bytes = self.state.read(thread).store().live_bytes();
         MemberStatus {
             version: VERSION.to_owned(),
             raft_term: raft.term,
             raft_index: raft.committed,
             raft_applied_index: raft.applied,
             db_size: self.directory_bytes().unwrap_or(0),
-            db_size_in_use: self.state.machine().store().live_bytes(),
+            db_size_in_use: live_bytes,
             quota: config.quota_bytes.unwrap_or(0),
             disk_free: self.space.free_bytes().unwrap_or(0),
             is_disk_short: self.disk_reserve().is_some_and(|reserve| reserve.is_short),

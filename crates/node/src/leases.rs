@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use quorate_member::{LeaseAnswer, NotDone, Renewal};
 use quorate_store::codec::{DecodeError, Read, Write};
-use quorate_store::{Body, Reply, Requester};
+use quorate_store::{Body, Reply, Requester, Store};
 
 use crate::cluster::Cluster;
 use crate::error::{TIMED_OUT, Unavailable};
@@ -36,7 +36,8 @@ pub struct Leases {
 impl Leases {
     /// The ids of all leases, in the order in which they expire.
     pub fn leases_by_end(&self) -> Vec<i64> {
-        self.cluster.engine().replica().leases_by_end()
+        self.cluster
+            .with_engine(|engine, _| engine.replica().leases_by_end())
     }
 
     /// Renews leases, with at most one request to the leader and one log entry. Returns the TTL of
@@ -57,7 +58,9 @@ impl Leases {
         for (position, renewal) in renewals.into_iter().enumerate() {
             match renewal {
                 Renewal::Done { ttl_s } => ttls[position] = Some(ttl_s),
-                Renewal::Unknown if !self.has_lease(leases[position]) => unknown.push(position),
+                Renewal::Unknown if !self.has_lease(leases[position]).await => {
+                    unknown.push(position)
+                }
                 // This member may have applied the grant before the leader did.
                 Renewal::ByLog | Renewal::Unknown => late.push(position),
             }
@@ -66,7 +69,10 @@ impl Leases {
         if !unknown.is_empty() {
             // So may a third member, which has then acknowledged the grant.
             self.reader.read_index().await?;
-            unknown.retain(|position| self.has_lease(leases[*position]));
+            let retain = |store: &Store| {
+                unknown.retain(|position| store.leases().contains_key(&leases[*position]))
+            };
+            self.reader.view(retain).await;
             self.renew_by_log(leases, &unknown, &mut ttls).await?;
         }
         let renewed = ttls.iter().flatten().count();
@@ -90,7 +96,7 @@ impl Leases {
             }
             // If the leader's disk is slow, followers acknowledge a grant before it applies that.
             self.reader.read_index().await?;
-            if !self.has_lease(lease) {
+            if !self.has_lease(lease).await {
                 return Ok(None);
             }
             tokio::time::sleep(LEADER_LAG_PAUSE).await;
@@ -98,8 +104,9 @@ impl Leases {
         Err(TIMED_OUT)
     }
 
-    fn has_lease(&self, lease: i64) -> bool {
-        self.state.machine().store().leases().contains_key(&lease)
+    async fn has_lease(&self, lease: i64) -> bool {
+        let exists = |store: &Store| store.leases().contains_key(&lease);
+        self.reader.view(exists).await
     }
 
     /// Renews the leases at `positions` through the log, and sets their TTLs. The caller has
@@ -118,8 +125,8 @@ impl Leases {
             ids: ids().collect(),
         };
         // A renewal never raises the format of the log. Single entries still share a sync.
-        let commands = match positions.len() > 1 && batch.format() <= self.state.machine().format()
-        {
+        let format = self.state.view(|machine| machine.format());
+        let commands = match positions.len() > 1 && batch.format() <= format.await {
             true => vec![batch],
             false => ids().map(|id| Body::LeaseRenew { id }).collect(),
         };
@@ -147,18 +154,20 @@ impl Leases {
 
     /// `None` if this member is not the leader.
     fn renew_here(&self, leases: &[i64]) -> Option<Vec<Renewal>> {
-        let (mut engine, now) = (self.cluster.engine(), self.process.now());
-        let replica = engine.replica_mut();
-        let leads = replica.leads_at(now);
-        leads.then(|| leases.iter().map(|id| replica.renew(now, *id)).collect())
+        self.cluster.with_engine(|engine, now| {
+            let replica = engine.replica_mut();
+            let leads = replica.leads_at(now);
+            leads.then(|| leases.iter().map(|id| replica.renew(now, *id)).collect())
+        })
     }
 
     /// `None` if this member is not the leader, or must first apply a change of the lease.
     fn lease_left_here(&self, lease: i64) -> Option<Option<LeaseAnswer>> {
-        let (engine, now) = (self.cluster.engine(), self.process.now());
-        let replica = engine.replica();
-        let is_current = replica.leads_at(now) && !replica.is_lease_outdated(lease);
-        is_current.then(|| replica.lease_left(now, lease))
+        self.cluster.with_engine(|engine, now| {
+            let replica = engine.replica();
+            let is_current = replica.leads_at(now) && !replica.is_lease_outdated(lease);
+            is_current.then(|| replica.lease_left(now, lease))
+        })
     }
 
     /// Asks the leader, and repeats the request until an answer arrives or the request times out. The leader may change

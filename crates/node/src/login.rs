@@ -14,7 +14,6 @@ use crate::error::Unavailable;
 use crate::process::Process;
 use crate::proposer::Proposer;
 use crate::reader::Reader;
-use crate::state::State;
 
 /// Why a caller could not be identified.
 #[derive(Debug)]
@@ -39,7 +38,6 @@ pub enum LoginError {
 /// Identifies clients and logs them in.
 pub struct Logins {
     pub(crate) process: Arc<Process>,
-    pub(crate) state: Arc<State>,
     pub(crate) reader: Arc<Reader>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) identities: Arc<Identities>,
@@ -52,20 +50,20 @@ impl Logins {
     /// [`IdentifyError`].
     pub async fn identify(&self, caller: &Caller) -> Result<Requester, IdentifyError> {
         let known = || {
-            self.identities
-                .of(caller, self.state.machine().store().auth())
+            self.reader
+                .view(|store| self.identities.of(caller, store.auth()))
         };
         if !self.identities.is_enabled() {
             // This member may not know yet that authentication was enabled. Without a leader, its own
             // state decides.
             let _ = self.reader.read_index().await;
         }
-        let requester = match known() {
+        let requester = match known().await {
             // Another member may have processed the login just now.
             None => {
                 let caught_up = self.reader.read_index().await;
                 caught_up.map_err(IdentifyError::Unavailable)?;
-                known().ok_or(IdentifyError::Token)?
+                known().await.ok_or(IdentifyError::Token)?
             }
             Some(requester) => requester,
         };
@@ -86,12 +84,12 @@ impl Logins {
     ) -> Result<Requester, IdentifyError> {
         let mut refused = None;
         loop {
-            let (hash, revision) = {
-                let machine = self.state.machine();
-                let auth = machine.store().auth();
+            let found = self.reader.view(|store| {
+                let auth = store.auth();
                 let user = auth.users().get(name);
                 (user.and_then(|user| user.password.clone()), auth.revision())
-            };
+            });
+            let (hash, revision) = found.await;
             if refused.as_ref() == Some(&hash) {
                 return Err(IdentifyError::Token);
             }
@@ -121,9 +119,8 @@ impl Logins {
         // Catch up first, so that a password set on another member counts.
         let caught_up = self.reader.read_index().await;
         caught_up.map_err(LoginError::Unavailable)?;
-        {
-            let machine = self.state.machine();
-            let auth = machine.store().auth();
+        let checked = self.reader.view(|store| {
+            let auth = store.auth();
             if !auth.is_enabled() {
                 return Err(LoginError::Refused(Refusal::NotEnabled));
             }
@@ -131,7 +128,9 @@ impl Logins {
             if user.is_some_and(|user| user.password.is_none()) {
                 return Err(LoginError::WithoutPassword);
             }
-        }
+            Ok(())
+        });
+        checked.await?;
         let failed = LoginError::Refused(Refusal::LoginFailed);
         let (name, revision) = match self.authenticate(name, password).await {
             Ok(Requester::User { name, revision }) => (name, revision),

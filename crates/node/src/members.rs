@@ -27,13 +27,6 @@ impl Members {
         self.state.is_learner.load(Ordering::Relaxed)
     }
 
-    /// Whether this member has no vote, or none yet.
-    pub fn has_no_vote(&self) -> bool {
-        let machine = self.state.machine();
-        let own = machine.store().members().get(&self.process.member_id());
-        own.is_none_or(|member| member.role != Role::Voter)
-    }
-
     /// Changes the cluster's members on behalf of a client.
     ///
     /// # Errors
@@ -53,7 +46,7 @@ impl Members {
             Ok(outcome) => Ok(outcome.result.map(drop)),
             // The others may no longer send the entry to the removed member. It then learns of its removal when they
             // refuse its connection.
-            Err(_) if removes_itself && self.admission.is_removed() => Ok(Ok(())),
+            Err(_) if removes_itself && self.admission.is_removed().await => Ok(Ok(())),
             Err(error) => Err(error),
         }
     }

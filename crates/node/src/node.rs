@@ -98,7 +98,7 @@ impl Node {
             space: space.clone(),
             repairer: repairer.clone(),
             identities: identities.clone(),
-            long_reads: Arc::default(),
+            long_reads: Default::default(),
         });
         let proposer = Arc::new(Proposer {
             process: process.clone(),
@@ -119,7 +119,6 @@ impl Node {
         });
         let logins = Arc::new(Logins {
             process: process.clone(),
-            state: state.clone(),
             reader: reader.clone(),
             proposer: proposer.clone(),
             identities: identities.clone(),

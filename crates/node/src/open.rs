@@ -28,6 +28,7 @@ use crate::process::Process;
 use crate::random;
 use crate::space::Space;
 use crate::state::State;
+use crate::unlocked::unlocked;
 pub(crate) use member_dir::common_command_bytes;
 pub use member_dir::{MemberDir, Plan};
 pub use quorate_member::handshake::ForceError;
@@ -159,17 +160,17 @@ impl Running {
         let (log_disk, log_times) = disk.timed();
         let (checkpoint_disk, checkpoint_times) = disk.timed();
         let mut backlog = Backlog::default();
-        let opened = {
+        let opened = unlocked(|unlocked| {
             let mut seen = |applied: &[_]| {
                 if config.backup.is_some() {
                     backlog.add(applied);
                 }
             };
-            let reader = segments.reader();
+            let reader = segments.reader(unlocked);
             let (config, recent) = (config_of_journal, RECENT_BYTES);
             Opened::read(log_disk, directory, config, recent, &reader, &mut seen)
-        };
-        let mut opened = opened.map_err(|error| match error {
+        });
+        let mut opened = opened.await.map_err(|error| match error {
             quorate_member::OpenError::Corrupt(_) => {
                 OpenError::Corrupt(error.into(), WipeAdvice::new(&config.data_dir))
             }
@@ -322,8 +323,8 @@ impl Running {
         let (state, mut startup) = (&node.reader().state, self.startup.clone());
         while !startup.is_done() {
             let is_quarantined = state.quarantine().is_some();
-            let command = startup.command(&state.machine(), is_quarantined);
-            let Some(body) = command else {
+            let command = state.view(|machine| startup.command(machine, is_quarantined));
+            let Some(body) = command.await else {
                 tokio::time::sleep(config.heartbeat_interval).await;
                 continue;
             };

@@ -44,7 +44,7 @@ pub fn is_upgrade(headers: &HeaderMap) -> bool {
 ///
 /// # Errors
 /// [`PeerRefusal`], which is logged.
-pub fn accept(
+pub async fn accept(
     peers: &Arc<Peers>,
     mut request: Request<Body>,
 ) -> Result<Response<Body>, PeerRefusal> {
@@ -52,7 +52,8 @@ pub fn accept(
     let theirs = hello::read(headers).filter(|_| is_upgrade(headers));
     let ours = peers
         .admission
-        .accept(theirs.as_ref(), hello::read_urls(headers))?;
+        .accept(theirs.as_ref(), hello::read_urls(headers))
+        .await?;
     let theirs = theirs.expect("an invalid hello is refused");
     let is_state = request.uri().path() == hello::STATE;
     let upgraded = hyper::upgrade::on(&mut request);

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use quorate_member::admission::{SpaceCheck, SpaceStep};
 use quorate_store::command::{Body, Draft, RequestId};
-use quorate_store::{Outcome, Refusal, Requester};
+use quorate_store::{Outcome, Refusal, Requester, Store};
 use tokio::time::timeout;
 
 use crate::cluster::Cluster;
@@ -58,23 +58,11 @@ impl Proposer {
             .await?
         {
             return Ok(Outcome {
-                revision: self.state.machine().store().revision(),
+                revision: self.state.revision(),
                 result: Err(refusal.into()),
             });
         }
-        if let Body::Txn(txn) = &body
-            && self.state.machine().store().exceeds_work(txn, MAX_TXN_KEYS)
-        {
-            return Err(Unavailable::TooMuchWork);
-        }
-        let answer = self
-            .state
-            .machine()
-            .store()
-            .response_bytes(&body, MAX_RESPONSE_BYTES);
-        if answer > MAX_RESPONSE_BYTES {
-            return Err(Unavailable::AnswerTooLong);
-        }
+        self.reader.view(|store| check_size(store, &body)).await?;
         if let Some(outcome) = self.refuse_for_space(&body).await? {
             return Ok(outcome);
         }
@@ -121,7 +109,9 @@ impl Proposer {
             Err(error) => {
                 self.process.metrics().proposals_failed.increment();
                 Err(match error {
-                    Unavailable::TimedOut(_) => Unavailable::TimedOut(self.timeout_cause(began())),
+                    Unavailable::TimedOut(_) => {
+                        Unavailable::TimedOut(self.timeout_cause(began()).await)
+                    }
                     other => other,
                 })
             }
@@ -145,14 +135,13 @@ impl Proposer {
         };
         let space = &self.space;
         loop {
-            let (step, revision) = {
-                let machine = self.state.machine();
-                let store = machine.store();
+            let advanced = self.reader.view(|store| {
                 (
                     check.advance(&space.limits, store, space.is_short()),
                     store.revision(),
                 )
-            };
+            });
+            let (step, revision) = advanced.await;
             match step {
                 SpaceStep::Admit => return Ok(None),
                 SpaceStep::AwaitReadIndex => self.reader.read_index().await?,
@@ -201,23 +190,20 @@ impl Proposer {
         });
     }
 
-    /// The likely reason why a request that was made at `asked` timed out.
-    fn timeout_cause(&self, asked: Instant) -> TimeoutCause {
+    /// The likely reason why a request that was made at `began` timed out.
+    async fn timeout_cause(&self, began: Instant) -> TimeoutCause {
         let election = self.process.config().election_timeout;
-        if self.cluster.leadership.was_between(asked, election) {
+        if self.cluster.leadership.was_between(began, election) {
             return TimeoutCause::LeaderLost;
         }
         let own = self.process.member_id();
-        let is_connected = |member: u64| member == own || self.links.is_up_since(member, asked);
+        let is_connected = |member: u64| member == own || self.links.is_up_since(member, began);
         let is_cut_off = match self.cluster.status().leader {
             None => false,
             Some(leader) if leader == own => {
-                let machine = self.state.machine();
-                let voters = machine.store().voters();
-                let (all, up) = voters.fold((0, 0), |(all, up), voter| {
-                    (all + 1, up + usize::from(is_connected(voter)))
-                });
-                up < all / 2 + 1
+                let voters = self.reader.view(|store| Vec::from_iter(store.voters()));
+                let voters = voters.await;
+                voters.iter().filter(|id| is_connected(**id)).count() <= voters.len() / 2
             }
             Some(leader) => !is_connected(leader),
         };
@@ -227,4 +213,15 @@ impl Proposer {
             TimeoutCause::Unknown
         }
     }
+}
+
+/// Refuses a command that would take too long to apply, or whose response would be too long.
+fn check_size(store: &Store, body: &Body) -> Result<(), Unavailable> {
+    if matches!(body, Body::Txn(txn) if store.exceeds_work(txn, MAX_TXN_KEYS)) {
+        return Err(Unavailable::TooMuchWork);
+    }
+    if store.response_bytes(body, MAX_RESPONSE_BYTES) > MAX_RESPONSE_BYTES {
+        return Err(Unavailable::AnswerTooLong);
+    }
+    Ok(())
 }

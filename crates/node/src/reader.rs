@@ -1,182 +1,96 @@
-//! Reads the state for clients, for other members and for snapshots.
+//! The only way to read the state from outside this crate.
+//!
+//! A caller passes a closure or a request to the [`Reader`], and gets a result. It never holds a
+//! lock. Commands cannot be applied while a closure runs, so a closure does bounded work.
+//!
+//! | to read | call |
+//! |---|---|
+//! | the latest revision | [`Reader::revision`] |
+//! | members, users, leases, alarms | [`Reader::view`] |
+//! | a few keys with their values | [`Reader::read`] |
+//! | a range or a transaction of any size | [`Reader::range`], [`Reader::txn`] |
+//! | one revision in several steps | [`Reader::pin`] |
+//! | all versions of all keys | [`Reader::scan_history`], [`Reader::hold`] |
+//!
+//! None of these waits for other members. A linearizable read calls [`Reader::read_index`] first.
+//!
+//! The reader repeats a closure after it has loaded or repaired a value (`values`). It lets the
+//! long reads of a thread take turns, so that a small request waits behind at most one step of
+//! them. It delays the purge of a pinned revision (`long_reads`), and retries a range whose
+//! revision was purged nevertheless (`range`).
+//!
+//! # A read within a read does not compile
+//!
+//! It could deadlock (LOCKS-1). One read after the other is fine:
+//!
+//! ```
+//! # use std::task::Context;
+//! # use quorate_node::{Reader, Unlocked};
+//! async fn in_a_task(reader: &Reader) -> bool {
+//!     let oldest = reader.view(|store| store.oldest()).await;
+//!     reader.view(|store| store.revision() == oldest).await
+//! }
+//!
+//! fn on_a_thread(reader: &Reader, thread: &mut Unlocked) -> bool {
+//!     let oldest = reader.view_with(thread, |store| store.oldest());
+//!     reader.view_with(thread, |store| store.revision() == oldest)
+//! }
+//!
+//! fn in_poll(reader: &Reader, context: &mut Context<'_>) -> bool {
+//!     let oldest = reader.view_with(Unlocked::of(context), |store| store.oldest());
+//!     reader.view_with(Unlocked::of(context), |store| store.revision() == oldest)
+//! }
+//! ```
+//!
+//! But a closure cannot await:
+//!
+//! ```compile_fail,E0728
+//! # use quorate_node::Reader;
+//! async fn in_a_task(reader: &Reader) -> bool {
+//!     reader.view(|store| store.revision() == reader.view(|store| store.oldest()).await).await
+//! }
+//! ```
+//!
+//! Nor can it use the [`Unlocked`](crate::Unlocked) of a thread, or the context of a `poll`
+//! function, because the outer read has borrowed them:
+//!
+//! ```compile_fail,E0500
+//! # use quorate_node::{Reader, Unlocked};
+//! fn on_a_thread(reader: &Reader, thread: &mut Unlocked) -> bool {
+//!     reader.view_with(thread, |store| {
+//!         store.revision() == reader.view_with(thread, |store| store.oldest())
+//!     })
+//! }
+//! ```
+//!
+//! ```compile_fail,E0500
+//! # use std::task::Context;
+//! # use quorate_node::{Reader, Unlocked};
+//! fn in_poll(reader: &Reader, context: &mut Context<'_>) -> bool {
+//!     reader.view_with(Unlocked::of(context), |store| {
+//!         store.revision() == reader.view_with(Unlocked::of(context), |store| store.oldest())
+//!     })
+//! }
+//! ```
 
-use std::future::poll_fn;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, ready};
-use std::time::Instant;
+mod access;
+mod encoder;
+mod hold;
+mod long_reads;
+mod pace;
+mod pages;
+mod pinned;
+mod range;
+mod scan;
+mod sorted;
+mod values;
 
-use bytes::Bytes;
-use quorate_member::{Machine, Purged};
-use quorate_store::auth::Refusal;
-use quorate_store::{Revision, Store, Values};
-use tokio::sync::oneshot;
-
-use crate::auth::Identities;
-use crate::cluster::Cluster;
-use crate::error::{TIMED_OUT, Unavailable};
-use crate::inbox::{Inbox, MAX_WAITING};
-use crate::long_reads::LongReads;
-use crate::process::Process;
-use crate::repair::Repairer;
-use crate::space::Space;
-use crate::state::State;
-use crate::values::Waits;
-
-/// Reads the state.
-pub struct Reader {
-    pub(crate) process: Arc<Process>,
-    pub(crate) state: Arc<State>,
-    pub(crate) cluster: Arc<Cluster>,
-    pub(crate) inbox: Arc<Inbox>,
-    pub(crate) space: Arc<Space>,
-    pub(crate) repairer: Arc<Repairer>,
-    pub(crate) identities: Arc<Identities>,
-    pub(crate) long_reads: Arc<LongReads>,
-}
-
-impl Reader {
-    /// Waits until this member has applied everything that was committed when this was called.
-    ///
-    /// # Errors
-    /// [`Unavailable::TimedOut`] if there is no leader, [`Unavailable::Stopped`], [`Unavailable::TooManyRequests`],
-    /// [`Unavailable::Quarantined`].
-    pub async fn read_index(&self) -> Result<(), Unavailable> {
-        self.state.admit()?;
-        if self.cluster.engine.reads_at_once() {
-            return Ok(());
-        }
-        let (answer, confirmed) = oneshot::channel();
-        let is_first = {
-            let mut inbox = self.inbox.lock();
-            if inbox.closed {
-                return Err(Unavailable::Stopped);
-            }
-            if inbox.arrived.reads.len() >= MAX_WAITING {
-                self.process.metrics().requests_refused.increment();
-                return Err(Unavailable::TooManyRequests);
-            }
-            let is_first = !inbox.arrived.has_requests();
-            inbox.arrived.reads.push(answer);
-            is_first
-        };
-        let began = self.process.tracer().map(|tracer| (tracer, Instant::now()));
-        if is_first {
-            self.inbox.request_turn();
-        }
-        // If there is no leader, the driver drops the read at its deadline.
-        let confirmed = confirmed.await;
-        if let Some((tracer, began)) = began {
-            tracer.step("quorum", began);
-        }
-        confirmed.map_err(|_| {
-            self.process.metrics().reads_failed.increment();
-            TIMED_OUT
-        })
-    }
-
-    /// Checks a permission. If the local state refuses it, catches up with the cluster and checks again.
-    ///
-    /// # Errors
-    /// [`Unavailable`] if the newest state cannot be determined.
-    pub async fn permits(
-        &self,
-        may: impl Fn(&Store) -> Result<(), Refusal>,
-    ) -> Result<Result<(), Refusal>, Unavailable> {
-        if !self.identities.is_enabled() || may(self.state.machine().store()).is_ok() {
-            return Ok(Ok(()));
-        }
-        self.read_index().await?;
-        Ok(may(self.state.machine().store()))
-    }
-
-    /// Reads state and values from a connection's task.
-    ///
-    /// `attempt` runs under the machine's lock. If it fails because a value is not in memory, a blocking thread loads
-    /// the value without any lock, and `attempt` runs again: a failed attempt must have no side effects. A corrupt
-    /// value is repaired from other members first (P6). Waits while the state is quarantined.
-    ///
-    /// # Errors
-    /// Those of `attempt`. A value that is not in memory is no error.
-    pub async fn read<T, E>(
-        &self,
-        mut attempt: impl FnMut(&Machine, &dyn Values) -> Result<T, E>,
-    ) -> Result<T, E> {
-        let began = self.process.tracer().map(|tracer| (tracer, Instant::now()));
-        let mut waits = Waits::default();
-        let read = poll_fn(|context| self.poll_read(context, &mut waits, &mut attempt)).await;
-        if let Some((tracer, began)) = began {
-            tracer.step("read", began);
-        }
-        read
-    }
-
-    /// [`Self::read`] for a task that keeps its state between polls.
-    pub fn poll_read<T, E>(
-        &self,
-        context: &mut Context<'_>,
-        waits: &mut Waits,
-        mut attempt: impl FnMut(&Machine, &dyn Values) -> Result<T, E>,
-    ) -> Poll<Result<T, E>> {
-        loop {
-            let mut is_repaired = true;
-            if let Some(repairing) = &mut waits.repairing {
-                is_repaired = ready!(Pin::new(repairing).poll(context)).unwrap_or(false);
-                waits.repairing = None;
-            }
-            if self.state.must_wait(context) {
-                return Poll::Pending;
-            }
-            let hold = || self.state.machine();
-            let read = waits.poll(context, &self.state.segments, hold, |machine, values| {
-                attempt(machine, values)
-            });
-            match ready!(read) {
-                (Err(_), Some(corrupt)) if is_repaired => {
-                    let repairer = self.repairer.clone();
-                    waits.repairing = Some(tokio::spawn(async move {
-                        repairer.repair_value(&corrupt).await
-                    }));
-                }
-                (result, _) => return Poll::Ready(result),
-            }
-        }
-    }
-
-    /// The value of a version for another member, if it is intact on this one.
-    pub(super) async fn intact_value(&self, key: Bytes, revision: Revision) -> Option<Bytes> {
-        let mut waits = Waits::default();
-        let read = poll_fn(|context| {
-            let hold = || self.state.machine();
-            waits.poll(context, &self.state.segments, hold, |machine, values| {
-                let version = machine.store().file_written_at(&key, revision);
-                let value = version
-                    .map(|version| version.read(&key, values))
-                    .transpose();
-                value.map(|value| value.map(|value| Bytes::copy_from_slice(&value)))
-            })
-        });
-        read.await.0.ok().flatten()
-    }
-
-    /// Purges up to `max` compacted changes, unless reads still need them (LONGREADS-1).
-    pub(super) fn purge(&self, machine: &mut Machine, max: usize) -> Purged {
-        let (store, now) = (machine.store(), self.process.started.elapsed());
-        // Only `State::purged` subscribes.
-        let is_urgent = self.state.is_purged.receiver_count() > 0 || self.space.is_low(store);
-        let must_wait = !is_urgent && {
-            let mut schedule = self.long_reads.schedule();
-            schedule.must_wait(store.oldest_unpurged(), store.oldest(), now)
-        };
-        // The driver tries again in each turn, so at least once per tick.
-        let purged = if must_wait {
-            Purged::Blocked
-        } else {
-            machine.purge(max)
-        };
-        if purged == Purged::All {
-            self.long_reads.schedule().deadline = None;
-        }
-        purged
-    }
-}
+pub use access::Reader;
+pub use encoder::RangeEncoder;
+pub use hold::HeldState;
+pub use pace::Pace;
+pub use pages::{PAGE_BYTES, Pages, RangeSummary};
+pub use pinned::Pinned;
+pub use range::{RangeLimits, RangeOutput};
+pub use scan::Scan;
+pub use values::Waits;

@@ -13,12 +13,12 @@ use bytes::Bytes;
 use quorate_log::segment_name;
 use quorate_member::Wanted;
 use quorate_store::codec::Write as _;
-use quorate_store::{CorruptValue, Value};
-use tokio::task::spawn_blocking;
+use quorate_store::{CorruptValue, Store, Value};
 
 use crate::links::{Links, RequestKind};
 use crate::process::Process;
 use crate::state::State;
+use crate::unlocked::{Unlocked, spawn_blocking};
 
 /// Repairs one value at a time.
 pub(crate) struct Repairer {
@@ -34,7 +34,11 @@ impl Repairer {
     pub(crate) async fn repair_value(self: &Arc<Self>, corrupt: &CorruptValue) -> bool {
         // Another task may have repaired it in the meantime.
         let _turn = self.repairing.lock().await;
-        if !self.is_referenced(corrupt) {
+        if !self
+            .state
+            .view(|machine| is_referenced(machine.store(), corrupt))
+            .await
+        {
             return true;
         }
         let CorruptValue { key, revision, at } = corrupt;
@@ -54,7 +58,7 @@ impl Repairer {
             return false;
         };
         let (repairer, corrupt) = (self.clone(), corrupt.clone());
-        let put = spawn_blocking(move || repairer.store_copy(&corrupt, data)).await;
+        let put = spawn_blocking(move |thread| repairer.store_copy(thread, &corrupt, data)).await;
         let is_repaired = put.is_ok_and(|put| put.is_some());
         if is_repaired {
             self.process.metrics().values_repaired.increment();
@@ -67,15 +71,6 @@ impl Repairer {
             );
         }
         is_repaired
-    }
-
-    /// Whether the version still refers to the corrupt copy.
-    fn is_referenced(&self, corrupt: &CorruptValue) -> bool {
-        let machine = self.state.machine();
-        let version = machine
-            .store()
-            .file_written_at(&corrupt.key, corrupt.revision);
-        version.is_some_and(|version| version.value == Value::Logged(corrupt.at))
     }
 
     /// Fetches an intact copy of the value from another member (VALUE-1).
@@ -97,11 +92,17 @@ impl Repairer {
         None
     }
 
-    fn store_copy(&self, corrupt: &CorruptValue, data: Bytes) -> Option<()> {
+    fn store_copy(&self, thread: &mut Unlocked, corrupt: &CorruptValue, data: Bytes) -> Option<()> {
         let CorruptValue { key, revision, at } = corrupt.clone();
         assert!(Value::verifies(&at, &data), "VALUE-1");
         let wanted = Wanted { key, revision, at };
         let moved = wanted.with(data);
-        self.state.relocate(vec![wanted], vec![moved])
+        self.state.relocate(thread, vec![wanted], vec![moved])
     }
+}
+
+/// Whether the version still refers to the corrupt copy.
+fn is_referenced(store: &Store, corrupt: &CorruptValue) -> bool {
+    let version = store.file_written_at(&corrupt.key, corrupt.revision);
+    version.is_some_and(|version| version.value == Value::Logged(corrupt.at))
 }

@@ -1,23 +1,25 @@
 //! The state machine behind its lock, with the log that has its values.
 //!
-//! What every request needs of it can be read without the lock.
+//! What every request needs of it can be read without the lock. Taking the lock needs an
+//! [`Unlocked`] (LOCKS-1).
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::task::Context;
 
 use quorate_log::CopiedValue;
-use quorate_member::{Engine, Machine, Quarantine, Wanted};
+use quorate_member::{Machine, Quarantine, Wanted};
+use quorate_store::{Revision, Store};
 use tokio::sync::watch::Sender;
 
-use crate::disk::{LogQueue, Segments};
+use crate::disk::{self, Fetched, LogQueue, Segments};
 use crate::error::Unavailable;
 use crate::inbox::Inbox;
-use crate::lock_order::{Lock, Ordered};
 use crate::quarantine::Gate;
+use crate::unlocked::{Unlocked, unlocked};
 
 /// Why the lock of the state machine is never poisoned.
-const MACHINE_WHOLE: &str = "a panic while applying ends the process";
+const NEVER_POISONED: &str = "a panic while applying ends the process";
 
 /// The applied state of this member. Only the driver applies commands to it.
 pub(crate) struct State {
@@ -39,6 +41,9 @@ pub(crate) struct State {
     pub(crate) is_learner: AtomicBool,
     /// See [`quorate_store::Store::is_incomplete`].
     pub(crate) is_incomplete: AtomicBool,
+    revision: AtomicU64,
+    /// The state numbers of walks that were dropped, but that `machine` still counts.
+    dropped_walks: Mutex<Vec<u64>>,
     inbox: Arc<Inbox>,
 }
 
@@ -51,6 +56,8 @@ impl State {
     ) -> Self {
         Self {
             is_incomplete: AtomicBool::new(machine.store().is_incomplete()),
+            revision: AtomicU64::new(machine.store().revision().get()),
+            dropped_walks: Mutex::default(),
             machine: RwLock::new(machine),
             writer_waits: Mutex::default(),
             copies: Mutex::default(),
@@ -64,19 +71,64 @@ impl State {
         }
     }
 
-    #[track_caller]
-    pub(crate) fn machine(&self) -> Ordered<RwLockReadGuard<'_, Machine>> {
-        Lock::Machine.take(|| {
-            drop(self.writer_waits.lock());
-            self.machine.read().expect(MACHINE_WHOLE)
-        })
+    /// Looks at the state machine. This never waits: it is `async` for LOCKS-1.
+    pub(crate) async fn view<T>(&self, look: impl FnOnce(&Machine) -> T) -> T {
+        unlocked(|unlocked| look(&self.read(unlocked))).await
     }
 
-    pub(crate) fn machine_mut(&self) -> Ordered<RwLockWriteGuard<'_, Machine>> {
-        Lock::Machine.take(|| {
-            let _waits = self.writer_waits.lock();
-            self.machine.write().expect(MACHINE_WHOLE)
-        })
+    pub(crate) fn read<'a>(&'a self, _: &'a mut Unlocked) -> RwLockReadGuard<'a, Machine> {
+        self.lock_shared()
+    }
+
+    pub(crate) fn write<'a>(&'a self, _: &'a mut Unlocked) -> RwLockWriteGuard<'a, Machine> {
+        self.lock_exclusive()
+    }
+
+    /// [`Self::read`], with the values that are in memory or `fetched`.
+    pub(crate) fn read_with_values<'a>(
+        &'a self,
+        unlocked: &'a mut Unlocked,
+        fetched: &'a Fetched,
+    ) -> (RwLockReadGuard<'a, Machine>, disk::Reader<'a>) {
+        (
+            self.lock_shared(),
+            self.segments.nonblocking_reader(unlocked, fetched),
+        )
+    }
+
+    /// [`Self::write`], with all values. Reading them may block.
+    pub(crate) fn write_with_values<'a>(
+        &'a self,
+        unlocked: &'a mut Unlocked,
+    ) -> (RwLockWriteGuard<'a, Machine>, disk::Reader<'a>) {
+        (self.lock_exclusive(), self.segments.reader(unlocked))
+    }
+
+    fn lock_shared(&self) -> RwLockReadGuard<'_, Machine> {
+        drop(self.writer_waits.lock());
+        self.machine.read().expect(NEVER_POISONED)
+    }
+
+    fn lock_exclusive(&self) -> RwLockWriteGuard<'_, Machine> {
+        let _waits = self.writer_waits.lock();
+        self.machine.write().expect(NEVER_POISONED)
+    }
+
+    #[deprecated = "use `view(..).await`, or `read` with an `Unlocked`"]
+    pub(crate) fn machine(&self) -> RwLockReadGuard<'_, Machine> {
+        self.lock_shared()
+    }
+
+    pub(crate) fn revision(&self) -> Revision {
+        Revision::new(self.revision.load(Ordering::Acquire))
+    }
+
+    /// Copies what requests read without the lock. Call this before the write lock is released.
+    pub(crate) fn follow(&self, store: &Store) {
+        self.is_incomplete
+            .store(store.is_incomplete(), Ordering::Relaxed);
+        self.revision
+            .store(store.revision().get(), Ordering::Release);
     }
 
     pub(crate) fn copies(&self) -> MutexGuard<'_, ()> {
@@ -85,10 +137,15 @@ impl State {
 
     /// Appends copies of values to the log and, once they are durable, updates their places in the state; `None` if the
     /// member stops.
-    pub(super) fn relocate(&self, wanted: Vec<Wanted>, moved: Vec<CopiedValue>) -> Option<()> {
+    pub(super) fn relocate(
+        &self,
+        thread: &mut Unlocked,
+        wanted: Vec<Wanted>,
+        moved: Vec<CopiedValue>,
+    ) -> Option<()> {
         let _copies = self.copies();
         let places = self.log.copy(moved)?;
-        self.machine_mut().moved(wanted.into_iter().zip(places));
+        self.write(thread).moved(wanted.into_iter().zip(places));
         Some(())
     }
 
@@ -134,18 +191,37 @@ impl State {
     }
 
     /// Updates [`Self::purged`].
-    pub(crate) fn publish_purge(&self, engine: &Engine) {
-        if *self.is_purged.borrow() != engine.is_purged() {
-            self.is_purged.send_replace(engine.is_purged());
+    pub(crate) fn publish_purge(&self, is_purged: bool) {
+        if *self.is_purged.borrow() != is_purged {
+            self.is_purged.send_replace(is_purged);
         }
     }
 
-    /// Call this under the lock of the state machine under which the walk starts.
-    pub(crate) fn guard_state(self: &Arc<Self>) -> StateReadGuard {
-        StateReadGuard {
-            state: self.clone(),
-            number: self.state_number(),
+    /// Runs `begin`, which calls [`Machine::begin_walk`] once. The walk ends with the guard.
+    pub(crate) fn begin_walk<T>(
+        self: &Arc<Self>,
+        unlocked: &mut Unlocked,
+        begin: impl FnOnce(&mut Machine) -> T,
+    ) -> (T, StateReadGuard) {
+        let mut machine = self.write(unlocked);
+        let (state, number) = (self.clone(), self.state_number());
+        (begin(&mut machine), StateReadGuard { state, number })
+    }
+
+    /// Ends the walks whose guards were dropped. A guard cannot: it may be dropped under the lock.
+    pub(crate) fn end_dropped_walks(&self, machine: &mut Machine) {
+        for number in self.dropped_walks().drain(..) {
+            // A state does not know the walks of the one that it has replaced.
+            if number == self.state_number() {
+                machine.end_walk();
+            }
         }
+    }
+
+    fn dropped_walks(&self) -> MutexGuard<'_, Vec<u64>> {
+        self.dropped_walks
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -164,12 +240,7 @@ impl StateReadGuard {
 
 impl Drop for StateReadGuard {
     fn drop(&mut self) {
-        let mut machine = self.state.machine_mut();
-        // The new state does not know of this walk.
-        if !self.is_over() {
-            machine.end_walk();
-        }
-        drop(machine);
+        self.state.dropped_walks().push(self.number);
         self.state.inbox.wake();
     }
 }

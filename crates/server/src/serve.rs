@@ -163,7 +163,7 @@ async fn serve(
     drop(traces);
     match halted {
         None => Ok(()),
-        Some(reason) if node.is_removed() => Err(ServeError::Removed(reason)),
+        Some(reason) if node.is_removed().await => Err(ServeError::Removed(reason)),
         Some(reason) => Err(ServeError::Halted(reason)),
     }
 }
@@ -174,7 +174,7 @@ async fn serve(
 /// [`ServeError`], also if the data is that of another cluster.
 async fn publish(config: &Config, running: &Running) -> Result<(), ServeError> {
     running.publish().await?;
-    if let Some(warning) = bootstrap::check_alone(config, &running.node)? {
+    if let Some(warning) = bootstrap::check_alone(config, &running.node).await? {
         tracing::warn!("{warning}");
     }
     Ok(())
@@ -207,7 +207,7 @@ pub async fn start(config: &Config) -> Result<Running, ServeError> {
         dir.create_member(&settings, &plan)?;
     }
     let running = Running::start(settings, dir, tls).await?;
-    if let Some(warning) = bootstrap::check_first_settings(config, &running.node) {
+    if let Some(warning) = bootstrap::check_first_settings(config, &running.node).await {
         tracing::warn!("{warning}");
     }
     Ok(running)

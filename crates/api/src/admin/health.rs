@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum_core::body::Body;
 use axum_core::response::IntoResponse;
 use http::{Method, Response, StatusCode};
-use quorate_store::{AlarmKind, KeyRange, command};
+use quorate_store::{AlarmKind, Store};
 
 use crate::web::form::Form;
 use crate::web::{NOSNIFF, json, method_not_allowed, not_found, text_response};
@@ -25,7 +25,8 @@ pub(super) async fn health(node: &Node, method: &Method, query: Option<&str>) ->
         return method_not_allowed("GET");
     }
     let form = form(query);
-    let health_error = match (node.quarantine(), alarm(node, &form)) {
+    let alarm = node.reader().view(|store| alarm(store, &form)).await;
+    let health_error = match (node.quarantine(), alarm) {
         (Some(why), _) => Err(format!("QUARANTINE {}", describe(why))),
         (None, Some(alarm)) => Err(format!("ALARM {alarm}")),
         (None, None) => health_error(node, form.get("serializable") == Some(b"true")).await,
@@ -49,16 +50,11 @@ fn form(query: Option<&str>) -> Form {
 }
 
 /// Returns the first raised alarm that is not excluded.
-fn alarm(node: &Node, form: &Form) -> Option<&'static str> {
-    let machine = node.machine();
-    let mut names = machine
-        .store()
-        .alarms()
-        .keys()
-        .map(|alarm| match alarm.kind {
-            AlarmKind::NoSpace => "NOSPACE",
-            AlarmKind::Corrupt => "CORRUPT",
-        });
+fn alarm(store: &Store, form: &Form) -> Option<&'static str> {
+    let mut names = store.alarms().keys().map(|alarm| match alarm.kind {
+        AlarmKind::NoSpace => "NOSPACE",
+        AlarmKind::Corrupt => "CORRUPT",
+    });
     names.find(|name| {
         !form
             .all("exclude")
@@ -69,7 +65,7 @@ fn alarm(node: &Node, form: &Form) -> Option<&'static str> {
 /// Checks that a read works: a local one if `is_local`, else a linearizable one.
 async fn health_error(node: &Node, is_local: bool) -> Result<(), String> {
     let read = if is_local {
-        local_read(node)
+        local_read(node).await
     } else if node.status().leader.is_none() {
         return Err("RAFT NO LEADER".to_owned());
     } else {
@@ -78,20 +74,17 @@ async fn health_error(node: &Node, is_local: bool) -> Result<(), String> {
     read.map_err(|why| format!("RANGE ERROR:{why}"))
 }
 
-fn local_read(node: &Node) -> Result<(), String> {
-    let mut first = command::Range::all(KeyRange::point(Default::default()));
-    (first.keys_only, first.limit) = (true, 1);
-    let machine = node.machine();
-    if machine.store().is_incomplete() {
-        return Err(Unavailable::Incomplete.to_string());
+/// Checks that the store can be read, and has all keys.
+async fn local_read(node: &Node) -> Result<(), String> {
+    match node.reader().view(Store::is_incomplete).await {
+        true => Err(Unavailable::Incomplete.to_string()),
+        false => Ok(()),
     }
-    let read = machine.store().range(&first, &node.values());
-    read.map(drop).map_err(|why| why.to_string())
 }
 
 async fn linearizable_read(node: &Node) -> Result<(), String> {
     match tokio::time::timeout(READ_TIMEOUT, node.read_index()).await {
-        Ok(Ok(())) => local_read(node),
+        Ok(Ok(())) => local_read(node).await,
         Ok(Err(why)) => Err(format!("etcdserver: {why}")),
         Err(_) => Err("context deadline exceeded".to_owned()),
     }
@@ -125,6 +118,7 @@ pub(super) async fn probe(
                 .all("exclude")
                 .any(|excluded| excluded == check.as_bytes())
     };
+    let reader = node.reader();
     let (mut report, mut is_well) = (String::new(), true);
     for (at, known) in CHECKS.iter().enumerate() {
         let (_, check) = *known;
@@ -132,7 +126,7 @@ pub(super) async fn probe(
             continue;
         }
         // An incomplete copy is not ready, but a restart would not help it.
-        let is_alive = probe == "livez" && node.machine().store().is_incomplete();
+        let is_alive = probe == "livez" && reader.view(Store::is_incomplete).await;
         let found = if is_alive {
             Ok(())
         } else {
@@ -161,19 +155,21 @@ pub(super) async fn probe(
 
 /// Runs one check.
 async fn run(node: &Node, check: &str) -> Result<(), String> {
+    let is_corrupt = |store: &Store| store.is_raised(AlarmKind::Corrupt);
+    let is_voter = |store: &Store| store.voters().any(|id| id == node.member_id());
     match check {
         "data_corruption" => match node.quarantine() {
             Some(why) => Err(format!("in quarantine: {}", describe(why))),
-            None if node.machine().store().is_raised(AlarmKind::Corrupt) => {
+            None if node.reader().view(is_corrupt).await => {
                 Err("alarm activated: CORRUPT".to_owned())
             }
             None => Ok(()),
         },
-        "serializable_read" => local_read(node),
+        "serializable_read" => local_read(node).await,
         "linearizable_read" => linearizable_read(node).await,
-        "non_learner" => match node.has_no_vote() {
-            true => Err("not supported for learner".to_owned()),
-            false => Ok(()),
+        "non_learner" => match node.reader().view(is_voter).await {
+            true => Ok(()),
+            false => Err("not supported for learner".to_owned()),
         },
         other => unreachable!("{other} is none of the checks"),
     }

@@ -12,7 +12,6 @@ pub(super) mod history;
 mod largest;
 mod members;
 mod names;
-pub(super) mod pace;
 mod prefixes;
 
 use std::cmp::Reverse;

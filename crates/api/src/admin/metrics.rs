@@ -21,13 +21,14 @@ use quorate_net::MAX_UNREAD_BYTES;
 use quorate_net::body::MAX_ARRIVING_BYTES;
 use quorate_net::tls::MAX_HANDSHAKES;
 use quorate_node::metrics::{CHECKS, Metrics, StepBounds};
-use quorate_node::{MAX_WAITING, Node};
+use quorate_node::{MAX_WAITING, Node, Unlocked, spawn_blocking};
+use quorate_store::Store;
 
 /// Answers `/metrics`.
 pub(super) async fn respond(node: &Node) -> Response<Body> {
     let node = node.clone();
     // This lists the process's open files and the data directory, which may block.
-    let rendered = tokio::task::spawn_blocking(move || render(&node)).await;
+    let rendered = spawn_blocking(move |thread| render(&node, thread)).await;
     let Ok(text) = rendered else {
         return text_response(
             StatusCode::INTERNAL_SERVER_ERROR,
@@ -38,15 +39,15 @@ pub(super) async fn respond(node: &Node) -> Response<Body> {
     ([(CONTENT_TYPE, kind)], text).into_response()
 }
 
-fn render(node: &Node) -> String {
+fn render(node: &Node, thread: &mut Unlocked) -> String {
     let mut out = Text::new(include_str!("../../../../docs/metrics.md"));
-    member(&mut out, node);
+    member(&mut out, node, thread);
     peers(&mut out, node);
     requests(&mut out, node);
     range_times(&mut out, node.metrics());
     disk(&mut out, node);
     backup(&mut out, node);
-    store(&mut out, node);
+    store(&mut out, node, thread);
     watches_and_leases(&mut out, node);
     limits(&mut out, node);
     tls(&mut out, node);
@@ -60,14 +61,16 @@ fn render(node: &Node) -> String {
     out.into_string()
 }
 
-fn member(out: &mut Text, node: &Node) {
+fn member(out: &mut Text, node: &Node, thread: &mut Unlocked) {
     let (status, metrics) = (node.status(), node.metrics());
     let is_leader = status.leader == Some(node.member_id());
     out.gauge("etcd_server_has_leader", u8::from(status.leader.is_some()));
     out.gauge("etcd_server_is_leader", u8::from(is_leader));
-    out.gauge("etcd_server_is_learner", u8::from(node.has_no_vote()));
+    let is_voter = |store: &Store| store.voters().any(|id| id == node.member_id());
+    let is_learner = !node.reader().view_with(thread, is_voter);
+    out.gauge("etcd_server_is_learner", u8::from(is_learner));
     out.gauge("quorate_raft_term", status.term);
-    out.gauge("quorate_data_format", node.machine().format());
+    out.gauge("quorate_data_format", node.reader().format(thread));
     out.gauge("quorate_quarantined", u8::from(node.quarantine().is_some()));
     let is_receiving = u8::from(node.is_receiving());
     out.gauge("etcd_server_snapshot_apply_in_progress_total", is_receiving);
@@ -245,11 +248,9 @@ fn disk(out: &mut Text, node: &Node) {
     }
 }
 
-fn store(out: &mut Text, node: &Node) {
+fn store(out: &mut Text, node: &Node, thread: &mut Unlocked) {
     let (config, metrics) = (node.config(), node.metrics());
-    {
-        let machine = node.machine();
-        let store = machine.store();
+    node.reader().view_with(thread, |store| {
         let live = EMPTY_BYTES + store.live_bytes();
         out.gauge("etcd_mvcc_db_total_size_in_bytes", live);
         out.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", live);
@@ -259,7 +260,7 @@ fn store(out: &mut Text, node: &Node) {
         out.gauge("etcd_debugging_auth_revision", store.auth().revision());
         out.gauge("quorate_history_entries", store.history_len());
         out.gauge("quorate_history_bytes", store.history_bytes());
-    }
+    });
     out.gauge("quorate_history_max_bytes", config.history_memory_bytes);
     let quota = config.quota_bytes.unwrap_or(0);
     out.gauge("etcd_server_quota_backend_bytes", quota);

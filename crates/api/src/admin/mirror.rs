@@ -15,7 +15,7 @@ use quorate_store::mirror::{
     Batch, Change, Refusal, V2Batch, V2Node, V2Tree, V2Write, Write as KeyWrite,
 };
 use quorate_store::tree::Path;
-use quorate_store::{Auth, Body, LeaseTime, Revision};
+use quorate_store::{Auth, Body, LeaseTime, Revision, Store};
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -49,7 +49,7 @@ impl Api {
             MirrorMethod::Status => {
                 let StatusRequest { with_leases } = decode(message)?;
                 self.linearize().await?;
-                return Ok(framed(&self.mirror_status(with_leases)));
+                return Ok(self.mirror_status(with_leases).await);
             }
         };
         let change = change.and_then(|change| change.check().map(|()| change));
@@ -59,7 +59,7 @@ impl Api {
             self.await_turn(batch).await;
         }
         self.propose(&requester, 0, Body::Mirror(change)).await?;
-        Ok(framed(&self.mirror_status(false)))
+        Ok(self.mirror_status(false).await)
     }
 
     /// Several batches may be in flight, and arrive in any order. The store refuses one that still comes too early.
@@ -70,27 +70,31 @@ impl Api {
         self.mirror_proposed.send_replace(batch.revision);
     }
 
-    fn mirror_status(&self, with_leases: bool) -> StatusResponse {
+    async fn mirror_status(&self, with_leases: bool) -> Bytes {
+        let status = self.view(|store| self.mirror_status_of(store, with_leases));
+        framed(&status.await)
+    }
+
+    fn mirror_status_of(&self, store: &Store, with_leases: bool) -> StatusResponse {
         let header = self.header(Revision::ZERO);
-        let machine = self.node.machine();
-        let mirror = machine.store().last_mirror();
-        let leases = || machine.store().lease_times().take_while(|_| with_leases);
+        let mirror = store.last_mirror();
+        let leases = || store.lease_times().take_while(|_| with_leases);
         let paused = leases().filter(LeaseTime::is_paused);
         StatusResponse {
             attempt: mirror.map_or(0, |mirror| mirror.attempt),
             copied_to: mirror.map_or(0, |mirror| mirror.copied_to.to_wire()),
             paused_leases: paused.map(|lease| lease.id).collect(),
-            paused_ttls: encode::count(machine.store().paused_ttls() as u64),
-            header: Some(encode::at(header, machine.store().revision())),
-            is_mirror: machine.store().mirror().is_some(),
+            paused_ttls: encode::count(store.paused_ttls() as u64),
+            header: Some(encode::at(header, store.revision())),
+            is_mirror: store.mirror().is_some(),
             source: mirror.map_or(0, |mirror| mirror.source),
             complete_at: mirror.map_or(0, |mirror| mirror.complete_at.to_wire()),
             ended_at: mirror.map_or(0, |mirror| mirror.ended_at.to_wire()),
             is_frozen: mirror.is_some_and(|mirror| mirror.is_frozen),
             has_users: mirror.is_some_and(|mirror| mirror.has_users),
             is_v2: mirror.is_some_and(|mirror| mirror.is_v2),
-            has_v2_nodes: machine.store().has_v2_nodes(),
-            compacted: machine.store().compacted(),
+            has_v2_nodes: store.has_v2_nodes(),
+            compacted: store.compacted(),
             leases: Vec::from_iter(leases().map(|lease| Lease {
                 id: lease.id,
                 ttl: lease.ttl_s,
@@ -99,10 +103,10 @@ impl Api {
     }
 
     /// Refuses a request about leases: their time does not run in a mirror.
-    pub(crate) fn refuse_in_mirror(&self) -> Result<(), Status> {
-        match self.node.machine().store().mirror() {
-            None => Ok(()),
-            Some(_) => Err(status::refused(Refusal::ReadOnly.into())),
+    pub(crate) async fn refuse_in_mirror(&self) -> Result<(), Status> {
+        match self.view(|store| store.mirror().is_some()).await {
+            false => Ok(()),
+            true => Err(status::refused(Refusal::ReadOnly.into())),
         }
     }
 }

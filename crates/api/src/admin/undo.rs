@@ -12,8 +12,7 @@ mod scope;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use quorate_member::Machine;
-use quorate_net::long_read_turn;
+use quorate_node::Pace;
 use quorate_proto::inspect::{KeyDifference, UndoRequest, UndoResponse};
 use quorate_store::command::{Compare, Op, Operand, Relation, Txn};
 use quorate_store::{Body, Key, KeyRange, Reply, Requester, Revision, Store, ValueError, Values};
@@ -21,7 +20,6 @@ use tonic::{Code, Status};
 
 use super::inspect::history::version;
 use super::inspect::limit;
-use super::inspect::pace::Pace;
 use crate::grpc::unary::framed;
 use crate::grpc::{Api, encode, status};
 use scope::{Difference, Scope};
@@ -52,7 +50,7 @@ impl Api {
             range.as_ref().is_none_or(|range| rights.may_read(range))
         })
         .await?;
-        let scope = Scope::new(&self.node, &request)?;
+        let scope = Scope::new(self.node.reader(), &request).await?;
         let keys = scope.changed_keys(requester).await?;
         let differences = self.differences(&scope, &keys).await?;
         let body = Body::Txn(Box::new(txn(&differences)));
@@ -75,7 +73,11 @@ impl Api {
                 .map_err(explain_lease)?;
             match reply {
                 Reply::Txn(reply) if reply.succeeded => {}
-                Reply::Txn(_) => return Err(changed_meanwhile(&self.node.machine(), &differences)),
+                Reply::Txn(_) => {
+                    return Err(self
+                        .view(|store| changed_meanwhile(store, &differences))
+                        .await);
+                }
                 other => return Err(status::mismatch(&other)),
             }
             (response.header, response.is_done) = (Some(header), true);
@@ -88,11 +90,8 @@ impl Api {
         let (mut found, mut bytes) = (Vec::new(), HEADER_BYTES);
         let mut max_bytes = self.node.common_command_bytes();
         let mut pace = Pace::default();
-        for (at, key) in keys.iter().enumerate() {
+        for key in keys {
             pace.wait(key).await;
-            if at % scope::PIECE == 0 {
-                long_read_turn().await;
-            }
             let compare = |store: &Store, values: &dyn Values| scope.compare(store, key, values);
             let Some(difference) = scope.read(compare).await? else {
                 continue;
@@ -116,8 +115,8 @@ impl Api {
 
     /// Length in bytes of the longest command that every member can log now, at most [`MAX_COMMAND_BYTES`].
     async fn longest_command(&self) -> usize {
-        let members = Vec::from_iter(self.node.machine().store().members().keys().copied());
-        let answers = join_all(members.into_iter().map(|id| self.status_of(id))).await;
+        let members = self.view(|store| Vec::from_iter(store.members().keys().copied()));
+        let answers = join_all(members.await.into_iter().map(|id| self.status_of(id))).await;
         let accepted = answers.into_iter().map(|answer| {
             let status = answer.and_then(|answer| answer.status);
             // A member that does not respond may have a small disk.
@@ -232,9 +231,9 @@ fn explain_lease(status: Status) -> Status {
 }
 
 /// The error for a transaction whose comparisons failed.
-fn changed_meanwhile(machine: &Machine, differences: &[Difference]) -> Status {
+fn changed_meanwhile(store: &Store, differences: &[Difference]) -> Status {
     let changed = differences.iter().find(|one| {
-        let now = machine.store().file(&one.key).map(|now| now.revision);
+        let now = store.file(&one.key).map(|now| now.revision);
         one.op.is_ok() && now != one.now
     });
     let key = changed.map_or_else(String::new, |one| {

@@ -5,13 +5,15 @@
 //!
 //! Source: docs/spec/v3-api.md §2.10, "who needs what".
 
+use std::task::Context;
+
 use quorate_store::auth::{Refusal, Rights};
 use quorate_store::{Requester, Store};
 use tonic::Status;
 
 use super::{Api, status};
-use quorate_node::IdentifyError;
 use quorate_node::auth::Caller;
+use quorate_node::{IdentifyError, Unlocked};
 
 impl Api {
     /// Returns the user who makes a call.
@@ -44,11 +46,18 @@ impl Api {
     }
 
     /// Refuses a call unless the caller is a user. Decides from this member's state, without waiting.
-    pub(super) fn check_login(&self, caller: &Caller) -> Result<(), Status> {
-        let machine = self.node.machine();
-        let auth = machine.store().auth();
-        let requester = self.node.identities().of(caller, auth);
-        let requester = requester.ok_or_else(|| status::unauthenticated(IdentifyError::Token))?;
-        auth.rights(&requester).map(drop).map_err(status::auth)
+    pub(super) fn check_login(
+        &self,
+        context: &mut Context<'_>,
+        caller: &Caller,
+    ) -> Result<(), Status> {
+        let reader = self.node.reader();
+        reader.view_with(Unlocked::of(context), |store| {
+            let auth = store.auth();
+            let requester = self.node.identities().of(caller, auth);
+            let requester =
+                requester.ok_or_else(|| status::unauthenticated(IdentifyError::Token))?;
+            auth.rights(&requester).map(drop).map_err(status::auth)
+        })
     }
 }

@@ -105,7 +105,10 @@ impl Api {
             }
         };
         let admitted = admitted.await.map_err(|status| error_of(method, status));
-        admitted.inspect_err(|status| self.audit_unread(method, caller, status))
+        if let Err(status) = &admitted {
+            self.audit_unread(method, caller, status).await;
+        }
+        admitted
     }
 
     /// Maximum size of a request, in bytes.

@@ -6,6 +6,7 @@ use prost_reflect::{DynamicMessage, Value};
 use quorate_node::auth::Caller;
 use quorate_proto::etcdserverpb::{AuthenticateRequest, TxnResponse};
 use quorate_proto::method::{AuthMethod, KvMethod, Method, UnaryMethod};
+use quorate_store::Store;
 use tonic::{Code, Status};
 
 use super::policy::Policy;
@@ -82,30 +83,29 @@ impl Api {
     pub(super) async fn begin_audit(&self, call: &'static str, caller: &Caller) -> AuditEntry {
         let mut entry = AuditEntry::new(self.source, call);
         // Another member may have processed the login just now. The call itself reports an error.
-        if !self.identify(&mut entry, caller) && self.requester(caller).await.is_ok() {
-            self.identify(&mut entry, caller);
+        if !self.identify(&mut entry, caller).await && self.requester(caller).await.is_ok() {
+            self.identify(&mut entry, caller).await;
         }
         entry
     }
 
     /// Logs a call that was refused before its message was read.
-    pub(super) fn audit_unread(&self, method: Method, caller: &Caller, status: &Status) {
+    pub(super) async fn audit_unread(&self, method: Method, caller: &Caller, status: &Status) {
         if self.is_audited(method) {
             let mut entry = AuditEntry::new(self.source, method.name());
-            self.identify(&mut entry, caller);
+            self.identify(&mut entry, caller).await;
             entry.finish(Outcome::Refused(status.message()));
         }
     }
 
     /// Sets the user of an entry from this member's state. Returns false for an unknown token.
-    fn identify(&self, entry: &mut AuditEntry, caller: &Caller) -> bool {
-        let machine = self.node.machine();
-        let auth = machine.store().auth();
-        let Some(requester) = self.node.identities().of(caller, auth) else {
-            return false;
+    async fn identify(&self, entry: &mut AuditEntry, caller: &Caller) -> bool {
+        let identify = |store: &Store| {
+            let requester = self.node.identities().of(caller, store.auth())?;
+            entry.set_requester(&requester, store.auth().rights(&requester).is_ok());
+            Some(())
         };
-        entry.set_requester(&requester, auth.rights(&requester).is_ok());
-        true
+        self.view(identify).await.is_some()
     }
 }
 

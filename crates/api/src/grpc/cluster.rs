@@ -31,7 +31,7 @@ impl Api {
                 if linearizable {
                     self.linearize().await?;
                 }
-                return Ok(framed(&self.members()));
+                return Ok(framed(&self.members().await));
             }
             ClusterMethod::MemberAdd => return self.add_member(requester, decode(message)?).await,
             ClusterMethod::MemberRemove => {
@@ -55,7 +55,7 @@ impl Api {
             self.node.metrics().promotions.increment();
         }
         // The responses to these changes have the same fields as the response to MemberList.
-        let mut list = self.members();
+        let mut list = self.members().await;
         // This member may not have applied its own removal yet.
         list.members.retain(|member| !is_removal || member.id != id);
         Ok(framed(&list))
@@ -73,7 +73,7 @@ impl Api {
         let MemberListResponse {
             header,
             mut members,
-        } = self.members();
+        } = self.members().await;
         let added = members.iter_mut().find(|member| member.id == id);
         let member = added.map(|added| {
             // A new voter starts as a learner. It is reported as a voter, because scripts look for "added to cluster"
@@ -100,14 +100,11 @@ impl Api {
             .map_err(status::refused)
     }
 
-    fn members(&self) -> MemberListResponse {
+    async fn members(&self) -> MemberListResponse {
         let header = Some(self.header(Revision::ZERO));
-        let machine = self.node.machine();
-        let members = machine.store().members().values().map(member);
-        MemberListResponse {
-            header,
-            members: members.collect(),
-        }
+        let members = self.view(|store| store.members().values().map(member).collect());
+        let members = members.await;
+        MemberListResponse { header, members }
     }
 }
 

@@ -3,60 +3,20 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use quorate_member::Machine;
 use quorate_proto::convert;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, RangeRequest, ResponseHeader, TxnRequest,
     request_op::Request as Op,
 };
 use quorate_proto::method::KvMethod;
-use quorate_store::command::{Range, Txn};
-use quorate_store::{Body, ReadError, Refusal, Reply, Requester, Revision, TxnReply, Values};
+use quorate_store::command::Txn;
+use quorate_store::{Body, Reply, Requester, Revision, TxnReply};
 use tonic::Status;
 
-use super::listing::{Listing, Pinned};
+use super::listing::Listing;
 use super::unary::{UnaryResponse, decode, framed};
 use super::{Api, encode, limits, rows, status};
-use quorate_net::{has_response_room, long_read_turn, response_room, thread_turn};
-use quorate_node::{MAX_RESPONSE_BYTES, MAX_TXN_KEYS, Unavailable};
-
-/// Number of attempts to read a long range in pieces. After them, it is read at once under the state machine's lock.
-const LONG_RANGE_TRIES: usize = 4;
-/// Maximum length of the response to a read that does not wait for its turn.
-const SHORT_BYTES: usize = 64 << 10;
-
-/// Limits of a range that is read at once. A larger one would hold the state machine's lock, or memory, for too long.
-#[derive(Clone, Copy)]
-pub(super) struct Bounds {
-    /// Keys in the range, including deleted ones.
-    pub(super) keys: usize,
-    /// Length of a message with several rows.
-    pub(super) bytes: usize,
-    /// Length of a message with one row.
-    pub(super) row_bytes: usize,
-}
-
-impl Bounds {
-    pub(super) const DEFAULT: Self = Self {
-        keys: 4_096,
-        bytes: 1 << 20,
-        row_bytes: usize::MAX,
-    };
-    const NONE: Self = Self {
-        keys: usize::MAX,
-        bytes: usize::MAX,
-        row_bytes: usize::MAX,
-    };
-
-    /// The limits of a range that need not wait for its turn.
-    fn short(self) -> Self {
-        Self {
-            keys: self.keys.min(64),
-            bytes: self.bytes.min(SHORT_BYTES),
-            row_bytes: SHORT_BYTES,
-        }
-    }
-}
+use quorate_node::RangeOutput;
 
 impl Api {
     /// Executes a unary call of the KV service.
@@ -113,7 +73,7 @@ impl Api {
         request: RangeRequest,
     ) -> Result<UnaryResponse, Status> {
         let serializable = request.serializable;
-        let asked = convert::range(request).map_err(status::refused)?;
+        let range = convert::range(request).map_err(status::refused)?;
         if !serializable {
             if self.node.is_learner() {
                 return Err(status::not_for_learner());
@@ -122,88 +82,17 @@ impl Api {
         }
         let began = Instant::now();
         let header = self.header(Revision::ZERO);
-        let short = self.range_within(&requester, &asked, header, self.whole.short());
-        let answer = match short.await {
-            Ok(Some(message)) => Ok(UnaryResponse::Whole(message)),
-            // Boxed to keep the future of the frequent calls small.
-            Ok(None) => Box::pin(self.long_range(requester, asked, header)).await,
-            Err(status) => Err(status),
+        let (encoder, reader) = (rows::Encoder::new(header, &range), self.node.reader());
+        let read = reader.range(&requester, &range, self.range_limits, encoder);
+        let response = match read.await {
+            Ok(RangeOutput::Buffered(message)) => Ok(message.into()),
+            Ok(RangeOutput::Paged(first, pages)) => Listing::new(header, &first, *pages)
+                .map(|body| UnaryResponse::Pieces(Box::new(body))),
+            Err(error) => Err(status::read(error)),
         };
         let metrics = self.node.metrics();
-        metrics.read_range(answer.is_ok(), began.elapsed());
-        answer
-    }
-
-    /// Reads a range at once. Returns `None` if it exceeds `bounds`.
-    async fn range_within(
-        &self,
-        requester: &Requester,
-        asked: &Range,
-        header: ResponseHeader,
-        bounds: Bounds,
-    ) -> Result<Option<Bytes>, Status> {
-        let read = self.node.read(|machine, values| {
-            let store = machine.store();
-            store.permit_read(requester, &asked.range)?;
-            let answer = store.range_within(asked, values, bounds.keys, bounds.bytes)?;
-            let Some(answer) = answer else {
-                return Ok(None);
-            };
-            let header = encode::at(header, store.revision());
-            let max_bytes = match answer.rows.len() {
-                0 | 1 => bounds.row_bytes,
-                _ => bounds.bytes,
-            };
-            let response = rows::response(header, &answer, asked.keys_only, max_bytes, values)?;
-            Ok(response)
-        });
-        read.await.map_err(status::read)
-    }
-
-    /// Answers a range that is not [short](Bounds::short). One that exceeds [`Self::whole`] is answered in pieces: a
-    /// read of the latest revision is retried if that revision is compacted meanwhile, and the last attempt reads the
-    /// range at once under the state machine's lock.
-    async fn long_range(
-        &self,
-        requester: Requester,
-        asked: Range,
-        header: ResponseHeader,
-    ) -> Result<UnaryResponse, Status> {
-        thread_turn().await;
-        if !has_response_room() {
-            // A short response needs no room, even if it has many keys (CALLS-2).
-            let bounds = Bounds {
-                keys: self.whole.keys,
-                ..self.whole.short()
-            };
-            let short = self.range_within(&requester, &asked, header, bounds);
-            if let Some(message) = short.await? {
-                return Ok(UnaryResponse::Whole(message));
-            }
-        }
-        response_room().await;
-        let whole = self.range_within(&requester, &asked, header, self.whole);
-        if let Some(message) = whole.await? {
-            return Ok(UnaryResponse::Whole(message));
-        }
-        for _ in 0..LONG_RANGE_TRIES {
-            let pinned = Pinned::new(&self.node, asked.clone());
-            let (pinned, latest) = pinned.map_err(status::refused)?;
-            match Listing::begin(pinned, encode::at(header, latest)).await {
-                Err(ReadError::Refused(Refusal::Compacted { .. })) if asked.revision <= 0 => {}
-                Err(error) => return Err(status::read(error)),
-                Ok(listing) => {
-                    listing.check_len()?;
-                    return Ok(UnaryResponse::Pieces(Box::new(listing)));
-                }
-            }
-        }
-        let whole = self
-            .range_within(&requester, &asked, header, Bounds::NONE)
-            .await?;
-        Ok(UnaryResponse::Whole(
-            whole.expect("without bounds it is whole"),
-        ))
+        metrics.read_range(response.is_ok(), began.elapsed());
+        response
     }
 
     /// Executes a txn whose request has `bytes` bytes. A read-only txn does not go through the log.
@@ -227,30 +116,8 @@ impl Api {
             self.linearize().await?;
         }
         let header = self.header(Revision::ZERO);
-        let txn = &txn;
-        let read_within = |max_bytes| {
-            self.node
-                .read(move |machine: &Machine, values: &dyn Values| {
-                    let store = machine.store();
-                    store.permit_read_txn(requester, txn)?;
-                    if store.exceeds_work(txn, MAX_TXN_KEYS) {
-                        return Ok(Err(Unavailable::TooMuchWork));
-                    }
-                    if store.txn_response_bytes(txn, max_bytes) > max_bytes {
-                        return Ok(Err(Unavailable::AnswerTooLong));
-                    }
-                    Ok(Ok((store.revision(), store.read_txn(txn, values)?)))
-                })
-        };
-        let mut read = read_within(SHORT_BYTES as u64)
-            .await
-            .map_err(status::read)?;
-        if matches!(read, Err(Unavailable::AnswerTooLong)) {
-            long_read_turn().await;
-            read = read_within(MAX_RESPONSE_BYTES)
-                .await
-                .map_err(status::read)?;
-        }
+        let read = self.node.reader().txn(requester, &txn).await;
+        let read = read.map_err(status::read)?;
         let (revision, reply) = read.map_err(status::unavailable)?;
         self.node.metrics().ranges.add(reply.responses.len() as u64);
         Ok((encode::at(header, revision), reply))

@@ -15,7 +15,7 @@ use quorate_proto::etcdserverpb::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use quorate_proto::method::LeaseMethod;
-use quorate_store::{AlarmKind, Body, Refusal, Reply, Requester, Revision};
+use quorate_store::{AlarmKind, Body, Refusal, Reply, Requester};
 use tonic::Status;
 
 use super::messages::{self, Messages, Responses};
@@ -77,7 +77,7 @@ impl Api {
     ) -> Result<LeaseRevokeResponse, Status> {
         // The alarm is checked here, not by the store: expired leases are revoked by the same command, which must work
         // while the alarm is raised.
-        if self.node.machine().store().is_raised(AlarmKind::Corrupt) {
+        if self.view(|store| store.is_raised(AlarmKind::Corrupt)).await {
             return Err(status::refused(Refusal::Corrupt));
         }
         let body = Body::LeaseRevoke { id: request.id };
@@ -91,7 +91,7 @@ impl Api {
         requester: &Requester,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Status> {
-        self.refuse_in_mirror()?;
+        self.refuse_in_mirror().await?;
         let LeaseTimeToLiveRequest { id, keys } = request;
         if keys {
             // The leader knows the remaining time. This member knows the keys, but may not be up to date.
@@ -105,25 +105,30 @@ impl Api {
             lease.is_none_or(|lease| rights.may_read_lease(lease))
         })
         .await?;
-        let header = self.header(Revision::ZERO);
-        let machine = self.node.machine();
         let mut response = LeaseTimeToLiveResponse {
-            header: Some(encode::at(header, machine.store().revision())),
+            header: Some(self.header(self.revision())),
             id,
             ttl: -1,
             ..Default::default()
         };
         if let Some(LeaseAnswer { left_ms, ttl_s }) = left {
             (response.ttl, response.granted_ttl) = (encode::count(left_ms / 1_000), ttl_s);
-            let lease = machine.store().leases().get(&id).filter(|_| keys);
-            let keys = lease.into_iter().flat_map(|lease| &lease.keys);
-            response.keys = keys.map(|key| Bytes::copy_from_slice(key)).collect();
+            let attached = self.view(|store| {
+                let lease = store.leases().get(&id).filter(|_| keys);
+                let keys = lease.into_iter().flat_map(|lease| &lease.keys);
+                (
+                    store.revision(),
+                    keys.map(|key| Bytes::copy_from_slice(key)).collect(),
+                )
+            });
+            let (revision, keys) = attached.await;
+            (response.header, response.keys) = (Some(self.header(revision)), keys);
         }
         Ok(response)
     }
 
     async fn leases(&self, requester: &Requester) -> Result<LeaseLeasesResponse, Status> {
-        self.refuse_in_mirror()?;
+        self.refuse_in_mirror().await?;
         self.permit(requester, |store, rights| {
             let mut all = store.leases().values();
             all.all(|lease| rights.may_read_lease(lease))
@@ -166,7 +171,9 @@ impl Api {
     /// The error has the position of the first lease that the caller may not renew.
     async fn permit_renewals(&self, caller: &Caller, ids: &[i64]) -> Result<(), (usize, Status)> {
         let requester = self.requester(caller).await.map_err(|status| (0, status))?;
-        self.refuse_in_mirror().map_err(|status| (0, status))?;
+        self.refuse_in_mirror()
+            .await
+            .map_err(|status| (0, status))?;
         if !self.node.identities().is_enabled() {
             return Ok(());
         }

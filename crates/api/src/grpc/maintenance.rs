@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb::{
     downgrade_request::DowngradeAction,
 };
 use quorate_proto::method::MaintenanceMethod;
-use quorate_store::{Alarm, AlarmBy, Body, Reply, Requester, Revision};
+use quorate_store::{Alarm, AlarmBy, Body, Reply, Requester, Revision, Store};
 use tonic::Status;
 
 use super::messages::{self, Responses};
@@ -34,17 +34,17 @@ impl Api {
     ) -> Result<Bytes, Status> {
         Ok(match method {
             MaintenanceMethod::Alarm => self.alarm(requester, decode(message)?).await?,
-            MaintenanceMethod::Status => framed(&self.status()),
+            MaintenanceMethod::Status => framed(&self.view(|store| self.status(store)).await),
             // Space is reclaimed automatically.
             MaintenanceMethod::Defragment => framed(&DefragmentResponse::default()),
             MaintenanceMethod::Hash => {
-                let hash = hash::state(&self.node).await?;
+                let hash = hash::state(self.node.reader()).await?;
                 let header = Some(self.header(self.revision()));
                 framed(&HashResponse { header, hash })
             }
             MaintenanceMethod::HashKV => {
                 let HashKvRequest { revision } = decode(message)?;
-                let found = hash::keys(&self.node, &self.hashes, revision).await?;
+                let found = hash::keys(self.node.reader(), &self.hashes, revision).await?;
                 framed(&HashKvResponse {
                     header: Some(self.header(self.revision())),
                     hash: found.crc,
@@ -62,17 +62,15 @@ impl Api {
         })
     }
 
-    fn status(&self) -> StatusResponse {
+    fn status(&self, store: &Store) -> StatusResponse {
         let raft = self.node.status();
         let header = self.header(Revision::ZERO);
         let no_leader = raft.leader.is_none().then(|| status::NO_LEADER.to_owned());
         let quarantine = self.node.quarantine().map(describe);
-        let is_learner = self.node.has_no_vote();
-        let machine = self.node.machine();
-        let size = encode::count(EMPTY_BYTES + machine.store().live_bytes());
-        let alarms = machine.store().alarms().keys().map(shown);
-        let incomplete = machine
-            .store()
+        let is_learner = !store.voters().any(|id| id == self.node.member_id());
+        let size = encode::count(EMPTY_BYTES + store.live_bytes());
+        let alarms = store.alarms().keys().map(shown);
+        let incomplete = store
             .is_incomplete()
             .then(|| Unavailable::Incomplete.to_string());
         let errors = no_leader
@@ -81,7 +79,7 @@ impl Api {
             .chain(incomplete)
             .chain(alarms);
         StatusResponse {
-            header: Some(encode::at(header, machine.store().revision())),
+            header: Some(encode::at(header, store.revision())),
             version: version::API_VERSION.to_owned(),
             db_size: size,
             leader: raft.leader.unwrap_or(0),
@@ -103,10 +101,9 @@ impl Api {
         let alarms = match (action, kind) {
             (Ok(AlarmAction::Get), _) => {
                 self.linearize().await?;
-                let machine = self.node.machine();
-                let raised = machine.store().alarms().keys();
-                let asked = raised.filter(|alarm| kind.is_none_or(|kind| alarm.kind == kind));
-                asked.map(convert::alarm).collect()
+                let mut raised = self.view(|store| store.alarms().clone()).await;
+                raised.retain(|alarm, _| kind.is_none_or(|kind| alarm.kind == kind));
+                raised.keys().map(convert::alarm).collect()
             }
             (Ok(action), Some(kind)) => {
                 let body = Body::Alarm {
@@ -148,8 +145,8 @@ impl Api {
         if target == own {
             return Ok(());
         }
-        let is_voter = self.node.machine().store().voters().any(|id| id == target);
-        if !is_voter {
+        let is_voter = |store: &Store| store.voters().any(|id| id == target);
+        if !self.view(is_voter).await {
             let why = "etcdserver: bad leader transferee";
             return Err(Status::failed_precondition(why));
         }

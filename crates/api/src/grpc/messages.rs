@@ -65,7 +65,7 @@ pub(super) fn respond(
 }
 
 /// Refuses a long message unless its sender is logged in.
-pub(super) type AdmitLong = Box<dyn Fn() -> Result<(), Status> + Send + Sync>;
+pub(super) type AdmitLong = Box<dyn Fn(&mut Context<'_>) -> Result<(), Status> + Send + Sync>;
 
 /// The requests of a streaming call.
 pub(super) struct Messages<Q> {
@@ -112,7 +112,7 @@ impl<Q: Message + Default> Messages<Q> {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Q, Status>>> {
         loop {
-            if let Some(message) = self.take().transpose() {
+            if let Some(message) = self.take(context).transpose() {
                 return Poll::Ready(Some(message));
             }
             let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
@@ -159,7 +159,7 @@ impl<Q: Message + Default> Messages<Q> {
     }
 
     /// Takes a message if it was received completely.
-    fn take(&mut self) -> Result<Option<Q>, Status> {
+    fn take(&mut self, context: &mut Context<'_>) -> Result<Option<Q>, Status> {
         if self.received.len() < PREFIX_BYTES {
             return Ok(None);
         }
@@ -167,7 +167,7 @@ impl<Q: Message + Default> Messages<Q> {
         unary::check(compressed, len, self.limit)?;
         let is_long = len > MAX_ANONYMOUS_BYTES;
         if is_long {
-            (self.admit_long)()?;
+            (self.admit_long)(context)?;
         }
         let whole = PREFIX_BYTES + len;
         if self.received.len() < whole {
@@ -202,7 +202,7 @@ mod tests {
     fn messages(body: Body) -> Messages<WatchRequest> {
         let method = Method::find("/etcdserverpb.Watch/Watch").expect("a method");
         let call = Call::begin(Arc::default(), method, None);
-        Messages::new(body, 100, &call, Box::new(|| Ok(())))
+        Messages::new(body, 100, &call, Box::new(|_| Ok(())))
     }
 
     /// Reads all messages up to the first error.

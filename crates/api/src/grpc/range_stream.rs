@@ -1,11 +1,10 @@
-//! RangeStream: sends a range in several messages, so that neither side buffers a whole long response.
+//! RangeStream: sends a range in several messages, so that neither side buffers a long response.
 //!
-//! Reads it like a long Range: at one revision, with the state machine's lock held for one message at a time. If that
-//! revision is compacted, the stream ends with an error.
+//! Each message is a page of one revision. If that is purged, the stream ends with an error.
 //!
 //! Source: docs/spec/v3-api.md §2.2.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::stream;
 use quorate_proto::convert;
 use quorate_proto::etcdserverpb::{RangeRequest, range_request::SortOrder};
@@ -13,11 +12,9 @@ use quorate_store::Revision;
 use quorate_store::command::{Range, SortTarget};
 use tonic::Status;
 
-use super::listing::{Pinned, Rows};
 use super::messages::Responses;
-use super::rows::{Frame, nested_len, put_len};
-use super::{Api, encode, status, unary};
-use quorate_net::long_read_turn;
+use super::rows::{Encoder, Frame, nested_len, put_len};
+use super::{Api, status, unary};
 use quorate_node::auth::Caller;
 
 /// Number of keys in the first message. Each further one may have twice as many as the one before.
@@ -38,40 +35,27 @@ impl Api {
         let requester = self.requester(caller).await?;
         let serializable = request.serializable;
         let is_unordered = request.sort_order == SortOrder::None as i32;
-        let asked = convert::range(request).map_err(status::refused)?;
-        check(&asked, is_unordered)?;
+        let range = convert::range(request).map_err(status::refused)?;
+        check(&range, is_unordered)?;
         if !serializable {
             self.linearize().await?;
         }
-        let permitted = self
-            .node
-            .machine()
-            .store()
-            .permit_read(&requester, &asked.range)
-            .map(drop);
-        permitted.map_err(status::refused)?;
-        long_read_turn().await;
         let header = self.header(Revision::ZERO);
-        let (pinned, latest) = Pinned::new(&self.node, asked).map_err(status::refused)?;
-        let (rows, found) = Rows::find(pinned).await.map_err(status::read)?;
-        let frame = found.frame(encode::at(header, latest));
-        let start = Some((rows, FIRST_KEYS));
-        Ok(Box::pin(stream::try_unfold(
-            start,
-            move |state| async move {
-                let Some((mut rows, max)) = state else {
-                    return Ok(None);
-                };
-                long_read_turn().await;
-                let mut written = BytesMut::new();
-                let read = rows.write(&mut written, max).await;
-                read.map_err(status::read)?;
-                let is_last = rows.left == 0;
-                let message = message(&written, is_last.then_some(&frame));
-                let next = (rows, max.saturating_mul(2));
-                Ok(Some((message, (!is_last).then_some(next))))
-            },
-        )))
+        let encoder = Encoder::new(header, &range);
+        let pages = self.node.reader().pages(&requester, &range, encoder).await;
+        let pages = pages.map_err(status::read)?;
+        let frame = Frame::of(header, pages.summary());
+        let messages = stream::try_unfold(Some((pages, FIRST_KEYS)), move |state| async move {
+            let Some((mut pages, max_rows)) = state else {
+                return Ok(None);
+            };
+            let page = pages.next(max_rows).await.map_err(status::read)?;
+            let is_last = pages.is_done();
+            let message = message(&page, is_last.then_some(&frame));
+            let next = (pages, max_rows.saturating_mul(2));
+            Ok(Some((message, (!is_last).then_some(next))))
+        });
+        Ok(Box::pin(messages))
     }
 }
 
@@ -91,18 +75,18 @@ fn message(rows: &[u8], frame: Option<&Frame>) -> Bytes {
 }
 
 /// Refuses what etcd refuses: filters, and any explicit order but ascending keys.
-fn check(asked: &Range, is_unordered: bool) -> Result<(), Status> {
-    let is_by_key = asked.sort.target == SortTarget::Key && !asked.sort.descending;
+fn check(range: &Range, is_unordered: bool) -> Result<(), Status> {
+    let is_by_key = range.sort.target == SortTarget::Key && !range.sort.descending;
     if !is_unordered && !is_by_key {
         return Err(Status::unimplemented(
             "RangeStream does not support custom sort orders",
         ));
     }
     let bounds = [
-        asked.min_mod,
-        asked.max_mod,
-        asked.min_create,
-        asked.max_create,
+        range.min_mod,
+        range.max_mod,
+        range.min_create,
+        range.max_create,
     ];
     if bounds.iter().any(|bound| *bound != 0) {
         return Err(Status::unimplemented(

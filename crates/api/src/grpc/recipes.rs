@@ -8,6 +8,7 @@
 
 use std::convert::Infallible;
 use std::future::{pending, poll_fn};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -309,9 +310,9 @@ impl Api {
             revision: at.to_wire(),
             ..Range::all(point(key))
         };
-        let read = self.node.read(|machine, values| {
-            machine.store().permit_read(&requester, &asked.range)?;
-            machine.store().range_reply(&asked, values)
+        let read = self.node.reader().read(|store, values| {
+            store.permit_read(&requester, &asked.range)?;
+            store.range_reply(&asked, values)
         });
         match read.await {
             Ok(mut found) => Ok(found.kvs.pop().map(Row::from)),
@@ -328,22 +329,23 @@ impl Api {
         let registration = self.node.watch_hub().register(range, 0, &inbox);
         loop {
             registration.listen();
-            {
-                let machine = self.node.machine();
-                let store = machine.store();
+            let searched = self.view(|store| {
                 if from < store.oldest() {
-                    return None;
+                    return ControlFlow::Break(None);
                 }
                 let (mut changes, last) = store.changes_for(range, from, &mut 0);
-                let found = changes
-                    .find(|change| change.kind == KeyKind::File && range.contains(&change.key));
-                if let Some(change) = found {
-                    return Some(change.revision);
-                }
                 from = from.max(last.next());
-                if last < store.revision() {
-                    continue;
+                match changes
+                    .find(|change| change.kind == KeyKind::File && range.contains(&change.key))
+                {
+                    Some(change) => ControlFlow::Break(Some(change.revision)),
+                    None => ControlFlow::Continue(last < store.revision()),
                 }
+            });
+            match searched.await {
+                ControlFlow::Break(found) => return found,
+                ControlFlow::Continue(true) => continue,
+                ControlFlow::Continue(false) => {}
             }
             poll_fn(|context| {
                 inbox.take(context, &mut notifications);

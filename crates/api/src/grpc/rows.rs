@@ -10,10 +10,12 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
+use quorate_node::{RangeEncoder, RangeSummary};
 use quorate_proto::etcdserverpb::ResponseHeader;
-use quorate_store::{RangeRows, Row, ValueError, Values};
+use quorate_store::command::Range;
+use quorate_store::{RangeRows, Revision, Row, ValueError, Values};
 
-use super::unary;
+use super::{encode, unary};
 
 /// `RangeResponse.header`.
 const HEADER: u32 = 1;
@@ -42,6 +44,15 @@ pub(super) struct Frame {
 }
 
 impl Frame {
+    /// The frame of a response that is read in pages.
+    pub(super) fn of(header: ResponseHeader, summary: RangeSummary) -> Self {
+        Self {
+            header: encode::at(header, summary.latest),
+            more: summary.more,
+            count: summary.count,
+        }
+    }
+
     /// Length of the message in bytes, if its rows have `rows` bytes.
     pub(super) fn message_len(&self, rows: usize) -> usize {
         let header = nested_len(HEADER, self.header.encoded_len());
@@ -61,41 +72,69 @@ impl Frame {
     }
 }
 
-/// Encodes a `RangeResponse` with its prefix. Returns `None` if its message would be longer than `max_bytes`.
-///
-/// # Errors
-/// See [`FileVersion::read`](quorate_store::FileVersion::read).
-pub(super) fn response(
+/// Encodes the response to one request.
+#[derive(Clone, Copy)]
+pub(super) struct Encoder {
     header: ResponseHeader,
-    answer: &RangeRows<'_>,
     keys_only: bool,
-    max_bytes: usize,
-    values: &dyn Values,
-) -> Result<Option<Bytes>, ValueError> {
-    let frame = Frame {
-        header,
-        more: answer.more,
-        count: answer.count,
-    };
-    let data = answer
-        .rows
-        .iter()
-        .map(|row| row.key.len() + value_len(row, keys_only));
-    let data = data.sum::<usize>();
-    if data > max_bytes {
-        return Ok(None);
+}
+
+impl Encoder {
+    pub(super) fn new(header: ResponseHeader, range: &Range) -> Self {
+        let keys_only = range.keys_only;
+        Self { header, keys_only }
     }
-    let others = (answer.rows.len() + 1) * MAX_FIELD_BYTES;
-    let mut to = BytesMut::with_capacity(unary::PREFIX_BYTES + data + others);
-    unary::put_prefix(&mut to, 0);
-    frame.put_head(&mut to);
-    for row in &answer.rows {
-        put_entry(&mut to, row, keys_only, values)?;
+}
+
+impl RangeEncoder for Encoder {
+    /// The result has gRPC's prefix, which does not count towards `max_bytes`.
+    fn response(
+        self,
+        latest: Revision,
+        found: &RangeRows<'_>,
+        max_bytes: usize,
+        values: &dyn Values,
+    ) -> Result<Option<Bytes>, ValueError> {
+        let frame = Frame {
+            header: encode::at(self.header, latest),
+            more: found.more,
+            count: found.count,
+        };
+        let data = found
+            .rows
+            .iter()
+            .map(|row| row.key.len() + value_len(row, self.keys_only));
+        let data = data.sum::<usize>();
+        if data > max_bytes {
+            return Ok(None);
+        }
+        let others = (found.rows.len() + 1) * MAX_FIELD_BYTES;
+        let mut to = BytesMut::with_capacity(unary::PREFIX_BYTES + data + others);
+        unary::put_prefix(&mut to, 0);
+        frame.put_head(&mut to);
+        for row in &found.rows {
+            self.put_row(&mut to, row, values)?;
+        }
+        frame.put_tail(&mut to);
+        let len = to.len() - unary::PREFIX_BYTES;
+        unary::put_prefix(&mut &mut to[..unary::PREFIX_BYTES], len);
+        Ok((len <= max_bytes).then(|| to.freeze()))
     }
-    frame.put_tail(&mut to);
-    let len = to.len() - unary::PREFIX_BYTES;
-    unary::put_prefix(&mut &mut to[..unary::PREFIX_BYTES], len);
-    Ok((len <= max_bytes).then(|| to.freeze()))
+
+    fn row_len(self, row: &Row<'_>) -> usize {
+        nested_len(KVS, row_len(row, self.keys_only))
+    }
+
+    fn put_row(
+        self,
+        to: &mut BytesMut,
+        row: &Row<'_>,
+        values: &dyn Values,
+    ) -> Result<(), ValueError> {
+        let mut fields = Fields::new();
+        fields.len(KVS, row_len(row, self.keys_only));
+        put_row_after(&mut fields, to, row, self.keys_only, values)
+    }
 }
 
 /// Returns the next piece of the fields that fill the last `missing` bytes of a message, which must
@@ -110,26 +149,6 @@ pub(super) fn padding(mut missing: usize, max_bytes: usize) -> Bytes {
         missing -= len;
     }
     to.freeze()
-}
-
-/// Length of a row in the message, in bytes.
-pub(super) fn entry_len(row: &Row<'_>, keys_only: bool) -> usize {
-    nested_len(KVS, row_len(row, keys_only))
-}
-
-/// Writes a row. After an error, part of it may have been written.
-///
-/// # Errors
-/// See [`FileVersion::read`](quorate_store::FileVersion::read).
-pub(super) fn put_entry(
-    to: &mut BytesMut,
-    row: &Row<'_>,
-    keys_only: bool,
-    values: &dyn Values,
-) -> Result<(), ValueError> {
-    let mut fields = Fields::new();
-    fields.len(KVS, row_len(row, keys_only));
-    put_row_after(&mut fields, to, row, keys_only, values)
 }
 
 pub(super) fn row_len(row: &Row<'_>, keys_only: bool) -> usize {
@@ -351,20 +370,21 @@ mod tests {
                 .iter()
                 .zip(&versions)
                 .map(|(key, version)| Row { key, version });
-            let answer = RangeRows {
+            let found = RangeRows {
                 rows: rows.collect(),
                 more,
                 count,
             };
-            let written = response(header, &answer, keys_only, usize::MAX, &log);
+            let encoder = Encoder { header, keys_only };
+            let bounded = |bytes| encoder.response(Revision::new(9), &found, bytes, &log);
+            let written = bounded(usize::MAX);
             let written = written.expect("readable").expect("short");
             let message = written.len() - unary::PREFIX_BYTES;
-            let bounded = |bytes| response(header, &answer, keys_only, bytes, &log);
             assert_eq!(bounded(message), Ok(Some(written.clone())));
             assert_eq!(bounded(message - 1), Ok(None));
             let expected = RangeResponse {
                 header: Some(header),
-                kvs: answer
+                kvs: found
                     .rows
                     .iter()
                     .map(|row| generated(row, keys_only, &log))
@@ -397,14 +417,19 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_answer_is_its_header() {
+    fn empty_response_has_only_a_header() {
         let header = ResponseHeader::default();
-        let answer = RangeRows {
+        let found = RangeRows {
             rows: Vec::new(),
             more: false,
             count: 0,
         };
-        let written = response(header, &answer, false, 100, &Log(Vec::new())).expect("readable");
+        let encoder = Encoder {
+            header,
+            keys_only: false,
+        };
+        let written = encoder.response(Revision::ZERO, &found, 100, &Log(Vec::new()));
+        let written = written.expect("readable");
         let expected = RangeResponse {
             header: Some(header),
             ..RangeResponse::default()

@@ -28,7 +28,7 @@ use super::admission::Admitted;
 use super::messages::{self, Messages, Responses};
 use super::policy::{Permission, Policy};
 use super::unary::{self, PREFIX_BYTES, UnaryResponse, decode};
-use super::{Api, health, kv, lease, limits, snapshot, status};
+use super::{Api, health, lease, limits, snapshot, status};
 use crate::audit::Source;
 use quorate_node::Node;
 use quorate_node::auth::Caller;
@@ -52,7 +52,7 @@ impl Api {
             source: Source::Grpc,
             hashes: Arc::default(),
             progress_interval,
-            whole: kv::Bounds::DEFAULT,
+            range_limits: Default::default(),
             recent_events: Arc::default(),
             snapshots: Arc::new(Semaphore::new(snapshot::MAX_SNAPSHOTS)),
             mirror_proposed: Default::default(),
@@ -63,7 +63,7 @@ impl Api {
     /// sent in pieces.
     #[must_use]
     pub fn with_unsplit_range_limits(mut self, keys: usize, bytes: usize) -> Self {
-        (self.whole.keys, self.whole.bytes) = (keys, bytes);
+        self.range_limits = quorate_node::RangeLimits { keys, bytes };
         self
     }
 
@@ -242,7 +242,7 @@ impl Api {
         if Policy::of(call.method).permission != Permission::Keys
             && let Err(status) = self.authorize(call.method, &caller).await
         {
-            self.audit_unread(call.method, &caller, &status);
+            self.audit_unread(call.method, &caller, &status).await;
             return refuse(call, status);
         }
         let responses = match method {
@@ -284,7 +284,8 @@ impl Api {
         call: &Call<Arc<Metrics>>,
     ) -> Messages<Q> {
         let (api, caller) = (self.clone(), caller.clone());
-        let admit_long = Box::new(move || api.check_login(&caller));
+        let admit_long =
+            Box::new(move |context: &mut Context<'_>| api.check_login(context, &caller));
         Messages::new(body, self.max_request_bytes(call.method), call, admit_long)
     }
 

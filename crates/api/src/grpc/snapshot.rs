@@ -1,10 +1,10 @@
 //! The Snapshot call: streams a file in etcd's format while it is generated.
 //!
 //! A blocking thread writes the file to the stream, and needs memory only for the index. The more
-//! requests the member answers, the longer the thread sleeps between its steps (`node::hold`). A
-//! slow client does not delay purging (`node::spool`). It still occupies a thread, so the snapshot
-//! is aborted if the client reads nothing for a minute, or takes longer than the size allows
-//! (docs/decisions/005-snapshots.md).
+//! requests the member answers, the longer the thread sleeps between its steps (`node::throttle`).
+//! A slow client does not delay purging (`node::spool`). It still occupies a thread, so the
+//! snapshot is aborted if the client reads nothing for a minute, or takes longer than the size
+//! allows (docs/decisions/005-snapshots.md).
 //!
 //! Source: docs/spec/v3-api.md §2.12.
 
@@ -23,7 +23,7 @@ use tonic::Status;
 use super::{Api, status};
 use crate::audit::{AuditEntry, Outcome};
 use crate::version;
-use quorate_node::{Node, Spool, Unavailable};
+use quorate_node::{Node, Spool, Unavailable, Unlocked, spawn_blocking};
 
 /// Size of a blob, in bytes. Twice etcd's, so that the file of an empty store fits in one blob, as it does in etcd.
 const BLOB_BYTES: usize = 64 << 10;
@@ -55,8 +55,8 @@ pub(super) fn stream(
     let (end, ended) = oneshot::channel();
     let (node, file_bytes) = (api.node.clone(), Arc::new(OnceLock::<u64>::new()));
     let size = file_bytes.clone();
-    tokio::task::spawn_blocking(move || {
-        let result = make(&node, sender, &size, &mut entry);
+    spawn_blocking(move |thread| {
+        let result = make(&node, thread, sender, &size, &mut entry);
         entry.finish(match &result {
             Ok(()) => Outcome::Done,
             // The client may have received a part of the keys.
@@ -94,18 +94,19 @@ pub(super) fn stream(
 /// Sets `size` to that of the file, and sends its blobs.
 fn make(
     node: &Node,
+    thread: &mut Unlocked,
     sender: mpsc::Sender<Bytes>,
     size: &OnceLock<u64>,
     entry: &mut AuditEntry,
 ) -> Result<(), Status> {
     let began = Instant::now();
     let state = node.state_number();
-    let (header, held) = node.hold();
+    let (header, source) = node.reader().hold(thread);
     if header.head.is_incomplete() {
         return Err(status::unavailable(Unavailable::Incomplete));
     }
     let revision = header.head.revision;
-    let writer = SnapshotWriter::new(held, header);
+    let mut writer = SnapshotWriter::new(source, header);
     let bytes = *size.get_or_init(|| writer.bytes());
     entry.describe(format_args!("revision={revision} bytes={bytes}"));
     let allowed = LEAST_LIMIT + Duration::from_secs(bytes / LEAST_BYTES_A_SECOND);

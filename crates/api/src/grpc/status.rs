@@ -165,7 +165,7 @@ pub(super) fn broken(why: &BodyError) -> Status {
 pub(crate) fn value(error: ValueError) -> Status {
     match error {
         ValueError::Corrupt(rotten) => Status::data_loss(format!("etcdserver: {rotten}")),
-        // Not expected here: `Node::read` waits for the value.
+        // Not expected here: `Reader::read` waits for the value.
         error @ ValueError::NotResident(_) => Status::internal(error.to_string()),
     }
 }

@@ -127,21 +127,20 @@ impl Api {
     async fn auth_status(&self) -> Result<Bytes, Status> {
         self.linearize().await?;
         let header = Some(self.header(self.revision()));
-        let machine = self.node.machine();
-        let auth = machine.store().auth();
-        Ok(framed(&AuthStatusResponse {
+        let status = self.view(|store| AuthStatusResponse {
             header,
-            enabled: auth.is_enabled(),
-            auth_revision: auth.revision(),
-        }))
+            enabled: store.auth().is_enabled(),
+            auth_revision: store.auth().revision(),
+        });
+        Ok(framed(&status.await))
     }
 
     async fn user_names(&self, caller: &Caller) -> Result<Bytes, Status> {
         let requester = self.current_requester(caller).await?;
         self.permit_root(&requester).await?;
         let header = Some(self.header(self.revision()));
-        let machine = self.node.machine();
-        let users = machine.store().auth().users().keys().cloned().collect();
+        let users = self.view(|store| store.auth().users().keys().cloned().collect());
+        let users = users.await;
         Ok(framed(&AuthUserListResponse { header, users }))
     }
 
@@ -149,8 +148,8 @@ impl Api {
         let requester = self.current_requester(caller).await?;
         self.permit_root(&requester).await?;
         let header = Some(self.header(self.revision()));
-        let machine = self.node.machine();
-        let roles = machine.store().auth().roles().keys().cloned().collect();
+        let roles = self.view(|store| store.auth().roles().keys().cloned().collect());
+        let roles = roles.await;
         Ok(framed(&AuthRoleListResponse { header, roles }))
     }
 
@@ -160,11 +159,12 @@ impl Api {
         self.permit(&requester, |_, rights| is_own || rights.is_root())
             .await?;
         let header = Some(self.header(self.revision()));
-        let machine = self.node.machine();
-        let auth = machine.store().auth();
-        let user = auth.users().get(&name);
-        let user = user.ok_or_else(|| status::auth(Refusal::UserNotFound(name)))?;
-        let roles = auth.present_roles(user).cloned().collect();
+        let roles = self.view(|store| {
+            let user = store.auth().users().get(&name)?;
+            Some(store.auth().present_roles(user).cloned().collect())
+        });
+        let roles = roles.await;
+        let roles = roles.ok_or_else(|| status::auth(Refusal::UserNotFound(name)))?;
         Ok(framed(&AuthUserGetResponse { header, roles }))
     }
 
@@ -179,8 +179,8 @@ impl Api {
         })
         .await?;
         let header = Some(self.header(self.revision()));
-        let machine = self.node.machine();
-        let Some(role) = machine.store().auth().roles().get(&name) else {
+        let role = self.view(|store| store.auth().roles().get(&name).cloned());
+        let Some(role) = role.await else {
             return Err(status::auth(Refusal::RoleNotFound(name)));
         };
         let perm = if name == ROOT {

@@ -30,18 +30,17 @@ pub(super) async fn add(node: &Node, headers: &HeaderMap) -> Response<Body> {
         return text_response(StatusCode::BAD_REQUEST, "no valid peer URLs given\n");
     };
     let texts: Vec<_> = urls.iter().map(Url::to_string).collect();
-    let (is_permitted, exists) = {
-        let machine = node.machine();
-        let store = machine.store();
+    let checked = node.reader().view(|store| {
         let is_permitted = header(TOKEN).is_some_and(|token| is_token_of(store, token));
         let mut members = store.members().values();
         (
             is_permitted,
             members.any(|member| member.peer_urls == texts),
         )
-    };
+    });
+    let (is_permitted, exists) = checked.await;
     if is_permitted && exists {
-        return peer_members(node, &Method::GET);
+        return peer_members(node, &Method::GET).await;
     }
     let mut entry = AuditEntry::new(Source::Peer, "MemberAdd");
     entry.set_requester(&Requester::Anonymous, is_permitted);
@@ -59,7 +58,7 @@ pub(super) async fn add(node: &Node, headers: &HeaderMap) -> Response<Body> {
         Err((_, reason)) => Outcome::Refused(reason),
     });
     match added {
-        Ok(()) => peer_members(node, &Method::GET),
+        Ok(()) => peer_members(node, &Method::GET).await,
         Err((status, reason)) => text_response(status, reason + "\n"),
     }
 }

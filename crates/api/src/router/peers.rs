@@ -15,11 +15,15 @@ use quorate_node::peer::{self, PeerRefusal};
 pub(super) async fn respond(node: &Node, request: Request<Body>) -> Response<Body> {
     match request.uri().path() {
         "/version" => version(request.method()),
-        "/members" => peer_members(node, request.method()),
-        peer::LINK | peer::STATE => peer::accept(node.peers(), request).unwrap_or_else(|why| {
-            let status = StatusCode::from_u16(why.status());
-            refuse(&why, status.unwrap_or(StatusCode::BAD_REQUEST))
-        }),
+        "/members" => peer_members(node, request.method()).await,
+        peer::LINK | peer::STATE => {
+            peer::accept(node.peers(), request)
+                .await
+                .unwrap_or_else(|why| {
+                    let status = StatusCode::from_u16(why.status());
+                    refuse(&why, status.unwrap_or(StatusCode::BAD_REQUEST))
+                })
+        }
         peer::LEADER => text_response(peer::confirm_leader(node.reader()).await, ""),
         // Web pages may send GET requests under any host name (ORIGIN-1).
         learner::PATH if request.method() != Method::POST => method_not_allowed("POST"),

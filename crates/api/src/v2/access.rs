@@ -113,7 +113,7 @@ async fn identify(
         return Ok(Requester::Anonymous);
     }
     let Some(header) = header else {
-        if let Some(user) = of_certificate(node, credentials) {
+        if let Some(user) = of_certificate(node, credentials).await {
             return Ok(user);
         }
         if !is_local {
@@ -121,23 +121,25 @@ async fn identify(
             let caught_up = node.read_index().await;
             caught_up.map_err(IdentifyError::Unavailable)?;
         }
-        return Ok(node.machine().store().auth().v2_anonymous());
+        return Ok(node
+            .reader()
+            .view(|store| store.auth().v2_anonymous())
+            .await);
     };
     let (name, password) = basic(header).ok_or(IdentifyError::Token)?;
     node.authenticate(&name, &password).await
 }
 
 /// Returns the user that the client certificate names, if that user exists and `--client-cert-auth` is set.
-fn of_certificate(node: &Node, credentials: &Credentials) -> Option<Requester> {
+async fn of_certificate(node: &Node, credentials: &Credentials) -> Option<Requester> {
     let credentials = credentials.certificate.as_ref()?;
-    let machine = node.machine();
-    let auth = machine.store().auth();
-    let counts = node.config().client_cert_auth;
-    let is_user = counts && auth.users().contains_key(&*credentials.common_name);
-    is_user.then(|| Requester::User {
-        name: credentials.common_name.clone(),
-        revision: auth.revision(),
-    })
+    let name = credentials.common_name.clone();
+    let user = node.reader().view(|store| {
+        let revision = store.auth().revision();
+        let is_user = node.config().client_cert_auth && store.auth().users().contains_key(&*name);
+        is_user.then_some(Requester::User { name, revision })
+    });
+    user.await
 }
 
 /// Returns name and password from HTTP Basic.
@@ -276,23 +278,18 @@ pub(super) async fn may_write(
     judged.await
 }
 
-/// Removes values that the caller may not read from the response to a write.
-pub(super) fn hide_unreadable(
-    node: &Node,
-    requester: &Requester,
-    path: &[u8],
-    answer: &mut Result<Event, tree::Refusal>,
-    is_refresh: bool,
-) {
-    if !node.identities().is_enabled() {
-        return;
-    }
-    let machine = node.machine();
-    let rights = machine.store().auth().rights(requester);
-    if rights.is_ok_and(|rights| rights.may_read(&point(path))) {
-        return;
-    }
-    match answer {
+/// Whether the caller may read the values in the response to its write.
+pub(super) async fn may_read_back(node: &Node, requester: &Requester, path: &[u8]) -> bool {
+    let may_read = |store: &Store| {
+        let rights = store.auth().rights(requester);
+        rights.is_ok_and(|rights| rights.may_read(&point(path)))
+    };
+    !node.identities().is_enabled() || node.reader().view(may_read).await
+}
+
+/// Removes the values that the caller has not sent from the response to a write.
+pub(super) fn hide_values(result: &mut Result<Event, tree::Refusal>, is_refresh: bool) {
+    match result {
         Ok(event) => {
             if let Some(previous) = &mut event.previous {
                 previous.value = None;

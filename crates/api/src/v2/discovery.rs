@@ -12,6 +12,7 @@
 use axum_core::body::Body;
 use http::uri::Authority;
 use http::{Method, Request, Response, StatusCode};
+use quorate_store::Store;
 use quorate_store::tree::{Lister, Step};
 
 use super::access::Credentials;
@@ -62,7 +63,7 @@ pub(super) async fn new(node: &Node, request: &mut Request<Body>) -> Response<Bo
         Ok(size) => size,
         Err(why) => return text_response(StatusCode::BAD_REQUEST, why),
     };
-    if !has_room(node) {
+    if !node.reader().view(has_room).await {
         let text = format!(
             "too many discovery tokens: {MAX_TOKENS} exist, and each expires after a week\n"
         );
@@ -105,9 +106,7 @@ fn size(form: &Form) -> Result<u32, String> {
 }
 
 /// Whether another token may be created (DISCOVERY-2).
-fn has_room(node: &Node) -> bool {
-    let machine = node.machine();
-    let store = machine.store();
+fn has_room(store: &Store) -> bool {
     let mut lister = Lister::new(REGISTRY.as_bytes(), store.revision(), false);
     let mut walk = lister.resume(store);
     let mut tokens = 0;

@@ -11,7 +11,7 @@ use http::{Method, Request, Response, StatusCode};
 use hyper::body::Body as _;
 use quorate_store::command::{Blob, Body as Command};
 use quorate_store::tree::{self, Condition, Event, Op, Path, View, Write};
-use quorate_store::{Action, Outcome, Refusal, Reply, Requester, Revision, Store};
+use quorate_store::{Action, Outcome, Refusal, Reply, Requester, Revision, Store, Values};
 
 use super::access::{self, Client, Credentials};
 use super::error::{Code, Error};
@@ -24,7 +24,6 @@ use super::{render, watch};
 use crate::web::form::{Form, FormError};
 use crate::web::method_not_allowed;
 use quorate_net::body::MAX_ANONYMOUS_BYTES;
-use quorate_net::long_read_turn;
 use quorate_node::IdentifyError;
 use quorate_node::metrics::WriteKind;
 use quorate_node::{Node, Unavailable};
@@ -183,8 +182,11 @@ async fn write(
     let proposed = node.propose(&by.requester, Command::Tree(request)).await;
     let outcome = proposed.map_err(unavailable)?;
     node.metrics().tree.wrote(kind, outcome.result.is_ok());
-    let hide = |answer: &mut _| {
-        access::hide_unreadable(node, &by.requester, by.path, answer, params.refresh);
+    let is_readable = access::may_read_back(node, &by.requester, by.path).await;
+    let hide = |result: &mut _| {
+        if !is_readable {
+            access::hide_values(result, params.refresh);
+        }
     };
     let event = written(outcome, hide)?;
     let is_new =
@@ -235,13 +237,8 @@ async fn get(
     path: &Path,
     params: &Params,
 ) -> Result<KeysResponse, Error> {
-    if params.recursive {
-        long_read_turn().await;
-    }
     let mut is_there = None;
-    let now = node.cluster_time();
-    let read = node.read(|machine, values| {
-        let store = machine.store();
+    let attempt = |store: &Store, values: &dyn Values| {
         let current = store.revision();
         let rights = by.may_read(store, params.recursive)?;
         if store.is_incomplete() {
@@ -257,12 +254,16 @@ async fn get(
         let scope = (at, params.recursive, sees);
         let last = (!params.sorted).then(|| listing::oldest_last(store, path, at));
         let last = last.flatten();
+        let now = node.cluster_time();
         let listing = Listing::begin(&mut body, (path, there), scope, now, last, values);
         let mut listing = listing.map_err(broken)?;
         listing.write(&mut body, store, values).map_err(broken)?;
-        Ok((current, listing.into_content(node, body)))
-    });
-    let read = read.await;
+        Ok((current, listing.into_content(node.reader(), store, body)))
+    };
+    let read = match params.recursive {
+        true => node.reader().read_in_turn(attempt).await,
+        false => node.reader().read(attempt).await,
+    };
     if let Some(is_there) = is_there {
         node.metrics().tree.read(params.recursive, is_there);
     }

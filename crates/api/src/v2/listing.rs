@@ -1,40 +1,31 @@
 //! Body of a get: a node with everything below it, in pieces.
 //!
-//! A listing of any size is read at one revision, with a bounded buffer, and the state machine's lock is held for a
-//! bounded time. If that revision is purged meanwhile, or a value fails verification, the connection is reset: a
-//! body that ends cleanly is complete (one-store.md M13).
+//! A listing of any size is read at one revision, with a bounded buffer. If that revision is purged
+//! meanwhile, or a value fails verification, the connection is reset: a body that ends cleanly is
+//! complete (one-store.md M13).
 //!
 //! Nodes are sorted by name. In a queue (a directory whose entries have numbers as names), the oldest entry usually
 //! comes last unless `sorted=true`. Some clients, such as kombu, take the last entry of a list, and others the first,
 //! so a fixed position could starve the oldest entry.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
 use quorate_store::auth::Rights;
 use quorate_store::tree::{FileOrDir, Lister, Path, Step, View};
-use quorate_store::{ClusterTime, Revision, Store, ValueError, Values};
+use quorate_store::{ClusterTime, ReadError, Revision, Store, ValueError, Values};
 
 use axum_core::body::Body;
 
 use super::render::Nodes;
 use super::response::Content;
-use quorate_net::long_read_turn;
-use quorate_node::{LongRead, Node};
+use quorate_node::Reader;
 
-/// Approximate number of bytes written each time the state machine is locked.
+/// Approximate number of bytes written in one step.
 const PIECE_BYTES: usize = 64 << 10;
 /// One in this many listings of a queue begins with the oldest entry.
 const FIRST_IN: u64 = 8;
-
-/// Why a listing cannot be completed.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum ListingError {
-    #[error("revision {0} was compacted while it was being listed")]
-    Compacted(Revision),
-    #[error(transparent)]
-    Value(#[from] ValueError),
-}
 
 /// Returns the oldest entry of the queue at `path`, if the listing at this revision must have it last.
 pub(super) fn oldest_last(store: &Store, path: &Path, at: Revision) -> Option<Path> {
@@ -95,7 +86,7 @@ impl Listing {
         out: &mut Vec<u8>,
         store: &Store,
         values: &dyn Values,
-    ) -> Result<(), ListingError> {
+    ) -> Result<(), ValueError> {
         let mut walk = self.lister.resume(store);
         while !self.done && out.len() < PIECE_BYTES {
             match walk.step() {
@@ -117,37 +108,31 @@ impl Listing {
         Ok(())
     }
 
-    /// Returns the whole body. `first` is the part written so far, and the caller still holds the
-    /// state machine's lock under which it was written.
-    pub(super) fn into_content(self, node: &Node, first: Vec<u8>) -> Content {
+    /// Returns the complete body. `first` is the part that was written from `store`.
+    pub(super) fn into_content(
+        self,
+        reader: &Arc<Reader>,
+        store: &Store,
+        first: Vec<u8>,
+    ) -> Content {
         if self.done {
             return Content::Whole(first);
         }
-        let state = (LongRead::begin(node, self.at), node.clone(), self);
-        let rest = stream::try_unfold(state, |(read, node, listing)| async {
+        let state = (reader.pin_in(store, self.at), self);
+        let rest = stream::try_unfold(state, |(pinned, listing)| async move {
             if listing.done {
                 return Ok(None);
             }
-            let (listing, piece) = listing.next_piece(&node, &read).await?;
-            Ok::<_, ListingError>(Some((piece, (read, node, listing))))
+            let written = pinned.read_in_turn(|store, values| {
+                // A copy, because a failed attempt is repeated.
+                let (mut next, mut piece) =
+                    (listing.clone(), Vec::with_capacity(PIECE_BYTES + 4096));
+                next.write(&mut piece, store, values)
+                    .map(|()| (next, piece))
+            });
+            let (next, piece) = written.await?;
+            Ok::<_, ReadError>(Some((piece, (pinned, next))))
         });
         Content::Stream(Body::from_stream(stream::iter([Ok(first)]).chain(rest)))
-    }
-
-    async fn next_piece(
-        self,
-        node: &Node,
-        read: &LongRead,
-    ) -> Result<(Self, Vec<u8>), ListingError> {
-        long_read_turn().await;
-        let written = node.read(|machine, values| {
-            if !read.can_continue(machine.store()) {
-                return Err(ListingError::Compacted(self.at));
-            }
-            let (mut next, mut piece) = (self.clone(), Vec::with_capacity(PIECE_BYTES + 4096));
-            next.write(&mut piece, machine.store(), values)?;
-            Ok((next, piece))
-        });
-        written.await
     }
 }

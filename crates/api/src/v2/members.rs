@@ -22,26 +22,24 @@ use quorate_net::Url;
 use quorate_node::Node;
 
 /// `/v2/machines`: the client URLs of the members.
-pub(super) fn machines(node: &Node, method: &Method) -> Response<Body> {
+pub(super) async fn machines(node: &Node, method: &Method) -> Response<Body> {
     if !matches!(*method, Method::GET | Method::HEAD) {
         return method_not_allowed("GET,HEAD");
     }
-    let machine = node.machine();
-    let members = machine.store().members().values();
-    let urls: BTreeSet<&str> = members
-        .flat_map(|member| &member.client_urls)
-        .map(String::as_str)
-        .collect();
-    let text = Vec::from_iter(urls).join(", ");
-    text_response(StatusCode::OK, text)
+    let text = node.reader().view(|store| {
+        let members = store.members().values();
+        let urls = members.flat_map(|member| &member.client_urls);
+        Vec::from_iter(BTreeSet::from_iter(urls.map(String::as_str))).join(", ")
+    });
+    text_response(StatusCode::OK, text.await)
 }
 
 /// `/members` on the peer port: all members, without the outer object of `/v2/members`.
-pub(crate) fn peer_members(node: &Node, method: &Method) -> Response<Body> {
+pub(crate) async fn peer_members(node: &Node, method: &Method) -> Response<Body> {
     if method != Method::GET {
         return method_not_allowed("GET");
     }
-    let members = list(node.machine().store(), peer_member);
+    let members = node.reader().view(|store| list(store, peer_member)).await;
     json_response(node, StatusCode::OK, members + "\n")
 }
 
@@ -84,7 +82,7 @@ pub(super) async fn members(
     let name = name.filter(|name| !name.is_empty());
     let method = request.method().clone();
     let answer = match (&method, name) {
-        (&Method::GET, name) => get(node, name),
+        (&Method::GET, name) => node.reader().view(|store| get(node, store, name)).await,
         (&Method::POST, _) | (&Method::PUT | &Method::DELETE, Some(_)) => {
             return audited_change(node, name.unwrap_or_default(), request).await;
         }
@@ -98,13 +96,12 @@ pub(super) async fn members(
     answer.unwrap_or_else(|refused| refused.into_response(node))
 }
 
-fn get(node: &Node, name: Option<&[u8]>) -> Result<Response<Body>, V2Error> {
+fn get(node: &Node, store: &Store, name: Option<&[u8]>) -> Result<Response<Body>, V2Error> {
     let leader = node.status().leader;
-    let machine = node.machine();
     let body = match name {
-        None => format!("{{\"members\":{}}}\n", list(machine.store(), member)),
+        None => format!("{{\"members\":{}}}\n", list(store, member)),
         Some(b"leader") => {
-            let leader = leader.and_then(|id| machine.store().members().get(&id));
+            let leader = leader.and_then(|id| store.members().get(&id));
             let none = || V2Error(503, "During election".to_owned());
             member(leader.ok_or_else(none)?) + "\n"
         }

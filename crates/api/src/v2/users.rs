@@ -48,14 +48,21 @@ pub(super) async fn handle(
         return Some(method_not_allowed(allowed));
     }
     if (kind, &method) == ("enable", &Method::GET) {
-        let enabled = node.machine().store().auth().is_enabled();
+        let enabled = node.identities().is_enabled();
         let text = format!("{{\"enabled\":{enabled}}}\n");
         return Some(json_response(node, StatusCode::OK, text));
     }
     let credentials = Credentials::of(request);
     if method == Method::GET {
         return Some(match access::root(node, credentials).await {
-            Ok(_) => get(node, kind, name).unwrap_or_else(|error| error.into_response(node)),
+            Ok(_) => {
+                let found = node
+                    .reader()
+                    .view(|store| get(node, store.auth(), kind, name));
+                found
+                    .await
+                    .unwrap_or_else(|error| error.into_response(node))
+            }
             Err(response) => response,
         });
     }
@@ -96,9 +103,7 @@ fn done(node: &Node) -> Response<Body> {
     json_response(node, StatusCode::OK, "")
 }
 
-fn get(node: &Node, kind: &str, name: &str) -> UsersResult {
-    let machine = node.machine();
-    let auth = machine.store().auth();
+fn get(node: &Node, auth: &Auth, kind: &str, name: &str) -> UsersResult {
     let body = match (kind, name) {
         // Go writes `null` for a nil slice.
         ("users", "") if auth.users().is_empty() => "{\"users\":null}".to_owned(),

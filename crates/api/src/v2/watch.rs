@@ -141,7 +141,9 @@ impl WatchBody {
                 self.done = true;
                 return Some(Err("the member is stopping".into()));
             }
-            let read = node.read(|machine, values| self.read_events(machine.store(), values));
+            let read = node
+                .reader()
+                .read(|store, values| self.read_events(store, values));
             let piece = match read.await {
                 Ok(piece) => piece,
                 Err(error) => {

@@ -135,10 +135,16 @@ fn upload_state<'a>(
     repository: &'a Repository,
     runtime: &Handle,
 ) -> Result<CopyUpload<'a>, UploadError> {
-    let mut machine = backups.state.machine_mut();
-    let (guard, sending) = (backups.state.guard_state(), Sending::begin(&mut machine));
-    let (point, digest) = (Point::of(&machine, wall_clock()), machine.store().digest());
-    drop(machine);
+    let ((sending, point, digest), guard) =
+        backups
+            .state
+            .begin_walk(crate::Unlocked::unchecked(), |machine| {
+                (
+                    Sending::begin(machine),
+                    Point::of(machine, wall_clock()),
+                    machine.store().digest(),
+                )
+            });
     let mut upload = CopyUpload::new(repository, point, digest);
     let (sender, frames) = mpsc::channel(QUEUED_FRAMES);
     std::thread::scope(|scope| {
@@ -168,14 +174,17 @@ fn read_state(
         RequestThrottle::new(backups.process.metrics()),
     );
     spool.send(sending.head().into())?;
+    let _runtime = runtime.enter();
     let mut more = true;
     while more {
         let mut frame = Vec::new();
-        more = runtime.block_on(backups.reader.read(|machine, values| {
-            // This runs again if a value was not in memory.
-            frame.clear();
-            sending.frame(machine, values, FRAME_LIMITS, &mut frame)
-        }))?;
+        more = backups
+            .reader
+            .read_blocking(crate::Unlocked::unchecked(), |machine, values| {
+                // This runs again if a value was not in memory.
+                frame.clear();
+                sending.frame(machine, values, FRAME_LIMITS, &mut frame)
+            })?;
         if guard.is_over() || !backups.writes_backups() {
             return Err(UploadError::NotLeader);
         }

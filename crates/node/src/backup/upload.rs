@@ -185,7 +185,11 @@ impl<'a> Uploader<'a> {
             if places.is_empty() {
                 return Err(UploadError::Behind);
             }
-            let reader = self.backups.state.segments.reader();
+            let reader = self
+                .backups
+                .state
+                .segments
+                .reader(crate::Unlocked::unchecked());
             for (term, at) in places {
                 index += 1;
                 let data = reader.bytes(at).ok();

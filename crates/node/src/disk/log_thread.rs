@@ -153,6 +153,7 @@ mod tests {
     use tokio::sync::watch;
 
     use super::*;
+    use crate::unlocked::Unlocked;
 
     const CONFIG: Config = Config {
         segment_bytes: 16 << 10,
@@ -249,7 +250,7 @@ mod tests {
         );
         assert!(stats.syncs.count() > 0);
 
-        let reader = segments.reader();
+        let reader = segments.reader(Unlocked::for_test());
         for (index, at) in done.iter().flat_map(|done| &done.at) {
             let data = entry(*index).data;
             let len = u32::try_from(data.len()).unwrap();
@@ -309,7 +310,7 @@ mod tests {
                 len: 1,
                 crc: 0,
             };
-            let is_mapped = segments.reader().bytes(value).is_ok();
+            let is_mapped = segments.reader(Unlocked::for_test()).bytes(value).is_ok();
             assert_eq!(is_mapped, is_kept, "segment {number}");
             let is_in_maps = quorate_os::is_mapped(&path(number));
             assert_ne!(is_in_maps, Some(!is_kept), "segment {number}");

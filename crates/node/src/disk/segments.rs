@@ -28,7 +28,7 @@ use quorate_store::{BytesError, CorruptValue, ValueAt};
 use rustix::fs::OFlags;
 
 use super::{FsDisk, sigbus};
-use crate::lock_order::{Lock, Ordered};
+use crate::unlocked::Unlocked;
 
 /// Minimum number of bytes to read when a span is fetched: as many as a page fault loads.
 const FETCH_BYTES: usize = 128 << 10;
@@ -86,41 +86,38 @@ impl Segments {
     }
 
     /// A blocking reader, for bounded work: the log thread waits until it is dropped (SEGMENTS-2).
-    ///
-    /// # Panics
-    /// If this thread has a reader already (LOCKS-1).
-    pub fn reader(&self) -> Reader<'_> {
-        let read = || self.table.read().unwrap_or_else(PoisonError::into_inner);
+    pub fn reader<'a>(&'a self, _: &'a mut Unlocked) -> Reader<'a> {
         Reader {
-            table: Lock::Segments.take(read),
+            table: self.table(),
             fetched: None,
-            wanted: Cell::new(None),
+            cold: Cell::new(None),
             corrupt: RefCell::default(),
         }
     }
 
     /// A non-blocking reader: of bytes that may have been evicted, it reads only `fetched` spans and pages in memory.
-    ///
-    /// # Panics
-    /// As [`Self::reader`].
-    pub fn nonblocking_reader<'a>(&'a self, fetched: &'a Fetched) -> Reader<'a> {
+    pub fn nonblocking_reader<'a>(
+        &'a self,
+        unlocked: &'a mut Unlocked,
+        fetched: &'a Fetched,
+    ) -> Reader<'a> {
         Reader {
             fetched: Some(fetched),
-            ..self.reader()
+            ..self.reader(unlocked)
         }
     }
 
     /// Reads a span that a non-blocking reader needs from the disk, and loads the bytes after it into memory.
     /// Unreadable bytes are missing from the result, which therefore fails its checksum.
-    pub fn fetch(&self, wanted: ValueAt) -> Vec<u8> {
-        let name = segment_name(wanted.segment);
-        let mut bytes = vec![0; FETCH_BYTES.max(wanted.len as usize)];
-        let read = self.disk.read_at(&name, wanted.offset.into(), &mut bytes);
+    pub fn fetch(&self, cold: ValueAt) -> Vec<u8> {
+        let name = segment_name(cold.segment);
+        let mut bytes = vec![0; FETCH_BYTES.max(cold.len as usize)];
+        let read = self.disk.read_at(&name, cold.offset.into(), &mut bytes);
         let count = read.unwrap_or_else(|error| {
             tracing::error!(%error, "cannot read a value");
             0
         });
-        bytes.truncate(count.min(wanted.len as usize));
+        bytes.truncate(count.min(cold.len as usize));
         bytes.shrink_to_fit();
         bytes
     }
@@ -160,7 +157,7 @@ impl Segments {
         let file = self.disk.open_file(&segment_name(number), OFlags::RDONLY);
         let inode = file.and_then(|file| Ok(file.metadata()?.ino())).ok();
         let is_mapped = {
-            let table = &self.reader().table;
+            let table = self.table();
             let at = table.find(number);
             at.is_ok_and(|at| Some(table.mappings[at].inode) == inode)
         };
@@ -178,6 +175,10 @@ impl Segments {
         // Unmap without the lock, so that readers do not wait for the system call.
         drop(table);
         drop(gone);
+    }
+
+    fn table(&self) -> RwLockReadGuard<'_, Table> {
+        self.table.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn table_mut(&self) -> RwLockWriteGuard<'_, Table> {
@@ -206,10 +207,10 @@ impl Table {
 /// A view of the mapped segments. Its slices live as long as the reader.
 #[derive(Debug)]
 pub struct Reader<'a> {
-    table: Ordered<RwLockReadGuard<'a, Table>>,
+    table: RwLockReadGuard<'a, Table>,
     /// The loaded spans of a non-blocking reader; `None` for a blocking one.
     fetched: Option<&'a Fetched>,
-    wanted: Cell<Option<ValueAt>>,
+    cold: Cell<Option<ValueAt>>,
     corrupt: RefCell<Option<CorruptValue>>,
 }
 
@@ -236,7 +237,7 @@ impl Reader<'_> {
                 return Ok(bytes);
             }
             if !is_resident(map, offset, len) {
-                self.wanted.set(Some(span));
+                self.cold.set(Some(span));
                 return Err(BytesError::NotResident);
             }
         }
@@ -263,8 +264,8 @@ impl Reader<'_> {
     }
 
     /// The span that was last refused as [`BytesError::NotResident`].
-    pub fn wanted(&self) -> Option<ValueAt> {
-        self.wanted.get()
+    pub fn cold(&self) -> Option<ValueAt> {
+        self.cold.get()
     }
 }
 
@@ -337,10 +338,15 @@ mod tests {
     #[test]
     fn bytes_written_after_the_mapping_are_seen_and_no_others_exist() {
         let (_directory, path, segments) = directory_with(1025);
-        assert_eq!(segments.reader().bytes(span(1025, 0, 3)), Ok(&[0; 3][..]));
+        assert_eq!(
+            segments
+                .reader(Unlocked::for_test())
+                .bytes(span(1025, 0, 3)),
+            Ok(&[0; 3][..])
+        );
         write(&path, b"value", 5000);
         std::fs::remove_file(&path).unwrap();
-        let reader = segments.reader();
+        let reader = segments.reader(Unlocked::for_test());
         assert_eq!(reader.bytes(span(1025, 5000, 5)), Ok(&b"value"[..]));
         for missing in [
             span(1025, 8190, 3),
@@ -357,7 +363,7 @@ mod tests {
     fn a_freed_segment_is_unmapped_once_its_last_reader_has_ended() {
         let (_directory, path, segments) = directory_with(3);
         write(&path, b"value", 5000);
-        let reader = segments.reader();
+        let reader = segments.reader(Unlocked::for_test());
         std::thread::scope(|scope| {
             let unmapping = scope.spawn(|| segments.unmap(&[3]));
             assert!(segments.table.try_write().is_err());
@@ -367,7 +373,10 @@ mod tests {
             drop(reader);
         });
         assert_ne!(quorate_os::is_mapped(&path), Some(true));
-        let gone = segments.reader().bytes(span(3, 5000, 5)).is_err();
+        let gone = segments
+            .reader(Unlocked::for_test())
+            .bytes(span(3, 5000, 5))
+            .is_err();
         assert!(gone);
     }
 
@@ -376,17 +385,17 @@ mod tests {
         let (_directory, path, segments) = directory_with(3);
         std::fs::remove_file(&path).unwrap();
         std::fs::write(&path, [7; 16_384]).unwrap();
-        assert_eq!(segments.reader().bytes(span(3, 0, 1)), Ok(&[0][..]));
+        assert_eq!(
+            segments.reader(Unlocked::for_test()).bytes(span(3, 0, 1)),
+            Ok(&[0][..])
+        );
         segments.ensure_mapped(3);
-        assert_eq!(segments.reader().bytes(span(3, 16_383, 1)), Ok(&[7][..]));
-    }
-
-    #[test]
-    #[should_panic(expected = "LOCKS-1")]
-    fn a_second_reader_on_a_thread_is_a_mistake() {
-        let (_directory, _path, segments) = directory_with(3);
-        let _first = segments.reader();
-        let _second = segments.reader();
+        assert_eq!(
+            segments
+                .reader(Unlocked::for_test())
+                .bytes(span(3, 16_383, 1)),
+            Ok(&[7][..])
+        );
     }
 
     fn segment_bytes() -> u64 {
@@ -417,11 +426,11 @@ mod tests {
         let over_the_edge = span(1, 69 * page, page + 1);
         let mut fetched = Fetched::new();
         {
-            let reader = segments.nonblocking_reader(&fetched);
+            let reader = segments.nonblocking_reader(Unlocked::for_test(), &fetched);
             assert_eq!(reader.bytes(warm).map(<[u8]>::len), Ok(66 * page_bytes()));
-            assert_eq!(reader.wanted(), None);
+            assert_eq!(reader.cold(), None);
             assert_eq!(reader.bytes(over_the_edge), Err(BytesError::NotResident));
-            assert_eq!(reader.wanted(), Some(over_the_edge));
+            assert_eq!(reader.cold(), Some(over_the_edge));
             assert_eq!(
                 reader.bytes(span(1, 256 * page, 1)),
                 Err(BytesError::Missing)
@@ -429,10 +438,13 @@ mod tests {
         }
         fetched.insert(over_the_edge, segments.fetch(over_the_edge));
         let expected = [vec![5; page_bytes()], vec![0]].concat();
-        let reader = segments.nonblocking_reader(&fetched);
+        let reader = segments.nonblocking_reader(Unlocked::for_test(), &fetched);
         assert_eq!(reader.bytes(over_the_edge), Ok(&expected[..]));
         drop(reader);
-        assert_eq!(segments.reader().bytes(span(3, 0, 1)), Ok(&[0][..]));
+        assert_eq!(
+            segments.reader(Unlocked::for_test()).bytes(span(3, 0, 1)),
+            Ok(&[0][..])
+        );
         assert!(segments.fetch(span(9, 0, 1)).is_empty());
     }
 
@@ -441,7 +453,7 @@ mod tests {
         let (directory, segments) = cold(2 * segment_bytes());
         let fetched = Fetched::new();
         let cold_ones = |segments: &Segments| {
-            let reader = segments.nonblocking_reader(&fetched);
+            let reader = segments.nonblocking_reader(Unlocked::for_test(), &fetched);
             let cold = (1..=4).filter(|number| {
                 reader.bytes(span(*number, 8192, 1)) == Err(BytesError::NotResident)
             });

@@ -1,10 +1,9 @@
 //! Publishes applied changes to watch hubs and counters.
 
-use std::sync::atomic::Ordering;
 use std::task::Waker;
 
 use quorate_member::{Applied, Quarantine};
-use quorate_store::{Action, Change, KeyKind, Store, V2Event, tree};
+use quorate_store::{Action, Change, KeyKind, Store, V2Event, Values, tree};
 
 use super::Driver;
 use crate::quarantine::describe;
@@ -16,7 +15,13 @@ memory and disk";
 impl Driver {
     /// Called before the machine's lock is released. `rights` is the version of users and roles before these
     /// changes.
-    pub(super) fn publish(&self, store: &Store, applied: &Applied, rights: (bool, u64)) {
+    pub(super) fn publish(
+        &self,
+        store: &Store,
+        values: &dyn Values,
+        applied: &Applied,
+        rights: (bool, u64),
+    ) {
         let changes = || store.changes(applied.changes_from);
         self.follow(store);
         // Hubs learn of no changes during a quarantine.
@@ -24,7 +29,7 @@ impl Driver {
             self.watches.publish(store, applied, rights);
         }
         if applied.notice.expire_commands > 0 {
-            let ended = changes().filter(|change| self.is_end_of_ttl(store, change));
+            let ended = changes().filter(|change| self.is_end_of_ttl(store, values, change));
             self.process.metrics().tree.expired(ended.count() as u64);
         }
     }
@@ -32,17 +37,14 @@ impl Driver {
     /// Copies what is needed for each request, so that it needs no lock.
     pub(super) fn follow(&self, store: &Store) {
         self.identities.follow(store.auth());
-        let is_incomplete = store.is_incomplete();
-        self.state
-            .is_incomplete
-            .store(is_incomplete, Ordering::Relaxed);
+        self.state.follow(store);
         self.space.follow(store);
     }
 
     /// Begins or ends a quarantine.
     pub(super) fn set_quarantine(&self, reason: Option<Quarantine>) {
         if let Some(reason) = reason {
-            let revision = self.state.machine().store().revision();
+            let revision = self.state.revision();
             if self.state.gate.shut(reason, revision) {
                 // Waiting requests would be answered from a wrong state.
                 self.inbox.lock().waiters.give_up();
@@ -57,7 +59,7 @@ impl Driver {
     }
 
     /// Whether a change is the expiry of a v2 node's TTL. Keys that expire with their lease have no TTL.
-    fn is_end_of_ttl(&self, store: &Store, change: &Change) -> bool {
+    fn is_end_of_ttl(&self, store: &Store, values: &dyn Values, change: &Change) -> bool {
         let Change {
             kind,
             key,
@@ -73,8 +75,7 @@ impl Driver {
                 expired && before().is_some_and(|file| file.expiry.deadline().is_some())
             }
             KeyKind::Dir => {
-                let values = self.state.segments.reader();
-                let event = tree::Event::of(store, change, &values);
+                let event = tree::Event::of(store, change, values);
                 let event = event.ok().flatten();
                 event.is_some_and(|event| {
                     let had_ttl = event.previous.and_then(|node| node.deadline).is_some();

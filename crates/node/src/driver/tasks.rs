@@ -2,12 +2,11 @@
 //!
 //! A task reads the state in chunks under the machine's read lock, and waits for the disk without that lock.
 
-use std::ops::Deref;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
-use std::thread::{Builder, JoinHandle, sleep};
+use std::thread::{JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
 use quorate_log::{DirectoryId, LogError, Position};
@@ -24,6 +23,7 @@ use crate::process::Process;
 use crate::reader::Reader;
 use crate::repair::Repairer;
 use crate::state::State;
+use crate::unlocked::{Unlocked, spawn_thread};
 
 /// Keys read per lock of the machine.
 const CHUNK_KEYS: usize = 512;
@@ -77,14 +77,15 @@ impl Tasks {
     /// `received` is the state that [`Task::SaveState`] saves.
     pub(super) fn start(
         &mut self,
+        unlocked: &mut Unlocked,
         reader: &Reader,
         task: Task,
         received: Option<&mut Arc<Machine>>,
     ) {
         let context = &self.context;
         match task {
-            Task::Purge(most) => {
-                let purged = reader.purge(&mut context.state.machine_mut(), most);
+            Task::Purge(max) => {
+                let purged = reader.purge(unlocked, max);
                 context.inbox.lock().arrived.done.push(Done::Purge(purged));
                 // A reader that blocks the purge wakes the driver when it ends.
                 if purged != Purged::Blocked {
@@ -92,26 +93,30 @@ impl Tasks {
                 }
             }
             Task::Checkpoint { recent_bytes } => {
-                let walk = Walk::begin(&mut context.state.machine_mut());
+                let walk = Walk::begin(&mut context.state.write(unlocked));
                 let (answer, position) = channel();
                 context.state.log.request(LogRequest::PositionFor {
                     applied: walk.index(),
                     recent_bytes,
                     answer,
                 });
-                let save = self.save(walk, position, false);
-                self.spawn("checkpoint", move |context, cancelled| {
-                    Done::Checkpoint(save.run(context, cancelled, || context.state.machine()))
+                let save = self.save(walk, position);
+                self.spawn("checkpoint", move |context, thread, cancelled| {
+                    Done::Checkpoint(save.run(context, thread, cancelled, None))
                 });
             }
             Task::Reclaim { held, least } => {
                 let (held, segment_bytes) = (held.into_iter(), self.segment_bytes);
-                let round =
-                    Reclaim::choose(context.state.machine().store(), held, segment_bytes, least);
+                let round = Reclaim::choose(
+                    context.state.read(unlocked).store(),
+                    held,
+                    segment_bytes,
+                    least,
+                );
                 let disk = self.disk.clone();
                 match round {
-                    Some(round) => self.spawn("reclaim", move |context, cancelled| {
-                        Done::Reclaim(reclaim(context, &disk, round, cancelled))
+                    Some(round) => self.spawn("reclaim", move |context, thread, cancelled| {
+                        Done::Reclaim(reclaim(context, thread, &disk, round, cancelled))
                     }),
                     None => context
                         .inbox
@@ -130,10 +135,10 @@ impl Tasks {
                     hard,
                     answer,
                 });
-                let save = self.save(walk, position, true);
+                let save = self.save(walk, position);
                 let machine = machine.clone();
-                self.spawn("save-state", move |context, cancelled| {
-                    let saved = save.run(context, cancelled, || &*machine);
+                self.spawn("save-state", move |context, thread, cancelled| {
+                    let saved = save.run(context, thread, cancelled, Some(&machine));
                     // Afterwards, the driver must have the only reference.
                     drop(machine);
                     Done::SaveState(saved)
@@ -158,26 +163,25 @@ impl Tasks {
         }
     }
 
-    fn save(&self, walk: Walk, position: Receiver<Position>, replaces: bool) -> Save {
+    fn save(&self, walk: Walk, position: Receiver<Position>) -> Save {
         Save {
             disk: self.checkpoints.clone(),
             directory: self.directory,
             walk,
             position,
-            replaces,
         }
     }
 
     fn spawn(
         &mut self,
         name: &str,
-        work: impl FnOnce(&TaskContext, &AtomicBool) -> Done + Send + 'static,
+        work: impl FnOnce(&TaskContext, &mut Unlocked, &AtomicBool) -> Done + Send + 'static,
     ) {
         let (context, cancelled) = (self.context.clone(), self.cancelled.clone());
         let runtime = Handle::current();
-        let run = move || {
+        let run = move |thread: &mut Unlocked| {
             let _runtime = runtime.enter();
-            match catch_unwind(AssertUnwindSafe(|| work(&context, &cancelled))) {
+            match catch_unwind(AssertUnwindSafe(|| work(&context, thread, &cancelled))) {
                 Ok(done) => context.inbox.lock().arrived.done.push(done),
                 Err(_) => context
                     .inbox
@@ -185,27 +189,27 @@ impl Tasks {
             }
             context.inbox.wake();
         };
-        let thread = Builder::new().name(name.into()).spawn(run);
+        let thread = spawn_thread(name, run);
         self.threads.retain(|thread| !thread.is_finished());
         self.threads.push(thread.expect("a thread can be started"));
     }
 }
 
-/// A checkpoint of this member's state, or of a received state that `replaces` it.
+/// A checkpoint of this member's state, or of a received state that replaces it.
 struct Save {
     disk: FsDisk,
     directory: DirectoryId,
     walk: Walk,
     position: Receiver<Position>,
-    replaces: bool,
 }
 
 impl Save {
-    fn run<M: Deref<Target = Machine>>(
+    fn run(
         self,
         context: &TaskContext,
+        thread: &mut Unlocked,
         cancelled: &AtomicBool,
-        machine: impl Fn() -> M,
+        received: Option<&Machine>,
     ) -> Result<Checkpoint, LogError> {
         // The log thread answers after the sync in flight, or not at all if it has ended.
         let mut position = self.position.recv().map_err(|_| LogError::Poisoned)?;
@@ -213,17 +217,23 @@ impl Save {
             // Copies that were durable before the position are in the state now; later ones follow it in the log.
             let _copies = context.state.copies();
             // Nothing is purged during the checkpoint, so the values that it needs stay the same.
-            machine().keep_needed(&mut position);
+            match received {
+                Some(machine) => machine.keep_needed(&mut position),
+                None => context.state.read(thread).keep_needed(&mut position),
+            }
         }
         let mut job = CheckpointJob::begin(self.disk, self.directory, self.walk, position)?;
         loop {
-            let more = job.gather(&machine(), CHUNK_KEYS);
+            let more = match received {
+                Some(machine) => job.gather(machine, CHUNK_KEYS),
+                None => job.gather(&context.state.read(thread), CHUNK_KEYS),
+            };
             job.write()?;
             if cancelled.load(Ordering::Relaxed) {
                 return Err(LogError::Poisoned);
             }
             if !more {
-                return job.finish(self.replaces);
+                return job.finish(received.is_some());
             }
         }
     }
@@ -232,6 +242,7 @@ impl Save {
 /// Copies live values out of sparse segments.
 fn reclaim(
     context: &TaskContext,
+    thread: &mut Unlocked,
     disk: &FsDisk,
     mut round: Reclaim,
     cancelled: &AtomicBool,
@@ -241,7 +252,7 @@ fn reclaim(
         let began = Instant::now();
         let mut wanted = Vec::new();
         let bounds = (CHUNK_VERSIONS, CHUNK_BYTES);
-        more = round.gather(context.state.machine().store(), bounds, &mut wanted);
+        more = round.gather(context.state.read(thread).store(), bounds, &mut wanted);
         let (mut copied, mut moved) = (Vec::new(), Vec::new());
         for wanted in wanted {
             if let Some(value) = wanted.read(disk) {
@@ -259,7 +270,7 @@ fn reclaim(
                 };
             }
         }
-        let is_copied = moved.is_empty() || context.state.relocate(copied, moved).is_some();
+        let is_copied = moved.is_empty() || context.state.relocate(thread, copied, moved).is_some();
         if !is_copied || cancelled.load(Ordering::Relaxed) {
             return Reclaimed::Nothing;
         }

@@ -1,5 +1,6 @@
 //! Runs the [`Handshake`], which decides who may connect and whether a refusal stops this member.
 
+use std::panic::RefUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -10,6 +11,7 @@ use crate::cluster::Cluster;
 use crate::inbox::{Inbox, PeerInput};
 use crate::process::Process;
 use crate::state::State;
+use crate::unlocked::{Unlocked, unlocked};
 
 /// How long a refusal of the same peer for the same reason is not logged again.
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(600);
@@ -33,26 +35,46 @@ impl Admission {
     }
 
     /// Lets the handshake make one decision, while the state and the engine do not change.
-    pub(crate) fn decide<T>(&self, decide: impl FnOnce(&mut Handshake, MemberView<'_>) -> T) -> T {
-        let machine = self.state.machine();
-        let engine = self.cluster.engine();
-        let view = MemberView {
-            machine: &machine,
-            replica: engine.replica(),
-            now: self.process.now(),
-        };
-        decide(&mut self.handshake(), view)
+    pub(crate) async fn decide<T>(
+        &self,
+        decide: impl FnOnce(&mut Handshake, MemberView<'_>) -> T + RefUnwindSafe,
+    ) -> T {
+        unlocked(|unlocked| self.decide_with(unlocked, decide)).await
+    }
+
+    /// [`Self::decide`] for the driver.
+    pub(crate) fn decide_with<T>(
+        &self,
+        unlocked: &mut Unlocked,
+        decide: impl FnOnce(&mut Handshake, MemberView<'_>) -> T + RefUnwindSafe,
+    ) -> T {
+        let (machine, handshake) = (&*self.state.read(unlocked), &self.handshake);
+        self.cluster.with_engine(|engine, now| {
+            let view = MemberView {
+                machine,
+                replica: engine.replica(),
+                now,
+            };
+            decide(
+                &mut handshake.lock().unwrap_or_else(PoisonError::into_inner),
+                view,
+            )
+        })
     }
 
     /// Admits a caller, and returns the hello for the response. An invalid hello is `None`.
-    pub(super) fn accept(
+    pub(super) async fn accept(
         &self,
         theirs: Option<&Hello>,
         peer_urls: Vec<String>,
     ) -> Result<Hello, PeerRefusal> {
-        let result = theirs.ok_or(PeerRefusal::InvalidHello).and_then(|theirs| {
-            self.decide(|handshake, view| handshake.accept(view, theirs, peer_urls))
-        });
+        let result = match theirs {
+            Some(theirs) => {
+                self.decide(|handshake, view| handshake.accept(view, theirs, peer_urls))
+                    .await
+            }
+            None => Err(PeerRefusal::InvalidHello),
+        };
         let has_unknown_peers = self.handshake().has_unknown_peers();
         match &result {
             Ok(_) if has_unknown_peers => self.inbox.peer_input(PeerInput::UnknownPeer),
@@ -71,10 +93,13 @@ impl Admission {
         }
     }
 
-    pub(super) fn peer_urls(&self) -> Vec<String> {
-        let machine = self.state.machine();
-        match machine.store().members().get(&self.process.member_id()) {
-            Some(own) => own.peer_urls.clone(),
+    pub(super) async fn peer_urls(&self) -> Vec<String> {
+        let id = self.process.member_id();
+        let own = self
+            .state
+            .view(|machine| machine.store().members().get(&id).cloned());
+        match own.await {
+            Some(own) => own.peer_urls,
             None => {
                 let urls = self.process.config().advertise_peer_urls.iter();
                 urls.map(ToString::to_string).collect()
@@ -83,8 +108,10 @@ impl Admission {
     }
 
     /// Whether the cluster has removed this member, as far as it knows.
-    pub(crate) fn is_removed(&self) -> bool {
-        let machine = self.state.machine();
-        self.handshake().is_removed(machine.store())
+    pub(crate) async fn is_removed(&self) -> bool {
+        let is_removed = self
+            .state
+            .view(|machine| self.handshake().is_removed(machine.store()));
+        is_removed.await
     }
 }

@@ -167,7 +167,7 @@ async fn exchange_hellos(
         .body(Empty::<Bytes>::new())
         .map_err(invalid)?;
     hello::write(&dial.hello, request.headers_mut());
-    hello::write_urls(request.headers_mut(), &admission.peer_urls());
+    hello::write_urls(request.headers_mut(), &admission.peer_urls().await);
     let mut response = sender.send_request(request).await?;
     if response.status() == StatusCode::NOT_FOUND {
         return Err(LinkError::NotQuorate);
@@ -184,6 +184,7 @@ async fn exchange_hellos(
         hello::read(response.headers()).ok_or(LinkError::WrongMember(PeerRefusal::InvalidHello))?;
     admission
         .decide(|handshake, view| handshake.check_response(view, dial, &theirs))
+        .await
         .map_err(LinkError::WrongMember)?;
     Ok((TokioIo::new(hyper::upgrade::on(response).await?), theirs))
 }

@@ -40,7 +40,9 @@ impl Dialer {
             // After each failure, the next URL is tried.
             let urls = self.outbox.urls().clone();
             let url = urls.get(failures % urls.len().max(1));
-            let dial = admission.decide(|handshake, view| handshake.dial(view, member));
+            let dial = admission
+                .decide(|handshake, view| handshake.dial(view, member))
+                .await;
             let result = match url {
                 Some(url) => connect(admission, &self.tls, &dial, url, LINK).await,
                 None => Err(LinkError::NoAddress),
@@ -86,7 +88,7 @@ impl Dialer {
         loop {
             let reaction =
                 admission.decide(|handshake, view| handshake.refused(view, dial, status, probe));
-            probe = Some(match reaction {
+            probe = Some(match reaction.await {
                 Reaction::Retry => return None,
                 Reaction::Stop => return Some(reason),
                 Reaction::ProbeEtcd => is_etcd(&self.tls, url, PROBE_TIMEOUT).await,

@@ -23,6 +23,7 @@ use crate::inbox::PeerInput;
 use crate::reader::Reader;
 use crate::spool::Spool;
 use crate::throttle::RequestThrottle;
+use crate::unlocked::{Unlocked, spawn_blocking};
 use crate::wire::{self, Frames};
 
 /// Size of a chunk in bytes (approximate).
@@ -88,7 +89,8 @@ async fn send_to(peers: &Arc<Peers>, member: u64) -> Result<u64, TransferError> 
     for url in &urls {
         let dial = peers
             .admission
-            .decide(|handshake, view| handshake.dial(view, member));
+            .decide(|handshake, view| handshake.dial(view, member))
+            .await;
         connected = connect(&peers.admission, &peers.tls, &dial, url, STATE).await;
         if connected.is_ok() {
             break;
@@ -97,7 +99,7 @@ async fn send_to(peers: &Arc<Peers>, member: u64) -> Result<u64, TransferError> 
     let (read, mut write) = tokio::io::split(connected?.0);
     let (sender, mut chunks) = mpsc::channel::<Bytes>(WAITING);
     let walking = peers.reader.clone();
-    let walk = tokio::task::spawn_blocking(move || walk(&walking, member, sender));
+    let walk = spawn_blocking(move |thread| walk(&walking, thread, member, sender));
     let mut bytes = 0;
     let mut out = BytesMut::new();
     while let Some(chunk) = chunks.recv().await {
@@ -122,12 +124,11 @@ async fn send_to(peers: &Arc<Peers>, member: u64) -> Result<u64, TransferError> 
 
 fn walk(
     reader: &Arc<Reader>,
+    thread: &mut Unlocked,
     member: u64,
     sender: mpsc::Sender<Bytes>,
 ) -> Result<(), TransferError> {
-    let mut machine = reader.state.machine_mut();
-    let (guard, mut sending) = (reader.state.guard_state(), Sending::begin(&mut machine));
-    drop(machine);
+    let (mut sending, guard) = reader.state.begin_walk(thread, Sending::begin);
     let mut spool = Spool::new(reader, sender);
     tracing::info!(
         peer = format!("{member:x}"),
@@ -141,12 +142,11 @@ fn walk(
     let mut more = true;
     while more {
         let before = chunk.len();
-        let walked = reader.read(|machine, values| {
+        more = reader.read_blocking(thread, |machine, values| {
             // This may run again, after a value that was not in memory was loaded.
             chunk.truncate(before);
             sending.frame(machine, values, most, &mut chunk)
-        });
-        more = Handle::current().block_on(walked)?;
+        })?;
         if guard.is_over() {
             return Err(TransferError::Replaced);
         }
@@ -228,7 +228,8 @@ fn take(
     let head = next()?.ok_or_else(end)?;
     let mut receiving = Receiving::begin(head).map_err(|error| garbled(&error))?;
     let (index, term) = receiving.applied();
-    if !peers.reader.cluster.engine().wants_state((index, term)) {
+    let engine = &peers.reader.cluster.engine;
+    if !engine.with(|engine| engine.wants_state((index, term))) {
         return Ok(None);
     }
     tracing::info!(peer, index, "receiving the state of another member");

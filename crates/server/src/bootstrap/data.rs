@@ -24,12 +24,19 @@ use crate::config::{ClusterState, Config, InitialCluster, PeerUrls, peer_urls_te
 ///
 /// # Errors
 /// [`BootError::OtherData`].
-pub fn check_alone(config: &Config, node: &Node) -> Result<Option<String>, BootError> {
-    let Some(named) = compared_setting(config, node.cluster_id()) else {
+pub async fn check_alone(config: &Config, node: &Node) -> Result<Option<String>, BootError> {
+    let check = |store: &Store| check_only_member(config, node.cluster_id(), store);
+    node.reader().view(check).await
+}
+
+fn check_only_member(
+    config: &Config,
+    cluster_id: u64,
+    store: &Store,
+) -> Result<Option<String>, BootError> {
+    let Some(named) = compared_setting(config, cluster_id) else {
         return Ok(None);
     };
-    let machine = node.machine();
-    let store = machine.store();
     let mut members = store.members().values();
     let (Some(own), None, true) = (members.next(), members.next(), store.removed().is_empty())
     else {
@@ -53,12 +60,11 @@ pub fn check_alone(config: &Config, node: &Node) -> Result<Option<String>, BootE
 }
 
 /// Returns a warning if a cluster of several members has not had a leader yet, and was created with other settings.
-pub fn check_first_settings(config: &Config, node: &Node) -> Option<String> {
+pub async fn check_first_settings(config: &Config, node: &Node) -> Option<String> {
     let named = compared_setting(config, node.cluster_id())?;
     let has_never_had_leader = node.has_never_had_leader();
-    let machine = node.machine();
-    let members = machine.store().members().values();
-    let members = Vec::from_iter(members.map(member_text));
+    let members = |store: &Store| Vec::from_iter(store.members().values().map(member_text));
+    let members = node.reader().view(members).await;
     (has_never_had_leader && members.len() > 1).then(|| {
         let (directory, setting) = (config.member.data_dir.display(), peer_urls_text(named));
         format!(

@@ -10,7 +10,6 @@ use quorate_member::Opened;
 use super::*;
 use crate::config::{self, Config, Invocation};
 use crate::serve;
-use quorate_node::disk::Segments;
 
 const SNAPSHOT: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
@@ -43,7 +42,7 @@ async fn no_member_starts_in_an_unfinished_import() {
     assert!(error.contains("did not finish: run it again"), "{error}");
     import_sample(&config.member.data_dir, &[]).unwrap();
     let running = serve::start(&config).await.unwrap();
-    assert_eq!(running.node.machine().store().revision().get(), 6);
+    assert_eq!(running.node.reader().revision().get(), 6);
     running.stop().await;
 }
 
@@ -81,8 +80,10 @@ fn a_directory_is_made_for_each_member_of_a_new_cluster() {
     import_sample(&data_dir, &[two]).unwrap();
     let disk = FsDisk::open(&data_dir).unwrap();
     let directory = Identity::load(&disk).unwrap().unwrap().directory;
-    let segments = Segments::open(&disk, 0).unwrap();
-    let (config, values) = (JournalConfig::default(), segments.reader());
+    let (config, values) = (
+        JournalConfig::default(),
+        quorate_member::DiskValues(disk.clone()),
+    );
     let opened = Opened::read(disk, directory, config, 0, &values, &mut |_| {}).unwrap();
     let members = opened.machine.store().members().values();
     let mut urls: Vec<_> = members.map(|member| member.peer_urls.join(",")).collect();

@@ -350,7 +350,7 @@ async fn restart(line: &str, commands: &[Body]) -> Result<String, String> {
     let settings = settings(line);
     let warning = with_node(&settings, async |running| {
         running.publish().await.expect("a leader");
-        let warning = bootstrap::check_alone(&settings, &running.node);
+        let warning = bootstrap::check_alone(&settings, &running.node).await;
         for command in commands {
             let outcome = running.node.propose(&Requester::Member, command.clone());
             outcome.await.expect("a leader").result.expect("valid");
@@ -442,7 +442,7 @@ fn a_corrected_address_of_another_member_needs_new_data() {
                 directory.path().join("member").display()
             ));
             with_node(&settings, async |running| {
-                bootstrap::check_first_settings(&settings, &running.node)
+                bootstrap::check_first_settings(&settings, &running.node).await
             })
             .await
         };

@@ -29,8 +29,7 @@ impl Api {
         self.permit(requester, |_, rights| rights.may_read(&range))
             .await?;
         let key = Key::from(&request.key[..]);
-        let read = self.node.read(|machine, values| {
-            let store = machine.store();
+        let read = self.node.reader().read(|store, values| {
             let before = Revision::from_wire(request.before_revision);
             let before = before.unwrap_or(store.revision().next());
             let (mut versions, mut bytes, mut more) = (Vec::new(), 0, false);

@@ -13,12 +13,11 @@ impl Api {
     /// Answers `Members`. A member that does not respond is reported as unreachable after a second.
     pub(super) async fn inspect_members(&self) -> MembersResponse {
         let leader = self.node.status().leader;
-        let (known, alarms) = {
-            let machine = self.node.machine();
-            let store = machine.store();
+        let copied = self.view(|store| {
             let known = Vec::from_iter(store.members().values().cloned());
             (known, store.alarms().clone())
-        };
+        });
+        let (known, alarms) = copied.await;
         let answers = join_all(known.iter().map(|member| self.status_of(member.id))).await;
         let statuses = answers.iter().flatten().flat_map(|answer| &answer.status);
         let committed = statuses.map(|status| status.raft_index).max().unwrap_or(0);

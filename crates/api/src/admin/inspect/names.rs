@@ -4,21 +4,19 @@
 //! are read. A range would count all of them.
 
 use bytes::Bytes;
-use quorate_net::long_read_turn;
-use quorate_node::Unavailable;
+use quorate_node::{Pace, Unavailable};
 use quorate_proto::inspect::{NamesRequest, NamesResponse};
 use quorate_recipes::prefix_end;
 use quorate_store::{KeyRange, Requester, Store};
 use tonic::Status;
 
-use super::pace::Pace;
 use super::prefixes::Groups;
 use super::{MAX_LIST_BYTES, limit};
 use crate::grpc::unary::framed;
 use crate::grpc::{Api, status};
 
 const LIMIT: usize = 100;
-/// Number of keys, including deleted ones, that are read each time the state machine is locked.
+/// Number of keys, including deleted ones, that are read in one step.
 const PIECE: usize = 1_024;
 
 impl Api {
@@ -39,16 +37,17 @@ impl Api {
             }
             rest.start = request.from;
         }
-        let wanted = limit(request.limit, LIMIT);
+        let max_names = limit(request.limit, LIMIT);
         let (mut names, mut more, mut bytes) = (Vec::new(), true, 0);
-        while more && names.len() < wanted && bytes < MAX_LIST_BYTES {
-            long_read_turn().await;
+        while more && names.len() < max_names && bytes < MAX_LIST_BYTES {
             let count = names.len();
-            let machine = self.node.machine();
-            if machine.store().is_incomplete() && !request.allow_incomplete {
-                return Err(status::unavailable(Unavailable::Incomplete));
-            }
-            more = add_names(machine.store(), &groups, &mut rest, wanted, &mut names);
+            let step = self.node.reader().view_in_turn(|store| {
+                let is_readable = !store.is_incomplete() || request.allow_incomplete;
+                is_readable.then(|| add_names(store, &groups, &mut rest, max_names, &mut names))
+            });
+            more = step
+                .await
+                .ok_or_else(|| status::unavailable(Unavailable::Incomplete))?;
             bytes += names[count..].iter().map(Bytes::len).sum::<usize>();
         }
         Ok(framed(&NamesResponse {
@@ -62,18 +61,18 @@ impl Api {
     }
 }
 
-/// Adds the next names of `rest`, until there are `wanted`, or [`PIECE`] keys or one step of a
+/// Adds the next names of `rest`, until there are `max_names`, or [`PIECE`] keys or one step of a
 /// [`Pace`] were read. Returns whether more may be left, and sets the start of `rest` to them.
 fn add_names(
     store: &Store,
     groups: &Groups,
     rest: &mut KeyRange,
-    wanted: usize,
+    max_names: usize,
     names: &mut Vec<Bytes>,
 ) -> bool {
     let mut pace = Pace::default();
     for _ in 0..PIECE {
-        if names.len() == wanted {
+        if names.len() == max_names {
             break;
         }
         let next = store.visit(rest, store.revision()).next();

@@ -1,12 +1,12 @@
 //! Space and recent changes of keys, grouped by prefix.
 //!
 //! Keys and changes are read in pieces, between which other requests are served. Meanwhile, the state may change: the
-//! sums are approximate. Keys are searched for delimiters without the state machine's lock.
+//! sums are approximate. Keys are searched for delimiters between these steps.
 
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use quorate_net::long_read_turn;
+use quorate_node::Pace;
 use quorate_proto::inspect::{
     Usage, UsageRequest, UsageResponse, Writes, WritesRequest, WritesResponse,
 };
@@ -15,13 +15,12 @@ use quorate_store::{FileVersion, Key, KeyKind, KeyRange, Position, Requester, Re
 use tonic::Status;
 
 use super::largest::Largest;
-use super::pace::Pace;
 use super::{limit, truncate_list};
 use crate::grpc::unary::framed;
 use crate::grpc::{Api, encode};
 
 const LIMIT: usize = 100;
-/// Number of versions or changes that are read each time the state machine is locked.
+/// Number of versions or changes that are read in one step.
 const PIECE: usize = 2_048;
 /// Number of changes that are counted by default, and the most that a client can request.
 const CHANGES: usize = 10_000;
@@ -222,11 +221,8 @@ impl Api {
         let mut last = self.revision();
         let mut measured = Measured::new(groups, limit(request.limit, LIMIT));
         while !measured.is_complete {
-            long_read_turn().await;
             let mut piece = Vec::new();
-            let more = {
-                let machine = self.node.machine();
-                let store = machine.store();
+            let step = self.node.reader().view_in_turn(|store| {
                 if store.oldest() > last {
                     last = store.revision();
                 }
@@ -235,7 +231,8 @@ impl Api {
                     piece.push((key.clone(), version.quota_bytes(key), value_bytes));
                 };
                 store.kept_versions(&mut after, (store.oldest(), last), PIECE, &mut add)
-            };
+            });
+            let more = step.await;
             let mut pace = Pace::default();
             for (key, quota_bytes, value_bytes) in piece {
                 pace.wait(&key).await;
@@ -267,13 +264,13 @@ impl Api {
         let range = groups.range();
         self.permit(requester, |_, rights| rights.may_read(&range))
             .await?;
-        let (first, latest) = {
-            let machine = self.node.machine();
+        let bounds = |store: &Store| {
             (
-                first_counted(machine.store(), request.since_revision),
-                machine.store().revision(),
+                first_counted(store, request.since_revision),
+                store.revision(),
             )
         };
+        let (first, latest) = self.view(bounds).await;
         let mut counted = Counted {
             groups,
             counts: HashMap::new(),
@@ -284,8 +281,8 @@ impl Api {
         };
         let mut next = Some(Position::start_of(first));
         while let Some(at) = next {
-            long_read_turn().await;
-            let (piece, rest) = changes(self.node.machine().store(), at);
+            let step = self.node.reader().view_in_turn(|store| changes(store, at));
+            let (piece, rest) = step.await;
             let mut pace = Pace::default();
             for (key, wall_ms) in piece {
                 pace.wait(&key).await;

@@ -1,10 +1,11 @@
 //! Which keys an undo concerns, and what restores each of them.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use quorate_net::long_read_turn;
-use quorate_node::Node;
+use quorate_node::{Pace, Pinned, Reader};
 use quorate_proto::inspect::UndoRequest;
-use quorate_store::command::{Blob, DeleteRange, Op, Put, Range};
+use quorate_store::command::{Blob, DeleteRange, Op, Put};
 use quorate_store::tree::View;
 use quorate_store::{
     FileVersion, Key, KeyKind, KeyRange, Position, ReadError, Refusal, Requester, Revision, Store,
@@ -12,12 +13,7 @@ use quorate_store::{
 };
 use tonic::Status;
 
-use crate::admin::inspect::pace::Pace;
-use crate::grpc::listing::Pinned;
 use crate::grpc::status;
-
-/// Number of keys or changes that are read each time the state machine is locked.
-pub(super) const PIECE: usize = 2_048;
 
 /// A key that differs from its earlier state.
 pub(super) struct Difference {
@@ -45,7 +41,7 @@ pub(super) struct Scope {
 }
 
 impl Scope {
-    pub(super) fn new(node: &Node, request: &UndoRequest) -> Result<Self, Status> {
+    pub(super) async fn new(reader: &Arc<Reader>, request: &UndoRequest) -> Result<Self, Status> {
         let undone = Revision::from_wire(request.revision);
         let range = range(request);
         let before = match (undone, Revision::from_wire(request.to_revision)) {
@@ -57,12 +53,8 @@ impl Scope {
                 return Err(Status::invalid_argument(why));
             }
         };
-        let asked = Range {
-            revision: before.to_wire(),
-            ..Range::all(KeyRange::point(Bytes::new()))
-        };
         let refused = |refusal| refused(undone, refusal);
-        let (pinned, latest) = Pinned::new(node, asked).map_err(refused)?;
+        let (pinned, latest) = reader.pin(before.to_wire()).await.map_err(refused)?;
         let now = Revision::from_wire(request.shown_revision).unwrap_or(latest);
         if let Some(asked) = undone.into_iter().chain([now]).find(|at| *at > latest) {
             let asked = asked.to_wire();
@@ -83,13 +75,9 @@ impl Scope {
     /// Reads the state, as long as the earlier revision is not compacted.
     pub(super) async fn read<T>(
         &self,
-        mut read: impl FnMut(&Store, &dyn Values) -> Result<T, ValueError>,
+        read: impl FnMut(&Store, &dyn Values) -> Result<T, ValueError>,
     ) -> Result<T, Status> {
-        let done = self.pinned.node.read(|machine, values| {
-            self.pinned.check(machine.store())?;
-            Ok(read(machine.store(), values)?)
-        });
-        done.await.map_err(|error| match error {
+        self.pinned.read(read).await.map_err(|error| match error {
             ReadError::Refused(refusal) => refused(self.undone, refusal),
             ReadError::Value(error) => status::value(error),
         })
@@ -98,79 +86,64 @@ impl Scope {
     /// The keys that may differ from their earlier state, in order. Without a range, it ends at
     /// the first key that `requester` may not read.
     pub(super) async fn changed_keys(&self, requester: &Requester) -> Result<Vec<Key>, Status> {
-        match (self.undone, &self.range) {
+        let keys = match (self.undone, &self.range) {
             (Some(undone), _) => self.changed_by(undone, requester).await,
             (None, Some(range)) => self.changed_in(range.clone()).await,
             (None, None) => unreachable!("`new` refuses this"),
-        }
+        };
+        keys.map_err(|refusal| refused(self.undone, refusal))
     }
 
     async fn changed_by(
         &self,
         undone: Revision,
         requester: &Requester,
-    ) -> Result<Vec<Key>, Status> {
-        let (mut keys, mut at) = (Vec::new(), Position::start_of(undone));
-        let is_wanted = |key: &Key| self.range.as_ref().is_none_or(|range| range.contains(key));
-        loop {
-            let changes = self.read(|store, _| {
-                let changes = store.changes_from(at).take(PIECE);
-                let mut pace = Pace::default();
-                let changes = changes.take_while(|change| change.revision == undone);
-                let changes = changes.take_while(|change| pace.admit(&change.key));
-                Ok(Vec::from_iter(changes.cloned()))
-            });
-            let changes = changes.await?;
-            let Some(last) = changes.last() else {
-                keys.sort_unstable();
-                return Ok(keys);
-            };
-            at.sub = last.sub + 1;
-            let files = changes.into_iter();
-            let files = files.filter(|change| change.kind == KeyKind::File);
-            let count = keys.len();
-            keys.extend(files.map(|change| change.key).filter(is_wanted));
-            if self.range.is_none() {
-                self.permit_read(requester, &keys[count..])?;
-            }
-            long_read_turn().await;
-        }
-    }
-
-    fn permit_read(&self, requester: &Requester, keys: &[Key]) -> Result<(), Status> {
-        let machine = self.pinned.node.machine();
-        let permitted = keys.iter().try_for_each(|key| {
-            let range = KeyRange::point(Bytes::copy_from_slice(key));
-            machine.store().permit_read(requester, &range)
-        });
-        permitted.map_err(status::refused)
-    }
-
-    async fn changed_in(&self, mut rest: KeyRange) -> Result<Vec<Key>, Status> {
-        let mut keys = Vec::new();
-        loop {
-            let piece = self.read(|store, _| {
-                let (mut changed, mut last) = (Vec::new(), None);
-                let mut pace = Pace::default();
-                let piece = store.visit(&rest, self.pinned.revision).take(PIECE);
-                for (key, before) in piece.take_while(|(key, _)| pace.admit(key)) {
-                    let now = store.file_at(key, self.now);
-                    let written = |version: Option<&FileVersion>| version.map(|one| one.revision);
-                    if written(before) != written(now) {
-                        changed.push(key.clone());
-                    }
-                    last = Some(key);
+    ) -> Result<Vec<Key>, Refusal> {
+        let (mut keys, mut next) = (Vec::new(), Position::start_of(undone));
+        let scanned = self.pinned.scan(|store| {
+            let mut pace = Pace::default();
+            for change in store
+                .changes_from(next)
+                .take_while(|change| change.revision == undone)
+            {
+                let key = &change.key;
+                if !pace.admit(key) {
+                    return Ok(true);
                 }
-                Ok((changed, last.cloned()))
-            });
-            let (changed, last) = piece.await?;
-            keys.extend(changed);
-            let Some(last) = last else {
-                return Ok(keys);
-            };
-            rest = rest.after(&last);
-            long_read_turn().await;
-        }
+                next.sub = change.sub + 1;
+                match &self.range {
+                    _ if change.kind != KeyKind::File => continue,
+                    Some(range) if !range.contains(key) => continue,
+                    Some(_) => {}
+                    None => store
+                        .permit_read(requester, &KeyRange::point(Bytes::copy_from_slice(key)))?,
+                }
+                keys.push(key.clone());
+            }
+            Ok(false)
+        });
+        scanned.await?;
+        keys.sort_unstable();
+        Ok(keys)
+    }
+
+    async fn changed_in(&self, mut rest: KeyRange) -> Result<Vec<Key>, Refusal> {
+        let mut keys = Vec::new();
+        let scanned = self.pinned.scan(|store| {
+            let (mut pace, mut last) = (Pace::default(), None);
+            let visited = store.visit(&rest, self.pinned.revision());
+            for (key, before) in visited.take_while(|(key, _)| pace.admit(key)) {
+                let written = |version: Option<&FileVersion>| version.map(|one| one.revision);
+                if written(before) != written(store.file_at(key, self.now)) {
+                    keys.push(key.clone());
+                }
+                last = Some(key);
+            }
+            let Some(last) = last else { return Ok(false) };
+            rest = rest.after(last);
+            Ok(true)
+        });
+        scanned.await.map(|()| keys)
     }
 
     /// Compares a key with its earlier state.
@@ -180,7 +153,7 @@ impl Scope {
         key: &Key,
         values: &dyn Values,
     ) -> Result<Option<Difference>, ValueError> {
-        let before = store.file_at(key, self.pinned.revision);
+        let before = store.file_at(key, self.pinned.revision());
         // May be a deletion.
         let newest = store.versions(key, self.now.next()).next();
         let now = newest.filter(|version| version.count > 0);
@@ -225,7 +198,7 @@ impl Scope {
         }
         let expires_with_directory = |at| View::new(store, at).expires_with_directory(key);
         // The directory may have expired since the difference was shown.
-        let is_permanent = expires_with_directory(self.pinned.revision)
+        let is_permanent = expires_with_directory(self.pinned.revision())
             && !expires_with_directory(store.revision());
         is_permanent.then(|| "its directory had a TTL of API v2".to_owned())
     }

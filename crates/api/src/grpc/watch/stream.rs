@@ -24,13 +24,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame};
-use quorate_member::Machine;
 use quorate_metrics::Open;
 use quorate_proto::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchRequest, watch_create_request::FilterType,
     watch_request::RequestUnion,
 };
-use quorate_store::{KeyRange, Requester, Revision, Values};
+use quorate_store::{KeyRange, Requester, Revision, Store, Values};
 use tokio::time::{Instant, Interval, MissedTickBehavior, timeout};
 use tonic::Status;
 
@@ -377,9 +376,9 @@ impl WatchStream {
             ..
         } = self;
         let header = api.header(Revision::ZERO);
-        let serve = |machine: &Machine, values: &dyn Values| {
+        let serve = |store: &Store, values: &dyn Values| {
             let mut reading = Reading {
-                store: machine.store(),
+                store,
                 values,
                 recent_events: &api.recent_events,
                 header,
@@ -434,7 +433,7 @@ impl WatchStream {
             }
             Ok((reading.sent, reading.budget))
         };
-        let Poll::Ready(read) = api.node.poll_read(context, waits, serve) else {
+        let Poll::Ready(read) = api.node.reader().poll_read(context, waits, serve) else {
             return Ok(true);
         };
         let (sent, left) = read.map_err(|error| match error {

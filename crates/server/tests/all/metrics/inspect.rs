@@ -235,7 +235,7 @@ fn space_and_writes_are_summed_by_prefix() {
         let channel = member.channel().await;
         let (mut kv, mut inspect) = (KvClient::new(channel.clone()), InspectClient::new(channel));
         fill(&mut kv).await;
-        let before = member.node.machine().store().revision().to_wire();
+        let before = member.node.reader().revision().to_wire();
         for (key, value) in [
             ("/few/a", "1"),
             ("/few/a", "22"),
@@ -266,7 +266,7 @@ fn space_and_writes_are_summed_by_prefix() {
         ];
         assert_eq!(response.groups, expected);
         let total = response.total.expect("a total");
-        let quota_bytes = member.node.machine().store().live_bytes();
+        let quota_bytes = member.node.reader().view(|store| store.live_bytes()).await;
         assert_eq!((total.keys, total.total_bytes as u64), (3_002, quota_bytes));
 
         let request = UsageRequest {

@@ -296,7 +296,7 @@ fn a_key_that_would_never_expire_is_left_out() {
             let answer = session.member.ask(&request).await;
             assert_eq!(answer.status, 201, "{}", answer.body);
         }
-        let before = session.member.node.machine().store().revision().to_wire();
+        let before = session.member.node.reader().revision().to_wire();
         session
             .txn(vec![
                 delete("lock/"),

@@ -135,7 +135,7 @@ fn a_stream_that_compaction_overtakes_ends() {
         let first = slow.next().await.expect("events").expect("a whole piece");
         assert!(first.starts_with(b"{\"action\":\"create\",\"node\":{\"key\":\"/d/0000\""));
         assert!(first.ends_with(b"}\n"), "pieces are whole lines");
-        let latest = session.node.machine().store().revision();
+        let latest = session.node.reader().revision();
         compact(&session, latest).await;
         assert!(slow.next().await.is_none(), "what is left was compacted");
         session
@@ -165,7 +165,7 @@ fn a_listing_whose_revision_is_purged_breaks() {
         put_many(&session).await;
         let listing = get(&session, "/v2/keys/d?recursive=true").await;
         delete_all(&session).await;
-        let latest = session.node.machine().store().revision();
+        let latest = session.node.reader().revision();
         compact(&session, latest).await;
         session.node.purged().await;
         assert!(

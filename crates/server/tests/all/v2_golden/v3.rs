@@ -1,9 +1,13 @@
 //! The v3 client: proposes commands to the node, and reads its store.
 
+use std::convert::Infallible;
+
 use bytes::Bytes;
 use quorate_node::Node;
 use quorate_store::command::{Blob, Body, DeleteRange, Op, Put, Range, Txn};
-use quorate_store::{KeyKind, KeyRange, KeyValue, Outcome, Reply, Requester, Revision, Store};
+use quorate_store::{
+    KeyKind, KeyRange, KeyValue, Outcome, Reply, Requester, Revision, Store, Values,
+};
 
 use super::session::bytes;
 
@@ -11,9 +15,9 @@ pub(super) async fn answer(node: &Node, request: &str) -> String {
     let (verb, rest) = request.split_once(' ').unwrap_or((request, ""));
     let number = |word: &str| word.parse::<i64>().expect("a number");
     let body = match verb {
-        "get" => return get(node, rest),
-        "revision" => return format!("revision {}", node.machine().store().revision()),
-        "events" => return events(node, number(rest)),
+        "get" => return print(node, |store, values| get(store, values, rest)).await,
+        "revision" => return format!("revision {}", node.reader().revision()),
+        "events" => return print(node, |store, values| events(store, values, number(rest))).await,
         "put" => Body::Put(put(rest)),
         "del" => Body::DeleteRange(delete(rest)),
         "txn" => Body::Txn(Box::new(txn(rest))),
@@ -77,19 +81,26 @@ fn txn(request: &str) -> Txn {
     }
 }
 
-fn get(node: &Node, request: &str) -> String {
+/// The log of a test is in memory, so reading its values does not fail.
+async fn print(node: &Node, text: impl Fn(&Store, &dyn Values) -> String) -> String {
+    let read = node
+        .reader()
+        .read(|store, values| Ok::<_, Infallible>(text(store, values)));
+    read.await.unwrap()
+}
+
+fn get(store: &Store, values: &dyn Values, request: &str) -> String {
     let (keys, revision) = request.split_once(" rev=").unwrap_or((request, "0"));
     let revision = revision.parse().expect("a revision");
     let asked = Range {
         revision,
         ..Range::all(range(keys))
     };
-    let machine = node.machine();
-    let found = match machine.store().range_reply(&asked, &node.values()) {
+    let found = match store.range_reply(&asked, values) {
         Ok(found) => found,
         Err(error) => return format!("Error: {error}"),
     };
-    let mut printed = format!("revision {}", machine.store().revision());
+    let mut printed = format!("revision {}", store.revision());
     if found.kvs.is_empty() {
         printed += ", no keys";
     }
@@ -133,10 +144,8 @@ fn outcome(outcome: &Outcome) -> String {
 }
 
 /// The events of a v3 watch on all keys with `prev_kv`, from a revision on.
-fn events(node: &Node, from: i64) -> String {
+fn events(store: &Store, values: &dyn Values, from: i64) -> String {
     let from = Revision::from_wire(from).expect("a revision");
-    let (machine, values) = (node.machine(), node.values());
-    let store = machine.store();
     let mut printed = format!("revision {}", store.revision());
     for change in store
         .changes(from)
@@ -145,10 +154,10 @@ fn events(node: &Node, from: i64) -> String {
         let version = store
             .file_written_at(&change.key, change.revision)
             .expect("its version");
-        let kv = Store::key_value(&change.key, version, &values).expect("its value");
+        let kv = Store::key_value(&change.key, version, values).expect("its value");
         let prev = store.file_at(&change.key, change.revision.previous());
         let prev = prev.map(|version| {
-            let read = version.read(&change.key, &values).expect("its value");
+            let read = version.read(&change.key, values).expect("its value");
             Bytes::from(read.into_owned())
         });
         let kind = if version.count == 0 {

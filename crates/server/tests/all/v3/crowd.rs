@@ -30,7 +30,7 @@ fn a_thousand_long_polls_and_a_hundred_streams_of_v2_miss_nothing() {
             .into_iter()
             .map(|body| tokio::spawn(stream(body)))
             .collect();
-        let first = node.machine().store().revision().get() + 1;
+        let first = node.reader().revision().get() + 1;
         let mut expected = Vec::new();
         for put in 0..KEYS * ROUNDS {
             let request = Request::put(format!("/v2/keys/c/{}", put % KEYS))

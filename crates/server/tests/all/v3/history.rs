@@ -24,15 +24,14 @@ fn history_that_reaches_its_bound_is_compacted_and_the_newest_stays_readable() {
         for round in 2..=1_000 {
             put(round).await;
         }
-        let bytes = |member: &Member| member.node.machine().store().history_bytes();
+        let reader = member.node.reader();
         // It is checked once per second, without a time limit here.
-        while bytes(&member) > bound {
+        while reader.view(|store| store.history_bytes()).await > bound {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        let (oldest, latest) = {
-            let machine = member.node.machine();
-            (machine.store().oldest(), machine.store().revision())
-        };
+        let (oldest, latest) = reader
+            .view(|store| (store.oldest(), store.revision()))
+            .await;
         assert!(
             oldest.get() > 250 && oldest < latest,
             "{oldest} of {latest}"

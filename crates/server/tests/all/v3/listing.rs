@@ -86,7 +86,7 @@ async fn filled() -> (Member, KvClient<Channel>, i64) {
     };
     client.delete_range(delete).await.expect("a delete");
     fill(&mut client, (0..KEYS).step_by(3)).await;
-    let revision = member.node.machine().store().revision().to_wire();
+    let revision = member.node.reader().revision().to_wire();
     (member, client, revision)
 }
 
@@ -323,7 +323,7 @@ async fn overtaken(member: &Member, request: &RangeRequest, physical: bool) -> (
     let first = body.frame().await.expect("a frame").expect("a piece");
     let mut client = KvClient::new(member.channel().await);
     fill(&mut client, (0..KEYS).step_by(100)).await;
-    let revision = member.node.machine().store().revision().to_wire();
+    let revision = member.node.reader().revision().to_wire();
     let compaction = CompactionRequest { revision, physical };
     client.compact(compaction).await.expect("a compaction");
     // One more turn of the member, in which it could purge.
@@ -389,7 +389,7 @@ fn a_compaction_before_the_first_piece_has_it_read_again() {
         let (member, mut client, _) = filled().await;
         let mut in_pieces = services(&member, 10, 10);
         for is_again in [true, false] {
-            let now = member.node.machine().store().revision().to_wire();
+            let now = member.node.reader().revision().to_wire();
             let asked = if is_again { 0 } else { now };
             let request = RangeRequest {
                 revision: asked,
@@ -400,7 +400,7 @@ fn a_compaction_before_the_first_piece_has_it_read_again() {
             let poll = std::future::poll_fn(|context| Poll::Ready(calling.as_mut().poll(context)));
             assert!(poll.await.is_pending());
             fill(&mut client, [KEYS].into_iter()).await;
-            let latest = member.node.machine().store().revision().to_wire();
+            let latest = member.node.reader().revision().to_wire();
             compact(&mut client, latest).await;
             let Ok(response) = calling.await;
             let status = tonic::Status::from_header_map(response.headers());

@@ -26,7 +26,7 @@ async fn status(port: &ReservedUrl, line: &str, headers: &str) -> u16 {
 fn pages_of_other_sites_are_kept_out_of_every_port() {
     block_on(async {
         let member = Member::start().await;
-        let before = member.node.machine().store().revision();
+        let before = member.node.reader().revision();
         let (client, peer, metrics) = (&member.client, &member.peer, &member.metrics);
         let grpc = "Content-Type: application/grpc\r\nHost: ";
         for (port, line) in [
@@ -70,7 +70,7 @@ fn pages_of_other_sites_are_kept_out_of_every_port() {
         let link = "Host: localhost\r\nSec-Fetch-Site: cross-site";
         assert_eq!(status(client, "GET /new", link).await, 403);
         assert_eq!(status(client, "GET /v2/keys", link).await, 200);
-        assert_eq!(member.node.machine().store().revision(), before);
+        assert_eq!(member.node.reader().revision(), before);
 
         // Over HTTP/1.1 no request is gRPC, regardless of its type.
         let put = "POST /etcdserverpb.KV/Put";

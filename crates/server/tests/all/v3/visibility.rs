@@ -92,7 +92,12 @@ fn nospace_alarm_is_raised_before_the_write_is_refused() {
         let body = Body::Put(quorate_proto::convert::put(put).unwrap());
         let outcome = member.node.propose(&Requester::Member, body).await;
         assert!(outcome.unwrap().result.is_err());
-        assert!(member.node.machine().store().is_raised(AlarmKind::NoSpace));
+        let reader = member.node.reader();
+        assert!(
+            reader
+                .view(|store| store.is_raised(AlarmKind::NoSpace))
+                .await
+        );
         member.stop().await;
     });
 }

@@ -4,26 +4,28 @@ use quorate_net::long_read_turn;
 
 /// Bytes of keys that are examined at once; a single key may be longer.
 const STEP_BYTES: usize = 256 << 10;
+/// A shorter key counts as this long, which limits a step to 2,048 keys.
+const MIN_KEY_BYTES: usize = 128;
 
 /// Counts the bytes of the keys that were examined in the current step.
 #[derive(Default)]
-pub(crate) struct Pace(usize);
+pub struct Pace(usize);
 
 impl Pace {
     /// Counts a key. Returns false, without counting it, if it must wait for the next step.
-    pub(crate) fn admit(&mut self, key: &[u8]) -> bool {
+    pub fn admit(&mut self, key: &[u8]) -> bool {
         let has_room = self.0 < STEP_BYTES;
         if has_room {
-            self.0 += key.len();
+            self.0 += key.len().max(MIN_KEY_BYTES);
         }
         has_room
     }
 
     /// Counts a key, after other tasks have run if the step is over.
-    pub(crate) async fn wait(&mut self, key: &[u8]) {
+    pub async fn wait(&mut self, key: &[u8]) {
         if !self.admit(key) {
             long_read_turn().await;
-            self.0 = key.len();
+            self.0 = key.len().max(MIN_KEY_BYTES);
         }
     }
 }
@@ -34,7 +36,11 @@ mod tests {
 
     #[test]
     fn a_step_has_at_least_one_key_and_ends_after_its_bytes() {
-        for (key_bytes, expected) in [(1 << 10, STEP_BYTES >> 10), (100 * STEP_BYTES, 1)] {
+        for (key_bytes, expected) in [
+            (1, 2_048),
+            (1 << 10, STEP_BYTES >> 10),
+            (100 * STEP_BYTES, 1),
+        ] {
             let (mut pace, key) = (Pace::default(), vec![0; key_bytes]);
             let admitted = (0..STEP_BYTES).take_while(|_| pace.admit(&key));
             assert_eq!(admitted.count(), expected);

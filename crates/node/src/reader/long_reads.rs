@@ -7,85 +7,74 @@
 //!     low or a client waits for the purge. Their reads then fail.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_store::{Revision, Store};
-
-use crate::state::State;
+use quorate_member::{Machine, Purged};
+use quorate_store::Revision;
 
 /// Longest delay of a purge.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// The reads in progress.
 #[derive(Debug, Default)]
-pub(super) struct LongReads(Mutex<Schedule>);
+pub(crate) struct LongReads(Mutex<Schedule>);
 
 /// Decides when the purge may run. Times count from the member's start.
 #[derive(Debug, Default)]
-pub(super) struct Schedule {
+struct Schedule {
     /// Number of reads at each revision.
     reads: BTreeMap<Revision, usize>,
     /// End of the grace period. Kept until everything is purged, so that overlapping reads and
     /// compactions cannot extend it.
-    pub(super) deadline: Option<Duration>,
+    deadline: Option<Duration>,
 }
 
 impl Schedule {
     /// Whether the purge of the revisions from `unpurged` to before `oldest` must wait.
-    pub(super) fn must_wait(
-        &mut self,
-        unpurged: Revision,
-        oldest: Revision,
-        now: Duration,
-    ) -> bool {
+    fn must_wait(&mut self, unpurged: Revision, oldest: Revision, now: Duration) -> bool {
         let is_needed = self.reads.range(unpurged..oldest).next().is_some();
         is_needed && now < *self.deadline.get_or_insert(now + GRACE_PERIOD)
     }
 }
 
 impl LongReads {
-    pub(super) fn schedule(&self) -> MutexGuard<'_, Schedule> {
+    fn schedule(&self) -> MutexGuard<'_, Schedule> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
 
-/// A read at one revision that takes the state machine's lock several times.
-pub struct LongRead {
-    state: Arc<State>,
-    reads: Arc<LongReads>,
-    revision: Revision,
-    /// See [`State::state_number`].
-    number: u64,
-}
-
-impl LongRead {
-    /// Begins a read. Call this under the lock under which `revision` was found to be readable.
-    pub(crate) fn new(state: &Arc<State>, reads: &Arc<LongReads>, revision: Revision) -> Self {
-        let mut schedule = reads.schedule();
-        *schedule.reads.entry(revision).or_default() += 1;
-        Self {
-            state: state.clone(),
-            reads: reads.clone(),
-            revision,
-            number: state.state_number(),
-        }
+    /// Counts a read. Call this under the lock under which `revision` was found to be readable.
+    pub(super) fn begin(&self, revision: Revision) {
+        *self.schedule().reads.entry(revision).or_default() += 1;
     }
 
-    /// Whether `store` still has the revision, with the same keys as at the beginning.
-    pub fn can_continue(&self, store: &Store) -> bool {
-        self.number == self.state.state_number() && self.revision >= store.oldest_unpurged()
-    }
-}
-
-impl Drop for LongRead {
-    fn drop(&mut self) {
-        let reads = &mut self.reads.schedule().reads;
-        let count = reads.get_mut(&self.revision).expect("`begin` counted it");
+    pub(super) fn end(&self, revision: Revision) {
+        let reads = &mut self.schedule().reads;
+        let count = reads.get_mut(&revision).expect("`begin` counted it");
         *count -= 1;
         if *count == 0 {
-            reads.remove(&self.revision);
+            reads.remove(&revision);
         }
+    }
+
+    /// Purges up to `max` compacted changes, unless reads still need them (LONGREADS-1).
+    pub(super) fn purge(
+        &self,
+        machine: &mut Machine,
+        max: usize,
+        is_urgent: bool,
+        now: Duration,
+    ) -> Purged {
+        let (unpurged, oldest) = (machine.store().oldest_unpurged(), machine.store().oldest());
+        // The driver tries again in each turn, so at least once per tick.
+        if !is_urgent && self.schedule().must_wait(unpurged, oldest, now) {
+            return Purged::Blocked;
+        }
+        let purged = machine.purge(max);
+        if purged == Purged::All {
+            self.schedule().deadline = None;
+        }
+        purged
     }
 }
 

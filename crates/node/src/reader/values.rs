@@ -2,13 +2,15 @@
 
 use std::borrow::Cow;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use quorate_member::Machine;
 use quorate_store::{BytesError, CorruptValue, ValueAt, Values};
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use crate::disk::{Fetched, Reader, Segments};
+use crate::disk::{Fetched, Reader};
+use crate::state::State;
+use crate::unlocked::Unlocked;
 
 impl Values for Reader<'_> {
     fn read<'a>(&'a self, at: &ValueAt) -> Result<Cow<'a, [u8]>, BytesError> {
@@ -26,19 +28,18 @@ pub struct Waits {
     fetched: Fetched,
     fetching: Option<(ValueAt, JoinHandle<Vec<u8>>)>,
     /// Fetches a corrupt value from other members.
-    pub(crate) repairing: Option<JoinHandle<bool>>,
+    pub(super) repairing: Option<JoinHandle<bool>>,
 }
 
 /// The result of a read, and the corrupt value that made it fail, if any.
 type Done<T, E> = (Result<T, E>, Option<CorruptValue>);
 
 impl Waits {
-    pub(crate) fn poll<G, T, E>(
+    pub(super) fn poll<T, E>(
         &mut self,
         context: &mut Context<'_>,
-        segments: &Arc<Segments>,
-        hold: impl Fn() -> G,
-        mut attempt: impl FnMut(&G, &Reader<'_>) -> Result<T, E>,
+        state: &State,
+        mut attempt: impl FnMut(&Machine, &dyn Values) -> Result<T, E>,
     ) -> Poll<Done<T, E>> {
         loop {
             if let Some((span, fetching)) = &mut self.fetching {
@@ -47,19 +48,15 @@ impl Waits {
                 self.fetched.insert(*span, bytes);
                 self.fetching = None;
             }
-            let (result, wanted, corrupt) = {
-                // Lock the machine first: see `disk::segments`.
-                let held = hold();
-                let reader = segments.nonblocking_reader(&self.fetched);
-                (
-                    attempt(&held, &reader),
-                    reader.wanted(),
-                    reader.take_corrupt(),
-                )
+            let (result, cold, corrupt) = {
+                let (machine, values) =
+                    state.read_with_values(Unlocked::of(context), &self.fetched);
+                let result = attempt(&machine, &values);
+                (result, values.cold(), values.take_corrupt())
             };
-            match wanted {
+            match cold {
                 Some(span) if result.is_err() => {
-                    let segments = segments.clone();
+                    let segments = state.segments.clone();
                     let fetching = spawn_blocking(move || segments.fetch(span));
                     self.fetching = Some((span, fetching));
                 }
@@ -77,10 +74,12 @@ mod tests {
     use std::future::poll_fn;
 
     use super::*;
-    use crate::disk::FsDisk;
+    use crate::disk::{FsDisk, LogQueue, Segments};
+    use crate::inbox::Inbox;
+    use std::sync::Arc;
 
     /// A sparse segment without data: pages that were never read are not in memory.
-    fn cold() -> (tempfile::TempDir, Arc<Segments>) {
+    fn cold() -> (tempfile::TempDir, State) {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join(quorate_log::segment_name(1));
         std::fs::File::create(path)
@@ -89,7 +88,11 @@ mod tests {
             .unwrap();
         let disk = FsDisk::open(directory.path()).unwrap();
         let segments = Segments::open(&disk, 0).unwrap();
-        (directory, segments)
+        let (machine, inbox) = (Machine::genesis([]), Arc::new(Inbox::new()));
+        (
+            directory,
+            State::new(machine, LogQueue::new().0, segments, inbox),
+        )
     }
 
     fn at(offset: u32, len: u32) -> ValueAt {
@@ -101,21 +104,17 @@ mod tests {
         }
     }
 
-    /// Reads these places. Returns their total length and the number of attempts.
-    fn read(segments: &Arc<Segments>, places: &[ValueAt]) -> (Result<usize, BytesError>, usize) {
+    /// Reads these spans. Returns their total length and the number of attempts.
+    fn read(state: &State, spans: &[ValueAt]) -> (Result<usize, BytesError>, usize) {
         let mut tries = 0;
-        let lock = std::sync::RwLock::new(());
         let mut waits = Waits::default();
         let runtime = tokio::runtime::Builder::new_current_thread().build();
         let reading = poll_fn(|context| {
-            // No lock is held while a value is loaded.
-            drop(lock.try_write().unwrap());
-            let hold = || lock.read().unwrap();
-            waits.poll(context, segments, hold, |_, values| {
+            waits.poll(context, state, |_, values| {
                 tries += 1;
-                let lens = places
+                let lens = spans
                     .iter()
-                    .map(|place| Ok(values.read(place)?.len()))
+                    .map(|span| Ok(values.read(span)?.len()))
                     .collect::<Result<Vec<_>, _>>();
                 Ok(lens?.into_iter().sum())
             })
@@ -125,21 +124,21 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_in_memory_is_fetched_and_read_again() {
-        let (_directory, segments) = cold();
+    fn read_is_repeated_after_a_cold_value_is_loaded() {
+        let (_directory, state) = cold();
         let far = 512 << 10;
         // Reading a hole brings it into memory on some file systems only.
-        let (result, tries) = read(&segments, &[at(0, 10), at(far, 20), at(far, 20)]);
+        let (result, tries) = read(&state, &[at(0, 10), at(far, 20), at(far, 20)]);
         assert_eq!((result, tries), (Ok(50), 3));
-        let (result, tries) = read(&segments, &[at(1 << 20, 1)]);
+        let (result, tries) = read(&state, &[at(1 << 20, 1)]);
         assert_eq!((result, tries), (Err(BytesError::Missing), 1));
     }
 
     #[test]
-    fn what_cannot_be_fetched_does_not_verify() {
-        let (directory, segments) = cold();
+    fn unreadable_value_is_loaded_as_empty() {
+        let (directory, state) = cold();
         std::fs::remove_file(directory.path().join(quorate_log::segment_name(1))).unwrap();
-        let (result, tries) = read(&segments, &[at(0, 10)]);
+        let (result, tries) = read(&state, &[at(0, 10)]);
         assert_eq!((result, tries), (Ok(0), 2), "a length that no value has");
     }
 }

@@ -1,0 +1,233 @@
+//! Reads the state for clients, for other members and for snapshots.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Instant;
+
+use bytes::Bytes;
+use quorate_member::{Machine, Purged};
+use quorate_net::long_read_turn;
+use quorate_store::auth::Refusal;
+use quorate_store::{Revision, Store, Values};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use super::long_reads::LongReads;
+use super::values::Waits;
+use crate::auth::Identities;
+use crate::cluster::Cluster;
+use crate::error::{TIMED_OUT, Unavailable};
+use crate::inbox::{Inbox, MAX_WAITING};
+use crate::process::Process;
+use crate::repair::Repairer;
+use crate::space::Space;
+use crate::state::State;
+use crate::unlocked::Unlocked;
+
+/// Reads the state. Each `attempt` or `look` blocks writes while it runs, so it does bounded work.
+pub struct Reader {
+    pub(crate) process: Arc<Process>,
+    pub(crate) state: Arc<State>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) inbox: Arc<Inbox>,
+    pub(crate) space: Arc<Space>,
+    pub(crate) repairer: Arc<Repairer>,
+    pub(crate) identities: Arc<Identities>,
+    pub(crate) long_reads: LongReads,
+}
+
+impl Reader {
+    /// The latest revision. It is set before watchers are woken, so a watcher that was registered
+    /// before this call learns of all later changes, but perhaps not yet of this one.
+    pub fn revision(&self) -> Revision {
+        self.state.revision()
+    }
+
+    /// Looks at the store, without its values. Never waits, not even during a quarantine.
+    pub async fn view<T>(&self, look: impl FnOnce(&Store) -> T) -> T {
+        self.state.view(|machine| look(machine.store())).await
+    }
+
+    /// [`Self::view`] for a blocking thread or a `poll` function.
+    pub fn view_with<T>(&self, unlocked: &mut Unlocked, look: impl FnOnce(&Store) -> T) -> T {
+        look(self.state.read(unlocked).store())
+    }
+
+    /// [`Self::view`], after the other long reads of this thread have had a turn.
+    pub async fn view_in_turn<T>(&self, look: impl FnOnce(&Store) -> T) -> T {
+        long_read_turn().await;
+        self.view(look).await
+    }
+
+    /// The newest format of the commands that were applied.
+    pub fn format(&self, unlocked: &mut Unlocked) -> u8 {
+        self.state.read(unlocked).format()
+    }
+
+    /// Waits until this member has applied everything that was committed when this was called.
+    ///
+    /// # Errors
+    /// [`Unavailable::TimedOut`] if there is no leader, [`Unavailable::Stopped`],
+    /// [`Unavailable::TooManyRequests`], [`Unavailable::Quarantined`].
+    pub async fn read_index(&self) -> Result<(), Unavailable> {
+        self.state.admit()?;
+        if self.cluster.engine.reads_at_once() {
+            return Ok(());
+        }
+        let (sender, confirmed) = oneshot::channel();
+        let is_first = {
+            let mut inbox = self.inbox.lock();
+            if inbox.closed {
+                return Err(Unavailable::Stopped);
+            }
+            if inbox.arrived.reads.len() >= MAX_WAITING {
+                self.process.metrics().requests_refused.increment();
+                return Err(Unavailable::TooManyRequests);
+            }
+            let is_first = !inbox.arrived.has_requests();
+            inbox.arrived.reads.push(sender);
+            is_first
+        };
+        let began = self.process.tracer().map(|tracer| (tracer, Instant::now()));
+        if is_first {
+            self.inbox.request_turn();
+        }
+        // If there is no leader, the driver drops the read at its deadline.
+        let confirmed = confirmed.await;
+        if let Some((tracer, began)) = began {
+            tracer.step("quorum", began);
+        }
+        confirmed.map_err(|_| {
+            self.process.metrics().reads_failed.increment();
+            TIMED_OUT
+        })
+    }
+
+    /// Checks a permission. If the local state refuses it, catches up with the cluster and checks
+    /// again.
+    ///
+    /// # Errors
+    /// [`Unavailable`] if the newest state cannot be determined.
+    pub async fn permits(
+        &self,
+        may: impl Fn(&Store) -> Result<(), Refusal>,
+    ) -> Result<Result<(), Refusal>, Unavailable> {
+        if !self.identities.is_enabled() || self.view(&may).await.is_ok() {
+            return Ok(Ok(()));
+        }
+        self.read_index().await?;
+        Ok(self.view(&may).await)
+    }
+
+    /// Reads the store and its values. Waits while the state is quarantined.
+    ///
+    /// If `attempt` fails because a value is not in memory, a blocking thread loads the value, and
+    /// `attempt` runs again: a failed attempt must have no side effects. A corrupt value is
+    /// repaired from other members first (P6).
+    ///
+    /// # Errors
+    /// Those of `attempt`. A value that is not in memory is no error.
+    pub async fn read<T, E>(
+        &self,
+        mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let began = self.process.tracer().map(|tracer| (tracer, Instant::now()));
+        let mut waits = Waits::default();
+        let read = poll_fn(|context| self.poll_read(context, &mut waits, &mut attempt)).await;
+        if let Some((tracer, began)) = began {
+            tracer.step("read", began);
+        }
+        read
+    }
+
+    /// [`Self::read`], after the other long reads of this thread have had a turn.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn read_in_turn<T, E>(
+        &self,
+        attempt: impl FnMut(&Store, &dyn Values) -> Result<T, E>,
+    ) -> Result<T, E> {
+        long_read_turn().await;
+        self.read(attempt).await
+    }
+
+    /// [`Self::read`] for a blocking thread that has entered the runtime.
+    pub(crate) fn read_blocking<T, E>(
+        &self,
+        _thread: &mut Unlocked,
+        mut attempt: impl FnMut(&Machine, &dyn Values) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let mut waits = Waits::default();
+        Handle::current().block_on(poll_fn(|context| {
+            self.poll_machine(context, &mut waits, &mut attempt)
+        }))
+    }
+
+    /// [`Self::read`] for a task that keeps its state between polls.
+    pub fn poll_read<T, E>(
+        &self,
+        context: &mut Context<'_>,
+        waits: &mut Waits,
+        mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, E>,
+    ) -> Poll<Result<T, E>> {
+        self.poll_machine(context, waits, |machine, values| {
+            attempt(machine.store(), values)
+        })
+    }
+
+    fn poll_machine<T, E>(
+        &self,
+        context: &mut Context<'_>,
+        waits: &mut Waits,
+        mut attempt: impl FnMut(&Machine, &dyn Values) -> Result<T, E>,
+    ) -> Poll<Result<T, E>> {
+        loop {
+            let mut is_repaired = true;
+            if let Some(repairing) = &mut waits.repairing {
+                is_repaired = ready!(Pin::new(repairing).poll(context)).unwrap_or(false);
+                waits.repairing = None;
+            }
+            if self.state.must_wait(context) {
+                return Poll::Pending;
+            }
+            match ready!(waits.poll(context, &self.state, &mut attempt)) {
+                (Err(_), Some(corrupt)) if is_repaired => {
+                    let repairer = self.repairer.clone();
+                    waits.repairing = Some(tokio::spawn(async move {
+                        repairer.repair_value(&corrupt).await
+                    }));
+                }
+                (result, _) => return Poll::Ready(result),
+            }
+        }
+    }
+
+    /// The value of a version for another member, if it is intact on this one.
+    pub(crate) async fn intact_value(&self, key: Bytes, revision: Revision) -> Option<Bytes> {
+        let mut waits = Waits::default();
+        let read = poll_fn(|context| {
+            waits.poll(context, &self.state, |machine, values| {
+                let version = machine.store().file_written_at(&key, revision);
+                let value = version
+                    .map(|version| version.read(&key, values))
+                    .transpose();
+                value.map(|value| value.map(|value| Bytes::copy_from_slice(&value)))
+            })
+        });
+        read.await.0.ok().flatten()
+    }
+
+    /// Purges up to `max` compacted changes, unless reads still need them (LONGREADS-1).
+    pub(crate) fn purge(&self, unlocked: &mut Unlocked, max: usize) -> Purged {
+        let mut machine = self.state.write(unlocked);
+        self.state.end_dropped_walks(&mut machine);
+        // Only `State::purged` subscribes.
+        let is_awaited = self.state.is_purged.receiver_count() > 0;
+        let is_urgent = is_awaited || self.space.is_low(machine.store());
+        let now = self.process.started.elapsed();
+        self.long_reads.purge(&mut machine, max, is_urgent, now)
+    }
+}

@@ -1,0 +1,193 @@
+//! Reads a long range page by page, while it is sent.
+//!
+//! A response starts with its length, so the range is read twice: first to measure it, then to
+//! encode it. Only the current page is in memory. If the order is not ascending by key, so are the
+//! keys of all rows ([`sorted`]).
+//!
+//! PAGES-1: both passes find the same rows, because they read one revision (PINNED-1).
+
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use quorate_net::long_read_turn;
+use quorate_store::command::{Range, SortTarget};
+use quorate_store::{Key, KeyRange, ReadError, Refusal, Revision, Row, Store, ValueError, Values};
+
+use super::access::Reader;
+use super::encoder::RangeEncoder;
+use super::pinned::Pinned;
+use super::sorted::{self, STEP_KEYS};
+
+/// Number of keys that are examined for one page.
+const PAGE_KEYS: usize = 512;
+/// A page ends when it has this many bytes.
+pub const PAGE_BYTES: usize = 128 << 10;
+
+/// What is known of a range before its rows are read.
+#[derive(Clone, Copy, Default)]
+pub struct RangeSummary {
+    /// The store's latest revision when the read began.
+    pub latest: Revision,
+    /// Number of keys in the range.
+    pub count: u64,
+    /// Total length of the pages, in bytes.
+    pub bytes: usize,
+    /// Whether the request's limit cut off rows.
+    pub more: bool,
+}
+
+/// The rows of a range that were not read yet.
+pub struct Pages<E> {
+    pinned: Arc<Pinned>,
+    range: Range,
+    encoder: E,
+    summary: RangeSummary,
+    rest: Rest,
+    remaining_rows: u64,
+}
+
+/// Source of the next rows.
+enum Rest {
+    InOrder(KeyRange),
+    Sorted(std::vec::IntoIter<Key>),
+}
+
+impl<E: RangeEncoder> Pages<E> {
+    /// Pins the revision, measures the range, and sorts its keys if necessary.
+    pub(super) async fn begin(
+        reader: &Arc<Reader>,
+        range: &Range,
+        encoder: E,
+    ) -> Result<Self, ReadError> {
+        let (pinned, latest) = reader.pin(range.revision).await?;
+        let mut pages = Self {
+            pinned: Arc::new(pinned),
+            range: range.clone(),
+            encoder,
+            summary: RangeSummary::default(),
+            rest: Rest::InOrder(range.range.clone()),
+            remaining_rows: 0,
+        };
+        pages.summary.latest = latest;
+        pages.measure().await?;
+        let is_in_order = range.sort.target == SortTarget::Key && !range.sort.descending;
+        if !is_in_order && !range.count_only {
+            // The limit now selects other rows, but as many.
+            let (pinned, summary) = (pages.pinned.clone(), &mut pages.summary);
+            let (keys, bytes) = sorted::keys(pinned, range.clone(), encoder, summary.count).await?;
+            assert_eq!(keys.len() as u64, pages.remaining_rows, "PAGES-1");
+            summary.bytes = bytes;
+            pages.rest = Rest::Sorted(keys.into_iter());
+        }
+        Ok(pages)
+    }
+
+    /// The totals of all pages.
+    pub fn summary(&self) -> RangeSummary {
+        self.summary
+    }
+
+    /// Whether all rows were read.
+    pub fn is_done(&self) -> bool {
+        self.remaining_rows == 0
+    }
+
+    /// Waits for a turn, and reads the next page. It has at most `max_rows`, and at least one row
+    /// unless all were read.
+    ///
+    /// # Errors
+    /// If the revision was purged, or a value cannot be read.
+    pub async fn next(&mut self, max_rows: u64) -> Result<BytesMut, ReadError> {
+        long_read_turn().await;
+        self.read(max_rows).await
+    }
+
+    /// Reads the next page in the turn that the caller has.
+    pub(super) async fn read(&mut self, max_rows: u64) -> Result<BytesMut, ReadError> {
+        let max_rows = max_rows.min(self.remaining_rows);
+        let mut page = BytesMut::with_capacity(self.summary.bytes.min(PAGE_BYTES));
+        while !self.is_done() {
+            let fill = |store: &Store, values: &dyn Values| {
+                page.clear();
+                self.fill(&mut page, max_rows, store, values)
+            };
+            let (rows, last) = self.pinned.read(fill).await?;
+            self.remaining_rows -= rows;
+            match &mut self.rest {
+                Rest::InOrder(range) => *range = range.after(&last),
+                Rest::Sorted(keys) => keys.by_ref().take(rows as usize).for_each(drop),
+            }
+            if rows > 0 {
+                break;
+            }
+            // All keys of this step were deleted or filtered out.
+            long_read_turn().await;
+        }
+        Ok(page)
+    }
+
+    /// Encodes the next rows. Returns their number, and the last key that was examined.
+    fn fill(
+        &self,
+        page: &mut BytesMut,
+        max_rows: u64,
+        store: &Store,
+        values: &dyn Values,
+    ) -> Result<(u64, Key), ValueError> {
+        let revision = self.pinned.revision();
+        let candidates: &mut dyn Iterator<Item = _> = match &self.rest {
+            Rest::InOrder(range) => &mut store.visit(range, revision),
+            Rest::Sorted(keys) => &mut keys.as_slice().iter().map(|key| {
+                let version = store.file_at(key, revision);
+                (key, Some(version.expect("PAGES-1")))
+            }),
+        };
+        let (mut rows, mut last) = (0, None);
+        for (key, version) in candidates.take(PAGE_KEYS) {
+            if let Some(version) = version.filter(|version| self.range.admits(version)) {
+                let start = page.len();
+                if rows == max_rows || start >= PAGE_BYTES {
+                    break;
+                }
+                match self.encoder.put_row(page, &Row { key, version }, values) {
+                    // A failed attempt is repeated, so end this page. The next loads the value.
+                    Err(ValueError::NotResident(_)) if rows > 0 => {
+                        page.truncate(start);
+                        break;
+                    }
+                    result => result?,
+                }
+                rows += 1;
+            }
+            last = Some(key);
+        }
+        Ok((rows, last.expect("PAGES-1").clone()))
+    }
+
+    /// Counts the keys, and the rows and their bytes in the order of the keys.
+    async fn measure(&mut self) -> Result<(), Refusal> {
+        let (range, summary) = (&self.range, &mut self.summary);
+        let limit = u64::try_from(range.limit).ok().filter(|limit| *limit > 0);
+        let (mut rest, revision) = (range.range.clone(), self.pinned.revision());
+        let measured = self.pinned.scan(|store| {
+            let mut last = None;
+            for (key, version) in store.visit(&rest, revision).take(STEP_KEYS) {
+                last = Some(key);
+                let Some(version) = version else { continue };
+                summary.count += 1;
+                if range.count_only || summary.more || !range.admits(version) {
+                    continue;
+                }
+                summary.more = limit == Some(self.remaining_rows);
+                if !summary.more {
+                    self.remaining_rows += 1;
+                    summary.bytes += self.encoder.row_len(&Row { key, version });
+                }
+            }
+            let Some(last) = last else { return Ok(false) };
+            rest = rest.after(last);
+            Ok(true)
+        });
+        measured.await
+    }
+}

@@ -1,0 +1,119 @@
+//! Reads one revision in several steps, between which commands are applied.
+//!
+//! PINNED-1: all steps see the same keys and versions, or fail with [`Refusal::Compacted`].
+
+use std::future::poll_fn;
+use std::sync::Arc;
+
+use quorate_net::long_read_turn;
+use quorate_store::{ReadError, Refusal, Revision, Store, Values};
+
+use super::access::Reader;
+use super::values::Waits;
+
+/// A revision that stays readable for a while after it is compacted (LONGREADS-1).
+pub struct Pinned {
+    pub(super) reader: Arc<Reader>,
+    revision: Revision,
+    /// How often the state was replaced before.
+    state: u64,
+}
+
+impl Reader {
+    /// Pins the revision of a request; 0 or less means the latest. Also returns the latest one.
+    ///
+    /// # Errors
+    /// If the revision cannot be read.
+    pub async fn pin(self: &Arc<Self>, revision: i64) -> Result<(Pinned, Revision), Refusal> {
+        let pin = |store: &Store| {
+            let pinned = self.pin_in(store, store.revision_asked(revision)?);
+            Ok((pinned, store.revision()))
+        };
+        self.view(pin).await
+    }
+
+    /// Pins a revision from within a read, which has found it to be readable in its store.
+    pub fn pin_in(self: &Arc<Self>, _store: &Store, revision: Revision) -> Pinned {
+        self.long_reads.begin(revision);
+        Pinned {
+            reader: self.clone(),
+            revision,
+            state: self.state.state_number(),
+        }
+    }
+}
+
+impl Pinned {
+    /// The pinned revision.
+    pub fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    /// [`Reader::read`], if the revision is still there.
+    ///
+    /// # Errors
+    /// [`Refusal::Compacted`], and those of `attempt`.
+    pub async fn read<T, E: Into<ReadError>>(
+        &self,
+        mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, E>,
+    ) -> Result<T, ReadError> {
+        let read = self.reader.read(|store, values| {
+            self.check(store)?;
+            attempt(store, values).map_err(Into::into)
+        });
+        read.await
+    }
+
+    /// [`Self::read`], after the other long reads of this thread have had a turn.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn read_in_turn<T, E: Into<ReadError>>(
+        &self,
+        attempt: impl FnMut(&Store, &dyn Values) -> Result<T, E>,
+    ) -> Result<T, ReadError> {
+        long_read_turn().await;
+        self.read(attempt).await
+    }
+
+    /// Calls `step`, which does bounded work, for as long as it returns true. Other requests are
+    /// served between two steps.
+    ///
+    /// # Errors
+    /// [`Refusal::Compacted`], and those of `step`.
+    pub async fn scan(
+        &self,
+        mut step: impl FnMut(&Store) -> Result<bool, Refusal>,
+    ) -> Result<(), Refusal> {
+        let mut waits = Waits::default();
+        let mut step = |store: &Store, _: &dyn Values| self.check(store).and_then(|()| step(store));
+        // Not `Reader::read`, which would add a span for each step to the request's trace.
+        while poll_fn(|context| self.reader.poll_read(context, &mut waits, &mut step)).await? {
+            long_read_turn().await;
+        }
+        Ok(())
+    }
+
+    /// PINNED-1: a state that has replaced this member's may have other keys at the revision.
+    pub(super) fn check(&self, store: &Store) -> Result<(), Refusal> {
+        if self.state != self.reader.state.state_number() || self.revision < store.oldest_unpurged()
+        {
+            return Err(compacted(store, self.revision));
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Pinned {
+    fn drop(&mut self) {
+        self.reader.long_reads.end(self.revision);
+    }
+}
+
+/// The error of a read at `revision` that cannot continue.
+pub(super) fn compacted(store: &Store, revision: Revision) -> Refusal {
+    Refusal::Compacted {
+        asked: revision.to_wire(),
+        oldest: store.oldest(),
+    }
+}

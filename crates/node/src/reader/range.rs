@@ -1,0 +1,193 @@
+//! Chooses how a range or a read-only transaction is read, by its size.
+//!
+//! The size is not known in advance, so a read starts with small limits, and is repeated with
+//! larger ones. A range is read:
+//!
+//! 1. at once, if it is small: most are;
+//! 2. at once after the other long reads of the thread, if it is within the [`RangeLimits`];
+//! 3. in [`Pages`] of one revision. If the request is for the latest revision, and that is purged
+//!    before the first page is ready, this is retried with the new latest one;
+//! 4. at once without limits, if compactions have defeated [`PAGING_ATTEMPTS`].
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use quorate_net::{has_response_room, long_read_turn, response_room, thread_turn};
+use quorate_store::command::{Range, Txn};
+use quorate_store::{ReadError, Refusal, Requester, Revision, Store, TxnReply, Values};
+
+use super::access::Reader;
+use super::encoder::RangeEncoder;
+use super::pages::Pages;
+use crate::error::{MAX_RESPONSE_BYTES, MAX_TXN_KEYS, Unavailable};
+
+/// Number of attempts to begin reading a range in pages.
+const PAGING_ATTEMPTS: usize = 4;
+/// Limits of a read that does not wait for its turn.
+const SMALL_KEYS: usize = 64;
+const SMALL_BYTES: usize = 64 << 10;
+
+/// Limits of a range that is read at once. A larger one would block writes, or take memory, for too
+/// long.
+#[derive(Clone, Copy)]
+pub struct RangeLimits {
+    /// Keys in the range, including deleted ones.
+    pub keys: usize,
+    /// Length of a response with several rows, in bytes.
+    pub bytes: usize,
+}
+
+impl Default for RangeLimits {
+    fn default() -> Self {
+        Self {
+            keys: 4_096,
+            bytes: 1 << 20,
+        }
+    }
+}
+
+/// The result of [`Reader::range`].
+pub enum RangeOutput<E> {
+    /// The complete response.
+    Buffered(Bytes),
+    /// The first page of rows, and the others.
+    Paged(BytesMut, Box<Pages<E>>),
+}
+
+impl Reader {
+    /// Reads a range of any size for a client.
+    ///
+    /// # Errors
+    /// If the client may not read the range, or the revision or a value cannot be read.
+    pub async fn range<E: RangeEncoder>(
+        self: &Arc<Self>,
+        requester: &Requester,
+        range: &Range,
+        limits: RangeLimits,
+        encoder: E,
+    ) -> Result<RangeOutput<E>, ReadError> {
+        let read = RangeRead {
+            reader: self,
+            requester,
+            range,
+            encoder,
+        };
+        let keys = limits.keys.min(SMALL_KEYS);
+        match read.within(keys, limits.bytes, SMALL_BYTES).await? {
+            Some(response) => Ok(RangeOutput::Buffered(response)),
+            // Boxed to keep the future of small ranges small.
+            None => Box::pin(read.large(limits)).await,
+        }
+    }
+
+    /// Begins to read a range in pages, however small it is.
+    ///
+    /// # Errors
+    /// As [`Self::range`].
+    pub async fn pages<E: RangeEncoder>(
+        self: &Arc<Self>,
+        requester: &Requester,
+        range: &Range,
+        encoder: E,
+    ) -> Result<Pages<E>, ReadError> {
+        let permit = |store: &Store| store.permit_read(requester, &range.range);
+        self.view(permit).await?;
+        long_read_turn().await;
+        Pages::begin(self, range, encoder).await
+    }
+
+    /// Executes a transaction that only reads. Also returns the revision that it has read.
+    ///
+    /// # Errors
+    /// As [`Self::range`]. The inner error refuses a transaction that is too large.
+    pub async fn txn(
+        &self,
+        requester: &Requester,
+        txn: &Txn,
+    ) -> Result<Result<(Revision, TxnReply), Unavailable>, ReadError> {
+        let within = |max_bytes: u64| {
+            move |store: &Store, values: &dyn Values| {
+                store.permit_read_txn(requester, txn)?;
+                if store.exceeds_work(txn, MAX_TXN_KEYS) {
+                    return Ok(Err(Unavailable::TooMuchWork));
+                }
+                if store.txn_response_bytes(txn, max_bytes) > max_bytes {
+                    return Ok(Err(Unavailable::AnswerTooLong));
+                }
+                Ok(Ok((store.revision(), store.read_txn(txn, values)?)))
+            }
+        };
+        match self.read(within(SMALL_BYTES as u64)).await {
+            Ok(Err(Unavailable::AnswerTooLong)) => {
+                self.read_in_turn(within(MAX_RESPONSE_BYTES)).await
+            }
+            result => result,
+        }
+    }
+}
+
+struct RangeRead<'a, E> {
+    reader: &'a Arc<Reader>,
+    requester: &'a Requester,
+    range: &'a Range,
+    encoder: E,
+}
+
+impl<E: RangeEncoder> RangeRead<'_, E> {
+    /// Reads the range at once. Returns `None` if it has over `keys`, or its response over
+    /// `max_bytes`, or over `bytes` in several rows: pages would not make a single row shorter.
+    async fn within(
+        &self,
+        keys: usize,
+        bytes: usize,
+        max_bytes: usize,
+    ) -> Result<Option<Bytes>, ReadError> {
+        let bytes = bytes.min(max_bytes);
+        let read = self.reader.read(|store, values| {
+            store.permit_read(self.requester, &self.range.range)?;
+            let Some(rows) = store.range_within(self.range, values, keys, bytes)? else {
+                return Ok(None);
+            };
+            let max = if rows.rows.len() > 1 {
+                bytes
+            } else {
+                max_bytes
+            };
+            Ok(self
+                .encoder
+                .response(store.revision(), &rows, max, values)?)
+        });
+        read.await
+    }
+
+    /// Steps 2 to 4 of the module's list.
+    async fn large(&self, limits: RangeLimits) -> Result<RangeOutput<E>, ReadError> {
+        let RangeLimits { keys, bytes } = limits;
+        thread_turn().await;
+        // A small response needs no room, even if the range has many keys (CALLS-2).
+        if !has_response_room()
+            && let Some(response) = self.within(keys, bytes, SMALL_BYTES).await?
+        {
+            return Ok(RangeOutput::Buffered(response));
+        }
+        response_room().await;
+        if let Some(response) = self.within(keys, bytes, usize::MAX).await? {
+            return Ok(RangeOutput::Buffered(response));
+        }
+        for _ in 0..PAGING_ATTEMPTS {
+            match self.first_page().await {
+                Err(ReadError::Refused(Refusal::Compacted { .. })) if self.range.revision <= 0 => {}
+                result => return result,
+            }
+        }
+        let response = self.within(usize::MAX, usize::MAX, usize::MAX).await?;
+        Ok(RangeOutput::Buffered(response.expect("it has no limits")))
+    }
+
+    /// Reads the first page before the response begins, while an error can still be retried.
+    async fn first_page(&self) -> Result<RangeOutput<E>, ReadError> {
+        let mut pages = Pages::begin(self.reader, self.range, self.encoder).await?;
+        let first = pages.read(u64::MAX).await?;
+        Ok(RangeOutput::Paged(first, Box::new(pages)))
+    }
+}

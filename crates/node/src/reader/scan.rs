@@ -1,0 +1,169 @@
+//! Runs long computations on blocking threads, for as long as their callers wait.
+
+use std::sync::{Arc, Weak};
+
+use quorate_store::{ReadError, Refusal, Revision, Store, Values};
+
+use super::access::Reader;
+use super::pinned::{Pinned, compacted};
+use crate::unlocked::{Unlocked, spawn_blocking};
+
+/// Approximate number of value bytes that one step reads.
+const STEP_BYTES: usize = 256 << 10;
+
+/// A read in several steps, on a thread that may block.
+pub struct Scan<'a> {
+    reader: &'a Reader,
+    thread: &'a mut Unlocked,
+    caller: &'a Caller,
+    /// Fails once the state no longer has what the earlier steps have read.
+    check: &'a dyn Fn(&Store) -> Result<(), Refusal>,
+}
+
+impl Scan<'_> {
+    /// Runs `attempt`, which does bounded work, as [`Reader::read`] does.
+    ///
+    /// # Errors
+    /// Those of `attempt`; [`Refusal::Compacted`] if the scan must end.
+    pub fn step<T>(
+        &mut self,
+        mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, ReadError>,
+    ) -> Result<T, ReadError> {
+        self.reader.read_blocking(self.thread, |machine, values| {
+            let store = machine.store();
+            // Nobody receives this error.
+            if self.caller.has_left() {
+                return Err(compacted(store, Revision::ZERO).into());
+            }
+            (self.check)(store)?;
+            attempt(store, values)
+        })
+    }
+
+    /// Calls `read` for each item, in as many steps as needed, each with at most `max_items`.
+    /// `read` returns the length of the value that it has read.
+    ///
+    /// # Errors
+    /// As [`Self::step`].
+    pub fn for_each<T>(
+        &mut self,
+        mut items: &mut [T],
+        max_items: usize,
+        mut read: impl FnMut(&mut T, &Store, &dyn Values) -> Result<usize, ReadError>,
+    ) -> Result<(), ReadError> {
+        while !items.is_empty() {
+            let count = self.step(|store, values| {
+                let (mut count, mut bytes) = (0, 0);
+                while count < items.len().min(max_items) && bytes < STEP_BYTES {
+                    match read(&mut items[count], store, values) {
+                        // A failed step is repeated, so end this one. The next loads the value.
+                        Err(ReadError::Value(_)) if count > 0 => break,
+                        len => bytes += len?,
+                    }
+                    count += 1;
+                }
+                Ok(count)
+            })?;
+            items = &mut items[count..];
+        }
+        Ok(())
+    }
+}
+
+impl Reader {
+    /// Runs `work`, which reads the history up to a revision; 0 or less means the latest. It gets
+    /// that revision and the compacted one. A compaction or a replaced state restarts it.
+    ///
+    /// # Errors
+    /// If the revision or a value cannot be read.
+    pub async fn scan_history<T: Send + 'static>(
+        self: &Arc<Self>,
+        revision: i64,
+        work: impl Fn(&mut Scan<'_>, Revision, i64) -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<T, ReadError> {
+        let reader = self.clone();
+        let scanned = on_thread(move |thread, caller| {
+            let version = |store: &Store| (store.compacted(), reader.state.state_number());
+            loop {
+                let begin = |store: &Store| (store.revision_asked(revision), version(store));
+                let (last, first_version) = reader.view_with(thread, begin);
+                let last = last?;
+                let check = |store: &Store| match version(store) == first_version {
+                    true => Ok(()),
+                    false => Err(compacted(store, last)),
+                };
+                let mut scan = Scan {
+                    reader: &reader,
+                    thread,
+                    caller,
+                    check: &check,
+                };
+                match work(&mut scan, last, first_version.0) {
+                    Err(ReadError::Refused(Refusal::Compacted { .. })) if !caller.has_left() => {}
+                    result => return result,
+                }
+            }
+        });
+        scanned.await
+    }
+}
+
+impl Pinned {
+    /// Runs `work`, which reads the pinned revision.
+    pub(super) async fn scan_on_thread<T: Send + 'static>(
+        self: Arc<Self>,
+        work: impl FnOnce(&mut Scan<'_>) -> T + Send + 'static,
+    ) -> T {
+        let scanned = on_thread(move |thread, caller| {
+            work(&mut Scan {
+                reader: &self.reader,
+                thread,
+                caller,
+                check: &|store| self.check(store),
+            })
+        });
+        scanned.await
+    }
+}
+
+/// The task that a thread reads for.
+struct Caller(Weak<()>);
+
+impl Caller {
+    /// Whether the task was dropped, usually because its client has disconnected.
+    fn has_left(&self) -> bool {
+        self.0.strong_count() == 0
+    }
+}
+
+async fn on_thread<T: Send + 'static>(
+    work: impl FnOnce(&mut Unlocked, &Caller) -> T + Send + 'static,
+) -> T {
+    let waiting = Arc::new(());
+    let caller = Caller(Arc::downgrade(&waiting));
+    let result = spawn_blocking(move |thread| work(thread, &caller)).await;
+    drop(waiting);
+    // It is cancelled only when the runtime shuts down, which also cancels this task.
+    result.expect("reading does not panic")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+
+    #[tokio::test]
+    async fn thread_learns_that_its_caller_was_dropped() {
+        let (ended, is_ended) = std::sync::mpsc::channel();
+        let mut reading = Box::pin(on_thread(move |_, caller| {
+            while !caller.has_left() {
+                std::thread::yield_now();
+            }
+            ended.send(()).expect("the test waits");
+        }));
+        assert!(reading.as_mut().now_or_never().is_none());
+        drop(reading);
+        is_ended.recv().expect("it ends");
+        assert!(!on_thread(|_, caller| caller.has_left()).await);
+    }
+}
