@@ -44,6 +44,24 @@ fn corrupt_values_records_and_states_are_repaired_under_load() -> Result<()> {
     })
 }
 
+/// The step of the hash that meets the corrupt value must not add the versions before it twice.
+#[test]
+fn hash_that_repairs_a_value_equals_that_of_other_members() -> Result<()> {
+    with_cluster(Setup::new(3), async |cluster, _| {
+        let (port, value) = (cluster.port(0), long_value(0));
+        put(port, SHORT.0, SHORT.1).await?;
+        let revision = put(port, LONG, &value).await?;
+        for member in 0..cluster.size() {
+            ensure!(get(cluster.port(member), LONG).await? == value);
+        }
+        corrupt(&cluster.servers[0].data_dir(), value.as_bytes())?;
+        chaos::same_hash(cluster, revision).await?;
+        let repaired = http::metric(port, "quorate_values_repaired_total")?;
+        ensure!(repaired == 1.0, "{repaired} values were repaired");
+        Ok(())
+    })
+}
+
 /// A single member cannot repair a value: the error names the key, the file and the offset, and
 /// other keys work.
 #[test]
