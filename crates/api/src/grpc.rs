@@ -49,7 +49,6 @@ pub(crate) use policy::Effect;
 pub use policy::{Permission, Policy};
 pub(crate) use service::Payload;
 pub(crate) use unary::{PREFIX_BYTES, framed};
-pub(crate) use watch::CHUNK_BYTES as WATCH_CHUNK_BYTES;
 
 /// The descriptors of all services and messages.
 static DESCRIPTOR_POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {

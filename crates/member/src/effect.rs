@@ -16,7 +16,7 @@ pub type ReadId = u64;
 pub enum Effect {
     /// Make this durable, then send [`crate::Input::Persisted`]. Keep the order.
     Persist(Persist),
-    /// Apply to the machine, then send [`crate::Input::Applied`], or call [`crate::Engine::failed`].
+    /// Call [`crate::apply_batch`].
     Apply(Vec<Committed>),
     /// Answer reads from the current state.
     ReadReady {

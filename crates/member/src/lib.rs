@@ -12,6 +12,7 @@
 
 pub mod admission;
 mod agreement;
+mod apply;
 mod boot;
 mod checkpoint;
 mod clocks;
@@ -37,6 +38,7 @@ pub mod transfer;
 mod upkeep;
 mod values;
 
+pub use apply::{Applier, apply_batch};
 pub use boot::{Boot, Settings};
 pub use checkpoint::{Checkpoint, CheckpointJob, Walk};
 pub use clocks::{ClusterClock, Monotonic, Now};

@@ -31,7 +31,7 @@ pub use connection::http1_builder;
 pub use counters::{Counters, TlsResults};
 pub use http2::{Continuous, WakesItself};
 pub use listener::{ListenError, Listener};
-pub use open::{CONNECTION, OpenConnection, OpenConnections, note_user};
+pub use open::{CONNECTION, OpenConnection, OpenConnections, connection_id, note_user};
 pub use port::{CallResponse, Handler, Parsed, Port};
 pub use recent::RecentErrors;
 pub use redact::{redact, redact_arguments};

@@ -148,6 +148,11 @@ impl OpenConnections {
     }
 }
 
+/// The id of the connection that this task serves; 0 if it serves none.
+pub fn connection_id() -> u64 {
+    CONNECTION.try_with(|open| open.id).unwrap_or(0)
+}
+
 /// Notes which user a request on this task's connection is from.
 pub fn note_user(name: &Arc<str>) {
     // Requests within this process have no connection.

@@ -2,11 +2,8 @@
 //!
 //! One task of the main thread. A turn takes all waiting input, so the requests of a turn form one batch. The engine
 //! makes all decisions. A panic of the engine or the machine stops the member.
-//!
-//! DRIVER-1: the engine learns of applied entries before the state machine's write lock is
-//!     released, and responses are sent after that. So a client that has seen a change, in a
-//!     response, a read or an event, also finds it in the lease table, the status and the purge.
 
+mod apply;
 mod publish;
 mod reads;
 mod report;
@@ -25,6 +22,7 @@ use quorate_member::{
 };
 use quorate_store::command::RequestId;
 use quorate_store::{Body, Outcome, Reply, Role, ValueAt, Values as _, auth};
+use quorate_stream::{Hubs, Mark};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -43,7 +41,6 @@ use crate::space::Space;
 use crate::state::State;
 use crate::trace::{SyncTimes, WriteTimes};
 use crate::unlocked::{Unlocked, spawn_blocking, unlocked};
-use crate::watches::Watches;
 use reads::Reads;
 pub(crate) use tasks::{TaskContext, Tasks};
 
@@ -57,7 +54,7 @@ pub(crate) struct Driver {
     pub(crate) reader: Arc<Reader>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) identities: Arc<Identities>,
-    pub(crate) watches: Arc<Watches>,
+    pub(crate) watches: Arc<Hubs>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) backups: Arc<Backups>,
     pub(crate) log: LogThread,
@@ -141,7 +138,7 @@ impl Driver {
         }
         inbox.close();
         self.peers.links.close();
-        self.watches.tree_hub.close();
+        self.watches.tree.close();
         // Blocking is harmless here: the member has already stopped.
         self.tasks.finish();
         if let Err(error) = self.log.stop() {
@@ -320,48 +317,6 @@ impl Driver {
         Ok(())
     }
 
-    fn apply(
-        &mut self,
-        unlocked: &mut Unlocked,
-        batch: &[Committed],
-        out: &mut Vec<Effect>,
-    ) -> Result<(), Halt> {
-        let (mut machine, values) = self.state.write_with_values(unlocked);
-        let rights = machine.store().auth().rights_version();
-        let began = Instant::now();
-        let applied = machine.apply(batch, &values);
-        let took = began.elapsed();
-        if self.process.config().backup.is_some() {
-            self.backups.backlog().add(batch);
-        }
-        let applied = match applied {
-            Ok(applied) => applied,
-            Err(halt) => {
-                tracing::error!(%halt, "could not apply an entry of the log");
-                return self.cluster.with_engine(|engine, now| {
-                    let input = engine.failed(halt)?;
-                    engine.step(now, input, out)
-                });
-            }
-        };
-        self.publish(machine.store(), &values, &applied, rights);
-        drop(values);
-        let has_new_members = applied.notice.members.is_some();
-        // DRIVER-1.
-        let input = Input::Applied(applied.notice);
-        let (stepped, is_purged) = self
-            .cluster
-            .with_engine(|engine, now| (engine.step(now, input, out), engine.is_purged()));
-        self.state.publish_purge(is_purged);
-        drop(machine);
-        if has_new_members {
-            self.link(unlocked);
-        }
-        // The entries took effect, even if the member must stop now.
-        self.respond(batch, applied.outcomes, (began, took));
-        stepped
-    }
-
     /// Counts the commands of an applied batch, and passes their outcomes to waiting requests.
     fn respond(
         &mut self,
@@ -443,14 +398,11 @@ impl Driver {
             .with_engine(|engine, now| engine.replace_state(now, &machine))?;
         let old = {
             let mut current = self.state.write(unlocked);
-            let before = current.store().revision();
+            let before = Mark::of(current.store());
             let old = mem::replace(&mut *current, machine);
             self.follow(current.store());
             self.state.installs.fetch_add(1, Ordering::Relaxed);
-            // During a quarantine, no watch hub learns of changes.
-            if !self.state.gate.is_shut() {
-                self.watches.publish_all(before.next());
-            }
+            self.watches.publish_replacement(before);
             old
         };
         // Dropping an index of millions of keys takes a while.

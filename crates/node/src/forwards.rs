@@ -164,12 +164,6 @@ impl Node {
     pub fn identities(&self) -> &Identities {
         &self.logins().identities
     }
-    pub fn watch_hub(&self) -> &Arc<watch::Hub> {
-        &self.watches().hub
-    }
-    pub fn tree_hub(&self) -> &Arc<watch::TreeHub> {
-        &self.watches().tree_hub
-    }
     pub fn common_command_bytes(&self) -> usize {
         open::common_command_bytes(self.config())
     }

@@ -11,7 +11,7 @@
 //! Logins   Leases   Backups
 //! Proposer                            writes
 //! Reader                              reads
-//! State    Cluster   Watches   Links  the store; the engine; watchers; queues for other members
+//! State    Cluster   Hubs      Links  the store; the engine; watchers; queues for other members
 //! Process  Inbox     Space            identity, settings and counters; the driver's queue; the disk
 //! ```
 //!
@@ -54,8 +54,6 @@ mod throttle;
 pub mod trace;
 mod unlocked;
 mod waiters;
-pub mod watch;
-mod watches;
 mod wire;
 
 pub use backup::Backups;
@@ -81,4 +79,3 @@ pub use reader::{
 pub use slow::SlowRequests;
 pub use spool::Spool;
 pub use unlocked::{Unlocked, spawn_blocking};
-pub use watches::Watches;

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use quorate_member::Engine;
 use quorate_member::handshake::Handshake;
 use quorate_net::tls::Tls;
+use quorate_stream::Hubs;
 
 use crate::auth::Identities;
 use crate::backup::{Backlog, Backups};
@@ -27,7 +28,6 @@ use crate::repair::Repairer;
 use crate::slow::SlowRequests;
 use crate::space::Space;
 use crate::state::State;
-use crate::watches::Watches;
 
 /// A running member. Clones are cheap.
 #[derive(Clone)]
@@ -39,7 +39,7 @@ struct Parts {
     cluster: Arc<Cluster>,
     reader: Arc<Reader>,
     proposer: Arc<Proposer>,
-    watches: Arc<Watches>,
+    watches: Arc<Hubs>,
     leases: Arc<Leases>,
     logins: Arc<Logins>,
     members: Arc<Members>,
@@ -211,7 +211,7 @@ impl Node {
     }
 
     /// The watchers of both APIs.
-    pub fn watches(&self) -> &Arc<Watches> {
+    pub fn watches(&self) -> &Arc<Hubs> {
         &self.0.watches
     }
 

@@ -10,7 +10,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Waker};
 
 use quorate_member::Quarantine;
-use quorate_store::Revision;
 
 /// Blocks readers during a quarantine.
 #[derive(Default)]
@@ -22,8 +21,6 @@ pub(super) struct Gate {
 #[derive(Default)]
 struct State {
     why: Option<Quarantine>,
-    /// Watchers have learned of changes up to this revision.
-    notified_up_to: Revision,
     waiting: Vec<Waker>,
 }
 
@@ -54,27 +51,20 @@ impl Gate {
         self.is_shut().then(|| self.state().why).flatten()
     }
 
-    /// Begins a quarantine at `revision`, or changes its reason. Returns whether it is new.
-    pub(crate) fn shut(&self, reason: Quarantine, revision: Revision) -> bool {
+    /// Begins a quarantine, or changes its reason. Returns whether it is new.
+    pub(crate) fn shut(&self, reason: Quarantine) -> bool {
         let mut state = self.state();
         let is_new = state.why.replace(reason).is_none();
         self.is_shut.store(true, Ordering::Release);
-        if is_new {
-            state.notified_up_to = revision;
-        }
         is_new
     }
 
-    /// Ends a quarantine, if there is one. Returns the first revision that watchers have not
-    /// learned of, and the tasks to wake.
-    pub(crate) fn open(&self) -> Option<(Revision, Vec<Waker>)> {
+    /// Ends a quarantine, if there is one. Returns the tasks to wake.
+    pub(crate) fn open(&self) -> Option<Vec<Waker>> {
         let mut state = self.state();
         state.why.take()?;
         self.is_shut.store(false, Ordering::Release);
-        Some((
-            state.notified_up_to.next(),
-            std::mem::take(&mut state.waiting),
-        ))
+        Some(std::mem::take(&mut state.waiting))
     }
 }
 

@@ -123,6 +123,26 @@ bugs! {
     IgnoresExpiredLease,
 
     // Watch streams and keep-alive streams.
+    /// Every response of a replay has the latest revision in its header.
+    HeaderRunsAhead,
+    /// Watchers are not woken when a mirror skips revisions in a second copy.
+    IgnoresHistoryGap,
+    /// Watchers are not woken when another member's state replaces this member's.
+    IgnoresReplacedState,
+    /// Watchers are not woken when permissions change.
+    IgnoresRightsChange,
+    /// A notified watcher does not listen for the next change: a wake-up is lost.
+    ForgetsToListen,
+    /// A stream reports progress without looking for new notifications first.
+    ProgressBeforeEvents,
+    /// Streams read a state whose changes were not published, during a quarantine.
+    ReadsUnpublishedState,
+    /// Changes are published after clients can read them.
+    PublishesAfterUnlock,
+    /// A write is acknowledged before the engine has updated its lease table.
+    RespondsBeforeLeaseTable,
+    /// A keep-alive stream renews one lease after the other.
+    RenewsOneByOne,
 
     // Admission of peers and of writes.
     /// A restored cluster has the id of the original one, whatever it was restored from.

@@ -23,13 +23,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use prost::Message;
 use quorate_net::{CONNECTION, OpenConnection};
-use quorate_node::watch::{OpenWatch, Target};
 use quorate_proto::inspect::{
     Client, ClientsRequest, ClientsResponse, CloseClientRequest, CloseClientResponse, Watch,
     WatchesRequest, WatchesResponse,
 };
 use quorate_proto::method::InspectMethod;
 use quorate_store::{KeyEnd, Requester, Revision};
+use quorate_stream::{OpenWatch, Target};
 use tonic::Status;
 
 use crate::grpc::unary::{decode, framed};
@@ -118,8 +118,8 @@ impl Api {
     }
 
     fn for_each_watch(&self, seen: &mut dyn FnMut(&OpenWatch<'_>)) {
-        self.node.watch_hub().for_each(seen);
-        self.node.tree_hub().for_each(seen);
+        self.node.watches().keys.for_each(seen);
+        self.node.watches().tree.for_each(seen);
     }
 }
 

@@ -14,7 +14,7 @@ use http::{Response, StatusCode};
 use quorate_metrics::{Bounds, Text};
 
 use super::process;
-use crate::grpc::{EMPTY_BYTES, WATCH_CHUNK_BYTES};
+use crate::grpc::EMPTY_BYTES;
 use crate::version::{API_VERSION, CLUSTER_VERSION, GIT_SHA, QUORATE_VERSION};
 use crate::web::text_response;
 use quorate_net::MAX_UNREAD_BYTES;
@@ -54,7 +54,7 @@ fn render(node: &Node, thread: &mut Unlocked) -> String {
     probes(&mut out, node.metrics());
     node.metrics()
         .tree
-        .render(&mut out, node.tree_hub().watchers());
+        .render(&mut out, node.watches().tree.watchers());
     node.metrics().calls.render(&mut out);
     node.metrics().applied.render(&mut out);
     process::render(&mut out);
@@ -273,7 +273,7 @@ fn store(out: &mut Text, node: &Node, thread: &mut Unlocked) {
 }
 
 fn watches_and_leases(out: &mut Text, node: &Node) {
-    let (metrics, hub) = (node.metrics(), node.watch_hub());
+    let (metrics, hub) = (node.metrics(), &node.watches().keys);
     let streams = metrics.watch_streams.get();
     out.gauge("etcd_debugging_mvcc_watch_stream_total", streams);
     out.gauge("etcd_debugging_mvcc_watcher_total", hub.watchers());
@@ -312,7 +312,10 @@ fn limits(out: &mut Text, node: &Node) {
             "quorate_connection_streams_bound",
             config.max_concurrent_streams.into(),
         ),
-        ("quorate_watch_stream_bytes_bound", WATCH_CHUNK_BYTES as u64),
+        (
+            "quorate_watch_stream_bytes_bound",
+            quorate_stream::Limits::CHUNK_BYTES as u64,
+        ),
         (
             "quorate_client_connections",
             network.connections.count() as u64,

@@ -1,12 +1,13 @@
 //! The Lease service.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use prost::Message;
 use quorate_member::LeaseAnswer;
 use quorate_proto::etcdserverpb::{
@@ -16,6 +17,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::method::LeaseMethod;
 use quorate_store::{AlarmKind, Body, Refusal, Reply, Requester};
+use quorate_stream::{KeepAliveLimits, KeepAliveStream, RenewalBatch};
 use tonic::Status;
 
 use super::messages::{self, Messages, Responses};
@@ -24,8 +26,10 @@ use super::{Api, encode, limits, status};
 use quorate_node::MAX_RENEWALS;
 use quorate_node::auth::Caller;
 
-/// Batches of one keepalive stream that may wait for the leader or the log at the same time.
-const BATCHES_IN_FLIGHT: usize = 4;
+const KEEP_ALIVE_LIMITS: KeepAliveLimits = KeepAliveLimits {
+    leases: MAX_RENEWALS,
+    batches: 4,
+};
 
 impl Api {
     /// Executes a unary call of the Lease service.
@@ -142,30 +146,61 @@ impl Api {
     }
 
     /// Renews leases at the client's requests, until the client closes its side of the stream.
-    /// Requests that have arrived together are one batch, so a late renewal does not wait for the
-    /// log entries of all renewals before it. Responses keep the order of the requests.
     pub(super) fn keep_alives(
         &self,
         caller: Caller,
-        requests: Messages<LeaseKeepAliveRequest>,
+        mut requests: Messages<LeaseKeepAliveRequest>,
     ) -> Responses {
-        let context = Arc::new((self.clone(), caller));
-        let batches = keep_alive_batches(requests).map(move |ids| {
-            let context = context.clone();
-            async move {
-                let (api, caller) = &*context;
-                let (mut ids, mut error) = (ids?, None);
-                if let Err((position, status)) = api.permit_renewals(caller, &ids).await {
-                    if position == 0 {
-                        return Err(status);
-                    }
-                    ids.truncate(position);
-                    error = Some(Err(status));
-                }
-                Ok(stream::iter(api.renew(ids).await?.map(Ok).chain(error)))
+        let call = Arc::new((self.clone(), caller));
+        let (mut stream, mut in_flight) = (
+            KeepAliveStream::new(KEEP_ALIVE_LIMITS),
+            FuturesUnordered::new(),
+        );
+        messages::framed(stream::poll_fn(move |context| {
+            if let Poll::Ready(response) = stream.next_response() {
+                return Poll::Ready(response);
             }
+            let mut next_request = || requests.poll_next(context).map_ok(|request| request.id);
+            while let Some(RenewalBatch { number, leases }) = stream.next_batch(&mut next_request) {
+                let call = call.clone();
+                in_flight.push(async move { (number, call.0.renew(&call.1, leases).await) });
+            }
+            while let Poll::Ready(Some((number, responses))) = in_flight.poll_next_unpin(context) {
+                stream.finish(
+                    number,
+                    responses.unwrap_or_else(|status| [Err(status)].into()),
+                );
+            }
+            stream.next_response()
+        }))
+    }
+
+    /// Renews the leases before the first one that the caller may not renew.
+    async fn renew(
+        &self,
+        caller: &Caller,
+        mut ids: Vec<i64>,
+    ) -> Result<VecDeque<Result<LeaseKeepAliveResponse, Status>>, Status> {
+        let mut refusal = None;
+        if let Err((position, status)) = self.permit_renewals(caller, &ids).await {
+            if position == 0 {
+                return Err(status);
+            }
+            ids.truncate(position);
+            refusal = Some(Err(status));
+        }
+        let header = Some(self.header(self.revision()));
+        let ttls = self
+            .node
+            .leases()
+            .renew(&ids)
+            .await
+            .map_err(status::unavailable)?;
+        let responses = ids.into_iter().zip(ttls).map(|(id, ttl_s)| {
+            let ttl = ttl_s.unwrap_or(0);
+            Ok(LeaseKeepAliveResponse { header, id, ttl })
         });
-        messages::framed(batches.buffered(BATCHES_IN_FLIGHT).try_flatten())
+        Ok(responses.chain(refusal).collect())
     }
 
     /// The error has the position of the first lease that the caller may not renew.
@@ -189,46 +224,11 @@ impl Api {
         Ok(())
     }
 
-    async fn renew(
-        &self,
-        ids: Vec<i64>,
-    ) -> Result<impl Iterator<Item = LeaseKeepAliveResponse> + use<>, Status> {
-        let header = Some(self.header(self.revision()));
-        let ttls = self.node.renew(&ids).await.map_err(status::unavailable)?;
-        Ok(ids.into_iter().zip(ttls).map(move |(id, ttl_s)| {
-            let ttl = ttl_s.unwrap_or(0);
-            LeaseKeepAliveResponse { header, id, ttl }
-        }))
-    }
-
     /// Minimum TTL in seconds, so that a change of leader does not end a lease early.
     fn minimum_ttl_s(&self) -> i64 {
         let ms = self.node.config().election_timeout.as_millis() * 3 / 2;
         i64::try_from(ms.div_ceil(1_000)).unwrap_or(i64::MAX)
     }
-}
-
-/// The lease ids of the requests that have arrived, without waiting for more. An error is the last
-/// item.
-fn keep_alive_batches(
-    mut requests: Messages<LeaseKeepAliveRequest>,
-) -> impl Stream<Item = Result<Vec<i64>, Status>> {
-    let (mut has_ended, mut error) = (false, None);
-    stream::poll_fn(move |context| {
-        let mut ids = Vec::new();
-        while !has_ended && ids.len() < MAX_RENEWALS {
-            match requests.poll_next(context) {
-                Poll::Ready(Some(Ok(request))) => ids.push(request.id),
-                Poll::Ready(last) => (has_ended, error) = (true, last.and_then(Result::err)),
-                Poll::Pending => break,
-            }
-        }
-        match (ids.is_empty(), has_ended) {
-            (false, _) => Poll::Ready(Some(Ok(ids))),
-            (true, true) => Poll::Ready(error.take().map(Err)),
-            (true, false) => Poll::Pending,
-        }
-    })
 }
 
 /// Generates lease ids: the upper 16 bits of the member id, then a counter that starts at the current time.

@@ -9,7 +9,6 @@
 use std::convert::Infallible;
 use std::future::{pending, poll_fn};
 use std::ops::ControlFlow;
-use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -37,7 +36,7 @@ use super::unary::{decode, framed};
 use super::{Api, status};
 use quorate_node::Unavailable;
 use quorate_node::auth::Caller;
-use quorate_node::watch::Inbox;
+use quorate_stream::Inbox;
 
 /// TTL in seconds of a lease created for a call that has none. It is not renewed after the call has
 /// ended.
@@ -325,8 +324,8 @@ impl Api {
     /// `None` if `from` was compacted.
     async fn changed(&self, range: &KeyRange, from: i64) -> Option<Revision> {
         let mut from = Revision::from_wire(from)?;
-        let (inbox, mut notifications) = (Arc::new(Inbox::default()), Vec::new());
-        let registration = self.node.watch_hub().register(range, 0, &inbox);
+        let (inbox, mut notifications) = (Inbox::new(quorate_net::connection_id()), Vec::new());
+        let registration = self.node.watches().keys.register(range, 0, &inbox);
         loop {
             registration.listen();
             let searched = self.view(|store| {
@@ -348,7 +347,7 @@ impl Api {
                 ControlFlow::Continue(false) => {}
             }
             poll_fn(|context| {
-                inbox.take(context, &mut notifications);
+                inbox.take(context.waker(), &mut notifications);
                 if notifications.is_empty() {
                     Poll::Pending
                 } else {

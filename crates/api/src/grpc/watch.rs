@@ -1,12 +1,12 @@
 //! The Watch service: one stream with any number of watchers.
 //!
-//! Writes its own messages, so that an event with many watchers is encoded once ([`event`])
-//! and the responses of a stream are sent together ([`output`]).
+//! [`quorate_stream`] decides what is sent, and explains how watches work. This module polls it
+//! ([`stream`]) and writes its messages, so that an event with many watchers is encoded once
+//! ([`event`]) and the responses of a stream are sent together ([`output`]).
 
 mod event;
 mod output;
 mod stream;
-mod watcher;
 
 use std::sync::Arc;
 
@@ -18,10 +18,9 @@ use quorate_proto::etcdserverpb::WatchRequest;
 use super::messages::Messages;
 use super::{Api, unary};
 pub(super) use event::EventCache;
-pub(crate) use output::CHUNK_BYTES;
 use quorate_node::auth::Caller;
 use quorate_node::metrics::{Call, Metrics};
-use stream::WatchStream;
+use stream::WatchBody;
 use tonic::Status;
 
 impl Api {
@@ -33,10 +32,10 @@ impl Api {
         requests: Messages<WatchRequest>,
         over: impl Future<Output = Status> + Send + 'static,
     ) -> Response<Body> {
-        // Makes sure that this member knows the caller's token, even after a recent login at another member.
-        // Permissions are checked for each watcher.
+        // Makes sure that this member knows the caller's token, even after a recent login at
+        // another member. Permissions are checked for each watcher.
         let _ = self.requester(&caller).await;
-        let stream = WatchStream::new(self.clone(), call, caller, requests, Box::pin(over));
+        let stream = WatchBody::new(self.clone(), call, caller, requests, Box::pin(over));
         let mut response = unary::grpc(Body::new(stream));
         response.extensions_mut().insert(WakesItself);
         response.extensions_mut().insert(Continuous);

@@ -3,7 +3,8 @@
 //! An event is named `put` or `delete`, and its data is the line that a plain stream would contain.
 //! A client that reconnects sends the last id that it read, and resumes after it.
 //!
-//! An id is an index up to which every event was sent. It is sent with the last event of an index, and with keepalives.
+//! An id is an index up to which every event was sent. It is sent with the last event of an
+//! index, and with keepalives.
 //!
 //! Source: HTML Living Standard §9.2.
 

@@ -128,7 +128,7 @@ async fn perform(node: &Node, request: KeysRequest) -> Result<KeysResponse, Erro
         return get(node, &by, &path, &params).await;
     }
     if method == Method::GET && params.wait {
-        return watch::begin(node, path, &params, request.event_source, by);
+        return watch::begin(node, path, &params, request.event_source, by).await;
     }
     let Some(op) = operation(method, &params) else {
         return get(node, &by, &path, &params).await;

@@ -96,7 +96,7 @@ fn leader(node: &Node) -> String {
 }
 
 fn store(node: &Node) -> String {
-    let watchers = node.tree_hub().watchers();
+    let watchers = node.watches().tree.watchers();
     node.metrics().tree.stats(watchers)
 }
 

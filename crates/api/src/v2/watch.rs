@@ -1,21 +1,16 @@
-//! v2 watches: responses that report changes of a path.
-//!
-//! A watch is a position in history. [`quorate_node::watch::TreeHub`] only wakes it. The response's body then reads
-//! events from the store, with the same code for old and new ones.
-//!
-//! An idle body has read all of history before the first change that it is woken for.
-//!
-//! TREEWATCH-1: a watcher receives an event only if it may read the key at that moment. Otherwise its body ends with an
-//!     error, so that the client retries and is refused.
+//! v2 watches: connects a [`TreeWatch`] to the store and to the body of its response.
 
-use std::time::Duration;
+use std::future::poll_fn;
 
 use axum_core::body::Body;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use http::StatusCode;
-use quorate_store::tree::{self, Event, Path, Scan, Watch};
-use quorate_store::{Position, Requester, Revision, Store, ValueError, Values};
+use quorate_net::{connection_id, long_read_turn};
+use quorate_node::Node;
+use quorate_store::tree::{Event, Path};
+use quorate_store::{Requester, Store, ValueError};
+use quorate_stream::{Limits, Next, TreeEnd, TreeMode, TreeOutput, TreeRequest, TreeWatch};
 use tokio::time::timeout;
 
 use super::access::{self, Client};
@@ -24,223 +19,169 @@ use super::events::{self, EventSource};
 use super::params::Params;
 use super::render;
 use super::response::{self, Content, KeysResponse};
-use quorate_net::long_read_turn;
-use quorate_node::Node;
-use quorate_node::watch::TreeRegistration;
-
-/// Number of changes examined each time the state machine is locked.
-const SCAN_CHANGES: usize = 2000;
-/// Approximate number of bytes of events gathered before they are sent.
-const PIECE_BYTES: usize = 64 << 10;
 
 /// Error of a watch whose client has lost the permission to read its path.
 const DENIED: &str = "permission denied";
 
-/// Accepts a watch. The headers are sent at once, the body when there are events. An `event_source` receives
-/// server-sent events, starting after the last one that it read.
-pub(super) fn begin(
+/// Accepts a watch. The headers are sent at once, the body when there are events. An `event_source`
+/// receives server-sent events, starting after the last one that it read.
+pub(super) async fn begin(
     node: &Node,
     path: Path,
     params: &Params,
     event_source: Option<EventSource>,
     by: Client<'_>,
 ) -> Result<KeysResponse, Error> {
-    let as_events = event_source.is_some();
-    let wait_index = match event_source {
-        Some(event_source) => event_source.resumes_at(params.wait_index)?,
-        None => params.wait_index,
+    let (mode, wait_index) = match event_source {
+        Some(source) => (TreeMode::Resumable, source.resumes_at(params.wait_index)?),
+        None if params.stream => (TreeMode::Stream, params.wait_index),
+        None => (TreeMode::Once, params.wait_index),
     };
-    // Registered before the revision is read, so that no change is missed.
-    let registration = node.tree_hub().register(&path, params.recursive);
-    let machine = node.machine();
-    let store = machine.store();
-    by.may_read(store, params.recursive)?;
-    node.metrics().tree.watched();
-    let (accepted, compacted) = (store.revision(), store.oldest());
-    let checked_rights = store.auth().rights_version();
-    let from = match wait_index {
-        0 => accepted.next(),
-        wanted if wanted <= compacted.get() => {
-            let outdated = tree::Refusal::Outdated {
-                oldest: compacted.next(),
-                wanted,
-            };
-            return Err(Error::of_store(&outdated, accepted.get()));
-        }
-        wanted => Revision::new(wanted.min(i64::MAX as u64)),
+    let request = TreeRequest {
+        path,
+        recursive: params.recursive,
+        wait_index,
+        mode,
+        requester: by.requester.clone(),
+        client: connection_id(),
     };
-    drop(machine);
-    let mut body = WatchBody {
+    let accept = |store: &Store| {
+        by.may_read(store, params.recursive)?;
+        node.metrics().tree.watched();
+        let watch = TreeWatch::new(node.watches().clone(), Limits::TREE, store, request);
+        let watch = watch.map_err(|refusal| Error::of_store(&refusal, store.revision().get()))?;
+        Ok::<_, Error>((watch, store.revision()))
+    };
+    let (watch, accepted) = node.reader().view(accept).await?;
+    let lines = Lines {
+        mode,
+        path: by.path.to_vec(),
+        recursive: params.recursive,
+        buffer: Vec::new(),
+    };
+    let body = WatchBody {
         node: node.clone(),
-        registration,
-        watch: Watch {
-            path,
-            recursive: params.recursive,
-            // An event source receives the same events whether or not it was disconnected.
-            accepted: if as_events { from.previous() } else { accepted },
-        },
-        position: Position::start_of(from),
-        is_stream: params.stream || as_events,
-        as_events,
-        requester: by.requester,
-        written: by.path.to_vec(),
-        checked_rights,
-        is_denied: false,
-        idle: false,
-        done: false,
+        watch,
+        lines,
     };
-    // Sends the position, so that a client disconnected before the first event misses none.
-    let first = as_events.then(|| Ok(body.keepalive()));
-    let pieces = futures_util::stream::unfold(body, |mut body| async {
-        body.next_piece().await.map(|piece| (piece, body))
-    });
-    let pieces = futures_util::stream::iter(first).chain(pieces);
-    let body = Content::Stream(Body::from_stream(pieces));
-    let mut answer = response::found(node, StatusCode::OK, accepted, body);
-    if as_events {
-        answer.kind = events::KIND;
+    let body = Content::Stream(body.into_body());
+    let mut response = response::found(node, StatusCode::OK, accepted, body);
+    if mode == TreeMode::Resumable {
+        response.kind = events::KIND;
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// A watch in progress.
 struct WatchBody {
     node: Node,
-    registration: TreeRegistration,
-    watch: Watch,
-    position: Position,
-    is_stream: bool,
-    /// Whether to send server-sent events.
-    as_events: bool,
-    /// The client, and the path as it was requested.
-    requester: Requester,
-    written: Vec<u8>,
-    /// The `rights_version` for which the permission was checked (TREEWATCH-1).
-    checked_rights: (bool, u64),
-    is_denied: bool,
-    /// Whether all of history was read.
-    idle: bool,
-    done: bool,
+    watch: TreeWatch,
+    lines: Lines,
+}
+
+/// Renders the events of a watch.
+struct Lines {
+    mode: TreeMode,
+    /// The path as the client wrote it.
+    path: Vec<u8>,
+    recursive: bool,
+    buffer: Vec<u8>,
 }
 
 impl WatchBody {
+    fn into_body(self) -> Body {
+        // Sends the position, so that a client disconnected before the first event misses none.
+        let first = (self.lines.mode == TreeMode::Resumable).then(|| Ok(self.keepalive()));
+        let pieces = futures_util::stream::unfold(Some(self), |body| async {
+            let mut body = body?;
+            let piece = body.next_piece().await.transpose()?;
+            // Nothing follows an error.
+            let body = piece.is_ok().then_some(body);
+            Some((piece, body))
+        });
+        Body::from_stream(futures_util::stream::iter(first).chain(pieces))
+    }
+
     /// Returns the next lines of the body once there are any, or `None` at its end.
-    async fn next_piece(&mut self) -> Option<Result<Bytes, axum_core::BoxError>> {
+    async fn next_piece(&mut self) -> Result<Option<Bytes>, axum_core::BoxError> {
+        let mut needs_keepalive = false;
         loop {
-            if self.done {
-                return None;
-            }
-            if self.is_denied {
-                self.done = true;
-                // Let the connection send earlier events first.
-                tokio::task::yield_now().await;
-                return Some(Err(DENIED.into()));
-            }
-            let node = self.node.clone();
-            if self.registration.is_hub_closed() {
-                self.done = true;
-                return Some(Err("the member is stopping".into()));
-            }
-            let read = node
-                .reader()
-                .read(|store, values| self.read_events(store, values));
-            let piece = match read.await {
-                Ok(piece) => piece,
-                Err(error) => {
-                    self.done = true;
-                    return Some(Err(error.into()));
+            match self.watch.end() {
+                None => {}
+                Some(TreeEnd::Complete | TreeEnd::Compacted) => return Ok(None),
+                Some(TreeEnd::Stopping) => return Err("the member is stopping".into()),
+                Some(TreeEnd::Denied) => {
+                    // Let the connection send earlier events first.
+                    tokio::task::yield_now().await;
+                    return Err(DENIED.into());
                 }
-            };
-            if !piece.is_empty() {
-                return Some(Ok(Bytes::from(piece)));
             }
-            if !self.idle || self.done {
+            let next = self.step().await?;
+            if !self.lines.buffer.is_empty() {
+                return Ok(Some(std::mem::take(&mut self.lines.buffer).into()));
+            } else if next != Next::Wait {
                 long_read_turn().await;
-                continue;
-            }
-            let woken = self.registration.woken();
-            if !self.as_events {
-                woken.await;
-            } else if timeout(self.keepalive_interval(), woken).await.is_err() {
-                return Some(Ok(self.keepalive()));
+            } else if needs_keepalive {
+                return Ok(Some(self.keepalive()));
+            } else {
+                // The step before a keepalive advances the position that it reports.
+                needs_keepalive = !self.wait().await;
             }
         }
     }
 
-    /// Interval of keepalives for a client of server-sent events.
-    fn keepalive_interval(&self) -> Duration {
-        let config = self.node.config();
-        events::KEEPALIVE_INTERVAL.min(config.watch_progress_interval)
+    async fn step(&mut self) -> Result<Next, ValueError> {
+        let step = self.node.reader().read(|store, values| {
+            // An earlier attempt may have failed after some events.
+            self.lines.buffer.clear();
+            self.watch.step(store, values, &mut self.lines)
+        });
+        let next = step.await?;
+        if self.watch.end() == Some(TreeEnd::Denied) {
+            let error = Error::of_request(Code::Unauthorized, DENIED).body();
+            self.lines.buffer = match self.lines.mode {
+                TreeMode::Resumable => events::error(&error),
+                TreeMode::Once | TreeMode::Stream => error,
+            };
+        }
+        Ok(next)
+    }
+
+    /// Waits for a change. Returns `false` if a client of server-sent events needs a keepalive.
+    async fn wait(&self) -> bool {
+        let change = poll_fn(|context| self.watch.poll_change(context.waker()));
+        if self.lines.mode != TreeMode::Resumable {
+            change.await;
+            return true;
+        }
+        let interval = self.node.config().watch_progress_interval;
+        let interval = interval.min(events::KEEPALIVE_INTERVAL);
+        timeout(interval, change).await.is_ok()
     }
 
     /// A keepalive with the position from which a reconnecting client resumes.
-    fn keepalive(&mut self) -> Bytes {
-        let machine = self.node.machine();
-        // TREEHUB-1: every applied change that matches this watch has also woken it.
-        if self.idle && !self.registration.has_changes() {
-            let end = Position::start_of(machine.store().revision().next());
-            self.position = self.position.max(end);
-        }
-        events::keepalive(self.position.revision.previous()).into()
+    fn keepalive(&self) -> Bytes {
+        events::keepalive(self.watch.sent_up_to()).into()
+    }
+}
+
+impl TreeOutput for Lines {
+    fn may_read(&self, store: &Store, requester: &Requester) -> bool {
+        access::may_read(store, requester, &self.path, self.recursive).is_ok()
     }
 
-    /// Reads events from the current position, up to a limit. If a value cannot be read, the
-    /// position does not change.
-    fn read_events(&mut self, store: &Store, values: &dyn Values) -> Result<Vec<u8>, ValueError> {
-        let mut piece = Vec::new();
-        let version = store.auth().rights_version();
-        if self.checked_rights != version {
-            self.checked_rights = version;
-            if matches!(self.requester, Requester::Anonymous | Requester::Guest) {
-                self.requester = store.auth().v2_anonymous();
-            }
-            let recursive = self.watch.recursive;
-            if access::may_read(store, &self.requester, &self.written, recursive).is_err() {
-                self.is_denied = true;
-                let error = Error::of_request(Code::Unauthorized, DENIED).body();
-                return Ok(match self.as_events {
-                    true => events::error(&error),
-                    false => error,
-                });
-            }
+    fn send(&mut self, event: &Event, mut siblings: impl Iterator) {
+        let buffer = &mut self.buffer;
+        match self.mode {
+            TreeMode::Resumable => return events::event(buffer, event, siblings.next().is_none()),
+            // The client learns how many events of this index it does not get.
+            TreeMode::Once => render::event(buffer, event, siblings.count()),
+            TreeMode::Stream => render::event(buffer, event, 0),
         }
-        let first_change = self.registration.take_first_change();
-        if let Some(first) = first_change.filter(|_| self.idle) {
-            self.position = self.position.max(Position::start_of(first));
-        }
-        self.idle = false;
-        if self.position.revision <= store.oldest() || store.is_incomplete() {
-            // Compacted. v2 cannot report that in a stream, so the next request gets the error.
-            self.done = true;
-            return Ok(piece);
-        }
-        let mut position = self.position;
-        let mut budget = SCAN_CHANGES;
-        while !self.done && piece.len() < PIECE_BYTES {
-            match self.watch.scan(store, &mut position, &mut budget) {
-                Scan::Match(change) => {
-                    let event = Event::of(store, change, values)?;
-                    let event = event.expect("what matches has an event");
-                    let mut siblings = self.watch.siblings(store, position);
-                    if self.as_events {
-                        events::event(&mut piece, &event, siblings.next().is_none());
-                        continue;
-                    }
-                    self.done = !self.is_stream;
-                    let siblings = if self.done { siblings.count() } else { 0 };
-                    render::event(&mut piece, &event, siblings);
-                    piece.push(b'\n');
-                }
-                Scan::Pause => break,
-                Scan::End => {
-                    self.idle = true;
-                    break;
-                }
-            }
-        }
-        self.position = position;
-        let next = (!self.idle).then_some(position.revision);
-        self.registration.set_next(next);
-        Ok(piece)
+        buffer.push(b'\n');
+    }
+
+    fn buffered_bytes(&self) -> usize {
+        self.buffer.len()
     }
 }

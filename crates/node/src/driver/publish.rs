@@ -4,6 +4,7 @@ use std::task::Waker;
 
 use quorate_member::{Applied, Quarantine};
 use quorate_store::{Action, Change, KeyKind, Store, V2Event, Values, tree};
+use quorate_stream::Mark;
 
 use super::Driver;
 use crate::quarantine::describe;
@@ -13,21 +14,18 @@ does not lead until it has received another member's state; if this happens agai
 memory and disk";
 
 impl Driver {
-    /// Called before the machine's lock is released. `rights` is the version of users and roles before these
-    /// changes.
+    /// Called before the machine's lock is released.
     pub(super) fn publish(
         &self,
         store: &Store,
         values: &dyn Values,
         applied: &Applied,
-        rights: (bool, u64),
+        before: Mark,
     ) {
         let changes = || store.changes(applied.changes_from);
         self.follow(store);
-        // Hubs learn of no changes during a quarantine.
-        if !self.state.gate.is_shut() {
-            self.watches.publish(store, applied, rights);
-        }
+        self.watches
+            .publish(store, before, applied.notice.has_history_gap);
         if applied.notice.expire_commands > 0 {
             let ended = changes().filter(|change| self.is_end_of_ttl(store, values, change));
             self.process.metrics().tree.expired(ended.count() as u64);
@@ -43,18 +41,21 @@ impl Driver {
 
     /// Begins or ends a quarantine.
     pub(super) fn set_quarantine(&self, reason: Option<Quarantine>) {
-        if let Some(reason) = reason {
-            let revision = self.state.revision();
-            if self.state.gate.shut(reason, revision) {
-                // Waiting requests would be answered from a wrong state.
-                self.inbox.lock().waiters.give_up();
-                tracing::error!(reason = describe(reason), "{QUARANTINED}");
+        // The gate is shut whenever the hubs are paused, so streams wait instead of spinning.
+        let Some(reason) = reason else {
+            self.watches.resume();
+            if let Some(waiting) = self.state.gate.open() {
+                waiting.into_iter().for_each(Waker::wake);
+                self.process.metrics().states_rebuilt.increment();
+                tracing::info!("this member's state was rebuilt: it serves clients again");
             }
-        } else if let Some((from, waiting)) = self.state.gate.open() {
-            self.watches.publish_all(from);
-            waiting.into_iter().for_each(Waker::wake);
-            self.process.metrics().states_rebuilt.increment();
-            tracing::info!("this member's state was rebuilt: it serves clients again");
+            return;
+        };
+        if self.state.gate.shut(reason) {
+            self.watches.pause(self.state.revision());
+            // Waiting requests would be answered from a wrong state.
+            self.inbox.lock().waiters.give_up();
+            tracing::error!(reason = describe(reason), "{QUARANTINED}");
         }
     }
 

@@ -5,9 +5,10 @@
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard};
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use quorate_proto::mvccpb::event::EventType;
 use quorate_store::{Change, FileVersion, Key, Revision, Row, Store, ValueError, Values};
+use quorate_stream::Event;
 
 use crate::grpc::rows::{self, bytes_len, nested_len, number_len, put_bytes, put_len, put_number};
 
@@ -25,14 +26,6 @@ const MOD: u32 = 3;
 const SLOTS: usize = 1 << 10;
 /// The cache is cleared once it holds more than this many bytes.
 const MAX_CACHED_BYTES: usize = 4 << 20;
-
-/// An encoded event.
-#[derive(Clone, Debug)]
-pub(super) struct Event {
-    pub(super) is_delete: bool,
-    /// Encoded as a field of a `WatchResponse`.
-    pub(super) field: Bytes,
-}
 
 /// Cache of recently encoded events: a change with many watchers is encoded once.
 #[derive(Debug)]
@@ -59,7 +52,7 @@ impl EventCache {
     pub(super) fn event(
         &self,
         change: &Change,
-        prev_kv: bool,
+        has_prev: bool,
         store: &Store,
         values: &dyn Values,
     ) -> Result<Event, ValueError> {
@@ -67,7 +60,7 @@ impl EventCache {
         let event_key = EventKey {
             revision: change.revision,
             sub: change.sub,
-            has_prev: prev_kv && before >= store.oldest(),
+            has_prev,
         };
         // Neighbouring changes get different slots, also within one revision.
         let slot = (change.revision.get() as usize)
@@ -90,7 +83,7 @@ impl EventCache {
             .then(|| store.file_at(&change.key, before));
         let event = encode(&change.key, version, prev.flatten(), values)?;
         let previous = cached.replace((event_key, event.clone()));
-        self.bytes.fetch_add(event.field.len(), Relaxed);
+        self.bytes.fetch_add(event.bytes.len(), Relaxed);
         drop(cached);
         self.removed(previous);
         if self.bytes.load(Relaxed) > MAX_CACHED_BYTES {
@@ -105,7 +98,7 @@ impl EventCache {
     }
 
     fn removed(&self, cached: Option<(EventKey, Event)>) {
-        let bytes = cached.map_or(0, |(_, event)| event.field.len());
+        let bytes = cached.map_or(0, |(_, event)| event.bytes.len());
         self.bytes.fetch_sub(bytes, Relaxed);
     }
 }
@@ -119,6 +112,7 @@ impl Default for EventCache {
     }
 }
 
+/// Encodes an event as a field of a `WatchResponse`.
 fn encode(
     key: &Key,
     version: &FileVersion,
@@ -158,6 +152,6 @@ fn encode(
         put_len(&mut to, PREV_KV, len);
         rows::put_row(&mut to, prev, false, values)?;
     }
-    let field = to.freeze();
-    Ok(Event { is_delete, field })
+    let bytes = to.freeze();
+    Ok(Event { is_delete, bytes })
 }

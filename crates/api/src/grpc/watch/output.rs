@@ -1,33 +1,35 @@
-//! Responses of a Watch stream that are ready to send: gRPC messages, joined into chunks.
-//!
-//! Callers check [`Outgoing::is_full`] before they add, so at most [`CHUNK_BYTES`] and one message are buffered.
+//! Encodes the responses of a Watch stream as gRPC messages, and joins them into chunks.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
+use quorate_node::IdentifyError;
+use quorate_node::auth::{Caller, Identities};
+use quorate_node::metrics::{Call, Metrics};
 use quorate_proto::etcdserverpb::{ResponseHeader, WatchResponse};
+use quorate_store::auth::Refusal;
+use quorate_store::{Auth, Change, Requester, Store, ValueError, Values};
+use quorate_stream::{Content, CreateError, Event, Limits, Output, Response};
 use tonic::Status;
 
-use super::event::Event;
-use crate::grpc::unary;
-use quorate_node::metrics::{Call, Metrics};
+use super::event::EventCache;
+use crate::grpc::{encode, status, unary};
 
-/// A stream stops adding responses once this many bytes are ready.
-pub(crate) const CHUNK_BYTES: usize = 32 << 10;
 /// An event of at least this many bytes is not copied: streams share its buffer.
 const SHARED_BYTES: usize = 4 << 10;
 /// Maximum length of a message that Go's gRPC sends, in bytes.
 const MAX_BYTES: usize = i32::MAX as usize;
 
-/// Returns a response without events.
-pub(super) fn response(header: ResponseHeader, watch_id: i64) -> WatchResponse {
-    WatchResponse {
-        header: Some(header),
-        watch_id,
-        ..WatchResponse::default()
-    }
+/// The output of one step of a stream.
+pub(super) struct Encoder<'a> {
+    pub(super) identities: &'a Identities,
+    pub(super) caller: &'a Caller,
+    pub(super) cache: &'a EventCache,
+    /// The revision in it is a placeholder.
+    pub(super) header: ResponseHeader,
+    pub(super) out: &'a mut Outgoing,
 }
 
 /// Messages that are ready to send.
@@ -37,28 +39,86 @@ pub(super) struct Outgoing {
     chunks: VecDeque<Bytes>,
     buffer: BytesMut,
     bytes: usize,
-    /// Messages added since the last [`Self::count`], and their length.
-    added: (u64, usize),
+    /// Messages added since the last [`Self::count`], their length, and their events.
+    added: (u64, usize, usize),
+    /// The length of a message that no client accepts. Nothing is added after it.
+    oversized: Option<usize>,
 }
 
-/// Destination of events.
-pub(super) struct Address {
-    pub(super) watch_id: i64,
-    /// Response size in bytes from which events are split into fragments; `None` if not requested.
-    pub(super) limit: Option<usize>,
+impl Encoder<'_> {
+    /// Returns the message of a response without its events, and the events.
+    fn split<'a>(&self, response: Response<'a>) -> (WatchResponse, &'a [Event]) {
+        let mut head = WatchResponse {
+            header: Some(encode::at(self.header, response.revision)),
+            watch_id: response.watch_id,
+            ..WatchResponse::default()
+        };
+        match response.content {
+            Content::Events {
+                events,
+                is_fragment,
+            } => {
+                head.fragment = is_fragment;
+                return (head, events);
+            }
+            Content::Progress => {}
+            Content::Created => head.created = true,
+            Content::Refused(error) => {
+                (head.created, head.canceled, head.cancel_reason) = (true, true, reason(error));
+            }
+            Content::Canceled => head.canceled = true,
+            Content::Denied => {
+                head.canceled = true;
+                head.cancel_reason = status::go_error_text(&status::auth(Refusal::Denied));
+            }
+            Content::Compacted(at) => (head.canceled, head.compact_revision) = (true, at),
+        }
+        (head, &[])
+    }
+}
+
+impl Output for Encoder<'_> {
+    fn identify(&self, auth: &Auth) -> Option<Requester> {
+        self.identities.of(self.caller, auth)
+    }
+
+    fn encode(
+        &self,
+        change: &Change,
+        with_previous: bool,
+        store: &Store,
+        values: &dyn Values,
+    ) -> Result<Event, ValueError> {
+        self.cache.event(change, with_previous, store, values)
+    }
+
+    fn response_bytes(&self, response: Response<'_>) -> usize {
+        let (head, events) = self.split(response);
+        head.encoded_len() + bytes(events)
+    }
+
+    fn send(&mut self, response: Response<'_>) {
+        let (head, events) = self.split(response);
+        self.out.add(&head, events);
+    }
+
+    fn buffered_bytes(&self) -> usize {
+        self.out.bytes
+    }
 }
 
 impl Outgoing {
-    pub(super) fn is_full(&self) -> bool {
-        self.bytes >= CHUNK_BYTES
-    }
-
     pub(super) fn is_empty(&self) -> bool {
         self.bytes == 0
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.bytes
+    /// Returns Go's gRPC error if a message was longer than any client accepts.
+    pub(super) fn check(&self) -> Result<(), Status> {
+        self.oversized.map_or(Ok(()), |len| {
+            Err(Status::resource_exhausted(format!(
+                "grpc: trying to send message larger than max ({len} vs. {MAX_BYTES})"
+            )))
+        })
     }
 
     /// Takes the next bytes to send.
@@ -73,79 +133,38 @@ impl Outgoing {
 
     /// Adds the new messages to the metrics.
     pub(super) fn count(&mut self, call: &Call<Arc<Metrics>>) {
-        let (messages, bytes) = std::mem::take(&mut self.added);
+        let (messages, bytes, events) = std::mem::take(&mut self.added);
         call.sent(messages, bytes);
+        call.metrics.events_sent.add(events as u64);
     }
 
-    /// Adds a response without splitting it.
-    pub(super) fn add(&mut self, response: &WatchResponse) {
-        self.begin(response, response.encoded_len());
-    }
-
-    /// Adds a response with these events, split into fragments if requested and necessary.
-    ///
-    /// # Errors
-    /// Go's gRPC error if a message is longer than any client accepts.
-    pub(super) fn add_events(
-        &mut self,
-        header: &ResponseHeader,
-        to: &Address,
-        events: &[Event],
-    ) -> Result<(), Status> {
-        let mut head = response(*header, to.watch_id);
-        let whole = head.encoded_len() + bytes(events);
-        let Some(limit) = to.limit.filter(|limit| events.len() > 1 && whole >= *limit) else {
-            return self.add_piece(&head, events);
-        };
-        head.fragment = true;
-        let mut rest = events;
-        while !rest.is_empty() {
-            let mut len = head.encoded_len();
-            let fits = rest.iter().take_while(|event| {
-                len += event.field.len();
-                len < limit
-            });
-            // A fragment has at least one event, whatever its size.
-            let (piece, behind) = rest.split_at(fits.count().max(1));
-            head.fragment = !behind.is_empty();
-            self.add_piece(&head, piece)?;
-            rest = behind;
+    /// Adds a message: `head`, followed by `events`.
+    fn add(&mut self, head: &WatchResponse, events: &[Event]) {
+        let head_len = head.encoded_len();
+        let len = head_len + bytes(events);
+        if len > MAX_BYTES || self.oversized.is_some() {
+            self.oversized.get_or_insert(len);
+            return;
         }
-        Ok(())
-    }
-
-    fn add_piece(&mut self, head: &WatchResponse, events: &[Event]) -> Result<(), Status> {
-        let len = head.encoded_len() + bytes(events);
-        if len > MAX_BYTES {
-            return Err(Status::resource_exhausted(format!(
-                "grpc: trying to send message larger than max ({len} vs. {MAX_BYTES})"
-            )));
-        }
-        self.begin(head, len);
-        for Event { field, .. } in events {
-            self.bytes += field.len();
-            if field.len() < SHARED_BYTES {
-                self.buffer.put_slice(field);
+        self.added = (
+            self.added.0 + 1,
+            self.added.1 + len,
+            self.added.2 + events.len(),
+        );
+        self.bytes += unary::PREFIX_BYTES + len;
+        let copied = len.min(head_len + Limits::CHUNK_BYTES);
+        self.buffer.reserve(unary::PREFIX_BYTES + copied);
+        self.buffer.put_u8(0);
+        self.buffer.put_u32(len as u32);
+        head.encode_raw(&mut self.buffer);
+        for Event { bytes, .. } in events {
+            if bytes.len() < SHARED_BYTES {
+                self.buffer.put_slice(bytes);
             } else {
                 self.cut();
-                self.chunks.push_back(field.clone());
+                self.chunks.push_back(bytes.clone());
             }
         }
-        Ok(())
-    }
-
-    /// Starts a message of `len` bytes: writes its prefix and head.
-    fn begin(&mut self, head: &WatchResponse, len: usize) {
-        let head_len = head.encoded_len();
-        self.added.0 += 1;
-        self.added.1 += len;
-        self.buffer
-            .reserve(unary::PREFIX_BYTES + len.min(head_len + CHUNK_BYTES));
-        self.bytes += unary::PREFIX_BYTES + head_len;
-        self.buffer.put_u8(0);
-        self.buffer
-            .put_u32(u32::try_from(len).expect("checked to be shorter"));
-        head.encode_raw(&mut self.buffer);
     }
 
     /// Moves the buffer to the chunks.
@@ -157,8 +176,21 @@ impl Outgoing {
     }
 }
 
+/// etcd's `cancel_reason` for a watcher that was not created.
+fn reason(error: &CreateError) -> String {
+    match error {
+        CreateError::NegativeRevision => status::COMPACTED.into(),
+        CreateError::InvalidToken => {
+            status::go_error_text(&status::unauthenticated(IdentifyError::Token))
+        }
+        CreateError::Forbidden(refusal) => status::go_error_text(&status::refused(refusal.clone())),
+        CreateError::EmptyRange => "mvcc: watcher range is empty".into(),
+        CreateError::DuplicateId => "mvcc: duplicate watch ID provided on the WatchStream".into(),
+    }
+}
+
 fn bytes(events: &[Event]) -> usize {
-    events.iter().map(|event| event.field.len()).sum()
+    events.iter().map(|event| event.bytes.len()).sum()
 }
 
 #[cfg(test)]
@@ -188,12 +220,12 @@ mod tests {
             let kv = put.kv.as_mut().expect("a put");
             kv.value = vec![b'v'; kv.value.len() + missing.div_ceil(2)].into();
         }
-        let field = wrap(&put);
+        let bytes = wrap(&put);
         (
             put,
             Event {
                 is_delete: false,
-                field,
+                bytes,
             },
         )
     }
@@ -201,7 +233,7 @@ mod tests {
     /// Returns the responses sent, and the number of chunks.
     fn sent(out: &mut Outgoing) -> (Vec<WatchResponse>, usize) {
         let chunks: Vec<Bytes> = std::iter::from_fn(|| out.take()).collect();
-        assert_eq!((out.len(), out.take()), (0, None));
+        assert_eq!((out.bytes, out.take()), (0, None));
         assert!(chunks.iter().all(|chunk| !chunk.is_empty()));
         let (mut rest, mut responses) = (Bytes::from(chunks.concat()), Vec::new());
         while !rest.is_empty() {
@@ -224,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn the_generated_code_reads_what_leaves() {
+    fn generated_code_decodes_the_messages() {
         let (puts, events): (Vec<_>, Vec<_>) = [20, SHARED_BYTES, 100_000, 30]
             .iter()
             .zip(1..)
@@ -237,16 +269,15 @@ mod tests {
             created: true,
             ..WatchResponse::default()
         };
-        out.add(&created);
-        let to = Address {
+        out.add(&created, &[]);
+        let head = WatchResponse {
+            header: Some(header()),
             watch_id: 5,
-            limit: None,
+            ..WatchResponse::default()
         };
-        for events in [&events[..1], &events] {
-            out.add_events(&header(), &to, events)
-                .expect("short enough");
-        }
-        let len = out.len();
+        out.add(&head, &events[..1]);
+        out.add(&head, &events);
+        let len = out.bytes;
         let (responses, chunks) = sent(&mut out);
         let framed = |response: &WatchResponse| unary::framed(response).len();
         assert_eq!(len, responses.iter().map(framed).sum::<usize>());
@@ -258,35 +289,5 @@ mod tests {
         };
         assert_eq!(responses, [created, expected(&puts[..1]), expected(&puts)]);
         assert_eq!(chunks, 4, "two small ones, and two that are shared");
-    }
-
-    #[test]
-    fn pieces_are_under_the_limit_and_the_last_one_says_so() {
-        let lens = [100, 100, 500, 40, 40, 40, 300];
-        let (puts, events): (Vec<_>, Vec<_>) = lens
-            .iter()
-            .zip(1..)
-            .map(|(len, number)| event(number, *len))
-            .unzip();
-        for (limit, pieces) in [(None, 1), (Some(10_000), 1), (Some(300), 4), (Some(1), 7)] {
-            let mut out = Outgoing::default();
-            let to = Address { watch_id: 0, limit };
-            out.add_events(&header(), &to, &events)
-                .expect("short enough");
-            let (responses, _) = sent(&mut out);
-            assert_eq!(responses.len(), pieces, "{limit:?}");
-            let fragments: Vec<bool> = responses.iter().map(|piece| piece.fragment).collect();
-            let expected: Vec<bool> = (1..=pieces).map(|number| number < pieces).collect();
-            assert_eq!(fragments, expected);
-            for piece in &responses {
-                let len = piece.encoded_len();
-                assert!(piece.events.len() == 1 || limit.is_none_or(|limit| len < limit));
-            }
-            let all: Vec<_> = responses
-                .into_iter()
-                .flat_map(|piece| piece.events)
-                .collect();
-            assert_eq!(all, puts);
-        }
     }
 }

@@ -24,7 +24,7 @@ fn a_thousand_long_polls_and_a_hundred_streams_of_v2_miss_nothing() {
         for _ in 0..100 {
             streams.push(open(node, "/v2/keys/c?wait=true&recursive=true&stream=true").await);
         }
-        assert_eq!(node.tree_hub().watchers(), 1_100);
+        assert_eq!(node.watches().tree.watchers(), 1_100);
         let slept = streams.split_off(90);
         let readers: Vec<_> = streams
             .into_iter()
@@ -50,7 +50,7 @@ fn a_thousand_long_polls_and_a_hundred_streams_of_v2_miss_nothing() {
         for body in slept {
             assert_eq!(stream(body).await, expected);
         }
-        assert_eq!(node.tree_hub().watchers(), 0);
+        assert_eq!(node.watches().tree.watchers(), 0);
         member.stop().await;
     });
 }

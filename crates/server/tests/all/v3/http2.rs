@@ -163,13 +163,13 @@ fn a_watch_ends_with_its_stream_or_its_connection() {
             requests.send_data(creation.clone(), false).expect("open");
             let mut answer = answer.await.expect("an answer").into_body();
             answer.data().await.expect("created").expect("created");
-            assert_eq!(member.node.watch_hub().watchers(), 1);
+            assert_eq!(member.node.watches().keys.watchers(), 1);
             if resets {
                 requests.send_reset(Reason::CANCEL);
             } else {
                 ended.abort();
             }
-            while member.node.watch_hub().watchers() > 0 {
+            while member.node.watches().keys.watchers() > 0 {
                 tokio::time::sleep(std::time::Duration::from_millis(1)).await;
             }
         }

@@ -43,7 +43,7 @@ fn a_reader_that_slept_misses_nothing() {
             }
         }
         drop(responses);
-        assert_eq!(member.node.watch_hub().watchers(), 0);
+        assert_eq!(member.node.watches().keys.watchers(), 0);
         member.stop().await;
     });
 }

@@ -1,8 +1,8 @@
 //! Ranges of keys, each with a value, found by a key that they contain.
 //!
-//! A treap: a binary tree ordered by (start, end), and balanced by random weights. Each node stores how far its subtree
-//! reaches, so a search skips subtrees that end before the key. It visits O(log n) nodes, and as many more for each
-//! range found.
+//! A treap: a binary tree ordered by (start, end), and balanced by random weights. Each node stores
+//! how far its subtree reaches, so a search skips subtrees that end before the key. It visits
+//! O(log n) nodes, and as many more for each range found. The weights affect no result.
 //!
 //! RANGES-1: the left subtree of a node sorts before it, the right subtree after it.
 //! RANGES-2: no node has a greater weight than its parent.
@@ -15,17 +15,17 @@ use quorate_store::{KeyEnd, KeyRange};
 
 /// The ranges, each once.
 #[derive(Debug)]
-pub(super) struct Ranges<T> {
+pub(crate) struct Ranges<T> {
     root: Link<T>,
     /// Random, so that clients cannot choose ranges that make the tree deep.
-    chance: RandomState,
+    hasher: RandomState,
     inserted: u64,
 }
 
-type Link<T> = Option<Box<Node<T>>>;
+type Link<T> = Option<Box<RangeNode<T>>>;
 
 #[derive(Debug)]
-struct Node<T> {
+struct RangeNode<T> {
     range: KeyRange,
     value: T,
     weight: u64,
@@ -38,14 +38,14 @@ impl<T> Default for Ranges<T> {
     fn default() -> Self {
         Self {
             root: None,
-            chance: RandomState::new(),
+            hasher: RandomState::new(),
             inserted: 0,
         }
     }
 }
 
 impl<T> Ranges<T> {
-    pub(super) fn get_mut(&mut self, range: &KeyRange) -> Option<&mut T> {
+    pub(crate) fn get_mut(&mut self, range: &KeyRange) -> Option<&mut T> {
         let mut link = &mut self.root;
         while let Some(node) = link {
             link = match range.cmp(&node.range) {
@@ -58,10 +58,10 @@ impl<T> Ranges<T> {
     }
 
     /// Adds a range that is not in the tree.
-    pub(super) fn insert(&mut self, range: KeyRange, value: T) {
+    pub(crate) fn insert(&mut self, range: KeyRange, value: T) {
         self.inserted += 1;
-        let node = Node {
-            weight: self.chance.hash_one(self.inserted),
+        let node = RangeNode {
+            weight: self.hasher.hash_one(self.inserted),
             reach: range.end.clone(),
             range,
             value,
@@ -71,23 +71,24 @@ impl<T> Ranges<T> {
         insert(&mut self.root, Box::new(node));
     }
 
-    pub(super) fn remove(&mut self, range: &KeyRange) -> Option<T> {
+    pub(crate) fn remove(&mut self, range: &KeyRange) -> Option<T> {
         remove(&mut self.root, range)
     }
 
-    /// Calls `found` with the value of each range that contains `key`, in order. Returns the number of visited nodes.
-    pub(super) fn find<'a>(&'a self, key: &[u8], found: &mut impl FnMut(&'a T)) -> usize {
+    /// Calls `found` with the value of each range that contains `key`, in order. Returns the
+    /// number of visited nodes.
+    pub(crate) fn find<'a>(&'a self, key: &[u8], found: &mut impl FnMut(&'a T)) -> usize {
         find(&self.root, key, found)
     }
 
-    pub(super) fn for_each<'a>(&'a self, seen: &mut impl FnMut(&'a KeyRange, &'a T)) {
-        for_each(&self.root, seen);
+    pub(crate) fn for_each<'a>(&'a self, visit: &mut impl FnMut(&'a KeyRange, &'a T)) {
+        for_each(&self.root, visit);
     }
 }
 
-impl<T> Node<T> {
+impl<T> RangeNode<T> {
     /// Updates the reach (RANGES-3).
-    fn measure(&mut self) {
+    fn update_reach(&mut self) {
         let below = [&self.left, &self.right].into_iter().flatten();
         let reach = below
             .map(|node| &node.reach)
@@ -98,7 +99,7 @@ impl<T> Node<T> {
     }
 }
 
-fn insert<T>(link: &mut Link<T>, mut new: Box<Node<T>>) {
+fn insert<T>(link: &mut Link<T>, mut new: Box<RangeNode<T>>) {
     match link {
         // RANGES-2: descend while the nodes have greater weights.
         Some(node) if node.weight >= new.weight => {
@@ -107,11 +108,11 @@ fn insert<T>(link: &mut Link<T>, mut new: Box<Node<T>>) {
                 Ordering::Equal | Ordering::Greater => &mut node.right,
             };
             insert(side, new);
-            node.measure();
+            node.update_reach();
         }
         _ => {
             (new.left, new.right) = split(link.take(), &new.range);
-            new.measure();
+            new.update_reach();
             *link = Some(new);
         }
     }
@@ -122,21 +123,21 @@ fn split<T>(link: Link<T>, range: &KeyRange) -> (Link<T>, Link<T>) {
     let Some(mut node) = link else {
         return (None, None);
     };
-    let (before, behind) = match range.cmp(&node.range) {
+    let (before, after) = match range.cmp(&node.range) {
         Ordering::Less => {
-            let (before, behind) = split(node.left.take(), range);
-            node.left = behind;
-            node.measure();
+            let (before, after) = split(node.left.take(), range);
+            node.left = after;
+            node.update_reach();
             (before, Some(node))
         }
         Ordering::Equal | Ordering::Greater => {
-            let (before, behind) = split(node.right.take(), range);
+            let (before, after) = split(node.right.take(), range);
             node.right = before;
-            node.measure();
-            (Some(node), behind)
+            node.update_reach();
+            (Some(node), after)
         }
     };
-    (before, behind)
+    (before, after)
 }
 
 fn remove<T>(link: &mut Link<T>, range: &KeyRange) -> Option<T> {
@@ -151,22 +152,22 @@ fn remove<T>(link: &mut Link<T>, range: &KeyRange) -> Option<T> {
         Ordering::Greater => &mut node.right,
     };
     let removed = remove(side, range);
-    node.measure();
+    node.update_reach();
     removed
 }
 
 /// Joins two trees, the first of which sorts before the second.
-fn join<T>(before: Link<T>, behind: Link<T>) -> Link<T> {
-    match (before, behind) {
+fn join<T>(before: Link<T>, after: Link<T>) -> Link<T> {
+    match (before, after) {
         (None, one) | (one, None) => one,
-        (Some(mut before), Some(mut behind)) => Some(if before.weight >= behind.weight {
-            before.right = join(before.right.take(), Some(behind));
-            before.measure();
+        (Some(mut before), Some(mut after)) => Some(if before.weight >= after.weight {
+            before.right = join(before.right.take(), Some(after));
+            before.update_reach();
             before
         } else {
-            behind.left = join(Some(before), behind.left.take());
-            behind.measure();
-            behind
+            after.left = join(Some(before), after.left.take());
+            after.update_reach();
+            after
         }),
     }
 }
@@ -176,21 +177,21 @@ fn find<'a, T>(link: &'a Link<T>, key: &[u8], found: &mut impl FnMut(&'a T)) -> 
     if matches!(&node.reach, KeyEnd::Before(end) if end[..] <= *key) {
         return 1;
     }
-    let mut looked = 1 + find(&node.left, key, found);
+    let mut visited = 1 + find(&node.left, key, found);
     if node.range.start[..] <= *key {
         if node.range.contains(key) {
             found(&node.value);
         }
-        looked += find(&node.right, key, found);
+        visited += find(&node.right, key, found);
     }
-    looked
+    visited
 }
 
-fn for_each<'a, T>(link: &'a Link<T>, seen: &mut impl FnMut(&'a KeyRange, &'a T)) {
+fn for_each<'a, T>(link: &'a Link<T>, visit: &mut impl FnMut(&'a KeyRange, &'a T)) {
     if let Some(node) = link {
-        for_each(&node.left, seen);
-        seen(&node.range, &node.value);
-        for_each(&node.right, seen);
+        for_each(&node.left, visit);
+        visit(&node.range, &node.value);
+        for_each(&node.right, visit);
     }
 }
 
@@ -252,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_that_is_searched_from_end_to_end_finds_the_same() {
+    fn tree_finds_the_same_ranges_as_a_linear_search() {
         let mut rng = Rng(0x5eed);
         let (mut ranges, mut list) = (Ranges::default(), BTreeMap::new());
         for step in 0..6_000 {
@@ -281,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn of_ten_thousand_ranges_tens_are_looked_at() {
+    fn search_of_ten_thousand_ranges_visits_fewer_than_200_nodes() {
         let mut ranges = Ranges::default();
         let prefix = |text: &str| KeyRange {
             start: format!("{text}/").into(),
@@ -294,9 +295,9 @@ mod tests {
             ranges.insert(prefix(outer), number);
         }
         let mut values = Vec::new();
-        let looked = ranges.find(b"/registry/4321/a/b", &mut |value| values.push(*value));
+        let visited = ranges.find(b"/registry/4321/a/b", &mut |value| values.push(*value));
         assert_eq!(values, [10_000, 4_321, 10_001]);
-        assert!(looked < 200, "{looked} nodes");
+        assert!(visited < 200, "{visited} nodes");
         assert!(ranges.find(b"/elsewhere", &mut |_| panic!("found")) < 200);
     }
 }

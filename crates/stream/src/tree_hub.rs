@@ -1,20 +1,17 @@
 //! Finds the v2 watchers that a change concerns, and wakes them.
 //!
-//! The hub does not pass on events: a woken watcher reads past and new events alike from the store, so a slow reader
-//! misses nothing (P4).
-//!
 //! TREEHUB-1: a registered watcher is woken by every change that it may have to report.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Poll, Waker};
 
 use quorate_store::tree::{self, Path};
 use quorate_store::{Change, KeyKind, Revision};
-use tokio::sync::Notify;
 
-use super::{OpenWatch, Target, connection_id, next};
+use crate::hub::{OpenWatch, Target, next};
 
 /// All v2 watchers of this member.
 #[derive(Debug, Default)]
@@ -41,11 +38,11 @@ struct Watcher {
     first_change: AtomicU64,
     /// The next revision to read while it is behind, otherwise 0.
     reads_from: AtomicU64,
-    wake: Notify,
+    waker: Mutex<Option<Waker>>,
 }
 
 /// A registered watcher, until this is dropped.
-pub struct TreeRegistration {
+pub(crate) struct TreeRegistration {
     hub: Arc<TreeHub>,
     path: Vec<u8>,
     number: u64,
@@ -54,10 +51,15 @@ pub struct TreeRegistration {
 
 impl TreeHub {
     /// Registers a watcher of `path`, and of everything below it if it is `recursive`.
-    pub fn register(self: &Arc<Self>, path: &Path, recursive: bool) -> TreeRegistration {
+    pub(crate) fn register(
+        self: &Arc<Self>,
+        path: &Path,
+        recursive: bool,
+        client: u64,
+    ) -> TreeRegistration {
         let watcher = Arc::new(Watcher {
             recursive,
-            client: connection_id(),
+            client,
             ..Watcher::default()
         });
         let path = path.as_bytes().to_vec();
@@ -75,9 +77,9 @@ impl TreeHub {
         }
     }
 
-    /// Wakes the watchers of the changed paths, the recursive ones above them, and, since a directory may have been
-    /// removed, those below it. Costs a look-up for each part of a path.
-    pub fn publish<'a>(&self, changes: impl Iterator<Item = &'a Change>) {
+    /// Wakes the watchers of the changed paths, the recursive ones above them, and, since a
+    /// directory may have been removed, those below it. Costs a look-up for each part of a path.
+    pub(crate) fn publish<'a>(&self, changes: impl Iterator<Item = &'a Change>) {
         let watchers = self.lock();
         if watchers.open == 0 {
             return;
@@ -101,15 +103,16 @@ impl TreeHub {
         }
     }
 
-    /// Makes every watcher read history from `from` on: the state was replaced.
-    pub fn publish_all(&self, from: Revision) {
+    /// Makes every watcher read history from `from` on.
+    pub(crate) fn publish_all(&self, from: Revision) {
         self.lock().all().for_each(|w| w.wake_for(from));
     }
 
-    /// Wakes every watcher, so that its request ends with an error. A normal end would look like a response.
+    /// Wakes every watcher, so that its request ends with an error. A normal end would look like a
+    /// response.
     pub fn close(&self) {
         self.closed.store(true, Ordering::Release);
-        self.lock().all().for_each(|w| w.wake.notify_one());
+        self.lock().all().for_each(|w| w.wake());
     }
 
     /// The number of watchers.
@@ -117,11 +120,11 @@ impl TreeHub {
         self.lock().open
     }
 
-    /// As [`super::Hub::for_each`].
-    pub fn for_each(&self, seen: &mut dyn FnMut(&OpenWatch<'_>)) {
+    /// As [`crate::Hub::for_each`].
+    pub fn for_each(&self, visit: &mut dyn FnMut(&OpenWatch<'_>)) {
         for (path, at_path) in &self.lock().paths {
             for watcher in at_path.values() {
-                seen(&OpenWatch {
+                visit(&OpenWatch {
                     target: Target::Path(path, watcher.recursive),
                     client: watcher.client,
                     next: next([&watcher.reads_from, &watcher.first_change]),
@@ -159,36 +162,45 @@ impl Watcher {
             Ordering::Acquire,
         );
         if first.is_ok() {
-            self.wake.notify_one();
+            self.wake();
         }
+    }
+
+    fn wake(&self) {
+        let waker = self.waker().take();
+        waker.into_iter().for_each(Waker::wake);
+    }
+
+    fn waker(&self) -> MutexGuard<'_, Option<Waker>> {
+        self.waker.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl TreeRegistration {
-    /// Waits for the next change, or until the hub closes.
-    pub async fn woken(&self) {
-        self.watcher.wake.notified().await;
+    /// Ready if there is a change to take or the hub has closed. Otherwise either wakes `waker`.
+    pub(crate) fn poll_change(&self, waker: &Waker) -> Poll<()> {
+        // Stored first: a change after the check below must find the waker.
+        *self.watcher.waker() = Some(waker.clone());
+        match self.watcher.first_change.load(Ordering::Acquire) > 0 || self.is_hub_closed() {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        }
     }
 
     /// The first revision with a change since the last call.
-    pub fn take_first_change(&self) -> Option<Revision> {
+    pub(crate) fn take_first_change(&self) -> Option<Revision> {
         let first = self.watcher.first_change.swap(0, Ordering::AcqRel);
         (first > 0).then(|| Revision::new(first))
     }
 
-    /// As [`super::Registration::set_next`].
-    pub fn set_next(&self, next: Option<Revision>) {
+    /// As [`crate::Registration::set_next`].
+    pub(crate) fn set_next(&self, next: Option<Revision>) {
         let next = next.map_or(0, Revision::get);
         self.watcher.reads_from.store(next, Ordering::Relaxed);
     }
 
-    /// Whether there has been a change since the last call of [`Self::take_first_change`].
-    pub fn has_changes(&self) -> bool {
-        self.watcher.first_change.load(Ordering::Acquire) > 0
-    }
-
     /// Whether the member has stopped.
-    pub fn is_hub_closed(&self) -> bool {
+    pub(crate) fn is_hub_closed(&self) -> bool {
         self.hub.closed.load(Ordering::Acquire)
     }
 }
@@ -216,7 +228,7 @@ mod tests {
         let hub = Arc::new(TreeHub::default());
         let register = |path: &str, recursive| {
             let path = Path::parse(path.to_owned().into()).expect("a path");
-            hub.register(&path, recursive)
+            hub.register(&path, recursive, 0)
         };
         let watchers = [
             register("", true),

@@ -1,33 +1,21 @@
 //! Finds the v3 watchers that a change concerns, and wakes their streams.
 //!
-//! A watcher is a position in history: the task of its stream reads past and new events alike from the store. The hub
-//! only reports the revision from which there are events to read. It buffers no events, so a slow reader only falls
-//! behind (P4).
+//! Owns the index of watched keys and ranges: a change costs a look-up among the keys and, in the
+//! tree of ranges ([`crate::ranges`]), time logarithmic in their number plus the matches. Never
+//! reads the store, and buffers no events.
 //!
-//! Owns the index of watched keys and ranges: a change costs a look-up among the keys and, in the tree of ranges
-//! ([`ranges`]), time logarithmic in their number plus the matches. Never reads the store, and never sends events to
-//! clients.
-//!
-//! HUB-1: a registered watcher is notified of the first matching change after its registration, and of the first one
-//!     after each [`Registration::listen`].
-//!
-//! Changes are published before the state machine's write lock is released. So a task that reads the state machine at
-//! revision R has already been notified of everything up to R.
-
-mod ranges;
-mod tree;
+//! HUB-1: a registered watcher is notified of the first matching change after its registration,
+//!     and of the first one after each [`Registration::listen`].
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::task::{Context, Waker};
+use std::task::Waker;
 
 use bytes::Bytes;
-use quorate_net::CONNECTION;
 use quorate_store::{Change, KeyEnd, KeyKind, KeyRange, Revision};
-use ranges::Ranges;
-pub use tree::TreeHub;
-pub use tree::TreeRegistration;
+
+use crate::ranges::Ranges;
 
 /// All v3 watchers of this member.
 #[derive(Default)]
@@ -48,6 +36,8 @@ type Entries = Vec<Arc<Entry>>;
 /// Notifications that a stream has not processed yet.
 #[derive(Default)]
 pub struct Inbox {
+    /// See [`OpenWatch::client`].
+    client: u64,
     state: Mutex<InboxState>,
 }
 
@@ -88,15 +78,13 @@ pub enum Target<'a> {
 /// A watcher in the index.
 struct Entry {
     watcher: i64,
-    /// See [`OpenWatch::client`].
-    client: u64,
     inbox: Arc<Inbox>,
     /// The first revision of a notification since [`Registration::listen`]; 0 for none.
     notified_from: AtomicU64,
     /// The next revision to read while it is behind, otherwise 0.
     reads_from: AtomicU64,
     /// Its index among the entries of its range; changed only under the index's lock.
-    place: AtomicUsize,
+    position: AtomicUsize,
 }
 
 /// Keeps a watcher registered until it is dropped.
@@ -123,11 +111,10 @@ impl Hub {
             let entries = index.entries_or_new(&range);
             let entry = Arc::new(Entry {
                 watcher,
-                client: connection_id(),
                 inbox: inbox.clone(),
                 notified_from: AtomicU64::new(0),
                 reads_from: AtomicU64::new(0),
-                place: AtomicUsize::new(entries.len()),
+                position: AtomicUsize::new(entries.len()),
             });
             entries.push(entry.clone());
             entry
@@ -140,7 +127,7 @@ impl Hub {
     }
 
     /// Notifies the watchers of these changes, which are in order.
-    pub fn publish<'a>(&self, changes: impl Iterator<Item = &'a Change>) {
+    pub(crate) fn publish<'a>(&self, changes: impl Iterator<Item = &'a Change>) {
         let index = self.index();
         if index.watchers == 0 {
             return;
@@ -153,9 +140,13 @@ impl Hub {
         }
     }
 
-    /// Makes every watcher read history from `from` on, because the state was replaced.
-    pub fn publish_all(&self, from: Revision) {
-        self.index().for_each(|_, entry| entry.notify(from));
+    /// Makes every watcher read history from `from` on.
+    pub(crate) fn publish_all(&self, from: Revision) {
+        let (index, mut entries) = (self.index(), Vec::new());
+        index.for_each(|_, entry| entries.push(entry));
+        // The order of the hash map is random, but a simulation must be repeatable.
+        entries.sort_unstable_by_key(|entry| entry.watcher);
+        entries.iter().for_each(|entry| entry.notify(from));
     }
 
     /// The number of watchers.
@@ -172,13 +163,13 @@ impl Hub {
         slow
     }
 
-    /// Calls `seen` for each watcher. Changes wait meanwhile, so it must be fast.
-    pub fn for_each(&self, seen: &mut dyn FnMut(&OpenWatch<'_>)) {
+    /// Calls `visit` for each watcher. Changes wait meanwhile, so it must be fast.
+    pub fn for_each(&self, visit: &mut dyn FnMut(&OpenWatch<'_>)) {
         self.index().for_each(|target, entry| {
             let positions = [&entry.reads_from, &entry.notified_from];
-            seen(&OpenWatch {
+            visit(&OpenWatch {
                 target,
-                client: entry.client,
+                client: entry.inbox.client,
                 next: next(positions),
             });
         });
@@ -210,10 +201,10 @@ impl Index {
         self.ranges.get_mut(range).expect("it was inserted")
     }
 
-    fn for_each(&self, mut seen: impl FnMut(Target<'_>, &Entry)) {
-        let mut all = |start: &Bytes, end: &KeyEnd, entries: &Entries| {
+    fn for_each<'a>(&'a self, mut visit: impl FnMut(Target<'_>, &'a Entry)) {
+        let mut all = |start: &Bytes, end: &KeyEnd, entries: &'a Entries| {
             let entries = entries.iter();
-            entries.for_each(|entry| seen(Target::Range(start, end), entry));
+            entries.for_each(|entry| visit(Target::Range(start, end), entry));
         };
         for (key, entries) in &self.points {
             all(key, &KeyEnd::Point, entries);
@@ -241,11 +232,12 @@ impl Index {
 
 impl Entry {
     fn notify(&self, from: Revision) {
+        // Only the first change is reported: the watcher finds later ones by reading on.
         let (order, failed) = (Ordering::AcqRel, Ordering::Acquire);
-        let noted = self
+        let exchange = self
             .notified_from
             .compare_exchange(0, from.get(), order, failed);
-        if noted.is_ok() {
+        if exchange.is_ok() {
             self.inbox.push(Notification {
                 watcher: self.watcher,
                 from,
@@ -255,26 +247,29 @@ impl Entry {
 }
 
 impl Inbox {
-    fn push(&self, notifications: Notification) {
+    /// Creates the inbox of a stream on the connection with the id `client`.
+    pub fn new(client: u64) -> Arc<Self> {
+        let state = Mutex::default();
+        Arc::new(Self { client, state })
+    }
+
+    fn push(&self, notification: Notification) {
         let mut state = self.state();
-        state.notifications.push(notifications);
+        state.notifications.push(notification);
         if let Some(waker) = state.waker.take() {
             waker.wake();
         }
     }
 
-    /// Moves the notifications to `notifications`, and registers the task to be woken by the next one.
+    /// Moves the notifications to `notifications`, and has the next one wake `waker`.
     ///
-    /// Each watcher in `notifications` must then call [`Registration::listen`] before it reads the store.
-    pub fn take(&self, context: &Context<'_>, notifications: &mut Vec<Notification>) {
+    /// Each watcher in `notifications` must then call [`Registration::listen`] before it reads the
+    /// store.
+    pub fn take(&self, waker: &Waker, notifications: &mut Vec<Notification>) {
         let mut state = self.state();
         notifications.append(&mut state.notifications);
-        if !state
-            .waker
-            .as_ref()
-            .is_some_and(|waker| waker.will_wake(context.waker()))
-        {
-            state.waker = Some(context.waker().clone());
+        if !state.waker.as_ref().is_some_and(|old| old.will_wake(waker)) {
+            state.waker = Some(waker.clone());
         }
     }
 
@@ -297,7 +292,7 @@ impl Registration {
     }
 
     /// Notes the next revision that the watcher will read, for operators. `None`: it has caught up.
-    pub fn set_next(&self, next: Option<Revision>) {
+    pub(crate) fn set_next(&self, next: Option<Revision>) {
         let next = next.map_or(0, Revision::get);
         self.entry.reads_from.store(next, Ordering::Relaxed);
     }
@@ -313,11 +308,11 @@ impl Drop for Registration {
         let mut index = self.hub.index();
         index.watchers -= 1;
         let entries = index.entries(&self.range).expect("it is among them");
-        // `swap_remove` moves the last entry to this place, so removal is fast even among 10,000 watchers of a key.
-        let place = self.entry.place.load(Ordering::Relaxed);
-        entries.swap_remove(place);
-        if let Some(moved) = entries.get(place) {
-            moved.place.store(place, Ordering::Relaxed);
+        // `swap_remove` is fast even among 10,000 watchers of a key.
+        let position = self.entry.position.load(Ordering::Relaxed);
+        entries.swap_remove(position);
+        if let Some(moved) = entries.get(position) {
+            moved.position.store(position, Ordering::Relaxed);
         }
         if entries.is_empty() {
             index.remove_range(&self.range);
@@ -325,13 +320,8 @@ impl Drop for Registration {
     }
 }
 
-/// The id of the connection that this task serves; 0 if it serves none.
-fn connection_id() -> u64 {
-    CONNECTION.try_with(|open| open.id).unwrap_or(0)
-}
-
 /// The first position that is not 0.
-fn next(positions: [&AtomicU64; 2]) -> Option<Revision> {
+pub(crate) fn next(positions: [&AtomicU64; 2]) -> Option<Revision> {
     let mut positions = positions.map(|at| at.load(Ordering::Relaxed)).into_iter();
     positions.find(|at| *at > 0).map(Revision::new)
 }
@@ -370,15 +360,15 @@ mod tests {
 
     fn taken(inbox: &Inbox) -> Vec<(i64, u64)> {
         let mut notifications = Vec::new();
-        inbox.take(&Context::from_waker(Waker::noop()), &mut notifications);
+        inbox.take(Waker::noop(), &mut notifications);
         notifications
             .into_iter()
-            .map(|notifications| (notifications.watcher, notifications.from.get()))
+            .map(|notification| (notification.watcher, notification.from.get()))
             .collect()
     }
 
     #[test]
-    fn each_kind_of_range_hears_of_its_keys_only() {
+    fn each_kind_of_range_is_notified_only_of_its_keys() {
         let (hub, inbox) = (Arc::new(Hub::default()), Arc::new(Inbox::default()));
         let watchers = [
             range("b", ""),
@@ -386,20 +376,20 @@ mod tests {
             range("c", "\0"),
             range("bb", ""),
         ];
-        let held: Vec<_> = (0..)
+        let registrations: Vec<_> = (0..)
             .zip(&watchers)
             .map(|(id, range)| hub.register(range, id, &inbox))
             .collect();
-        for (key, heard) in [
+        for (key, notified) in [
             ("a", vec![]),
             ("b", vec![0, 1]),
             ("c", vec![1, 2]),
             ("d", vec![2]),
         ] {
             hub.publish([change(key, 7)].iter());
-            let heard: Vec<_> = heard.into_iter().map(|id| (id, 7)).collect();
-            assert_eq!(taken(&inbox), heard, "{key}");
-            held.iter().for_each(Registration::listen);
+            let notified: Vec<_> = notified.into_iter().map(|id| (id, 7)).collect();
+            assert_eq!(taken(&inbox), notified, "{key}");
+            registrations.iter().for_each(Registration::listen);
         }
     }
 
@@ -448,22 +438,25 @@ mod tests {
     #[test]
     fn a_watcher_that_leaves_does_not_affect_the_others() {
         let (hub, inbox) = (Arc::new(Hub::default()), Arc::new(Inbox::default()));
-        let mut held: Vec<_> = (0..6)
+        let mut registrations: Vec<_> = (0..6)
             .map(|id| hub.register(&range("k", ""), id, &inbox))
             .collect();
-        for leaves in [2, 0, 3, 1, 1] {
-            drop(held.remove(leaves));
+        for index in [2, 0, 3, 1, 1] {
+            drop(registrations.remove(index));
             hub.publish([change("k", 2)].iter());
-            let mut heard: Vec<_> = taken(&inbox).into_iter().map(|(id, _)| id).collect();
-            heard.sort_unstable();
-            let stayed: Vec<_> = held.iter().map(|each| each.entry.watcher).collect();
-            assert_eq!(heard, stayed);
-            held.iter().for_each(Registration::listen);
+            let mut notified: Vec<_> = taken(&inbox).into_iter().map(|(id, _)| id).collect();
+            notified.sort_unstable();
+            let remaining: Vec<_> = registrations
+                .iter()
+                .map(|each| each.entry.watcher)
+                .collect();
+            assert_eq!(notified, remaining);
+            registrations.iter().for_each(Registration::listen);
         }
     }
 
     #[test]
-    fn a_dropped_registration_leaves_nothing_behind() {
+    fn dropped_registrations_are_removed_from_the_index() {
         let (hub, inbox) = (Arc::new(Hub::default()), Arc::new(Inbox::default()));
         let point = hub.register(&range("k", ""), 1, &inbox);
         let other = hub.register(&range("k", "l"), 2, &inbox);

@@ -1,0 +1,116 @@
+//! The steps of applying a batch. [`apply_batch`] decides their order (DRIVER-1).
+
+use std::sync::RwLockWriteGuard;
+use std::time::{Duration, Instant};
+
+use quorate_member::{Applied, Applier, Committed, Effect, Halt, Input, Machine, apply_batch};
+use quorate_store::Outcome;
+use quorate_store::command::RequestId;
+use quorate_stream::Mark;
+
+use super::Driver;
+use crate::disk;
+use crate::unlocked::Unlocked;
+
+/// One batch on its way through the driver.
+struct Applying<'a> {
+    driver: &'a Driver,
+    batch: &'a [Committed],
+    effects: &'a mut Vec<Effect>,
+    /// `None` once the state is unlocked.
+    machine: Option<RwLockWriteGuard<'a, Machine>>,
+    /// `None` once the changes are published.
+    values: Option<disk::Reader<'a>>,
+    before: Mark,
+    /// When applying began, and how long it took.
+    timing: (Instant, Duration),
+    has_new_members: bool,
+    /// The outcomes, once clients may have them.
+    responses: Option<Vec<(RequestId, Outcome)>>,
+}
+
+impl Driver {
+    /// Appends the effects that the batch causes to `effects`.
+    pub(super) fn apply(
+        &mut self,
+        unlocked: &mut Unlocked,
+        batch: &[Committed],
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Halt> {
+        let (machine, values) = self.state.write_with_values(unlocked);
+        let mut applying = Applying {
+            driver: self,
+            batch,
+            effects,
+            before: Mark::of(machine.store()),
+            machine: Some(machine),
+            values: Some(values),
+            timing: (Instant::now(), Duration::ZERO),
+            has_new_members: false,
+            responses: None,
+        };
+        let result = apply_batch(&mut applying);
+        let (responses, timing) = (applying.responses.take(), applying.timing);
+        let has_new_members = applying.has_new_members;
+        drop(applying);
+        // Also before the responses, but it must lock the state again.
+        if has_new_members {
+            self.link(unlocked);
+        }
+        if let Some(outcomes) = responses {
+            self.respond(batch, outcomes, timing);
+        }
+        result
+    }
+}
+
+impl Applier for Applying<'_> {
+    fn apply(&mut self) -> Result<Applied, Halt> {
+        let (machine, values) = self
+            .machine
+            .as_mut()
+            .zip(self.values.as_ref())
+            .expect("DRIVER-1");
+        let applied = machine.apply(self.batch, values);
+        self.timing.1 = self.timing.0.elapsed();
+        if self.driver.process.config().backup.is_some() {
+            self.driver.backups.backlog().add(self.batch);
+        }
+        applied
+    }
+
+    fn failed(&mut self, halt: Halt) -> Result<Input, Halt> {
+        tracing::error!(%halt, "could not apply an entry of the log");
+        self.driver
+            .cluster
+            .with_engine(|engine, _| engine.failed(halt))
+    }
+
+    fn publish(&mut self, applied: &Applied) {
+        let (machine, values) = self
+            .machine
+            .as_ref()
+            .zip(self.values.take())
+            .expect("DRIVER-1");
+        self.driver
+            .publish(machine.store(), &values, applied, self.before);
+        self.has_new_members = applied.notice.members.is_some();
+    }
+
+    fn step(&mut self, input: Input) -> Result<(), Halt> {
+        let (driver, effects) = (self.driver, &mut *self.effects);
+        let (stepped, is_purged) = driver
+            .cluster
+            .with_engine(|engine, now| (engine.step(now, input, effects), engine.is_purged()));
+        driver.state.publish_purge(is_purged);
+        stepped
+    }
+
+    fn unlock(&mut self) {
+        (self.values, self.machine) = (None, None);
+    }
+
+    fn respond(&mut self, outcomes: Vec<(RequestId, Outcome)>) {
+        self.responses = Some(outcomes);
+    }
+}

@@ -1,0 +1,104 @@
+//! Decides which watchers must look at the store after it has changed.
+//!
+//! HUBS-1: unless the hubs are paused, a task that reads the store at revision R has been notified
+//!     of all changes up to R. So every method that takes the store is called under its write lock.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use quorate_planted::planted;
+use quorate_store::{Revision, Store};
+
+use crate::hub::Hub;
+use crate::tree_hub::TreeHub;
+
+/// All watchers of a member. Only the thread that applies entries publishes, pauses and resumes.
+#[derive(Default)]
+pub struct Hubs {
+    /// The watchers of v3.
+    pub keys: Arc<Hub>,
+    /// The watchers of v2.
+    pub tree: Arc<TreeHub>,
+    /// While paused, the first revision that was not published; otherwise 0.
+    unpublished: AtomicU64,
+}
+
+/// What [`Hubs`] must know of a store before it changes.
+#[derive(Clone, Copy, Debug)]
+pub struct Mark {
+    next: Revision,
+    rights_version: (bool, u64),
+}
+
+impl Mark {
+    /// Marks the current state.
+    pub fn of(store: &Store) -> Self {
+        Self {
+            next: store.revision().next(),
+            rights_version: store.auth().rights_version(),
+        }
+    }
+}
+
+impl Hubs {
+    /// Publishes the changes since `before`. `has_gap`: a mirror has applied revisions without all
+    /// of their events.
+    pub fn publish(&self, store: &Store, before: Mark, has_gap: bool) {
+        if self.is_paused() {
+            return;
+        }
+        // A watcher keeps only its first notification, so these are in the order of revisions.
+        if has_gap && !planted!(IgnoresHistoryGap) {
+            // A watcher without a matching change may have missed one, so it must be cancelled.
+            self.publish_all(before.next);
+        }
+        self.keys.publish(store.changes(before.next));
+        self.tree.publish(store.changes(before.next));
+        let has_new_rights = before.rights_version != store.auth().rights_version();
+        if has_new_rights && !planted!(IgnoresRightsChange) {
+            // Watches that lost their permission end now, not at their next event.
+            self.publish_all(store.revision().next());
+        }
+    }
+
+    /// Publishes that another member's state has replaced the one at `before`. Any key may have
+    /// changed, and the new history may not reach back that far.
+    pub fn publish_replacement(&self, before: Mark) {
+        if !self.is_paused() && !planted!(IgnoresReplacedState) {
+            self.publish_all(before.next);
+        }
+    }
+
+    /// Stops publishing, because the state at `revision` is quarantined. Streams only yield until
+    /// [`Self::resume`], so their owner should make them wait.
+    pub fn pause(&self, revision: Revision) {
+        if !self.is_paused() {
+            self.unpublished
+                .store(revision.next().get(), Ordering::Release);
+        }
+    }
+
+    /// Makes all watchers read what has happened since [`Self::pause`].
+    pub fn resume(&self) {
+        let unpublished = self.unpublished.load(Ordering::Acquire);
+        if unpublished > 0 {
+            // HUBS-1: streams may continue only after they were notified.
+            self.publish_all(Revision::new(unpublished));
+            self.unpublished.store(0, Ordering::Release);
+        }
+    }
+
+    /// Whether a stream that has locked the store can rely on HUBS-1.
+    pub(crate) fn has_published_all(&self) -> bool {
+        !self.is_paused() || planted!(ReadsUnpublishedState)
+    }
+
+    fn is_paused(&self) -> bool {
+        self.unpublished.load(Ordering::Acquire) > 0
+    }
+
+    fn publish_all(&self, from: Revision) {
+        self.keys.publish_all(from);
+        self.tree.publish_all(from);
+    }
+}

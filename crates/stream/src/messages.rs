@@ -1,0 +1,147 @@
+//! Requests and responses of a v3 watch stream, independent of their encoding.
+//!
+//! Source: docs/spec/v3-api.md §2.7.
+
+use bytes::Bytes;
+use quorate_store::{
+    Auth, Change, KeyRange, Refusal, Requester, Revision, Store, ValueError, Values,
+};
+
+/// Watch id of responses without a watcher: refused creations, and responses to progress requests.
+pub const NO_WATCHER: i64 = -1;
+
+/// A request of the client.
+#[derive(Clone, Debug)]
+pub enum Request {
+    /// Create a watcher.
+    Create(Create),
+    /// Cancel the watcher with this id.
+    Cancel(i64),
+    /// Report the revision up to which all watchers have received their events.
+    Progress,
+    /// A request of a newer client, which is ignored.
+    Unknown,
+}
+
+/// The options of a watcher.
+#[derive(Clone, Debug)]
+pub struct Create {
+    /// The keys to watch.
+    pub range: KeyRange,
+    /// The first revision to report; 0 means the next one.
+    pub start_revision: i64,
+    /// Its id in the stream; 0 lets the stream choose.
+    pub watch_id: i64,
+    /// Whether to send puts.
+    pub puts: bool,
+    /// Whether to send deletes.
+    pub deletes: bool,
+    /// Whether events include the previous key-value pair.
+    pub prev_kv: bool,
+    /// Whether long responses may be split.
+    pub fragment: bool,
+    /// Whether to report progress regularly while there are no events.
+    pub progress_notify: bool,
+}
+
+impl Create {
+    /// Watches all new events of `range`.
+    pub fn new(range: KeyRange) -> Self {
+        Self {
+            range,
+            start_revision: 0,
+            watch_id: 0,
+            puts: true,
+            deletes: true,
+            prev_kv: false,
+            fragment: false,
+            progress_notify: false,
+        }
+    }
+}
+
+/// A response to the client.
+#[derive(Clone, Copy, Debug)]
+pub struct Response<'a> {
+    /// The watcher's id, or [`NO_WATCHER`].
+    pub watch_id: i64,
+    /// The revision in the header.
+    pub revision: Revision,
+    /// What it reports.
+    pub content: Content<'a>,
+}
+
+/// What a [`Response`] reports.
+#[derive(Clone, Copy, Debug)]
+pub enum Content<'a> {
+    /// The watcher was created.
+    Created,
+    /// No watcher was created.
+    Refused(&'a CreateError),
+    /// Events of one or more revisions.
+    Events {
+        /// The events, in order.
+        events: &'a [Event],
+        /// Whether the next response continues this one.
+        is_fragment: bool,
+    },
+    /// All events up to the revision in the header were sent.
+    Progress,
+    /// The watcher was cancelled at the client's request.
+    Canceled,
+    /// The watcher was cancelled because its user may no longer read its range.
+    Denied,
+    /// The watcher was cancelled because the history before this revision is gone.
+    Compacted(i64),
+}
+
+/// Why a watcher was not created.
+#[derive(Clone, Debug, PartialEq)]
+pub enum CreateError {
+    /// The start revision is negative.
+    NegativeRevision,
+    /// The stream's token is invalid or has expired.
+    InvalidToken,
+    /// The user may not read the whole range.
+    Forbidden(Refusal),
+    /// The range cannot contain any key.
+    EmptyRange,
+    /// Another watcher of the stream has the id.
+    DuplicateId,
+}
+
+/// An encoded event.
+#[derive(Clone, Debug)]
+pub struct Event {
+    /// Whether the key was deleted.
+    pub is_delete: bool,
+    /// What it adds to a response.
+    pub bytes: Bytes,
+}
+
+/// The connection of a stream: it knows the client, and encodes and buffers responses.
+pub trait Output {
+    /// Identifies the client; `None` if its token is invalid or has expired.
+    fn identify(&self, auth: &Auth) -> Option<Requester>;
+
+    /// Encodes the change of a key, with the previous key-value pair if `with_previous`.
+    ///
+    /// # Errors
+    /// If a value cannot be read from the log.
+    fn encode(
+        &self,
+        change: &Change,
+        with_previous: bool,
+        store: &Store,
+        values: &dyn Values,
+    ) -> Result<Event, ValueError>;
+
+    /// The encoded length of a response.
+    fn response_bytes(&self, response: Response<'_>) -> usize;
+
+    /// Adds a response to the buffer.
+    fn send(&mut self, response: Response<'_>);
+
+    /// The length of the responses in the buffer.
+    fn buffered_bytes(&self) -> usize;
+}

@@ -1,0 +1,225 @@
+//! A v2 watch: one request that reports the changes of a path.
+//!
+//! Its task locks the store for [`TreeWatch::step`], sends the output, and waits with
+//! [`TreeWatch::poll_change`] once the watch has caught up.
+//!
+//! TREEWATCH-1: a watcher receives an event only if it may read the key at that moment. Otherwise
+//!     its body ends with an error, so that the client retries and is refused.
+//! TREEWATCH-2: all events up to [`TreeWatch::sent_up_to`] were sent.
+
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+
+use quorate_store::tree::{Event, Path, Refusal, Scan, Watch};
+use quorate_store::{Position, Requester, Revision, Store, ValueError, Values};
+
+use crate::hubs::Hubs;
+use crate::limits::{Limits, Next};
+use crate::tree_hub::TreeRegistration;
+
+/// The request of a v2 watch.
+#[derive(Clone, Debug)]
+pub struct TreeRequest {
+    /// The watched path.
+    pub path: Path,
+    /// Whether everything below it is watched, too.
+    pub recursive: bool,
+    /// The first index to report; 0 means the next one.
+    pub wait_index: u64,
+    /// How many events it receives.
+    pub mode: TreeMode,
+    /// The user, whose permission the caller has checked.
+    pub requester: Requester,
+    /// The id of the client's connection.
+    pub client: u64,
+}
+
+/// How many events a v2 watch receives.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum TreeMode {
+    /// The first one.
+    Once,
+    /// All.
+    Stream,
+    /// All, and the same ones whether or not it reconnects: for server-sent events.
+    Resumable,
+}
+
+/// Why a v2 watch has ended.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum TreeEnd {
+    /// Its only event was sent.
+    Complete,
+    /// Its position was compacted. v2 cannot report that in a body: the next request is refused.
+    Compacted,
+    /// Its user may no longer read the path.
+    Denied,
+    /// The member is stopping.
+    Stopping,
+}
+
+/// The body of a v2 watch.
+pub trait TreeOutput {
+    /// Whether `requester` may read the path, as the client wrote it.
+    fn may_read(&self, store: &Store, requester: &Requester) -> bool;
+
+    /// Adds an event to the buffer. `siblings` yields once for each later event of its index.
+    fn send(&mut self, event: &Event, siblings: impl Iterator);
+
+    /// The length of the events in the buffer.
+    fn buffered_bytes(&self) -> usize;
+}
+
+/// A v2 watch in progress.
+pub struct TreeWatch {
+    hubs: Arc<Hubs>,
+    limits: Limits,
+    registration: TreeRegistration,
+    watch: Watch,
+    mode: TreeMode,
+    /// The next change to read.
+    position: Position,
+    /// Whether the last step read all of history.
+    has_caught_up: bool,
+    requester: Requester,
+    /// The version of users and roles for which the permission was checked (TREEWATCH-1).
+    checked_rights: (bool, u64),
+    end: Option<TreeEnd>,
+}
+
+impl TreeWatch {
+    /// Accepts a watch, while the caller holds the store's read lock.
+    ///
+    /// # Errors
+    /// [`Refusal::Outdated`] if the index was compacted.
+    pub fn new(
+        hubs: Arc<Hubs>,
+        limits: Limits,
+        store: &Store,
+        request: TreeRequest,
+    ) -> Result<Self, Refusal> {
+        // An event needs the state before it, so the compacted revision itself is too old.
+        let from = match request.wait_index {
+            0 => store.revision().next(),
+            index if index <= store.oldest().get() => {
+                let oldest = store.oldest().next();
+                return Err(Refusal::Outdated {
+                    oldest,
+                    wanted: index,
+                });
+            }
+            index => Revision::new(index.min(i64::MAX as u64)),
+        };
+        // v2 has other rules for past events than for new ones; see `Watch::accepted`.
+        let accepted = match request.mode {
+            TreeMode::Once | TreeMode::Stream => store.revision(),
+            TreeMode::Resumable => from.previous(),
+        };
+        let (path, recursive) = (request.path, request.recursive);
+        Ok(Self {
+            registration: hubs.tree.register(&path, recursive, request.client),
+            hubs,
+            limits,
+            watch: Watch {
+                path,
+                recursive,
+                accepted,
+            },
+            mode: request.mode,
+            position: Position::start_of(from),
+            has_caught_up: false,
+            requester: request.requester,
+            checked_rights: store.auth().rights_version(),
+            end: None,
+        })
+    }
+
+    /// Why the watch has ended, if it has. It must not be stepped after that.
+    pub fn end(&self) -> Option<TreeEnd> {
+        let is_stopping = self.registration.is_hub_closed();
+        self.end.or(is_stopping.then_some(TreeEnd::Stopping))
+    }
+
+    /// The index after which a client resumes. A step advances it, even if there are no events.
+    pub fn sent_up_to(&self) -> Revision {
+        self.position.revision.previous()
+    }
+
+    /// After [`Next::Wait`]: ready if there is something to do. Otherwise that will wake `waker`.
+    pub fn poll_change(&self, waker: &Waker) -> Poll<()> {
+        self.registration.poll_change(waker)
+    }
+
+    /// Sends a bounded number of events, while the caller holds the store's read lock.
+    ///
+    /// # Errors
+    /// If a value cannot be read. The caller must discard this step's output, and may step again.
+    pub fn step(
+        &mut self,
+        store: &Store,
+        values: &dyn Values,
+        output: &mut impl TreeOutput,
+    ) -> Result<Next, ValueError> {
+        if !self.hubs.has_published_all() {
+            return Ok(Next::Yield);
+        }
+        let first_change = self.registration.take_first_change();
+        if std::mem::take(&mut self.has_caught_up) {
+            // HUBS-1, TREEHUB-1: nothing before the first reported change concerns this watch.
+            let next = first_change.unwrap_or(store.revision().next());
+            self.position = self.position.max(Position::start_of(next));
+        }
+        if !self.check_rights(store, output) {
+            self.end = Some(TreeEnd::Denied);
+        } else if self.position.revision <= store.oldest() || store.is_incomplete() {
+            self.end = Some(TreeEnd::Compacted);
+        } else {
+            self.position = self.read(store, values, output)?;
+        }
+        let next = (!self.has_caught_up).then_some(self.position.revision);
+        self.registration.set_next(next);
+        Ok(match self.has_caught_up {
+            true => Next::Wait,
+            false => Next::Yield,
+        })
+    }
+
+    /// Whether the client may still read the path (TREEWATCH-1).
+    fn check_rights(&mut self, store: &Store, output: &impl TreeOutput) -> bool {
+        let version = store.auth().rights_version();
+        if std::mem::replace(&mut self.checked_rights, version) == version {
+            return true;
+        }
+        // Whether a client without a login is a guest depends on who enabled authentication.
+        if matches!(self.requester, Requester::Anonymous | Requester::Guest) {
+            self.requester = store.auth().v2_anonymous();
+        }
+        output.may_read(store, &self.requester)
+    }
+
+    /// Sends events from the current position up to a limit, and returns the position after them.
+    fn read(
+        &mut self,
+        store: &Store,
+        values: &dyn Values,
+        output: &mut impl TreeOutput,
+    ) -> Result<Position, ValueError> {
+        let (mut position, mut budget) = (self.position, self.limits.changes);
+        while self.end.is_none() && output.buffered_bytes() < self.limits.chunk_bytes {
+            match self.watch.scan(store, &mut position, &mut budget) {
+                Scan::Match(change) => {
+                    let event = Event::of(store, change, values)?;
+                    let event = event.expect("a matching change has an event");
+                    output.send(&event, self.watch.siblings(store, position));
+                    self.end = (self.mode == TreeMode::Once).then_some(TreeEnd::Complete);
+                }
+                Scan::Pause => break,
+                Scan::End => {
+                    self.has_caught_up = true;
+                    break;
+                }
+            }
+        }
+        Ok(position)
+    }
+}

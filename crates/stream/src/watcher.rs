@@ -1,0 +1,259 @@
+//! One v3 watcher: its position in history, and how it turns changes into responses.
+//!
+//! WATCHER-1: every matching event before `next` was sent, once and in order; none from `next` on.
+//! WATCHER-2: a client that resumes after the revision in the header of a response with events
+//!     misses no event. The fragments of a response count as one response.
+//!
+//! Source: docs/spec/v3-api.md §2.7.
+
+use quorate_planted::planted;
+use quorate_store::{Change, KeyKind, Revision, Store, ValueError, Values};
+
+use crate::hub::Registration;
+use crate::limits::Limits;
+use crate::messages::{Content, Create, Event, Output, Response};
+
+/// A watcher of a stream.
+pub(crate) struct Watcher {
+    pub(crate) registration: Registration,
+    /// Every event before this revision was sent.
+    pub(crate) next: Revision,
+    /// The requested start revision; zero means "from now on".
+    pub(crate) start: Revision,
+    /// Its number in the stream's queue, while it may have events to read.
+    pub(crate) ticket: Option<u64>,
+    /// Whether it reads the past, with many revisions in a response. After it has caught up once,
+    /// each revision gets a response of its own.
+    pub(crate) is_replaying: bool,
+    /// Whether no event was sent since the last tick of the progress timer.
+    pub(crate) is_quiet: bool,
+    // The options of `Create`. Its range is not stored: that would keep the receive buffer alive.
+    pub(crate) progress_notify: bool,
+    id: i64,
+    puts: bool,
+    deletes: bool,
+    prev_kv: bool,
+    fragment: bool,
+}
+
+/// Where a watcher is after it has read.
+pub(crate) enum Position {
+    /// It has sent all events.
+    CaughtUp,
+    /// There is more history to read.
+    Behind,
+    /// Its next revision is gone, so it must be cancelled with this compact revision.
+    Compacted(i64),
+}
+
+/// What watchers read from and write to, while the store is locked.
+pub(crate) struct Reading<'a, O> {
+    pub(crate) store: &'a Store,
+    pub(crate) values: &'a dyn Values,
+    pub(crate) output: &'a mut O,
+    pub(crate) limits: Limits,
+    /// Number of changes that may still be examined.
+    pub(crate) budget: usize,
+}
+
+/// Events found for the next response.
+#[derive(Default)]
+struct EventBatch {
+    events: Vec<Event>,
+    bytes: usize,
+    /// Number of events whose revision was read completely.
+    complete: usize,
+    revisions: usize,
+    /// The revision for the header: that of the last complete event (WATCHER-2). Zero before it.
+    header: Revision,
+}
+
+impl Watcher {
+    /// Creates the watcher `id` in a store that is at revision `present`.
+    pub(crate) fn new(
+        id: i64,
+        options: &Create,
+        registration: Registration,
+        present: Revision,
+    ) -> Self {
+        let start = Revision::from_wire(options.start_revision);
+        Self {
+            registration,
+            next: start.unwrap_or(present.next()),
+            start: start.unwrap_or(Revision::ZERO),
+            ticket: None,
+            is_replaying: start.is_some_and(|start| start <= present),
+            is_quiet: true,
+            progress_notify: options.progress_notify,
+            id,
+            puts: options.puts,
+            deletes: options.deletes,
+            prev_kv: options.prev_kv,
+            fragment: options.fragment,
+        }
+    }
+
+    /// Sends the events from `next` on, until the watcher has caught up or a limit is reached.
+    ///
+    /// # Errors
+    /// If a value of the next revision cannot be read. Then nothing was sent.
+    pub(crate) fn read(
+        &mut self,
+        reading: &mut Reading<'_, impl Output>,
+    ) -> Result<Position, ValueError> {
+        let store = reading.store;
+        let gap_end = store.incomplete_until();
+        if self.next < store.oldest() || Some(self.next) <= gap_end {
+            let revision = gap_end.map_or(store.compacted(), Revision::to_wire);
+            return Ok(Position::Compacted(revision));
+        }
+        // In a long history, the store searches by key, and may stop before the present.
+        let (mut batch, mut visited) = (EventBatch::default(), 0);
+        let (changes, last) = store.changes_for(self.registration.range(), self.next, &mut visited);
+        let unread = self.collect(changes, &mut batch, reading)?;
+        // Finding nothing also takes time.
+        reading.budget = reading.budget.saturating_sub(1 + visited);
+        let has_caught_up = unread.is_none() && last == store.revision();
+        if self.is_replaying && (has_caught_up || planted!(HeaderRunsAhead)) {
+            // As in etcd, the response that ends a replay has the latest revision.
+            batch.header = store.revision();
+        }
+        self.send(&mut batch, reading);
+        // `next` is after `last` if the watcher starts in the future.
+        self.next = unread.unwrap_or(self.next.max(last.next()));
+        self.is_replaying &= !has_caught_up;
+        Ok(match has_caught_up {
+            true => Position::CaughtUp,
+            false => Position::Behind,
+        })
+    }
+
+    /// Adds the events of complete revisions to `batch`. Returns the first revision that it left
+    /// unread, if any.
+    fn collect<'a>(
+        &mut self,
+        changes: impl Iterator<Item = &'a Change>,
+        batch: &mut EventBatch,
+        reading: &mut Reading<'_, impl Output>,
+    ) -> Result<Option<Revision>, ValueError> {
+        let (mut revision, mut is_full, mut must_yield) = (Revision::ZERO, false, false);
+        for change in changes {
+            // Limits are checked only between revisions, so that none is split.
+            if change.revision != revision {
+                batch.end_revision(revision);
+                if !self.is_replaying {
+                    self.send(batch, reading);
+                }
+                revision = change.revision;
+                is_full = batch.is_full(reading);
+                must_yield = reading.budget == 0;
+            }
+            // A full batch waits for a watched key: if none follows, this batch ends the replay.
+            if must_yield || is_full && self.watches(change) {
+                return Ok(Some(revision));
+            }
+            reading.budget = reading.budget.saturating_sub(1);
+            match self.event(change, reading) {
+                Ok(event) => batch.extend(event),
+                Err(error) if batch.header == Revision::ZERO => return Err(error),
+                // Send the earlier revisions first. The next attempt reports the error.
+                Err(_) => {
+                    batch.events.truncate(batch.complete);
+                    return Ok(Some(revision));
+                }
+            }
+        }
+        batch.end_revision(revision);
+        Ok(None)
+    }
+
+    /// Sets its number in the queue, and shows operators whether it is behind.
+    pub(crate) fn set_ticket(&mut self, ticket: Option<u64>) {
+        self.ticket = ticket;
+        self.registration.set_next(ticket.map(|_| self.next));
+    }
+
+    fn watches(&self, change: &Change) -> bool {
+        change.kind == KeyKind::File && self.registration.range().contains(&change.key)
+    }
+
+    /// Returns the event of a change, or `None` if the client does not want it.
+    fn event(
+        &self,
+        change: &Change,
+        reading: &Reading<'_, impl Output>,
+    ) -> Result<Option<Event>, ValueError> {
+        if !self.watches(change) {
+            return Ok(None);
+        }
+        let (store, values) = (reading.store, reading.values);
+        // As in etcd, a previous pair that was compacted is left out.
+        let with_previous = self.prev_kv && change.revision.previous() >= store.oldest();
+        let event = reading
+            .output
+            .encode(change, with_previous, store, values)?;
+        let passes_filter = match event.is_delete {
+            true => self.deletes,
+            false => self.puts,
+        };
+        Ok(passes_filter.then_some(event))
+    }
+
+    /// Sends the events of `batch` as one response, in fragments if requested and necessary.
+    fn send(&mut self, batch: &mut EventBatch, reading: &mut Reading<'_, impl Output>) {
+        let (output, limit) = (&mut *reading.output, reading.limits.fragment_bytes);
+        let response = |events, is_fragment| Response {
+            watch_id: self.id,
+            revision: batch.header,
+            content: Content::Events {
+                events,
+                is_fragment,
+            },
+        };
+        let mut rest = &batch.events[..];
+        let splits = self.fragment
+            && rest.len() > 1
+            && output.response_bytes(response(rest, false)) >= limit;
+        while !rest.is_empty() {
+            let count = match splits {
+                true => fitting(rest, output.response_bytes(response(&[], true)), limit),
+                false => rest.len(),
+            };
+            output.send(response(&rest[..count], count < rest.len()));
+            rest = &rest[count..];
+        }
+        self.is_quiet &= batch.events.is_empty();
+        batch.events.clear();
+        (batch.bytes, batch.complete, batch.revisions) = (0, 0, 0);
+    }
+}
+
+impl EventBatch {
+    fn extend(&mut self, event: Option<Event>) {
+        self.bytes += event.as_ref().map_or(0, |event| event.bytes.len());
+        self.events.extend(event);
+    }
+
+    fn end_revision(&mut self, revision: Revision) {
+        if self.events.len() > self.complete {
+            self.revisions += 1;
+            self.header = revision;
+        }
+        self.complete = self.events.len();
+    }
+
+    fn is_full(&self, reading: &Reading<'_, impl Output>) -> bool {
+        reading.output.buffered_bytes() + self.bytes >= reading.limits.chunk_bytes
+            || self.revisions >= reading.limits.response_revisions
+    }
+}
+
+/// The number of events in a fragment that has `bytes` without them, and stays below `limit`. It
+/// has at least one event, whatever its size.
+fn fitting(events: &[Event], mut bytes: usize, limit: usize) -> usize {
+    let fits = |event: &&Event| {
+        bytes += event.bytes.len();
+        bytes < limit
+    };
+    events.iter().take_while(fits).count().max(1)
+}
