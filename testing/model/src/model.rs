@@ -11,9 +11,9 @@ mod users;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_store::command::Command;
+use quorate_store::command::{Body, Command, Op, Range, Txn};
 use quorate_store::tree::Event;
-use quorate_store::{Alarm, AlarmBy, KeyValue, Member, Outcome, Revision};
+use quorate_store::{Alarm, AlarmBy, KeyRange, KeyValue, Member, Outcome, Requester, Revision};
 
 use apply::Apply;
 use past::Log;
@@ -198,6 +198,15 @@ impl Model {
     pub fn forget_past(&mut self) {
         (self.file_log, self.dir_log) = (Log::default(), Log::default());
         self.tree_log.clear();
+    }
+
+    /// Whether `requester` may read all of `range`.
+    pub fn may_read(&self, requester: &Requester, range: &KeyRange) -> bool {
+        let read = Body::Txn(Box::new(Txn {
+            success: vec![Op::Range(Range::all(range.clone()))],
+            ..Txn::default()
+        }));
+        self.users.permit(requester, &read, &self.files).is_ok()
     }
 
     /// The oldest readable revision.

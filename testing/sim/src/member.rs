@@ -1,6 +1,7 @@
 //! One member on one thread. Performs the effects of the production engine on a simulated disk, as `node::driver`
 //! does with threads and files.
 
+mod apply;
 mod faults;
 mod files;
 mod open;
@@ -313,24 +314,23 @@ impl SimMember {
         while !effects.is_empty() {
             for effect in std::mem::take(&mut effects) {
                 self.run_clients(out);
-                if let Some(input) = self.perform_one(now, effect, out)? {
-                    self.engine.step(now, input, &mut effects)?;
-                }
+                self.perform_one(now, effect, &mut effects, out)?;
             }
         }
         Ok(())
     }
 
-    /// Returns an input if the engine needs the result immediately.
+    /// Appends the effects that this one causes to `effects`.
     fn perform_one(
         &mut self,
         now: Now,
         effect: Effect,
+        effects: &mut Vec<Effect>,
         out: &mut Vec<MemberEvent>,
-    ) -> Result<Option<Input>, StopReason> {
+    ) -> Result<(), StopReason> {
         match effect {
             Effect::Persist(persist) => self.requests.push_back(LogRequest::Persist(persist)),
-            Effect::Apply(batch) => return self.apply_all(batch, out).map(Some),
+            Effect::Apply(batch) => self.apply_all(now, batch, effects, out)?,
             Effect::Send { member, frame } => out.push(MemberEvent::Sends(member, frame)),
             Effect::Diverged { members, .. } => out.push(MemberEvent::Diverged(members)),
             Effect::Fetch { first, places } => {
@@ -364,23 +364,6 @@ impl SimMember {
             }
             Effect::DropState => self.incoming = Incoming::None,
         }
-        Ok(None)
-    }
-
-    fn apply_all(
-        &mut self,
-        entries: Vec<Committed>,
-        out: &mut Vec<MemberEvent>,
-    ) -> Result<Input, StopReason> {
-        let applied = match self.apply(&entries) {
-            Ok(applied) => applied,
-            Err(halt) => return Ok(self.engine.failed(halt)?),
-        };
-        out.push(MemberEvent::Applied {
-            entries,
-            outcomes: applied.outcomes,
-            has_diverged: self.has_diverged,
-        });
-        Ok(Input::Applied(applied.notice))
+        Ok(())
     }
 }

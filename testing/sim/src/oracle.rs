@@ -33,7 +33,7 @@ impl Default for Oracle {
         Self {
             watchers: vec![Watcher::new(everything(), 1), Watcher::new(one, 1)],
             tree_watchers: ["/t", "/t/d", "/t/d/in"]
-                .map(|path| TreeWatcher::new(path, 1, &ledger.model))
+                .map(|path| TreeWatcher::new(path, 1))
                 .into(),
             ledger,
             places: BTreeMap::new(),
@@ -102,7 +102,7 @@ impl Oracle {
             watcher.next += skip;
         }
         for watcher in &mut self.tree_watchers {
-            watcher.resume(&self.ledger.model, self.ledger.model.revision, skip);
+            watcher.skip = skip;
         }
     }
 
@@ -122,7 +122,7 @@ impl Oracle {
         let store = member.machine.store();
         let from = model.oldest().max(1);
         Watcher::new(everything(), from).poll(store, values, model, usize::MAX);
-        TreeWatcher::new("/t", from, model).poll(store, values, model, usize::MAX);
+        TreeWatcher::new("/t", from).poll(store, values, model, usize::MAX);
         self.ledger.check_whole(member);
         let store = member.machine.store();
         let values = member.logged().into_iter();

@@ -19,6 +19,10 @@ pub enum Scenario {
     Peers,
     /// Writes that fill the quota or a disk.
     Space,
+    /// Watch streams of both APIs, while the state changes.
+    Watches,
+    /// Keep-alive streams at a member with a slow disk.
+    KeepAlives,
 }
 
 impl Scenario {
@@ -36,6 +40,8 @@ impl Scenario {
             Self::Members => runs::run(seed, without, trace),
             Self::Peers => peer_admission(seed, trace).tally,
             Self::Space => write_admission(seed, trace).tally,
+            Self::Watches => crate::watch::run(seed, trace),
+            Self::KeepAlives => crate::keep_alive::run(seed, trace),
         };
         tally.runs = 1;
         tally
@@ -69,6 +75,13 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
     use Scenario::*;
     match bug {
         // Watch streams and keep-alive streams.
+        Bug::HeaderRunsAhead | Bug::ForgetsToListen => (Watches, 79),
+        Bug::ProgressBeforeEvents | Bug::PublishesAfterUnlock => (Watches, 79),
+        Bug::IgnoresReplacedState | Bug::ReadsUnpublishedState => (Watches, 247),
+        Bug::IgnoresHistoryGap => (Watches, 2),
+        Bug::IgnoresRightsChange => (Watches, 295),
+        Bug::RespondsBeforeLeaseTable => (Members, 79),
+        Bug::RenewsOneByOne => (KeepAlives, 79),
 
         // Admission of peers and of writes.
         Bug::RestoreKeepsClusterId => (Peers, 550),

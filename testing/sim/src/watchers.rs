@@ -1,13 +1,21 @@
-//! Watchers of both APIs, as cursors into the history that are checked against the model (P4).
+//! Clients of both APIs that reconnect for every few events, and are checked against the model.
 //!
-//! After a restart, a watcher resumes after the last event that it received.
+//! Each poll opens a production watch at the position where the last one ended, on whatever state a
+//! member has after its crashes, restarts and repairs (P4). [`crate::watch`] keeps streams open.
 
-use quorate_store::tree::{Event, Path, Scan, Watch};
-use quorate_store::{Action, KeyKind, KeyRange, Position, Revision, Store, Values};
+use std::sync::Arc;
+use std::task::Waker;
 
+use bytes::Bytes;
 use quorate_model::{Model, is_below};
+use quorate_store::tree::{self, Path, Watch};
+use quorate_store::{Action, Auth, Change, KeyRange, Requester, Store, ValueError, Values};
+use quorate_stream::{
+    Content, Create, Event, Limits, Next, Output, Request, Response, TreeMode, TreeOutput,
+    TreeRequest, TreeWatch, WatchStream,
+};
 
-/// A v3 watcher.
+/// A v3 client.
 #[derive(Clone, Debug)]
 pub(crate) struct Watcher {
     range: KeyRange,
@@ -15,12 +23,19 @@ pub(crate) struct Watcher {
     pub(crate) next: u64,
 }
 
+/// The events that a v3 client has received, and the revision in the last header with events.
+#[derive(Default)]
+struct Received {
+    events: Vec<Bytes>,
+    header: u64,
+}
+
 impl Watcher {
     pub(crate) fn new(range: KeyRange, next: u64) -> Self {
         Self { range, next }
     }
 
-    /// Delivers the events of up to `max` changes, and all further events of the last one's revision.
+    /// Receives one response, of about `max` changes, and returns the number of its events.
     pub(crate) fn poll(
         &mut self,
         store: &Store,
@@ -28,166 +43,213 @@ impl Watcher {
         model: &Model,
         max: usize,
     ) -> usize {
-        // If its next revision is compacted, the watcher is cancelled and restarts at the oldest one retained.
+        // If its next revision is compacted, the client restarts at the oldest one retained.
         self.next = self.next.max(model.oldest());
-        let mut upto = known_to(store, model);
-        if self.next > upto {
+        if self.next > store.revision().get() {
             return 0;
         }
-        let mut told = Vec::new();
-        let from = Revision::new(self.next);
-        let (changes, last) = store.changes_for(&self.range, from, &mut 0);
-        upto = upto.min(last.get());
-        for (nth, change) in changes.enumerate() {
-            let revision = change.revision.get();
-            if revision > upto {
-                break;
-            }
-            if nth + 1 == max {
-                upto = revision;
-            }
-            if change.kind == KeyKind::File && self.range.contains(&change.key) {
-                let version = store.file_written_at(&change.key, change.revision);
-                let version = version.expect("a change has a version");
-                let value = (version.count > 0).then(|| {
-                    let value = version.read(&change.key, values);
-                    value.expect("P6: a watched value is there").into_owned()
-                });
-                told.push((revision, change.key.to_vec(), value));
-            }
+        let mut stream = WatchStream::new(Arc::default(), limits(max), 0);
+        stream.request(Request::Create(Create {
+            start_revision: self.next as i64,
+            ..Create::new(self.range.clone())
+        }));
+        let (mut received, mut next) = (Received::default(), Next::Step);
+        while next != Next::Wait && (received.events.is_empty() || max == usize::MAX) {
+            let stepped = stream.step(store, values, Waker::noop(), &mut received);
+            next = stepped.expect("P6: a watched value is there");
         }
+        let last = match next {
+            Next::Wait => store.revision().get(),
+            Next::Step | Next::Yield => received.header,
+        };
         let at = |revision| model.file_log.partition_point(|(at, ..)| *at < revision);
-        let log = model.file_log[at(self.next)..at(upto + 1)].iter();
-        let expected: Vec<_> = log
-            .filter(|(_, key, _)| self.range.contains(key))
-            .map(|(at, key, file)| (*at, key.clone(), file.as_ref().map(|f| f.value.to_vec())))
+        let expected: Vec<_> = (at(self.next)..at(last + 1))
+            .filter(|index| self.range.contains(&model.file_log[*index].1))
+            .map(|index| model_event(model, index, false))
             .collect();
-        assert_eq!(told, expected, "P4: a watch from {} to {upto}", self.next);
-        self.next = upto + 1;
-        told.len()
+        let first = std::mem::replace(&mut self.next, last + 1);
+        assert_eq!(
+            received.events, expected,
+            "P4: a watch from {first} to {last}"
+        );
+        expected.len()
     }
 }
 
-/// A recursive v2 watcher.
+impl Output for Received {
+    fn identify(&self, _: &Auth) -> Option<Requester> {
+        Some(Requester::Member)
+    }
+
+    fn encode(
+        &self,
+        change: &Change,
+        with_previous: bool,
+        store: &Store,
+        values: &dyn Values,
+    ) -> Result<Event, ValueError> {
+        store_event(change, with_previous, store, values)
+    }
+
+    fn response_bytes(&self, _: Response<'_>) -> usize {
+        0
+    }
+
+    fn send(&mut self, response: Response<'_>) {
+        match response.content {
+            Content::Created => {}
+            Content::Events { events, .. } => {
+                let events = events.iter().map(|event| event.bytes.clone());
+                self.events.extend(events);
+                self.header = response.revision.get();
+            }
+            other => panic!("P4: a watch of retained revisions got {other:?}"),
+        }
+    }
+
+    fn buffered_bytes(&self) -> usize {
+        0
+    }
+}
+
+/// A recursive v2 client.
 #[derive(Clone, Debug)]
 pub(crate) struct TreeWatcher {
-    watch: Watch,
-    position: Position,
-    /// Index of the next expected event in the model's log.
-    expected: usize,
-    /// The revision of the last delivered event.
-    last: u64,
+    path: Path,
+    /// The first index not delivered completely.
+    next: u64,
+    /// Number of indexes that it skips by mistake when it next connects.
+    pub(crate) skip: u64,
 }
 
-impl TreeWatcher {
-    pub(crate) fn new(path: &'static str, from: u64, model: &Model) -> Self {
-        let path = Path::parse(path.as_bytes().into()).expect("scripts use clean paths");
-        let accepted = Revision::new(model.revision);
-        let watch = Watch {
-            path,
-            recursive: true,
-            accepted,
-        };
-        let mut watcher = Self {
-            watch,
-            position: Position::start_of(Revision::ZERO),
-            expected: 0,
-            last: 0,
-        };
-        watcher.start(from, model);
-        watcher
-    }
+/// The events that a v2 client has received.
+#[derive(Default)]
+struct TreeEvents(Vec<tree::Event>);
 
-    /// Resumes the watcher, perhaps on another member, whose revision is `accepted`. Some events of the last
-    /// delivered revision may still be missing.
-    pub(crate) fn resume(&mut self, model: &Model, accepted: u64, skip: u64) {
-        let is_of_last = |event: &Event| event.revision.get() == self.last;
-        let delivered = model.tree_log[..self.expected].iter().rposition(is_of_last);
-        let has_all = delivered.is_some_and(|at| {
-            let mut rest = model.tree_log[at + 1..].iter();
-            !rest.any(|event| is_of_last(event) && self.sees(event, model))
-        });
-        let from = self.last + u64::from(has_all);
-        self.watch.accepted = Revision::new(accepted);
-        self.start(from + skip, model);
-        if skip > 0 {
-            // The expected position ignores `skip`, so that the check must detect the gap.
-            self.expected = self.first_at(from, model);
+impl TreeWatcher {
+    pub(crate) fn new(path: &'static str, next: u64) -> Self {
+        let path = Path::parse(path.as_bytes().into()).expect("scripts use clean paths");
+        Self {
+            path,
+            next,
+            skip: 0,
         }
     }
 
-    fn start(&mut self, from: u64, model: &Model) {
-        let from = from.max(model.oldest() + 1);
-        self.position = Position::start_of(Revision::new(from));
-        self.expected = self.first_at(from, model);
-    }
-
-    fn first_at(&self, from: u64, model: &Model) -> usize {
-        let log = &model.tree_log;
-        log.partition_point(|event| event.revision.get() < from)
-    }
-
-    /// Matches the watched path, paths below it, and the deletion of a directory above it. For new events, the latter
-    /// counts only if the watched path existed.
-    fn sees(&self, event: &Event, model: &Model) -> bool {
-        let path = self.watch.path.as_bytes();
-        let ends = matches!(event.action, Action::Delete | Action::Expire);
-        let changed = &event.node.path[..];
-        changed == path
-            || is_below(changed, path)
-            || (ends
-                && is_below(path, changed)
-                && (event.revision <= self.watch.accepted
-                    || model.existed(path, event.revision.get() - 1)))
-    }
-
+    /// Receives the events of about `max` changes, and returns their number.
     pub(crate) fn poll(
         &mut self,
         store: &Store,
         values: &dyn Values,
         model: &Model,
-        mut budget: usize,
+        max: usize,
     ) -> usize {
-        if self.position.revision.get() <= model.oldest() {
-            // v2's error 401: the watcher restarts at the oldest revision that it can get.
-            self.start(model.oldest() + 1, model);
+        // After v2's error 401, the client restarts at the oldest index that it can get.
+        let first = self.next.max(model.oldest() + 1);
+        let request = TreeRequest {
+            path: self.path.clone(),
+            recursive: true,
+            wait_index: first + std::mem::take(&mut self.skip),
+            mode: TreeMode::Stream,
+            requester: Requester::Member,
+            client: 0,
+        };
+        let watch = TreeWatch::new(Arc::default(), limits(max), store, request);
+        let mut watch = watch.expect("P4: a retained index can be watched");
+        let (mut received, mut next) = (TreeEvents::default(), Next::Step);
+        while next != Next::Wait && (watch.sent_up_to().get() < first || max == usize::MAX) {
+            let stepped = watch.step(store, values, &mut received);
+            next = stepped.expect("P6: a watched value is there");
+            assert_eq!(watch.end(), None, "P4: a v2 watch of retained indexes");
         }
-        let mut told = 0;
-        loop {
-            match self.watch.scan(store, &mut self.position, &mut budget) {
-                Scan::Match(change) => {
-                    let event = Event::of(store, change, values);
-                    let event = event.expect("P6: a watched value is there");
-                    let event = event.expect("what matches has an event");
-                    self.skip_unseen(model);
-                    let expected = model.tree_log.get(self.expected);
-                    assert_eq!(Some(&event), expected, "P4: a v2 watch");
-                    self.expected += 1;
-                    self.last = event.revision.get();
-                    told += 1;
-                }
-                Scan::Pause => return told,
-                Scan::End => {
-                    self.skip_unseen(model);
-                    let upto = known_to(store, model);
-                    let missed = model.tree_log.get(self.expected);
-                    let missed = missed.filter(|event| event.revision.get() <= upto);
-                    assert_eq!(None, missed, "P4: a v2 watch came to the end");
-                    self.last = self.last.max(upto);
-                    return told;
-                }
-            }
-        }
-    }
-
-    fn skip_unseen(&mut self, model: &Model) {
-        let rest = model.tree_log[self.expected..].iter();
-        let unseen = rest.take_while(|event| !self.sees(event, model));
-        self.expected += unseen.count();
+        // The events of an incomplete index are received again next time.
+        let last = watch.sent_up_to();
+        received.0.retain(|event| event.revision <= last);
+        let rules = Watch {
+            path: self.path.clone(),
+            recursive: true,
+            accepted: store.revision(),
+        };
+        let log = &model.tree_log;
+        let log = log[log.partition_point(|event| event.revision.get() < first)..].iter();
+        let log = log.take_while(|event| event.revision <= last);
+        let expected = Vec::from_iter(log.filter(|event| is_reported(&rules, event, model)));
+        assert_eq!(Vec::from_iter(&received.0), expected, "P4: a v2 watch");
+        self.next = last.get() + 1;
+        expected.len()
     }
 }
 
-/// The last revision that both the member and the model have.
-fn known_to(store: &Store, model: &Model) -> u64 {
-    model.revision.min(store.revision().get())
+impl TreeOutput for TreeEvents {
+    fn may_read(&self, _: &Store, _: &Requester) -> bool {
+        true
+    }
+
+    fn send(&mut self, event: &tree::Event, _: impl Iterator) {
+        self.0.push(event.clone());
+    }
+
+    fn buffered_bytes(&self) -> usize {
+        0
+    }
+}
+
+fn limits(changes: usize) -> Limits {
+    Limits {
+        changes,
+        ..Limits::new(usize::MAX)
+    }
+}
+
+/// Whether a v2 watch reports an event: of its path, of a path below it, or the deletion of a
+/// directory above it. For new events, the latter counts only if the watched path existed.
+pub(crate) fn is_reported(watch: &Watch, event: &tree::Event, model: &Model) -> bool {
+    let (path, changed) = (watch.path.as_bytes(), &event.node.path[..]);
+    let is_deletion = matches!(event.action, Action::Delete | Action::Expire);
+    changed == path
+        || (watch.recursive && is_below(changed, path))
+        || (is_deletion
+            && is_below(path, changed)
+            && (event.revision <= watch.accepted || model.existed(path, event.revision.get() - 1)))
+}
+
+/// Encodes the event of a change in a store.
+pub(crate) fn store_event(
+    change: &Change,
+    with_previous: bool,
+    store: &Store,
+    values: &dyn Values,
+) -> Result<Event, ValueError> {
+    let key = &change.key;
+    let version = store.file_written_at(key, change.revision);
+    let version = version.expect("a change has a version");
+    let value = (version.count > 0).then(|| version.read(key, values));
+    let previous = with_previous.then(|| store.file_at(key, change.revision.previous()));
+    let previous = previous.flatten().map(|version| version.read(key, values));
+    let (value, previous) = (value.transpose()?, previous.transpose()?);
+    let values = [value.as_deref(), previous.as_deref()];
+    Ok(Event {
+        is_delete: value.is_none(),
+        bytes: encode(change.revision.get(), key, values),
+    })
+}
+
+/// Encodes the event of the change at `index` in the model's log.
+pub(crate) fn model_event(model: &Model, index: usize, with_previous: bool) -> Bytes {
+    let (revision, key, file) = &model.file_log[index];
+    let mut earlier = model.file_log[..index].iter().rev();
+    let previous = with_previous.then(|| earlier.find(|(_, other, _)| other == key));
+    let previous = previous.flatten().and_then(|(.., file)| file.as_ref());
+    let values = [file.as_ref(), previous].map(|file| Some(&file?.value[..]));
+    encode(*revision, key, values)
+}
+
+/// `values` are the new and the previous one.
+fn encode(revision: u64, key: &[u8], values: [Option<&[u8]>; 2]) -> Bytes {
+    let mut bytes = [format!("{revision} ").as_bytes(), key].concat();
+    for value in values {
+        bytes.extend_from_slice(if value.is_some() { b" = " } else { b" -" });
+        bytes.extend_from_slice(value.unwrap_or_default());
+    }
+    bytes.into()
 }

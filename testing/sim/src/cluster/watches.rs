@@ -9,7 +9,6 @@ use crate::compare::everything;
 use crate::member::SimMember;
 use crate::node::Node;
 use crate::watchers::{TreeWatcher, Watcher};
-use quorate_model::Model;
 
 #[derive(Debug)]
 pub(super) struct Watching {
@@ -26,10 +25,9 @@ enum Kind {
 
 /// The watchers of a run.
 pub(super) fn watches() -> Vec<Watching> {
-    let model = Model::default();
     let below = KeyRange::from_parts(b"k".as_slice().into(), b"l".as_slice().into());
     let keys = [everything(), below].map(|range| Kind::Keys(Watcher::new(range, 1)));
-    let trees = ["/t", "/t/d"].map(|path| Kind::Tree(TreeWatcher::new(path, 1, &model)));
+    let trees = ["/t", "/t/d"].map(|path| Kind::Tree(TreeWatcher::new(path, 1)));
     let kinds = keys.into_iter().chain(trees);
     kinds.map(|kind| Watching { kind, at: None }).collect()
 }
@@ -57,10 +55,7 @@ impl Cluster {
                 let skip = u64::from(planted!(SkipsRevision));
                 match &mut watching.kind {
                     Kind::Keys(watcher) => watcher.next += skip,
-                    Kind::Tree(watcher) => {
-                        let revision = member.machine.store().revision().get();
-                        watcher.resume(model, revision, skip);
-                    }
+                    Kind::Tree(watcher) => watcher.skip = skip,
                 }
                 *watching.at.insert((id, member.incarnation()))
             }

@@ -5,6 +5,7 @@ mod cluster;
 mod log;
 mod member;
 mod seeds;
+mod streams;
 
 /// Whether tests have their long form, as in `full.rs`.
 const IS_FULL: bool = false;

@@ -1,0 +1,215 @@
+//! A keep-alive stream: its task, which the server runs in `api::grpc::lease`, and its client.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::task::Poll;
+
+use quorate_member::Renewal;
+use quorate_stream::{KeepAliveLimits, KeepAliveStream, RenewalBatch};
+
+use crate::rng::Rng;
+
+/// How often the paths of keep-alives were taken in a run.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KeepAliveStats {
+    /// Virtual time, in milliseconds.
+    pub ms: u64,
+    /// Responses with a lease.
+    pub responses: u64,
+    /// Renewals through the log.
+    pub logged: u64,
+    /// Batches that finished before an earlier one.
+    pub overtaking: u64,
+    /// Times that a stream left requests unread.
+    pub throttled: u64,
+    /// Streams that ended with an error.
+    pub failed: u64,
+}
+
+/// Why a stream ends.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Failure {
+    InvalidRequest,
+    /// The request with this number, counted from 0, was refused.
+    Refused(u64),
+}
+
+/// A batch in flight.
+pub(super) struct Renewing {
+    number: u64,
+    /// What the leader said of each lease.
+    pub(super) renewals: Vec<(i64, Renewal)>,
+    /// Whether the lease after them was refused.
+    pub(super) is_refused: bool,
+}
+
+pub(super) struct Client {
+    /// A response is a lease and its TTL in seconds.
+    stream: KeepAliveStream<(i64, Option<i64>), Failure>,
+    limits: KeepAliveLimits,
+    /// Whether it renews its leases in time, and always reads.
+    is_punctual: bool,
+    pub(super) is_reading: bool,
+    /// Requests that the stream has not read.
+    unread: VecDeque<Result<i64, Failure>>,
+    /// Requests that it has read, but not responded to.
+    pending: VecDeque<Result<i64, Failure>>,
+    responses: u64,
+    /// The number of each batch in flight, and that of its first request.
+    in_flight: BTreeSet<(u64, u64)>,
+    is_closed: bool,
+    has_ended: bool,
+}
+
+impl Renewing {
+    pub(super) fn new(number: u64) -> Self {
+        Self {
+            number,
+            renewals: Vec::new(),
+            is_refused: false,
+        }
+    }
+
+    /// The leases that need an entry.
+    pub(super) fn late_leases(&self) -> Vec<i64> {
+        let late = self.renewals.iter().filter(|it| it.1 == Renewal::ByLog);
+        late.map(|(id, _)| *id).collect()
+    }
+}
+
+impl Client {
+    pub(super) fn new(limits: KeepAliveLimits, is_punctual: bool) -> Self {
+        Self {
+            stream: KeepAliveStream::new(limits),
+            limits,
+            is_punctual,
+            is_reading: true,
+            unread: VecDeque::new(),
+            pending: VecDeque::new(),
+            responses: 0,
+            in_flight: BTreeSet::new(),
+            is_closed: false,
+            has_ended: false,
+        }
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.unread.is_empty() || !self.pending.is_empty()
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    pub(super) fn send(&mut self, requests: impl IntoIterator<Item = Result<i64, Failure>>) {
+        if !self.is_closed {
+            self.unread.extend(requests);
+        }
+    }
+
+    /// Closes its side of the stream, perhaps after an invalid request.
+    pub(super) fn close(&mut self, is_invalid: bool) {
+        self.send(is_invalid.then_some(Err(Failure::InvalidRequest)));
+        self.is_closed = true;
+    }
+
+    /// Receives responses, and returns the batches that the stream starts.
+    pub(super) fn run(&mut self, rng: &mut Rng, stats: &mut KeepAliveStats) -> Vec<RenewalBatch> {
+        let mut window = match self.is_punctual {
+            true => u64::MAX,
+            false => rng.below(20) * u64::from(self.is_reading),
+        };
+        while window > 0
+            && !self.has_ended
+            && let Poll::Ready(response) = self.stream.next_response()
+        {
+            self.receive(response, stats);
+            window -= 1;
+        }
+        let batches = Vec::from_iter(std::iter::from_fn(|| self.next_batch()));
+        // An invalid request takes no memory.
+        let pending = self.pending.iter().flatten().count();
+        let max = self.limits.leases * self.limits.batches;
+        assert!(pending <= max, "KEEPALIVE-2: {pending} requests were read");
+        stats.throttled += u64::from(!self.unread.is_empty());
+        batches
+    }
+
+    /// Ends a batch. `ttls` is the result of its entry.
+    pub(super) fn finish(
+        &mut self,
+        batch: Renewing,
+        ttls: Vec<Option<i64>>,
+        stats: &mut KeepAliveStats,
+    ) {
+        let entry = self.in_flight.range((batch.number, 0)..).next();
+        let (number, first) = *entry.expect("it is in flight");
+        stats.overtaking += u64::from(self.in_flight.first() != entry);
+        self.in_flight.remove(&(number, first));
+        let refused = Failure::Refused(first + batch.renewals.len() as u64);
+        let mut ttls = ttls.into_iter();
+        let responses = batch
+            .renewals
+            .into_iter()
+            .map(|(id, renewal)| match renewal {
+                Renewal::Done { ttl_s } => Ok((id, Some(ttl_s))),
+                Renewal::ByLog => Ok((id, ttls.next().expect("one for each lease"))),
+                Renewal::Unknown => Ok((id, None)),
+            });
+        let responses = responses.chain(batch.is_refused.then_some(Err(refused)));
+        self.stream.finish(number, responses.collect());
+    }
+
+    fn next_batch(&mut self) -> Option<RenewalBatch> {
+        let first = self.responses + self.pending.len() as u64;
+        let batch = self.stream.next_batch(|| {
+            assert!(!self.has_ended, "a stream reads after its end");
+            let request = self.unread.pop_front();
+            self.pending.extend(request);
+            match request.is_some() || self.is_closed {
+                true => Poll::Ready(request),
+                false => Poll::Pending,
+            }
+        })?;
+        assert!(batch.leases.len() <= self.limits.leases, "a long batch");
+        self.in_flight.insert((batch.number, first));
+        Some(batch)
+    }
+
+    fn receive(
+        &mut self,
+        response: Option<Result<(i64, Option<i64>), Failure>>,
+        stats: &mut KeepAliveStats,
+    ) {
+        let expected = match (response, self.pending.pop_front()) {
+            (Some(Err(Failure::Refused(_))), Some(Ok(_))) => {
+                Some(Err(Failure::Refused(self.responses)))
+            }
+            (_, request) => request,
+        };
+        let lease = response.map(|response| response.map(|(id, _)| id));
+        assert_eq!(lease, expected, "KEEPALIVE-1: response {}", self.responses);
+        match response {
+            Some(Ok((id, ttl_s))) => {
+                let is_lost = self.is_punctual && ttl_s.is_none();
+                assert!(
+                    !is_lost,
+                    "P5, KEEPALIVE-3: lease {id} was renewed in time, but expired"
+                );
+                self.responses += 1;
+                stats.responses += 1;
+            }
+            Some(Err(_)) => {
+                assert_eq!(self.stream.next_response(), Poll::Ready(None));
+                self.has_ended = true;
+                stats.failed += 1;
+            }
+            None => {
+                assert!(
+                    self.is_closed && !self.is_waiting(),
+                    "KEEPALIVE-1: an early end"
+                );
+                self.has_ended = true;
+            }
+        }
+    }
+}

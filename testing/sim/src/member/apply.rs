@@ -1,0 +1,97 @@
+//! Applies a batch in the production order, and looks at the member as the fastest client would.
+
+use quorate_member::{Applied, Applier, Committed, Effect, Halt, Input, Now, apply_batch};
+use quorate_store::Outcome;
+use quorate_store::command::RequestId;
+
+use super::{MemberEvent, SimMember};
+
+/// One batch on its way through a member.
+struct Applying<'a> {
+    member: &'a mut SimMember,
+    now: Now,
+    batch: &'a [Committed],
+    effects: &'a mut Vec<Effect>,
+    /// The responses; `None` if the batch could not be applied.
+    outcomes: Option<Vec<(RequestId, Outcome)>>,
+}
+
+impl SimMember {
+    /// Appends the effects that the batch causes to `effects`.
+    pub(super) fn apply_all(
+        &mut self,
+        now: Now,
+        entries: Vec<Committed>,
+        effects: &mut Vec<Effect>,
+        out: &mut Vec<MemberEvent>,
+    ) -> Result<(), Halt> {
+        let mut applying = Applying {
+            member: self,
+            now,
+            batch: &entries,
+            effects,
+            outcomes: None,
+        };
+        let result = apply_batch(&mut applying);
+        if let Some(outcomes) = applying.outcomes {
+            out.push(MemberEvent::Applied {
+                entries,
+                outcomes,
+                has_diverged: self.has_diverged,
+            });
+        }
+        result
+    }
+}
+
+impl Applying<'_> {
+    /// Checks what a client finds that has just learned of the batch through `source`.
+    fn check_visible(&self, source: &str) {
+        let (replica, store) = (self.member.engine.replica(), self.member.machine.store());
+        if replica.quarantine().is_some() {
+            return;
+        }
+        // The leases of a mirror have no clocks.
+        if store.mirror().is_none() {
+            let mut leases = replica.leases_by_end();
+            leases.sort_unstable();
+            let is_current = leases.iter().eq(store.leases().keys());
+            assert!(is_current, "DRIVER-1: the lease table after {source}");
+        }
+        let (status, applied) = (replica.status(), self.member.machine.applied().0);
+        assert_eq!(
+            status.applied, applied,
+            "DRIVER-1: the status after {source}"
+        );
+    }
+}
+
+impl Applier for Applying<'_> {
+    fn apply(&mut self) -> Result<Applied, Halt> {
+        let applied = self.member.apply(self.batch)?;
+        self.outcomes = Some(Vec::new());
+        Ok(applied)
+    }
+
+    fn failed(&mut self, halt: Halt) -> Result<Input, Halt> {
+        self.member.engine.failed(halt)
+    }
+
+    /// These members have no open streams; `crate::watch` has them.
+    fn publish(&mut self, _: &Applied) {}
+
+    fn step(&mut self, input: Input) -> Result<(), Halt> {
+        self.member.engine.step(self.now, input, self.effects)
+    }
+
+    fn unlock(&mut self) {
+        if self.outcomes.is_some() {
+            self.check_visible("a read");
+        }
+    }
+
+    fn respond(&mut self, outcomes: Vec<(RequestId, Outcome)>) {
+        self.check_visible("a response");
+        self.outcomes = Some(outcomes);
+    }
+}
