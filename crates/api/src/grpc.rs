@@ -11,6 +11,7 @@ mod admission;
 mod audit;
 mod cluster;
 pub(crate) mod encode;
+mod event;
 mod hash;
 mod health;
 mod kv;
@@ -22,6 +23,7 @@ mod messages;
 mod policy;
 mod range_stream;
 mod recipes;
+mod response;
 mod rows;
 mod service;
 mod snapshot;
@@ -75,7 +77,7 @@ pub struct Api {
     progress_interval: Duration,
     /// Limits of a range response that is sent as a whole. Larger ones are sent in pieces.
     range_limits: RangeLimits,
-    recent_events: Arc<watch::EventCache>,
+    recent_events: Arc<event::EventCache>,
     /// Permits for concurrent snapshots.
     snapshots: Arc<Semaphore>,
     /// The last revision of the batch that the Mirror service proposed last.

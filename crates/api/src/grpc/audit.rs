@@ -10,7 +10,8 @@ use quorate_store::Store;
 use tonic::{Code, Status};
 
 use super::policy::Policy;
-use super::unary::{PREFIX_BYTES, UnaryResponse};
+use super::response::UnaryResponse;
+use super::unary::PREFIX_BYTES;
 use super::{Api, descriptor};
 use crate::audit::{AuditEntry, Outcome, Source};
 

@@ -14,7 +14,8 @@ use quorate_store::{Body, Reply, Requester, Revision, TxnReply};
 use tonic::Status;
 
 use super::listing::Listing;
-use super::unary::{UnaryResponse, decode, framed};
+use super::response::UnaryResponse;
+use super::unary::{decode, framed};
 use super::{Api, encode, limits, rows, status};
 use quorate_node::RangeOutput;
 

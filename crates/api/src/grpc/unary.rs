@@ -17,7 +17,6 @@ use hyper::body::Body as HttpBody;
 use prost::Message;
 use tonic::Status;
 
-use super::listing::Listing;
 use super::{limits, status};
 use quorate_net::Counters;
 use quorate_net::body::{ArrivingBytes, BodyError, MAX_ANONYMOUS_BYTES, next_frame};
@@ -173,20 +172,6 @@ pub(crate) fn framed(message: &impl Message) -> Bytes {
         .encode(&mut buffer)
         .expect("the buffer has room for it");
     buffer.freeze()
-}
-
-/// Response of a unary call.
-pub(super) enum UnaryResponse {
-    /// A message with its prefix.
-    Whole(Bytes),
-    /// A message that is written while it is sent.
-    Pieces(Box<Listing>),
-}
-
-impl From<Bytes> for UnaryResponse {
-    fn from(message: Bytes) -> Self {
-        Self::Whole(message)
-    }
 }
 
 /// Returns the response that consists of one message with its prefix, and the trailers of success.

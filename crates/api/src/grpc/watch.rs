@@ -2,9 +2,8 @@
 //!
 //! [`quorate_stream`] decides what is sent, and explains how watches work. This module polls it
 //! ([`stream`]) and writes its messages, so that an event with many watchers is encoded once
-//! ([`event`]) and the responses of a stream are sent together ([`output`]).
+//! ([`super::event`]) and the responses of a stream are sent together ([`output`]).
 
-mod event;
 mod output;
 mod stream;
 
@@ -17,7 +16,6 @@ use quorate_proto::etcdserverpb::WatchRequest;
 
 use super::messages::Messages;
 use super::{Api, unary};
-pub(super) use event::EventCache;
 use quorate_node::auth::Caller;
 use quorate_node::metrics::{Call, Metrics};
 use stream::WatchBody;

@@ -14,7 +14,7 @@ use quorate_store::{Auth, Change, Requester, Store, ValueError, Values};
 use quorate_stream::{Content, CreateError, Event, Limits, Output, Response};
 use tonic::Status;
 
-use super::event::EventCache;
+use crate::grpc::event::EventCache;
 use crate::grpc::{encode, status, unary};
 
 /// An event of at least this many bytes is not copied: streams share its buffer.

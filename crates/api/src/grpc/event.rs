@@ -10,7 +10,7 @@ use quorate_proto::mvccpb::event::EventType;
 use quorate_store::{Change, FileVersion, Key, Revision, Row, Store, ValueError, Values};
 use quorate_stream::Event;
 
-use crate::grpc::rows::{self, bytes_len, nested_len, number_len, put_bytes, put_len, put_number};
+use super::rows::{self, bytes_len, nested_len, number_len, put_bytes, put_len, put_number};
 
 /// `WatchResponse.events`.
 const EVENTS: u32 = 11;
@@ -29,7 +29,7 @@ const MAX_CACHED_BYTES: usize = 4 << 20;
 
 /// Cache of recently encoded events: a change with many watchers is encoded once.
 #[derive(Debug)]
-pub(in crate::grpc) struct EventCache {
+pub(super) struct EventCache {
     /// Each has its own lock, because the watchers of all client threads use the cache.
     slots: Vec<Mutex<Option<(EventKey, Event)>>>,
     /// Total length of the events.
