@@ -1,7 +1,8 @@
 //! Traces of requests, as a collector receives them from the server's process.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::io::Write as _;
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
@@ -227,6 +228,17 @@ async fn requests_continue_the_traces_of_their_clients() {
     let found = attributes(&span.0.attributes);
     assert_eq!(found["http.request.method"], text("PUT"));
     assert_eq!(found["url.path"], text("/v2/keys/x"));
+    assert_eq!(found["http.response.status_code"], Value::IntValue(201));
+
+    // Without `Connection: close`, the request takes the fast path.
+    let mut socket = TcpStream::connect(("127.0.0.1", member.client.number)).expect("it listens");
+    let parent = traceparent(8, true);
+    let put = format!("PUT /v2/keys/y?value=secret HTTP/1.1\r\nTraceparent: {parent}\r\n\r\n");
+    socket.write_all(put.as_bytes()).expect("it reads");
+    let span = collector.request().await;
+    assert_traced(&span, 8, "PUT /v2/keys", &WRITE);
+    let found = attributes(&span.0.attributes);
+    assert_eq!(found["url.path"], text("/v2/keys/y"));
     assert_eq!(found["http.response.status_code"], Value::IntValue(201));
 
     let json = r#"{"key": "YQ=="}"#;
