@@ -73,3 +73,6 @@ pub(crate) fn raw_response() -> Vec<u8> {
     let length = MESSAGE.len() + 1;
     format!("{head}\r\nContent-Length: {length}\r\n\r\n{MESSAGE}\n").into_bytes()
 }
+
+#[cfg(test)]
+mod tests;

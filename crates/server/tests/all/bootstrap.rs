@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::task::JoinSet;
 
-use crate::member::{Member, ReservedUrl, SEGMENT_BYTES, block_on, with_node};
+use quorate_embedded::{Member, ReservedUrl, SEGMENT_BYTES, block_on, with_node};
 
 struct Running {
     client: SocketAddr,

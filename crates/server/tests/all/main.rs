@@ -1,13 +1,4 @@
-//! Tests the server's settings, and its APIs with members in this process.
+//! Tests the server's settings, and how a member finds its cluster.
 
 mod bootstrap;
 mod config;
-mod fast_path;
-mod member;
-mod metrics;
-mod panic_check;
-mod v2_golden;
-mod v3;
-
-/// Whether tests have their long form, as in `full.rs`.
-const IS_FULL: bool = false;

@@ -1,0 +1,121 @@
+//! A plain HTTP client for a member's client port and its metrics port.
+
+use std::net::SocketAddr;
+
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+
+use super::text::Scrape;
+use quorate_embedded::Member;
+
+/// Maximum attempts when waiting for something.
+const MAX_ATTEMPTS: usize = 2_000;
+
+pub(crate) struct HttpResponse {
+    pub(crate) status: u16,
+    head: String,
+    pub(crate) body: String,
+}
+
+/// Sends HTTP requests to a member.
+pub(crate) trait HttpClient {
+    fn member(&self) -> &Member;
+
+    /// Sends `METHOD TARGET` to the client port.
+    async fn ask(&self, request: &str) -> HttpResponse {
+        ask(self.member().client.address, request, "", "").await
+    }
+
+    async fn send(&self, request: &str, body: &str) -> HttpResponse {
+        ask(self.member().client.address, request, "", body).await
+    }
+
+    /// Sends as a user, with base64 credentials for HTTP Basic.
+    async fn send_as(&self, basic: &str, request: &str, body: &str) -> HttpResponse {
+        let header = format!("Authorization: Basic {basic}\r\n");
+        ask(self.member().client.address, request, &header, body).await
+    }
+
+    /// Sends a JSON body.
+    async fn send_json(&self, request: &str, body: &str) -> HttpResponse {
+        ask(
+            self.member().client.address,
+            request,
+            "Content-Type: application/json\r\n",
+            body,
+        )
+        .await
+    }
+
+    /// Gets `target` from the metrics port.
+    async fn ask_metrics(&self, target: &str) -> HttpResponse {
+        ask(
+            self.member().metrics.address,
+            &format!("GET {target}"),
+            "",
+            "",
+        )
+        .await
+    }
+
+    /// Reads `/metrics`.
+    async fn scrape(&self) -> Scrape {
+        let answer = self.ask_metrics("/metrics").await;
+        assert_eq!(answer.status, 200);
+        let kind = Some("text/plain; version=0.0.4; charset=utf-8");
+        assert_eq!(answer.header("content-type"), kind);
+        Scrape::parse(&answer.body)
+    }
+
+    /// Reads `/metrics` until `shows` is true.
+    async fn scrape_until(&self, shows: impl Fn(&Scrape) -> bool) -> Scrape {
+        for _ in 0..MAX_ATTEMPTS {
+            let scrape = self.scrape().await;
+            if shows(&scrape) {
+                return scrape;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+        panic!("the awaited metrics did not appear");
+    }
+}
+
+impl HttpClient for Member {
+    fn member(&self) -> &Member {
+        self
+    }
+}
+
+impl HttpResponse {
+    /// A header, by its lower-case name.
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+        let mut fields = self.head.lines().filter_map(|line| line.split_once(": "));
+        let found = fields.find(|(field, _)| field.eq_ignore_ascii_case(name));
+        found.map(|(_, value)| value)
+    }
+}
+
+async fn ask(address: SocketAddr, request: &str, headers: &str, body: &str) -> HttpResponse {
+    let (method, target) = request.split_once(' ').expect("METHOD TARGET");
+    let len = body.len();
+    let text = format!(
+        "{method} {target} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n{headers}\
+         Content-Length: {len}\r\n\r\n{body}"
+    );
+    let mut stream = TcpStream::connect(address).await.expect("it listens");
+    stream.write_all(text.as_bytes()).await.expect("it reads");
+    let mut received = Vec::new();
+    stream.read_to_end(&mut received).await.expect("it answers");
+    let received = String::from_utf8(received).expect("text");
+    let (head, body) = received.split_once("\r\n\r\n").expect("an answer");
+    let status = head.split(' ').nth(1).and_then(|word| word.parse().ok());
+    assert!(
+        !head.to_ascii_lowercase().contains("transfer-encoding"),
+        "{head}"
+    );
+    HttpResponse {
+        status: status.expect("a status"),
+        head: head.to_owned(),
+        body: body.to_owned(),
+    }
+}

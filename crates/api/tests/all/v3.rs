@@ -1,0 +1,25 @@
+//! Tests the v3 API over gRPC, with a member in this process and clients on its socket.
+
+mod buffered;
+mod console;
+mod crowd;
+mod extremes;
+mod gateway;
+mod golden;
+mod history;
+mod http2;
+mod keep_alive;
+mod large;
+mod listing;
+mod locks;
+mod maintenance;
+mod mirror;
+mod overload;
+mod pages;
+mod permissions;
+mod recorded;
+mod snapshot;
+mod streams;
+mod users;
+mod visibility;
+mod wire;

@@ -1,0 +1,316 @@
+//! Responses to clients that do not read are limited, and arrive once they read.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use axum::http::Request;
+use bytes::Bytes;
+use h2::RecvStream;
+use h2::client::{Builder, ResponseFuture, SendRequest};
+use prost::Message;
+use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::etcdserverpb::{
+    PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, WatchCreateRequest,
+    WatchRequest, request_op,
+};
+use tokio::net::TcpStream;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+use tonic::transport::Channel;
+
+use super::http2::{framed, grpc};
+use quorate_embedded::{Member, block_on};
+
+const VALUE_BYTES: usize = 1_000_000;
+const ASKED: usize = 40;
+
+/// A connection with unlimited flow control, but only 4 kB per stream until `widen` is sent.
+async fn connect_narrow(member: &Member) -> (SendRequest<Bytes>, oneshot::Sender<()>) {
+    let address = member.url.trim_start_matches("http://");
+    let socket = TcpStream::connect(address).await.expect("it listens");
+    let (sender, connection) = Builder::new()
+        .initial_window_size(4_096)
+        .initial_connection_window_size(1 << 30)
+        .handshake(socket)
+        .await
+        .expect("HTTP/2");
+    let (widen, widened) = oneshot::channel();
+    tokio::spawn(async move {
+        let (mut connection, mut widened) = (pin!(connection), pin!(widened));
+        let mut is_narrow = true;
+        std::future::poll_fn(|context| {
+            if is_narrow && widened.as_mut().poll(context).is_ready() {
+                is_narrow = false;
+                let set = connection.set_initial_window_size(2 << 20);
+                set.expect("no other change is under way");
+            }
+            connection.as_mut().poll(context)
+        })
+        .await
+    });
+    (sender, widen)
+}
+
+async fn put(client: &mut KvClient<Channel>, key: &str, len: usize) {
+    let put = PutRequest {
+        key: key.to_owned().into(),
+        value: vec![b'v'; len].into(),
+        ..PutRequest::default()
+    };
+    client.put(put).await.expect("a put");
+}
+
+async fn whole(mut body: RecvStream) -> Vec<u8> {
+    let mut all = Vec::new();
+    while let Some(piece) = body.data().await {
+        let piece = piece.expect("no reset");
+        let released = body.flow_control().release_capacity(piece.len());
+        released.expect("it was received");
+        all.extend(piece);
+    }
+    all
+}
+
+/// Size of the responses that clients have not read, in bytes, from the metrics.
+async fn buffered(member: &Member) -> usize {
+    let (mut sender, _ended) = super::http2::connect(member).await;
+    let request = Request::get("http://localhost/metrics").body(());
+    let (answer, _) = sender
+        .send_request(request.expect("a request"), true)
+        .expect("open");
+    let text = whole(answer.await.expect("an answer").into_body()).await;
+    let text = String::from_utf8(text).expect("text");
+    let mut lines = text.lines();
+    let value = lines.find_map(|line| line.strip_prefix("quorate_buffered_answer_bytes "));
+    value.expect("the metric").parse().expect("a number")
+}
+
+/// CALLS-1
+#[test]
+fn answers_that_are_not_taken_keep_others_waiting_but_no_watch() {
+    block_on(async {
+        let member = Member::start().await;
+        let mut other = KvClient::new(member.channel().await);
+        put(&mut other, "large", VALUE_BYTES).await;
+        let (mut sender, widen) = connect_narrow(&member).await;
+        let creation = framed(&WatchRequest {
+            request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
+                key: "watched".into(),
+                ..WatchCreateRequest::default()
+            })),
+        });
+        let (answer, mut requests) = sender
+            .send_request(grpc("/etcdserverpb.Watch/Watch"), false)
+            .expect("open");
+        requests.send_data(creation, false).expect("open");
+        let mut events = answer.await.expect("an answer").into_body();
+        events.data().await.expect("created").expect("created");
+
+        let range = framed(&RangeRequest {
+            key: "large".into(),
+            ..RangeRequest::default()
+        });
+        let mut answers = Vec::new();
+        for _ in 0..ASKED {
+            let request = grpc("/etcdserverpb.KV/Range");
+            let (answer, mut body) = sender.send_request(request, false).expect("open");
+            body.send_data(range.clone(), true).expect("open");
+            answers.push(answer);
+        }
+        // One write sent all requests, so all have arrived when the first is answered.
+        let mut begun = Vec::new();
+        for answer in answers.drain(..4) {
+            begun.push(answer.await.expect("an answer").into_body());
+        }
+        put(&mut other, "watched", 1).await;
+        events.data().await.expect("an event").expect("an event");
+        let held = buffered(&member).await;
+        assert!((3 * VALUE_BYTES..7 * VALUE_BYTES).contains(&held), "{held}");
+
+        widen.send(()).expect("it is connected");
+        for answer in answers {
+            begun.push(answer.await.expect("an answer").into_body());
+        }
+        for body in begun {
+            let message = whole(body).await;
+            let answer = RangeResponse::decode(&message[5..]).expect("an answer");
+            assert_eq!(answer.kvs[0].value.len(), VALUE_BYTES);
+        }
+        while buffered(&member).await >= VALUE_BYTES {
+            tokio::task::yield_now().await;
+        }
+        member.stop().await;
+    });
+}
+
+fn send(sender: &mut SendRequest<Bytes>, method: &str, message: &impl Message) -> ResponseFuture {
+    let request = grpc(&format!("/etcdserverpb.KV/{method}"));
+    let (response, mut body) = sender.send_request(request, false).expect("open");
+    body.send_data(framed(message), true).expect("open");
+    response
+}
+
+async fn receive(response: ResponseFuture) -> Vec<u8> {
+    let body = async { whole(response.await.expect("a response").into_body()).await };
+    let body = timeout(Duration::from_secs(60), body).await;
+    body.expect("the call is not blocked")
+}
+
+/// Starts `calls` reads of all keys and ignores their responses. Short calls must be answered
+/// meanwhile, and then the reads must be complete.
+fn check_unread(method: &str, calls: usize, (keys, value_bytes): (usize, usize)) {
+    block_on(async {
+        let member = Member::start().await;
+        let mut other = KvClient::new(member.channel().await);
+        for number in 0..keys {
+            put(&mut other, &format!("k{number}"), value_bytes).await;
+        }
+        let range = RangeRequest {
+            key: "k".into(),
+            range_end: "l".into(),
+            ..RangeRequest::default()
+        };
+        let txn = TxnRequest {
+            success: vec![RequestOp {
+                request: Some(request_op::Request::RequestRange(range.clone())),
+            }],
+            ..TxnRequest::default()
+        };
+        let (mut sender, widen) = connect_narrow(&member).await;
+        let start = |_| match method {
+            "Txn" => send(&mut sender, method, &txn),
+            _ => send(&mut sender, method, &range),
+        };
+        let unread: Vec<_> = (0..calls).map(start).collect();
+        while buffered(&member).await < 3 << 20 {
+            tokio::task::yield_now().await;
+        }
+
+        // Each takes a turn of the member, in which the long reads could continue.
+        for number in 0..100 {
+            let put = PutRequest {
+                key: format!("s{number}").into(),
+                ..PutRequest::default()
+            };
+            receive(send(&mut sender, "Put", &put)).await;
+        }
+        for (range_end, count) in [("", 1), ("t", 100)] {
+            let get = RangeRequest {
+                key: "s0".into(),
+                range_end: range_end.into(),
+                ..RangeRequest::default()
+            };
+            let response = receive(send(&mut sender, "Range", &get)).await;
+            let response = RangeResponse::decode(&response[5..]).expect("a response");
+            assert_eq!(response.kvs.len(), count);
+        }
+        let bytes = buffered(&member).await;
+        // The limit, the piece that crosses it, and one of the oldest call.
+        let max_bytes = (3 << 20) + 2 * (value_bytes + 1_000);
+        assert!(bytes < max_bytes, "{bytes} bytes are buffered");
+
+        widen.send(()).expect("it is connected");
+        for response in unread.into_iter().take(8) {
+            assert!(receive(response).await.len() > keys * value_bytes);
+        }
+        drop(sender);
+        member.stop().await;
+    });
+}
+
+/// CALLS-2
+#[test]
+fn unread_range_streams_do_not_block_short_calls() {
+    check_unread("RangeStream", 64, (56, 128 << 10));
+    check_unread("RangeStream", 1_000, (5, 1_500_000));
+}
+
+/// CALLS-2
+#[test]
+fn unread_ranges_and_txns_do_not_block_short_calls() {
+    check_unread("Range", 64, (56, 128 << 10));
+    check_unread("Range", 400, (1, VALUE_BYTES));
+    check_unread("Txn", 400, (1, VALUE_BYTES));
+}
+
+#[test]
+fn calls_beyond_the_waiting_limit_are_refused_and_take_no_memory() {
+    block_on(async {
+        let member = Member::start().await;
+        let mut other = KvClient::new(member.channel().await);
+        put(&mut other, "large", VALUE_BYTES).await;
+        let (mut sender, _widen) = connect_narrow(&member).await;
+        let range = RangeRequest {
+            key: "large".into(),
+            ..RangeRequest::default()
+        };
+        let mut calls: Vec<_> = (0..5_000)
+            .map(|_| send(&mut sender, "Range", &range))
+            .collect();
+        // A call is refused once enough of the earlier ones are known to be long.
+        let refusal = loop {
+            let mut call = send(&mut sender, "Range", &range);
+            match timeout(Duration::from_millis(100), &mut call).await {
+                Ok(response) => break response.expect_err("no room"),
+                Err(_) => calls.push(call),
+            }
+            assert!(calls.len() < 6_000, "no call is refused");
+        };
+        assert_eq!(refusal.reason(), Some(h2::Reason::REFUSED_STREAM));
+        assert!(buffered(&member).await < 5 * VALUE_BYTES);
+        drop((calls, sender));
+        member.stop().await;
+    });
+}
+
+/// CALLS-2
+#[test]
+fn range_streams_that_are_no_longer_read_do_not_block_short_calls() {
+    const STREAMS: usize = 64;
+    const LARGE_BYTES: usize = 700_000;
+    block_on(async {
+        let member = Member::start().await;
+        let mut other = KvClient::new(member.channel().await);
+        // The first message has the ten small values, and exceeds the stream's window.
+        for number in 0..10 {
+            put(&mut other, &format!("k0{number}"), 500).await;
+            put(&mut other, &format!("k1{number}"), LARGE_BYTES).await;
+        }
+        let range = RangeRequest {
+            key: "k".into(),
+            range_end: "l".into(),
+            ..RangeRequest::default()
+        };
+        let (mut sender, _widen) = connect_narrow(&member).await;
+        let mut bodies = Vec::new();
+        for _ in 0..STREAMS {
+            let response = send(&mut sender, "RangeStream", &range).await;
+            let mut body = response.expect("a response").into_body();
+            let mut bytes = 0;
+            while bytes < 4_096 {
+                bytes += body.data().await.expect("data").expect("no reset").len();
+            }
+            bodies.push(body);
+        }
+        for body in &mut bodies {
+            body.flow_control().release_capacity(4_096).unwrap();
+        }
+        while buffered(&member).await < 3 << 20 {
+            tokio::task::yield_now().await;
+        }
+
+        let put = PutRequest {
+            key: "short".into(),
+            ..PutRequest::default()
+        };
+        // Each takes a turn of the member, in which the long reads could continue.
+        for _ in 0..100 {
+            receive(send(&mut sender, "Put", &put)).await;
+        }
+        let bytes = buffered(&member).await;
+        assert!(bytes < (4 << 20) + 3 * LARGE_BYTES, "{bytes} bytes");
+        drop((bodies, sender));
+        member.stop().await;
+    });
+}

@@ -1,0 +1,120 @@
+//! The console's own rules: which files and calls it serves, and what it logs.
+//!
+//! `cargo xtask interop console::` uses it in a browser.
+
+use quorate::config::Console;
+use quorate_proto::etcdserverpb::RangeRequest;
+use quorate_proto::etcdserverpb::kv_client::KvClient;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use quorate_embedded::{Member, block_on};
+
+/// Sends a request without a body, or a call with JSON, and returns the response.
+async fn send(member: &Member, line: &str, json: &str) -> String {
+    let address = member.url.strip_prefix("http://").expect("an http URL");
+    let mut stream = TcpStream::connect(address).await.expect("it listens");
+    let length = json.len();
+    let request = format!(
+        "{line} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{json}"
+    );
+    let written = stream.write_all(request.as_bytes()).await;
+    written.expect("it reads");
+    let mut answer = Vec::new();
+    stream.read_to_end(&mut answer).await.expect("an answer");
+    String::from_utf8_lossy(&answer).into_owned()
+}
+
+fn status(answer: &str) -> &str {
+    answer.split(' ').nth(1).expect("a status")
+}
+
+async fn start(console: Console) -> Member {
+    Member::start_with(|config| config.console = console).await
+}
+
+#[test]
+fn the_page_and_its_files_are_served_with_strict_headers() {
+    block_on(async {
+        let member = start(Console::ReadLocally).await;
+        for (path, kind, part) in [
+            ("/ui/", "text/html", "data-access=\"read\""),
+            ("/ui/main.js", "text/javascript", "import "),
+            ("/ui/frame.css", "text/css", ":root"),
+        ] {
+            let answer = send(&member, &format!("GET {path}"), "").await;
+            assert_eq!(status(&answer), "200", "{path}");
+            for expected in [
+                kind,
+                part,
+                "Content-Security-Policy: default-src 'none'; script-src 'self'",
+                "frame-ancestors 'none'",
+                "X-Content-Type-Options: nosniff",
+                "Referrer-Policy: same-origin",
+            ] {
+                assert!(
+                    answer.contains(expected),
+                    "{path}: no {expected} in {answer}"
+                );
+            }
+            assert!(!answer.contains("unsafe-"), "{path}");
+        }
+        for (path, expected) in [
+            ("/ui", "308"),
+            ("/ui/nothing", "404"),
+            ("/ui/../main.js", "404"),
+        ] {
+            assert_eq!(
+                status(&send(&member, &format!("GET {path}"), "").await),
+                expected
+            );
+        }
+        member.stop().await;
+    });
+}
+
+#[test]
+fn console_2_reads_unless_writes_are_allowed() {
+    block_on(async {
+        let put = r#"{"key":"YQ==","value":"Yg=="}"#;
+        for (console, read, write) in [
+            (Console::Off, "404", "404"),
+            (Console::Read, "200", "403"),
+            (Console::Write, "200", "200"),
+        ] {
+            let member = start(console).await;
+            let range = send(&member, "POST /ui/v3/kv/range", r#"{"key":"YQ=="}"#).await;
+            assert_eq!(status(&range), read, "{console:?}");
+            for (path, json) in [
+                ("/ui/v3/kv/put", put),
+                ("/ui/v3/lease/grant", r#"{"TTL":9}"#),
+                ("/ui/v3/auth/role/add", r#"{"name":"r"}"#),
+            ] {
+                let answer = send(&member, &format!("POST {path}"), json).await;
+                assert_eq!(status(&answer), write, "{console:?} {path}: {answer}");
+            }
+            let mut client = KvClient::new(member.channel().await);
+            let request = RangeRequest {
+                key: "a".into(),
+                ..RangeRequest::default()
+            };
+            let found = client.range(request).await.expect("it serves").into_inner();
+            assert_eq!(
+                found.count,
+                i64::from(console == Console::Write),
+                "{console:?}"
+            );
+            member.stop().await;
+        }
+    });
+}
+
+#[test]
+fn console_3_refuses_what_it_could_not_log() {
+    block_on(async {
+        let member = start(Console::Write).await;
+        let renewal = send(&member, "POST /ui/v3/lease/keepalive", r#"{"ID":7}"#).await;
+        assert_eq!(status(&renewal), "501", "{renewal}");
+        member.stop().await;
+    });
+}

@@ -1,0 +1,193 @@
+//! HTTP/2 features of the server that gRPC clients do not use.
+
+use axum::http::{Method, Request, Response, StatusCode};
+use bytes::Bytes;
+use h2::client::{Connection, SendRequest};
+use h2::{Reason, RecvStream, SendStream};
+use prost::Message;
+use quorate_proto::etcdserverpb::{
+    PutRequest, PutResponse, WatchCreateRequest, WatchRequest, watch_request::RequestUnion,
+};
+use tokio::net::TcpStream;
+use tokio::task::{JoinHandle, yield_now};
+
+use quorate_embedded::{Member, block_on};
+
+type Ended = JoinHandle<Result<(), h2::Error>>;
+
+pub(crate) async fn connect(member: &Member) -> (SendRequest<Bytes>, Ended) {
+    let address = member.url.trim_start_matches("http://");
+    let socket = TcpStream::connect(address.trim_end_matches('/')).await;
+    let handshake = h2::client::handshake(socket.expect("it listens")).await;
+    let (sender, connection): (_, Connection<TcpStream>) = handshake.expect("HTTP/2");
+    (sender, tokio::spawn(connection))
+}
+
+pub(crate) fn grpc(path: &str) -> Request<()> {
+    let request = Request::post(format!("http://member{path}"));
+    let request = request.header("content-type", "application/grpc").body(());
+    request.expect("a request")
+}
+
+pub(crate) fn framed(message: &impl Message) -> Bytes {
+    let len = u32::try_from(message.encoded_len()).expect("short");
+    [&[0][..], &len.to_be_bytes(), &message.encode_to_vec()]
+        .concat()
+        .into()
+}
+
+async fn body(answer: Response<RecvStream>) -> Vec<u8> {
+    let (mut body, mut all) = (answer.into_body(), Vec::new());
+    while let Some(piece) = body.data().await {
+        all.extend(piece.expect("it is whole"));
+    }
+    all
+}
+
+/// Sends a request's body in two parts, so that the server reads the first one separately.
+pub(crate) async fn send_cut(mut body: SendStream<Bytes>, mut whole: Bytes, at: usize) {
+    body.send_data(whole.split_to(at), false).expect("open");
+    for _ in 0..100 {
+        yield_now().await;
+    }
+    body.send_data(whole, true).expect("open");
+}
+
+#[test]
+fn a_call_is_answered_however_its_request_is_cut() {
+    block_on(async {
+        let member = Member::start().await;
+        let (mut sender, _ended) = connect(&member).await;
+        let put = framed(&PutRequest {
+            key: "cut".into(),
+            value: vec![b'v'; 100_000].into(),
+            ..PutRequest::default()
+        });
+        for (revision, cut) in [(2, 1), (3, 5), (4, 50_000), (5, put.len())] {
+            let request = grpc("/etcdserverpb.KV/Put");
+            let (answer, requests) = sender.send_request(request, false).expect("open");
+            send_cut(requests, put.clone(), cut).await;
+            let answer = body(answer.await.expect("an answer")).await;
+            let answer = PutResponse::decode(&answer[5..]).expect("one message");
+            assert_eq!(answer.header.expect("a header").revision, revision);
+        }
+        member.stop().await;
+    });
+}
+
+#[test]
+fn plain_http_is_spoken_too() {
+    block_on(async {
+        let member = Member::start().await;
+        let (mut sender, _ended) = connect(&member).await;
+        let mut ask = |method: Method, path: &str, sent: &'static str| {
+            let request = Request::builder()
+                .method(method)
+                .uri(format!("http://127.0.0.1{path}"))
+                .header("content-type", "application/x-www-form-urlencoded");
+            let request = request.body(()).expect("a request");
+            let (answer, mut body) = sender.send_request(request, sent.is_empty()).expect("open");
+            if !sent.is_empty() {
+                body.send_data(sent.into(), true).expect("open");
+            }
+            answer
+        };
+        let put = ask(Method::PUT, "/v2/keys/a", "value=1")
+            .await
+            .expect("an answer");
+        assert_eq!(put.status(), StatusCode::CREATED);
+        assert_eq!(put.headers()["x-etcd-index"], "2");
+        let whole = ask(Method::GET, "/v2/keys/a", "").await.expect("an answer");
+        let headers = whole.headers().clone();
+        assert!(headers.contains_key("date"));
+        let len = body(whole).await.len();
+        assert_eq!(headers["content-length"], len.to_string());
+        let head = ask(Method::HEAD, "/v2/keys/a", "")
+            .await
+            .expect("an answer");
+        assert_eq!(head.headers()["content-length"], len.to_string());
+        assert!(body(head).await.is_empty());
+        member.stop().await;
+    });
+}
+
+/// Also if only other keys change. Otherwise the client could not resume after a compaction.
+#[test]
+fn a_browser_is_told_that_nothing_happened() {
+    block_on(async {
+        let often = std::time::Duration::from_millis(100);
+        let member =
+            Member::start_with(|config| config.member.watch_progress_interval = often).await;
+        let (mut sender, _ended) = connect(&member).await;
+        let request = Request::get("http://localhost/v2/keys/k?wait=true&stream=true");
+        let request = request.header("accept", "text/event-stream").body(());
+        let (answer, _) = sender
+            .send_request(request.expect("a request"), true)
+            .expect("open");
+        let answer = answer.await.expect("an answer");
+        assert_eq!(answer.headers()["content-type"], "text/event-stream");
+        let mut body = answer.into_body();
+        let first = body.data().await.expect("a sign").expect("a piece");
+        assert_eq!(first, ":\nid: 1\n\n");
+        let other = Request::put("http://localhost/v2/keys/other").body(());
+        let (written, _) = sender
+            .send_request(other.expect("a request"), true)
+            .expect("open");
+        assert_eq!(
+            written.await.expect("an answer").status(),
+            StatusCode::CREATED
+        );
+        let mut piece = first;
+        while piece == ":\nid: 1\n\n" {
+            piece = body.data().await.expect("a sign").expect("a piece");
+        }
+        assert_eq!(piece, ":\nid: 2\n\n");
+        member.stop().await;
+    });
+}
+
+#[test]
+fn a_watch_ends_with_its_stream_or_its_connection() {
+    block_on(async {
+        let member = Member::start().await;
+        let creation = framed(&WatchRequest {
+            request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
+                key: "k".into(),
+                ..WatchCreateRequest::default()
+            })),
+        });
+        for resets in [true, false] {
+            let (mut sender, ended) = connect(&member).await;
+            let request = grpc("/etcdserverpb.Watch/Watch");
+            let (answer, mut requests) = sender.send_request(request, false).expect("open");
+            requests.send_data(creation.clone(), false).expect("open");
+            let mut answer = answer.await.expect("an answer").into_body();
+            answer.data().await.expect("created").expect("created");
+            assert_eq!(member.node.watches().keys.watchers(), 1);
+            if resets {
+                requests.send_reset(Reason::CANCEL);
+            } else {
+                ended.abort();
+            }
+            while member.node.watches().keys.watchers() > 0 {
+                tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+            }
+        }
+        member.stop().await;
+    });
+}
+
+#[test]
+fn a_server_that_stops_says_so() {
+    block_on(async {
+        let member = Member::start().await;
+        let (mut sender, ended) = connect(&member).await;
+        // Before the first request the server may not know the protocol.
+        let request = Request::get("http://localhost/version").body(());
+        let asked = sender.send_request(request.expect("a request"), true);
+        body(asked.expect("open").0.await.expect("an answer")).await;
+        member.stop().await;
+        ended.await.expect("no panic").expect("it ends well");
+        drop(sender);
+    });
+}

@@ -1,0 +1,290 @@
+//! Tests the Lock and Election services with several clients and with timeouts. `testdata/conformance/v3.locks.json`
+//! covers single clients.
+
+use std::time::Duration;
+
+use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use quorate_proto::etcdserverpb::{
+    Compare, LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
+    PutRequest, RangeRequest, RequestOp, TxnRequest, kv_client::KvClient,
+    lease_client::LeaseClient, request_op::Request as Op,
+};
+use quorate_proto::v3electionpb::election_client::ElectionClient;
+use quorate_proto::v3electionpb::{
+    CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest,
+};
+use quorate_proto::v3lockpb::lock_client::LockClient;
+use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
+use tokio::io::AsyncWriteExt as _;
+use tokio::task::JoinHandle;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+use quorate_embedded::{Member, block_on};
+
+/// A client with its own connection, and a lease with this id.
+struct Client {
+    channel: Channel,
+    lease: i64,
+}
+
+impl Client {
+    async fn new(member: &Member, lease: i64) -> Self {
+        let channel = member.channel().await;
+        let grant = LeaseGrantRequest {
+            id: lease,
+            ttl: 600,
+        };
+        let granted = LeaseClient::new(channel.clone()).lease_grant(grant).await;
+        granted.expect("a lease");
+        Self { channel, lease }
+    }
+
+    /// Requests the lock `l`, and returns the call once its key is in the queue.
+    async fn asks(&self) -> JoinHandle<Result<LockResponse, Status>> {
+        let (name, lease) = ("l".into(), self.lease);
+        let mut client = LockClient::new(self.channel.clone());
+        let call = tokio::spawn(async move {
+            let answer = client.lock(LockRequest { name, lease }).await;
+            answer.map(tonic::Response::into_inner)
+        });
+        self.until(|keys| keys.contains(&format!("l/{lease:x}")))
+            .await;
+        call
+    }
+
+    async fn unlocks(&self, held: &LockResponse) -> i64 {
+        let key = held.key.clone();
+        let mut client = LockClient::new(self.channel.clone());
+        let answer = client.unlock(UnlockRequest { key }).await;
+        let header = answer.expect("unlocked").into_inner().header;
+        header.expect("a header").revision
+    }
+
+    /// Waits until the keys below `l/` satisfy `are_so`.
+    async fn until(&self, are_so: impl Fn(&[String]) -> bool) {
+        let below = RangeRequest {
+            key: "l/".into(),
+            range_end: "l0".into(),
+            ..RangeRequest::default()
+        };
+        let mut client = KvClient::new(self.channel.clone());
+        loop {
+            let found = client.range(below.clone()).await.expect("a range");
+            let keys = found.into_inner().kvs.into_iter();
+            let keys: Vec<_> = keys
+                .map(|kv| String::from_utf8_lossy(&kv.key).into_owned())
+                .collect();
+            if are_so(&keys) {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    /// Writes on the condition that the lock is still held. Returns whether it succeeded.
+    async fn writes(&self, held: &LockResponse) -> bool {
+        let guard = Compare {
+            result: CompareResult::Equal.into(),
+            target: CompareTarget::Create.into(),
+            key: held.key.clone(),
+            target_union: Some(TargetUnion::CreateRevision(held.create_revision)),
+            ..Compare::default()
+        };
+        let put = PutRequest {
+            key: "data".into(),
+            ..PutRequest::default()
+        };
+        let txn = TxnRequest {
+            compare: vec![guard],
+            success: vec![RequestOp {
+                request: Some(Op::RequestPut(put)),
+            }],
+            failure: Vec::new(),
+        };
+        let answer = KvClient::new(self.channel.clone()).txn(txn).await;
+        answer.expect("a txn").into_inner().succeeded
+    }
+}
+
+async fn held(call: JoinHandle<Result<LockResponse, Status>>) -> LockResponse {
+    call.await.expect("no panic").expect("it is held")
+}
+
+#[test]
+fn a_lock_goes_through_the_queue_with_rising_tokens_and_its_guard_with_it() {
+    block_on(async {
+        let member = Member::start().await;
+        let mut clients = Vec::new();
+        for lease in 1..=3 {
+            clients.push(Client::new(&member, lease).await);
+        }
+        let first = held(clients[0].asks().await).await;
+        let second = clients[1].asks().await;
+        let third = clients[2].asks().await;
+        assert!(clients[0].writes(&first).await);
+        assert!(!second.is_finished() && !third.is_finished());
+        let revision = clients[0].unlocks(&first).await;
+        let second = held(second).await;
+        assert!(!clients[0].writes(&first).await, "it is another's");
+        assert!(clients[1].writes(&second).await);
+        // A read at the header's revision must include the previous holder's writes.
+        assert!(second.header.expect("a header").revision >= revision);
+        assert!(!third.is_finished());
+        clients[1].unlocks(&second).await;
+        let third = held(third).await;
+        let tokens = [&first, &second, &third].map(|held| held.create_revision);
+        assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
+        drop(clients);
+        member.stop().await;
+    });
+}
+
+#[test]
+fn who_no_longer_waits_leaves_no_place_in_the_queue() {
+    block_on(async {
+        let member = Member::start().await;
+        let first = Client::new(&member, 1).await;
+        let lock = held(first.asks().await).await;
+        // A cancelled call, and one whose connection was closed.
+        let second = Client::new(&member, 2).await;
+        second.asks().await.abort();
+        first.until(|keys| keys == ["l/1"]).await;
+        let third = Client::new(&member, 3).await;
+        let call = third.asks().await;
+        call.abort();
+        drop((call, third));
+        first.until(|keys| keys == ["l/1"]).await;
+        // The same over JSON, with a separate lease.
+        let address = member.url.strip_prefix("http://").expect("a URL");
+        let mut socket = tokio::net::TcpStream::connect(address)
+            .await
+            .expect("a socket");
+        let request = "POST /v3/lock/lock HTTP/1.1\r\nHost: localhost\r\nContent-Length: 15\r\n\r\n{\"name\":\"bA==\"}";
+        let sent = socket.write_all(request.as_bytes()).await;
+        sent.expect("it is read");
+        first.until(|keys| keys.len() == 2).await;
+        drop(socket);
+        first.until(|keys| keys == ["l/1"]).await;
+        first.unlocks(&lock).await;
+        drop((first, second));
+        member.stop().await;
+    });
+}
+
+#[test]
+fn a_lease_that_only_its_call_knows_is_renewed_while_that_waits() {
+    block_on(async {
+        let member = Member::start().await;
+        let first = Client::new(&member, 1).await;
+        held(first.asks().await).await;
+        let (name, lease) = ("l".into(), 0);
+        let mut waiting = LockClient::new(first.channel.clone());
+        let call = tokio::spawn(async move { waiting.lock(LockRequest { name, lease }).await });
+        first.until(|keys| keys.len() == 2).await;
+        let mut leases = LeaseClient::new(first.channel.clone());
+        let all = leases.lease_leases(LeaseLeasesRequest::default()).await;
+        let all = all.expect("a list").into_inner().leases.into_iter();
+        let id = all.map(|lease| lease.id).find(|id| *id != 1);
+        let id = id.expect("it has one");
+        let mut left = i64::MAX;
+        loop {
+            let request = LeaseTimeToLiveRequest { id, keys: false };
+            let answer = leases.lease_time_to_live(request).await;
+            let ttl = answer.expect("an answer").into_inner().ttl;
+            assert!(ttl >= 0, "it has ended");
+            if ttl > left {
+                break;
+            }
+            left = ttl;
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        call.abort();
+        drop((first, leases, call));
+        member.stop().await;
+    });
+}
+
+#[test]
+fn a_place_in_the_queue_ends_with_its_lease_and_with_the_member() {
+    block_on(async {
+        let member = Member::start().await;
+        let first = Client::new(&member, 1).await;
+        held(first.asks().await).await;
+        let (second, third) = (Client::new(&member, 2).await, Client::new(&member, 3).await);
+        let (lost, waits) = (second.asks().await, third.asks().await);
+        let revoke = LeaseRevokeRequest { id: 2 };
+        let mut leases = LeaseClient::new(second.channel.clone());
+        leases.lease_revoke(revoke).await.expect("revoked");
+        let status = lost.await.expect("no panic").expect_err("no lock");
+        let expected = (Code::Unknown, "mutex: session is expired");
+        assert_eq!((status.code(), status.message()), expected);
+        assert!(!waits.is_finished());
+        member.stop().await;
+        let status = waits.await.expect("no panic").expect_err("no lock");
+        let expected = (Code::Unknown, "etcdserver: server stopped");
+        assert_eq!((status.code(), status.message()), expected);
+    });
+}
+
+#[test]
+fn an_observer_is_shown_each_proclamation_and_each_leader() {
+    block_on(async {
+        let member = Member::start().await;
+        let (one, two) = (Client::new(&member, 1).await, Client::new(&member, 2).await);
+        let mut client = ElectionClient::new(one.channel.clone());
+        let campaign = |client: &Client, value: &'static str| {
+            let mut election = ElectionClient::new(client.channel.clone());
+            let request = CampaignRequest {
+                name: "e".into(),
+                lease: client.lease,
+                value: value.into(),
+            };
+            async move {
+                let answer = election.campaign(request).await.expect("elected");
+                answer.into_inner().leader.expect("a leader")
+            }
+        };
+        // There may not be a leader yet.
+        let observe = client.observe(LeaderRequest { name: "e".into() });
+        let (observed, leader) = tokio::join!(observe, campaign(&one, "0"));
+        let mut observed = observed.expect("a stream").into_inner();
+        let mut shown = async || {
+            let next = observed.message().await.expect("no error").expect("more");
+            let kv = next.kv.expect("a leader");
+            assert!(next.header.expect("a header").revision >= kv.mod_revision);
+            String::from_utf8_lossy(&kv.value).into_owned()
+        };
+        assert_eq!(shown().await, "0");
+        let next = tokio::spawn(campaign(&two, "next"));
+        for number in 1..=20 {
+            let proclaimed = proclaim(&mut client, &leader, &number.to_string()).await;
+            proclaimed.expect("it leads");
+        }
+        for number in 1..=20 {
+            assert_eq!(shown().await, number.to_string());
+        }
+        let resign = ResignRequest {
+            leader: Some(leader.clone()),
+        };
+        client.resign(resign).await.expect("resigned");
+        assert!(next.await.expect("no panic").rev > leader.rev);
+        assert_eq!(shown().await, "next");
+        let late = proclaim(&mut client, &leader, "late").await;
+        assert_eq!(late.expect_err("refused").message(), "election: not leader");
+        drop((observed, client, one, two));
+        member.stop().await;
+    });
+}
+
+async fn proclaim(
+    client: &mut ElectionClient<Channel>,
+    leader: &LeaderKey,
+    value: &str,
+) -> Result<(), Status> {
+    let request = ProclaimRequest {
+        leader: Some(leader.clone()),
+        value: value.to_owned().into(),
+    };
+    client.proclaim(request).await.map(|_| ())
+}

@@ -1,0 +1,166 @@
+//! Calls every method with authentication enabled, and compares the result with its [`Policy`].
+
+use axum::body::Body;
+use axum::http::Request;
+use base64::Engine as _;
+use bytes::Bytes;
+use h2::client::SendRequest;
+use prost::Message;
+use prost_reflect::{DescriptorPool, DynamicMessage};
+use quorate_api::grpc::{Permission, Policy};
+use quorate_proto::etcdserverpb::auth_client::AuthClient;
+use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_proto::etcdserverpb::lease_client::LeaseClient;
+use quorate_proto::etcdserverpb::{LeaseGrantRequest, PutRequest, WatchResponse};
+use quorate_proto::method::{Method, StreamMethod};
+use serde_json::{Value, json};
+use tokio_stream::StreamExt as _;
+use tonic::Status;
+
+use super::http2::{connect, framed, grpc};
+use super::users::{enable, log_in};
+use quorate_embedded::{Member, block_on, respond};
+
+const ANONYMOUS: &str = "user name is empty";
+const DENIED: &str = "permission denied";
+/// The lease of the key `x`.
+const LEASE: i64 = 7;
+
+/// A valid request in JSON that names the key `x` or its lease. The user al has no rights for them.
+fn request(method: Method) -> Value {
+    let key = base64::engine::general_purpose::STANDARD.encode("x");
+    let leader = json!({"name": key, "key": key, "rev": 2, "lease": LEASE});
+    match method.name() {
+        "Range" | "RangeStream" | "Put" | "DeleteRange" | "History" => json!({"key": key}),
+        "Txn" => json!({"success": [{"request_put": {"key": key}}]}),
+        "Undo" => json!({"key": key, "to_revision": 1}),
+        "Names" | "Usage" | "Writes" => json!({"prefix": key}),
+        "LeaseRevoke" | "LeaseKeepAlive" | "LeaseTimeToLive" => json!({"ID": LEASE}),
+        "Lock" | "Campaign" => json!({"name": key, "lease": LEASE}),
+        "Leader" | "Observe" => json!({"name": key}),
+        "Unlock" => json!({"key": key}),
+        "Proclaim" | "Resign" => json!({"leader": leader}),
+        "Authenticate" => json!({"name": "al", "password": "pw"}),
+        "UserGet" => json!({"name": "al"}),
+        "RoleGet" => json!({"role": "r"}),
+        _ if method == Method::Stream(StreamMethod::Watch) => {
+            json!({"create_request": {"key": key}})
+        }
+        _ => json!({}),
+    }
+}
+
+/// Calls a method over gRPC. Returns the text of its refusal, which is empty after a success.
+async fn call_grpc(connection: &mut SendRequest<Bytes>, method: Method, token: &str) -> String {
+    let pool = DescriptorPool::decode(quorate_proto::DESCRIPTORS).expect("descriptors");
+    let service = pool.get_service_by_name(method.service()).expect("known");
+    let descriptor = service.methods().find(|one| one.name() == method.name());
+    let message = DynamicMessage::deserialize(descriptor.expect("known").input(), request(method));
+    let mut head = grpc(&format!("/{}/{}", method.service(), method.name()));
+    if !token.is_empty() {
+        let token = token.parse().expect("text");
+        head.headers_mut().insert("token", token);
+    }
+    let (response, mut body) = connection.send_request(head, false).expect("open");
+    let message = framed(&message.expect("a valid request"));
+    body.send_data(message, true).expect("open");
+    let (head, mut body) = response.await.expect("a response").into_parts();
+    let status = match body.data().await.map(|data| data.expect("not reset")) {
+        Some(data) if method == Method::Stream(StreamMethod::Watch) => {
+            return WatchResponse::decode(&data[5..]).unwrap().cancel_reason;
+        }
+        Some(data) if !data.is_empty() => return String::new(),
+        _ => body.trailers().await.unwrap().unwrap_or(head.headers),
+    };
+    let status = Status::from_header_map(&status).expect("a status");
+    status.message().to_owned()
+}
+
+/// Like [`call_grpc`], through the gateway.
+async fn call_gateway(member: &Member, path: &str, method: Method, token: &str) -> String {
+    let mut head = Request::post(format!("/v3/{path}"));
+    if !token.is_empty() {
+        head = head.header("authorization", token);
+    }
+    let request = head.body(Body::from(request(method).to_string()));
+    let response = respond(&member.node, request.expect("a request")).await;
+    let first = response.into_body().into_data_stream().next().await;
+    let first: Value = serde_json::from_slice(&first.expect("a body").unwrap()).expect("JSON");
+    let pointers = ["/message", "/error/message", "/result/cancel_reason"];
+    let text = pointers.iter().find_map(|at| first.pointer(at)?.as_str());
+    text.unwrap_or_default().to_owned()
+}
+
+/// Starts a member with authentication, and the key `x` with a lease. Returns the token of al.
+async fn start() -> (Member, String) {
+    let member = Member::start_with(|config| config.member.logins.bcrypt_cost = 4).await;
+    let channel = member.channel().await;
+    let grant = LeaseGrantRequest {
+        ttl: 600,
+        id: LEASE,
+    };
+    let granted = LeaseClient::new(channel.clone()).lease_grant(grant).await;
+    granted.expect("a lease");
+    let put = PutRequest {
+        key: "x".into(),
+        lease: LEASE,
+        ..PutRequest::default()
+    };
+    KvClient::new(channel.clone())
+        .put(put)
+        .await
+        .expect("a key");
+    let mut auth = AuthClient::new(channel);
+    enable(&mut auth).await;
+    let token = log_in(&mut auth, "al").await;
+    (member, token)
+}
+
+/// POLICY-1, ENTRY-1.
+#[test]
+fn every_method_enforces_its_declared_permission() {
+    block_on(async {
+        let (member, token) = start().await;
+        let (mut connection, _ended) = connect(&member).await;
+        let mut mismatches = Vec::new();
+        for method in Method::ALL {
+            let policy = Policy::of(method);
+            // The refusals of an anonymous client, and of a user without the rights.
+            let refusals = match policy.permission {
+                Permission::Public | Permission::Login => [None, None],
+                Permission::User => [Some(ANONYMOUS), None],
+                Permission::Keys | Permission::Root => [Some(ANONYMOUS), Some(DENIED)],
+            };
+            for (token, expected) in ["", &token].into_iter().zip(refusals) {
+                let mut texts = vec![call_grpc(&mut connection, method, token).await];
+                for path in policy.paths {
+                    texts.push(call_gateway(&member, path, method, token).await);
+                }
+                let matches =
+                    |text: &String| expected.map_or(text.is_empty(), |e| text.contains(e));
+                if !texts.iter().all(matches) {
+                    mismatches.push(format!("{method:?}: {expected:?}, but {texts:?}"));
+                }
+            }
+        }
+        assert!(mismatches.is_empty(), "{mismatches:#?}");
+        drop(connection);
+        member.stop().await;
+    });
+}
+
+/// The table of docs/spec/v3-api.md §2.10. Every other method requires root or rights for keys.
+#[test]
+fn only_the_specified_methods_are_open_to_all_clients_or_all_users() {
+    let names = |permission| {
+        let methods = Method::ALL.into_iter();
+        let methods = methods.filter(|method| Policy::of(*method).permission == permission);
+        Vec::from_iter(methods.map(Method::name)).join(" ")
+    };
+    assert_eq!(names(Permission::Login), "Authenticate");
+    assert_eq!(names(Permission::Public), "AuthStatus Check List Watch");
+    assert_eq!(
+        names(Permission::User),
+        "LeaseGrant LeaseTimeToLive MemberList Alarm Status UserGet RoleGet"
+    );
+}

@@ -1,0 +1,477 @@
+//! Users over gRPC: how calls authenticate, and what they may then do.
+
+use std::time::Duration;
+
+use futures_util::future::select_all;
+use h2::RecvStream;
+use jsonwebtoken::{EncodingKey, Header};
+use quorate::config::{Config, JwtKeys, LoginConfig, TokenKind};
+use quorate_proto::authpb::{Permission, UserAddOptions};
+use quorate_proto::etcdserverpb::{
+    AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest,
+    AuthRoleRevokePermissionRequest, AuthUserAddRequest, AuthUserChangePasswordRequest,
+    AuthUserDeleteRequest, AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest,
+    AuthenticateRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, PutRequest,
+    RangeRequest, SnapshotRequest, WatchCreateRequest, WatchRequest, WatchResponse,
+    auth_client::AuthClient, kv_client::KvClient, lease_client::LeaseClient,
+    maintenance_client::MaintenanceClient, watch_client::WatchClient, watch_request::RequestUnion,
+};
+use quorate_proto::v3lockpb::lock_client::LockClient;
+use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
+use serde_json::json;
+use tempfile::TempDir;
+use tokio::task::JoinHandle;
+use tokio_stream::StreamExt as _;
+use tonic::transport::Channel;
+use tonic::{Code, Request, Status, Streaming};
+
+use super::http2::{connect, framed, grpc, send_cut};
+use quorate_embedded::{Member, block_on};
+
+const SECRET: &str = "known to all members";
+/// bcrypt's hash of "pw" in base64. Its cost takes about 50 ms in a debug build.
+const COSTLY: &str =
+    "JDJiJDA4JGFiY2RlZmdoaWprbG1ub3BxcnN0dXVXZGRZNWdWbXhBSzFFRHROWlF5ai4ucTRtbURUTDJX";
+
+fn cheap(tokens: TokenKind) -> LoginConfig {
+    LoginConfig {
+        tokens,
+        bcrypt_cost: 4,
+        ..Config::default().member.logins
+    }
+}
+
+/// Adds a token to a request.
+fn by<T>(token: &str, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    if !token.is_empty() {
+        let token = token.parse().expect("a token is text");
+        request.metadata_mut().insert("token", token);
+    }
+    request
+}
+
+fn put(key: &str, lease: i64) -> PutRequest {
+    PutRequest {
+        key: key.to_owned().into(),
+        lease,
+        ..PutRequest::default()
+    }
+}
+
+fn get(key: &str) -> RangeRequest {
+    RangeRequest {
+        key: key.to_owned().into(),
+        ..RangeRequest::default()
+    }
+}
+
+/// Grants the role r access to `a` up to `b`.
+async fn grant(auth: &mut AuthClient<Channel>, token: &str) {
+    let perm = Permission {
+        perm_type: 2,
+        key: "a".into(),
+        range_end: "b".into(),
+    };
+    let grant = AuthRoleGrantPermissionRequest {
+        name: "r".to_owned(),
+        perm: Some(perm),
+    };
+    let granted = auth.role_grant_permission(by(token, grant)).await;
+    granted.expect("granted");
+}
+
+async fn grant_role(auth: &mut AuthClient<Channel>, token: &str, user: &str, role: &str) {
+    let (user, role) = (user.to_owned(), role.to_owned());
+    let grant = AuthUserGrantRoleRequest { user, role };
+    let granted = auth.user_grant_role(by(token, grant)).await;
+    granted.expect("granted");
+}
+
+/// Adds root, and al with full access to `a` up to `b`, then enables authentication.
+pub(super) async fn enable(auth: &mut AuthClient<Channel>) {
+    for name in ["root", "al"] {
+        let user = AuthUserAddRequest {
+            name: name.to_owned(),
+            password: "pw".to_owned(),
+            ..AuthUserAddRequest::default()
+        };
+        auth.user_add(user).await.expect("a user");
+    }
+    let name = "r".to_owned();
+    let add = AuthRoleAddRequest { name };
+    auth.role_add(add).await.expect("a role");
+    grant(auth, "").await;
+    grant_role(auth, "", "root", "root").await;
+    grant_role(auth, "", "al", "r").await;
+    auth.auth_enable(AuthEnableRequest {})
+        .await
+        .expect("root is there");
+}
+
+pub(super) async fn log_in(auth: &mut AuthClient<Channel>, name: &str) -> String {
+    let request = AuthenticateRequest {
+        name: name.to_owned(),
+        password: "pw".to_owned(),
+    };
+    let answer = auth.authenticate(request).await.expect("a login");
+    answer.into_inner().token
+}
+
+/// Signed tokens, with a secret in this directory.
+fn signed(directory: &TempDir) -> LoginConfig {
+    let secret = directory.path().join("secret");
+    std::fs::write(&secret, SECRET).expect("a file");
+    cheap(TokenKind::Jwt(JwtKeys {
+        method: "HS256".parse().expect("a method"),
+        public: None,
+        private: Some(secret),
+        ttl: Duration::from_secs(600),
+    }))
+}
+
+/// A request to watch a key.
+fn watch(key: &str) -> WatchRequest {
+    let create = WatchCreateRequest {
+        key: key.to_owned().into(),
+        ..WatchCreateRequest::default()
+    };
+    WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(create)),
+    }
+}
+
+fn refused<T: std::fmt::Debug>(answer: Result<T, Status>) -> (Code, String) {
+    let status = answer.expect_err("refused");
+    (status.code(), status.message().to_owned())
+}
+
+fn denied() -> (Code, String) {
+    let text = "etcdserver: permission denied";
+    (Code::PermissionDenied, text.to_owned())
+}
+
+fn unnamed() -> (Code, String) {
+    let text = "etcdserver: user name is empty";
+    (Code::InvalidArgument, text.to_owned())
+}
+
+#[test]
+fn every_kind_of_call_is_judged() {
+    block_on(async {
+        let member =
+            Member::start_with(|config| config.member.logins = cheap(TokenKind::Simple)).await;
+        let channel = member.channel().await;
+        let (mut auth, mut kv) = (
+            AuthClient::new(channel.clone()),
+            KvClient::new(channel.clone()),
+        );
+        let mut leases = LeaseClient::new(channel.clone());
+        let mut maintenance = MaintenanceClient::new(channel.clone());
+        // Opened before users exist; checked when a watch is created.
+        let (early, requests) = tokio::sync::mpsc::channel(1);
+        let requests = tokio_stream::wrappers::ReceiverStream::new(requests);
+        let watching = WatchClient::new(channel.clone()).watch(requests).await;
+        let mut watching = watching.expect("a stream").into_inner();
+
+        enable(&mut auth).await;
+        let (root, al) = (
+            log_in(&mut auth, "root").await,
+            log_in(&mut auth, "al").await,
+        );
+        assert_eq!(refused(kv.put(by("", put("a", 0))).await), unnamed());
+        assert_eq!(refused(kv.range(by("", get("a"))).await), unnamed());
+        assert_eq!(refused(kv.put(by(&al, put("x", 0))).await), denied());
+        assert_eq!(refused(kv.range(by(&al, get("x"))).await), denied());
+        assert_eq!(refused(kv.range_stream(by(&al, get("x"))).await), denied());
+        kv.put(by(&al, put("a", 0))).await.expect("his own");
+        kv.range(by(&al, get("a"))).await.expect("his own");
+        let snapshot = maintenance.snapshot(by(&al, SnapshotRequest {})).await;
+        assert_eq!(refused(snapshot), denied());
+        let (code, text) = refused(kv.range(by("nobody's", get("a"))).await);
+        assert_eq!(
+            (code, &*text),
+            (Code::Unauthenticated, "etcdserver: invalid auth token")
+        );
+
+        let grant = |id| LeaseGrantRequest { id, ttl: 600 };
+        leases
+            .lease_grant(by(&al, grant(7)))
+            .await
+            .expect("any user may");
+        let list = |token: &str| by(token, LeaseLeasesRequest {});
+        leases.lease_leases(list(&al)).await.expect("it has no key");
+        kv.put(by(&root, put("x", 7))).await.expect("root may");
+        assert_eq!(refused(kv.put(by(&al, put("a", 7))).await), denied());
+        assert_eq!(refused(leases.lease_leases(list("")).await), unnamed());
+        assert_eq!(refused(leases.lease_leases(list(&al)).await), denied());
+        let all = leases.lease_leases(list(&root)).await.expect("root may");
+        assert_eq!(all.into_inner().leases.len(), 1);
+        let mut keep = async |token: &str| {
+            let requests = tokio_stream::once(LeaseKeepAliveRequest { id: 7 });
+            let answers = leases.lease_keep_alive(by(token, requests)).await?;
+            answers.into_inner().next().await.expect("an answer")
+        };
+        assert_eq!(refused(keep("").await), unnamed());
+        assert_eq!(refused(keep(&al).await), denied());
+        assert_eq!(keep(&root).await.expect("root may").ttl, 600);
+
+        early.send(watch("a")).await.expect("it is read");
+        let answer = watching
+            .next()
+            .await
+            .expect("an answer")
+            .expect("a response");
+        let reason = "rpc error: code = InvalidArgument desc = etcdserver: user name is empty";
+        assert_eq!((answer.canceled, &*answer.cancel_reason), (true, reason));
+        member.stop().await;
+    });
+}
+
+/// Each costs as much as the right one, which this member has not cached.
+#[test]
+fn a_login_does_not_wait_for_a_flood_of_wrong_passwords() {
+    block_on(async {
+        let member =
+            Member::start_with(|config| config.member.logins = cheap(TokenKind::Simple)).await;
+        let mut auth = AuthClient::new(member.channel().await);
+        enable(&mut auth).await;
+        let root = log_in(&mut auth, "root").await;
+        let change = AuthUserChangePasswordRequest {
+            name: "al".to_owned(),
+            hashed_password: COSTLY.to_owned(),
+            ..AuthUserChangePasswordRequest::default()
+        };
+        let changed = auth.user_change_password(by(&root, change)).await;
+        changed.expect("changed");
+
+        let flood = (0..200).map(|n| {
+            let mut auth = auth.clone();
+            let (name, password) = ("al".to_owned(), format!("wrong {n}"));
+            let wrong = AuthenticateRequest { name, password };
+            tokio::spawn(async move { auth.authenticate(wrong).await })
+        });
+        let (_, _, flood) = select_all(flood).await;
+        log_in(&mut auth, "al").await;
+        let answered = flood.iter().filter(|login| login.is_finished()).count();
+        assert!(
+            answered < 100,
+            "{answered} of the flood were answered first"
+        );
+        flood.iter().for_each(JoinHandle::abort);
+        member.stop().await;
+    });
+}
+
+/// WATCH-1.
+#[test]
+fn a_watch_ends_with_the_right_to_it() {
+    block_on(async {
+        let member =
+            Member::start_with(|config| config.member.logins = cheap(TokenKind::Simple)).await;
+        let channel = member.channel().await;
+        let (mut auth, mut kv) = (
+            AuthClient::new(channel.clone()),
+            KvClient::new(channel.clone()),
+        );
+        let mut watches = WatchClient::new(channel);
+        let mut begin = async |token: &str, keys: &[&str]| {
+            let requests: Vec<_> = keys.iter().map(|key| watch(key)).collect();
+            let requests = by(token, tokio_stream::iter(requests));
+            let mut stream = watches
+                .watch(requests)
+                .await
+                .expect("a stream")
+                .into_inner();
+            for _ in keys {
+                let created = stream.next().await.expect("open").expect("a response");
+                assert!(created.created && !created.canceled, "{created:?}");
+            }
+            stream
+        };
+        let denied = |watch_id| {
+            let reason = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
+            (watch_id, true, reason.to_owned(), 0)
+        };
+        let next = async |stream: &mut Streaming<WatchResponse>| {
+            let next = stream.next().await.expect("open").expect("a response");
+            let events = next.events.len();
+            (next.watch_id, next.canceled, next.cancel_reason, events)
+        };
+        let mut unnamed = begin("", &["a"]).await;
+        enable(&mut auth).await;
+        assert_eq!(next(&mut unnamed).await, denied(0), "users are enabled");
+
+        let root = log_in(&mut auth, "root").await;
+        let name = || "al".to_owned();
+        for ends in ["permission", "role", "password", "user"] {
+            grant(&mut auth, &root).await;
+            grant_role(&mut auth, &root, "al", "r").await;
+            let al = log_in(&mut auth, "al").await;
+            let mut watching = begin(&al, &["a"]).await;
+            let mut all = begin(&root, &["a"]).await;
+            kv.put(by(&root, put("a", 0))).await.expect("root may");
+            assert_eq!(next(&mut watching).await, (0, false, String::new(), 1));
+            match ends {
+                "permission" => {
+                    let revoke = AuthRoleRevokePermissionRequest {
+                        role: "r".to_owned(),
+                        key: "a".into(),
+                        range_end: "b".into(),
+                    };
+                    let revoked = auth.role_revoke_permission(by(&root, revoke)).await;
+                    revoked.expect("revoked");
+                }
+                "role" => {
+                    let (name, role) = (name(), "r".to_owned());
+                    let revoke = AuthUserRevokeRoleRequest { name, role };
+                    let revoked = auth.user_revoke_role(by(&root, revoke)).await;
+                    revoked.expect("revoked");
+                }
+                "password" => {
+                    let change = AuthUserChangePasswordRequest {
+                        name: name(),
+                        password: "pw".to_owned(),
+                        ..AuthUserChangePasswordRequest::default()
+                    };
+                    let changed = auth.user_change_password(by(&root, change)).await;
+                    changed.expect("changed");
+                }
+                _ => {
+                    let delete = AuthUserDeleteRequest { name: name() };
+                    let deleted = auth.user_delete(by(&root, delete)).await;
+                    deleted.expect("deleted");
+                }
+            }
+            kv.put(by(&root, put("a", 0))).await.expect("root may");
+            assert_eq!(next(&mut watching).await, denied(0), "{ends}");
+            for _ in 0..2 {
+                assert_eq!(next(&mut all).await, (0, false, String::new(), 1));
+            }
+        }
+        member.stop().await;
+    });
+}
+
+#[test]
+fn a_lock_is_taken_with_the_rights_of_its_caller() {
+    block_on(async {
+        let member =
+            Member::start_with(|config| config.member.logins = cheap(TokenKind::Simple)).await;
+        let channel = member.channel().await;
+        let mut auth = AuthClient::new(channel.clone());
+        let mut locks = LockClient::new(channel);
+        enable(&mut auth).await;
+        let al = log_in(&mut auth, "al").await;
+        let lock = |name: &'static str| LockRequest {
+            name: name.into(),
+            lease: 0,
+        };
+        // etcd's services return refusals without their codes.
+        let without_code = |(_, text)| (Code::Unknown, text);
+        let unknown = refused(locks.lock(lock("a")).await);
+        assert_eq!(unknown, without_code(unnamed()));
+        let foreign = refused(locks.lock(by(&al, lock("x"))).await);
+        assert_eq!(foreign, without_code(denied()));
+        let held = locks.lock(by(&al, lock("a"))).await.expect("his own");
+        let key = held.into_inner().key;
+        let unlock = || UnlockRequest { key: key.clone() };
+        assert_eq!(refused(locks.unlock(unlock()).await), unknown);
+        locks.unlock(by(&al, unlock())).await.expect("his own");
+        member.stop().await;
+    });
+}
+
+#[test]
+fn a_signed_token_ends_with_the_password_and_not_before() {
+    block_on(async {
+        let directory = tempfile::tempdir().expect("a directory");
+        let logins = signed(&directory);
+        let member = Member::start_with(|config| config.member.logins = logins).await;
+        let channel = member.channel().await;
+        let (mut auth, mut kv) = (AuthClient::new(channel.clone()), KvClient::new(channel));
+        enable(&mut auth).await;
+        let (root, al) = (
+            log_in(&mut auth, "root").await,
+            log_in(&mut auth, "al").await,
+        );
+        kv.put(by(&al, put("a", 0))).await.expect("his own");
+        let other = AuthUserAddRequest {
+            name: "cert".to_owned(),
+            options: Some(UserAddOptions { no_password: true }),
+            ..AuthUserAddRequest::default()
+        };
+        auth.user_add(by(&root, other)).await.expect("a user");
+        kv.put(by(&al, put("a", 0)))
+            .await
+            .expect("another user is no matter of his");
+        let change = AuthUserChangePasswordRequest {
+            name: "al".to_owned(),
+            password: "new".to_owned(),
+            ..AuthUserChangePasswordRequest::default()
+        };
+        auth.user_change_password(by(&root, change))
+            .await
+            .expect("changed");
+        let old = (
+            Code::InvalidArgument,
+            "etcdserver: revision of auth store is old".to_owned(),
+        );
+        assert_eq!(refused(kv.put(by(&al, put("a", 0))).await), old);
+        assert_eq!(refused(kv.range(by(&al, get("a"))).await), old);
+        member.stop().await;
+    });
+}
+
+/// The gRPC status, from the trailers or the headers.
+async fn grpc_status(answer: axum::http::Response<RecvStream>) -> String {
+    let mut fields = answer.headers().clone();
+    let mut body = answer.into_body();
+    while let Some(piece) = body.data().await {
+        piece.expect("it is whole");
+    }
+    fields.extend(body.trailers().await.expect("whole").unwrap_or_default());
+    fields["grpc-status"].to_str().expect("a number").to_owned()
+}
+
+/// Complete and partial requests are handled separately, and both must check the token.
+#[test]
+fn a_token_is_judged_however_its_call_arrives() {
+    block_on(async {
+        let directory = tempfile::tempdir().expect("a directory");
+        let logins = signed(&directory);
+        let member = Member::start_with(|config| config.member.logins = logins).await;
+        let mut auth = AuthClient::new(member.channel().await);
+        enable(&mut auth).await;
+        let right = log_in(&mut auth, "al").await;
+        let long_ago = json!({ "username": "al", "revision": u64::MAX, "exp": 1 });
+        let key = EncodingKey::from_secret(SECRET.as_bytes()).expect("a key");
+        let expired = jsonwebtoken::encode(&Header::default(), &long_ago, &key);
+        let expired = expired.expect("a token");
+        let message = framed(&put("a", 0));
+        let (mut sender, _ended) = connect(&member).await;
+        for (token, code) in [
+            (Some(&*right), Code::Ok),
+            (Some(&right[1..]), Code::Unauthenticated),
+            (Some(&*expired), Code::Unauthenticated),
+            (None, Code::InvalidArgument),
+        ] {
+            for is_whole in [true, false] {
+                let mut request = grpc("/etcdserverpb.KV/Put");
+                if let Some(token) = token {
+                    let token = token.parse().expect("visible text");
+                    request.headers_mut().insert("token", token);
+                }
+                let (answer, mut body) = sender.send_request(request, false).expect("open");
+                if is_whole {
+                    body.send_data(message.clone(), true).expect("open");
+                } else {
+                    send_cut(body, message.clone(), 5).await;
+                }
+                let status = grpc_status(answer.await.expect("an answer")).await;
+                assert_eq!(status, (code as i32).to_string(), "{token:?} {is_whole}");
+            }
+        }
+        member.stop().await;
+    });
+}
