@@ -130,7 +130,7 @@ impl Handler for Router {
     type Method = UnaryMethod;
     type FastRequest = FastRequest;
 
-    async fn answer<B>(&self, request: Request<B>) -> Response<Body>
+    async fn respond<B>(&self, request: Request<B>) -> Response<Body>
     where
         B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<BoxError> + Send,

@@ -1,6 +1,6 @@
 //! Serves one connection, from its first byte to its last.
 //!
-//! [`Handler::answer`] answers the requests of both HTTP versions. Only the most frequent requests take a faster path,
+//! [`Handler::respond`] answers the requests of both HTTP versions. Only the most frequent requests take a faster path,
 //! on which the handler reads and returns raw bytes.
 
 use std::convert::Infallible;
@@ -131,7 +131,7 @@ impl<H: Handler> Connection<H> {
             stage.asked();
             async move {
                 let response = {
-                    let response = pin!(port.handler.answer(request));
+                    let response = pin!(port.handler.respond(request));
                     panics::catch_future(&port.counters, response).await
                 };
                 let response = response.unwrap_or_else(|| panics::response(false));

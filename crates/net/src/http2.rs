@@ -293,7 +293,7 @@ impl<H: Handler> Serving<H> {
         }
     }
 
-    /// Handles the head of a request. Requests from web pages always go to [`Handler::answer`], which checks their
+    /// Handles the head of a request. Requests from web pages always go to [`Handler::respond`], which checks their
     /// origin.
     fn request(&mut self, stream: u32, request: Arc<Request>, ended: bool) {
         self.stream.open.stage.requests.add_unshared(1);
@@ -370,7 +370,7 @@ impl<H: Handler> Serving<H> {
                 return Encoded::new(bad, false, false);
             };
             let is_head = request.method() == Method::HEAD;
-            Encoded::new(port.handler.answer(request).await, is_grpc, is_head)
+            Encoded::new(port.handler.respond(request).await, is_grpc, is_head)
         };
         let answering = self.in_turn(H::method(head.path()), answering);
         self.start(stream, answering, is_grpc, sender);

@@ -15,7 +15,7 @@ use crate::tls::{ClientCertificate, Tls};
 
 /// Answers the requests of a port.
 ///
-/// Every request can be answered by [`Self::answer`]. On ports for clients, the most frequent ones are read and
+/// Every request can be answered by [`Self::respond`]. On ports for clients, the most frequent ones are read and
 /// answered as raw bytes: gRPC calls by [`Self::call`], small requests over HTTP/1.1 by [`Self::respond_fast`].
 pub trait Handler: Send + Sync + 'static {
     /// A unary gRPC method.
@@ -24,7 +24,7 @@ pub trait Handler: Send + Sync + 'static {
     type FastRequest: Send;
 
     /// Answers a request.
-    fn answer<B>(&self, request: Request<B>) -> impl Future<Output = Response<Body>> + Send
+    fn respond<B>(&self, request: Request<B>) -> impl Future<Output = Response<Body>> + Send
     where
         B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<BoxError> + Send;

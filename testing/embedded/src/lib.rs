@@ -183,5 +183,5 @@ pub fn router(node: &Node) -> Router {
 
 /// Serves an HTTP request without a connection.
 pub async fn respond(node: &Node, request: Request<Body>) -> Response<Body> {
-    router(node).answer(request).await
+    router(node).respond(request).await
 }

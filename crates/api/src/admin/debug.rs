@@ -62,7 +62,7 @@ pub(super) async fn log_level(
     };
     let body = std::mem::take(request.body_mut());
     let body = Limited::new(body, MAX_BODY_BYTES).collect().await;
-    let name = body.ok().and_then(|body| asked(&body.to_bytes()));
+    let name = body.ok().and_then(|body| level_name(&body.to_bytes()));
     let parsed = match name {
         Some(name) => level(&name).ok_or_else(|| format!("Invalid log level {name}")),
         None => Err("Invalid json body".to_owned()),
@@ -84,7 +84,7 @@ pub(super) async fn log_level(
 
 /// Returns the field `Level` of the first JSON value in a body, ignoring the case of the name. If it is missing, the
 /// text is empty.
-fn asked(body: &[u8]) -> Option<String> {
+fn level_name(body: &[u8]) -> Option<String> {
     let mut values = serde_json::Deserializer::from_slice(body).into_iter::<Value>();
     let Ok(Value::Object(fields)) = values.next()? else {
         return None;

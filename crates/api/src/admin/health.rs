@@ -27,7 +27,7 @@ pub(super) async fn health(node: &Node, method: &Method, query: Option<&str>) ->
     let form = form(query);
     let alarm = node.reader().view(|store| alarm(store, &form)).await;
     let health_error = match (node.quarantine(), alarm) {
-        (Some(why), _) => Err(format!("QUARANTINE {}", describe(why))),
+        (Some(cause), _) => Err(format!("QUARANTINE {}", describe(cause))),
         (None, Some(alarm)) => Err(format!("ALARM {alarm}")),
         (None, None) => health_error(node, form.get("serializable") == Some(b"true")).await,
     };
@@ -71,7 +71,7 @@ async fn health_error(node: &Node, is_local: bool) -> Result<(), String> {
     } else {
         linearizable_read(node).await
     };
-    read.map_err(|why| format!("RANGE ERROR:{why}"))
+    read.map_err(|reason| format!("RANGE ERROR:{reason}"))
 }
 
 /// Checks that the store can be read, and has all keys.
@@ -85,7 +85,7 @@ async fn local_read(node: &Node) -> Result<(), String> {
 async fn linearizable_read(node: &Node) -> Result<(), String> {
     match tokio::time::timeout(READ_TIMEOUT, node.read_index()).await {
         Ok(Ok(())) => local_read(node).await,
-        Ok(Err(why)) => Err(format!("etcdserver: {why}")),
+        Ok(Err(reason)) => Err(format!("etcdserver: {reason}")),
         Err(_) => Err("context deadline exceeded".to_owned()),
     }
 }
@@ -136,7 +136,7 @@ pub(super) async fn probe(
         is_well &= found.is_ok();
         let written = match found {
             Ok(()) => writeln!(report, "[+]{check} ok"),
-            Err(why) => writeln!(report, "[-]{check} failed: {why}"),
+            Err(reason) => writeln!(report, "[-]{check} failed: {reason}"),
         };
         written.expect("writing to a String does not fail");
     }
@@ -159,7 +159,7 @@ async fn run(node: &Node, check: &str) -> Result<(), String> {
     let is_voter = |store: &Store| store.voters().any(|id| id == node.member_id());
     match check {
         "data_corruption" => match node.quarantine() {
-            Some(why) => Err(format!("in quarantine: {}", describe(why))),
+            Some(reason) => Err(format!("in quarantine: {}", describe(reason))),
             None if node.reader().view(is_corrupt).await => {
                 Err("alarm activated: CORRUPT".to_owned())
             }

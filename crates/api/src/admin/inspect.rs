@@ -86,12 +86,13 @@ impl Api {
     ) -> Result<CloseClientResponse, Status> {
         let id = request.id;
         if CONNECTION.try_with(|own| own.id == id).unwrap_or(false) {
-            let why = format!("client {id} is the connection of this request: disconnect instead");
-            return Err(Status::invalid_argument(why));
+            let reason =
+                format!("client {id} is the connection of this request: disconnect instead");
+            return Err(Status::invalid_argument(reason));
         }
         if !self.node.metrics().network.connections.close(id).await {
-            let why = format!("this member has no client {id}: list its clients again");
-            return Err(Status::not_found(why));
+            let reason = format!("this member has no client {id}: list its clients again");
+            return Err(Status::not_found(reason));
         }
         Ok(CloseClientResponse {
             header: Some(self.header(self.revision())),
@@ -124,8 +125,8 @@ impl Api {
 }
 
 /// The limit that a client asks for; 0 or less means `default`.
-pub(super) fn limit(asked: i64, default: usize) -> usize {
-    match usize::try_from(asked) {
+pub(super) fn limit(requested: i64, default: usize) -> usize {
+    match usize::try_from(requested) {
         Ok(limit) if limit > 0 => limit.min(MAX_LIMIT),
         _ => default,
     }

@@ -241,10 +241,10 @@ fn disk(out: &mut Text, node: &Node) {
     if let Some(bytes) = node.directory_bytes() {
         out.gauge("quorate_data_directory_bytes", bytes);
     }
-    if let Some(kept) = node.disk_reserve() {
-        out.gauge("quorate_spare_segments", kept.segments);
-        out.gauge("quorate_checkpoint_reserve_bytes", kept.checkpoint_bytes);
-        out.gauge("quorate_disk_short", u8::from(kept.is_short));
+    if let Some(reserve) = node.disk_reserve() {
+        out.gauge("quorate_spare_segments", reserve.segments);
+        out.gauge("quorate_checkpoint_reserve_bytes", reserve.checkpoint_bytes);
+        out.gauge("quorate_disk_short", u8::from(reserve.is_short));
     }
 }
 

@@ -57,10 +57,10 @@ impl Api {
         self.permit(requester, |store, _| store.permit(requester, &body).is_ok())
             .await?;
         // Read before the write: a compaction could follow it.
-        let shown = shown(&scope, &differences, limit(request.limit, LIMIT)).await?;
+        let preview = preview(&scope, &differences, limit(request.limit, LIMIT)).await?;
         let mut response = UndoResponse {
             header: Some(self.header(scope.now)),
-            keys: shown,
+            keys: preview,
             ..summary(&differences)
         };
         if request.shown_revision > 0 && response.restored + response.deleted > 0 {
@@ -116,9 +116,9 @@ impl Api {
     /// Length in bytes of the longest command that every member can log now, at most [`MAX_COMMAND_BYTES`].
     async fn longest_command(&self) -> usize {
         let members = self.view(|store| Vec::from_iter(store.members().keys().copied()));
-        let answers = join_all(members.await.into_iter().map(|id| self.status_of(id))).await;
-        let accepted = answers.into_iter().map(|answer| {
-            let status = answer.and_then(|answer| answer.status);
+        let reports = join_all(members.await.into_iter().map(|id| self.status_of(id))).await;
+        let accepted = reports.into_iter().map(|report| {
+            let status = report.and_then(|report| report.status);
             // A member that does not respond may have a small disk.
             status.map_or(0, |status| status.longest_command)
         });
@@ -186,26 +186,26 @@ fn summary(differences: &[Difference]) -> UndoResponse {
 }
 
 /// The first differences with their values: those that need attention come first.
-async fn shown(
+async fn preview(
     scope: &Scope,
     differences: &[Difference],
     limit: usize,
 ) -> Result<Vec<KeyDifference>, Status> {
     let mut ordered = Vec::from_iter(differences);
     ordered.sort_by_key(|one| (one.op.is_ok(), one.changed_again.is_none()));
-    let (mut shown, mut bytes) = (Vec::new(), 0);
+    let (mut preview, mut bytes) = (Vec::new(), 0);
     for difference in ordered.into_iter().take(limit) {
         let describe = |store: &Store, values: &dyn Values| difference.describe(store, values);
         let described = scope.read(describe).await?;
         let versions = described.before.iter().chain(&described.now);
         bytes += described.key.len();
         bytes += versions.map(|version| version.value.len()).sum::<usize>();
-        shown.push(described);
+        preview.push(described);
         if bytes >= MAX_RESPONSE_BYTES {
             break;
         }
     }
-    Ok(shown)
+    Ok(preview)
 }
 
 fn refuse_changed_again(differences: &[Difference]) -> Result<(), Status> {

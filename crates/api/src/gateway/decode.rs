@@ -25,8 +25,8 @@ const MAX_DEPTH: usize = 90;
 pub(super) fn message(text: &[u8], of: MessageDescriptor) -> Result<DynamicMessage, Status> {
     let text = std::str::from_utf8(text).map_err(|error| {
         let valid = String::from_utf8_lossy(&text[..error.valid_up_to()]);
-        let place = place(&valid, valid.len());
-        invalid(&format!("syntax error {place}: invalid UTF-8 in string"))
+        let position = position(&valid, valid.len());
+        invalid(&format!("syntax error {position}: invalid UTF-8 in string"))
     })?;
     let syntax = serde_json::from_str::<IgnoredAny>(text);
     syntax.map_err(|error| invalid(&format!("syntax error: {error}")))?;
@@ -107,12 +107,12 @@ impl<'a> Decoder<'a> {
             if !name.raw.starts_with('"') {
                 return Ok(());
             }
-            let Some(plain) = scalar::text(name.raw) else {
+            let Some(unescaped) = scalar::text(name.raw) else {
                 return Err(self.wrong(name, &format!("invalid field name {}", name.raw)));
             };
             let field = descriptor
-                .get_field_by_json_name(&plain)
-                .or_else(|| descriptor.get_field_by_name(&plain));
+                .get_field_by_json_name(&unescaped)
+                .or_else(|| descriptor.get_field_by_name(&unescaped));
             let Some(field) = field else {
                 if is_write(&descriptor) {
                     return Err(self.wrong(name, &format!("unknown field {}", name.raw)));
@@ -210,18 +210,18 @@ impl<'a> Decoder<'a> {
     }
 
     fn unexpected(&self, token: Token<'_>) -> Status {
-        let (place, raw) = (place(self.text, token.at), token.raw);
-        invalid(&format!("syntax error {place}: unexpected token {raw}"))
+        let (position, raw) = (position(self.text, token.at), token.raw);
+        invalid(&format!("syntax error {position}: unexpected token {raw}"))
     }
 
     fn wrong(&self, token: Token<'_>, what: &str) -> Status {
-        invalid(&format!("{}: {what}", place(self.text, token.at)))
+        invalid(&format!("{}: {what}", position(self.text, token.at)))
     }
 }
 
 /// protojson's errors have a no-break space after the colon.
-fn invalid(why: &str) -> Status {
-    Status::invalid_argument(format!("proto:\u{a0}{why}"))
+fn invalid(reason: &str) -> Status {
+    Status::invalid_argument(format!("proto:\u{a0}{reason}"))
 }
 
 /// Whether a message is part of a write or its conditions. Unknown fields in it are errors: ignoring a misspelled
@@ -252,7 +252,7 @@ fn text_len(text: &str) -> usize {
 }
 
 /// The line and column of a position, counted from 1, with columns in characters.
-fn place(text: &str, at: usize) -> String {
+fn position(text: &str, at: usize) -> String {
     let before = &text[..at];
     let line = before.matches('\n').count() + 1;
     let column = before
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_oneof_may_be_its_default_and_a_list_null() {
+    fn default_oneof_and_null_list_are_accepted() {
         let text = r#"{"compare":[{"version":0},{"version":null,"value":""}],"success":null}"#;
         let request: TxnRequest = read("TxnRequest", text).expect("a request");
         let compare = |target| Compare {
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_name_of_an_enum_is_passed_over() {
+    fn unknown_enum_name_is_ignored() {
         let request: RangeRequest =
             read("RangeRequest", r#"{"sort_order":"UP"}"#).expect("a request");
         assert_eq!(request, RangeRequest::default());
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named_with_their_place() {
+    fn errors_have_line_and_column() {
         let nested = format!(
             "{}{{}}{}",
             "{\"success\":[{\"request_txn\":".repeat(60),

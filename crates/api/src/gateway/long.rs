@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn objects_are_joined_and_their_arrays_too() {
+    fn parts_are_merged_into_one_object() {
         let cases: [(&[&str], &str); 5] = [
             (&[], "{}"),
             (&[r#"{"header":{"a":"]"}}"#], r#"{"header":{"a":"]"}}"#),
@@ -116,14 +116,14 @@ mod tests {
                 r#"{"kvs":[1],"count":"3"}"#,
             ),
         ];
-        for (objects, whole) in cases {
+        for (objects, expected) in cases {
             let mut joiner = ObjectJoiner::default();
             let mut text = Vec::new();
             for object in objects {
                 text.extend(joiner.join(object.as_bytes()));
             }
             text.extend_from_slice(joiner.end());
-            assert_eq!(String::from_utf8(text).unwrap(), whole);
+            assert_eq!(String::from_utf8(text).unwrap(), expected);
         }
     }
 }

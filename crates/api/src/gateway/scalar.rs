@@ -16,7 +16,7 @@ pub(super) fn value(raw: &str, kind: &Kind) -> Option<Value> {
         Kind::Bool => Value::Bool(raw.parse().ok()?),
         Kind::String => Value::String(text(raw)?),
         Kind::Bytes => Value::Bytes(bytes(&text(raw)?)?),
-        Kind::Enum(_) => Value::EnumNumber(whole(raw)?.try_into().ok()?),
+        Kind::Enum(_) => Value::EnumNumber(integer(raw)?.try_into().ok()?),
         Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => Value::I32(number(raw)?.try_into().ok()?),
         Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => Value::I64(number(raw)?.try_into().ok()?),
         Kind::Uint32 | Kind::Fixed32 => Value::U32(number(raw)?.try_into().ok()?),
@@ -49,17 +49,17 @@ fn bytes(text: &str) -> Option<Bytes> {
 
 /// A whole number, or a string that contains one.
 fn number(raw: &str) -> Option<i128> {
-    text(raw).map_or_else(|| whole(raw), |text| whole(&text))
+    text(raw).map_or_else(|| integer(raw), |text| integer(&text))
 }
 
 /// A whole number, also as `1.0` or `1e2` if it is exact.
-fn whole(raw: &str) -> Option<i128> {
+fn integer(raw: &str) -> Option<i128> {
     let number: Number = serde_json::from_str(raw).ok()?;
     let is_bare = !raw.contains(char::is_whitespace);
     let exact = || {
         let number = number.as_f64()?;
-        let is_whole = number.fract() == 0.0 && number.abs() <= MAX_EXACT;
-        is_whole.then_some(number as i128)
+        let is_integer = number.fract() == 0.0 && number.abs() <= MAX_EXACT;
+        is_integer.then_some(number as i128)
     };
     number.as_i128().or_else(exact).filter(|_| is_bare)
 }
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whole_numbers_may_be_written_in_any_way() {
+    fn integers_are_accepted_in_every_notation() {
         let cases = [
             ("0", Some(0)),
             ("-0.0e9", Some(0)),

@@ -120,7 +120,7 @@ pub(super) fn outcome(status: &Status) -> Outcome<'_> {
 
 /// Whether the response to a transaction reports that its comparison failed.
 fn has_failed(response: &UnaryResponse) -> bool {
-    let UnaryResponse::Whole(message) = response else {
+    let UnaryResponse::Buffered(message) = response else {
         return false;
     };
     TxnResponse::decode(message.slice(PREFIX_BYTES..)).is_ok_and(|txn| !txn.succeeded)

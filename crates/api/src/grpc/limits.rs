@@ -70,7 +70,7 @@ mod tests {
     use tonic::Code;
 
     #[test]
-    fn groups_nested_too_deep_are_no_operations() {
+    fn deeply_nested_groups_are_a_decoding_error() {
         let error = TxnRequest::decode(&[0x7b; 1 << 10][..]).expect_err("too deep");
         assert_eq!(undecodable(&error).code(), Code::Internal);
     }

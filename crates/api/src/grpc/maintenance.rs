@@ -69,7 +69,7 @@ impl Api {
         let quarantine = self.node.quarantine().map(describe);
         let is_learner = !store.voters().any(|id| id == self.node.member_id());
         let size = encode::count(EMPTY_BYTES + store.live_bytes());
-        let alarms = store.alarms().keys().map(shown);
+        let alarms = store.alarms().keys().map(alarm_text);
         let incomplete = store
             .is_incomplete()
             .then(|| Unavailable::Incomplete.to_string());
@@ -147,20 +147,20 @@ impl Api {
         }
         let is_voter = |store: &Store| store.voters().any(|id| id == target);
         if !self.view(is_voter).await {
-            let why = "etcdserver: bad leader transferee";
-            return Err(Status::failed_precondition(why));
+            let reason = "etcdserver: bad leader transferee";
+            return Err(Status::failed_precondition(reason));
         }
         let within = self.node.config().election_timeout;
         if !self.node.transfer(target, within).await {
-            let why = "etcdserver: request timed out, leader transfer took too long";
-            return Err(Status::unknown(why));
+            let reason = "etcdserver: request timed out, leader transfer took too long";
+            return Err(Status::unknown(reason));
         }
         Ok(())
     }
 
     /// Refuses every target: no older version can read this version's data.
     fn downgrade(&self, request: &DowngradeRequest) -> Result<DowngradeResponse, Status> {
-        let why = match DowngradeAction::try_from(request.action) {
+        let reason = match DowngradeAction::try_from(request.action) {
             // No downgrade is in progress, which is what the client wants.
             Ok(DowngradeAction::Cancel) => {
                 let version = version::CLUSTER_VERSION.rsplit_once('.');
@@ -174,12 +174,12 @@ impl Api {
             Ok(_) => "etcdserver: wrong downgrade target version format",
             Err(_) => return Err(Status::unknown("etcdserver: unknown method")),
         };
-        Err(Status::invalid_argument(why))
+        Err(Status::invalid_argument(reason))
     }
 }
 
 /// Formats an alarm as in etcd's Status response: protobuf's text format, with its two spaces.
-fn shown(alarm: &Alarm) -> String {
+fn alarm_text(alarm: &Alarm) -> String {
     let kind = convert::alarm(alarm).alarm().as_str_name();
     format!("memberID:{}  alarm:{kind}", alarm.member)
 }

@@ -169,11 +169,11 @@ impl<Q: Message + Default> Messages<Q> {
         if is_long {
             (self.admit_long)(context)?;
         }
-        let whole = PREFIX_BYTES + len;
-        if self.received.len() < whole {
+        let framed_len = PREFIX_BYTES + len;
+        if self.received.len() < framed_len {
             return Ok(None);
         }
-        let message = self.received.split_to(whole).freeze();
+        let message = self.received.split_to(framed_len).freeze();
         if is_long || self.received.is_empty() {
             // Otherwise an idle stream would keep the memory of its largest message.
             self.received = BytesMut::from(&self.received[..]);
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_message_ends_the_call_behind_those_that_are() {
+    fn invalid_message_ends_the_call_after_the_valid_ones() {
         let good = unary::framed(&request(1));
         for (bad, code) in [
             (&[0, 0][..], tonic::Code::Internal),

@@ -58,18 +58,18 @@ impl Api {
             LockMethod::Lock => {
                 let LockRequest { name, lease } = decode(message)?;
                 let contender = |lease| Contender::lock(&name, lease);
-                let (_, held) = self.hold(caller, lease, contender).await?;
-                let (header, held) =
-                    held.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
+                let (_, grant) = self.hold(caller, lease, contender).await?;
+                let (header, grant) =
+                    grant.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
                 framed(&LockResponse {
                     header: Some(header),
-                    key: held.key,
-                    create_revision: held.revision,
+                    key: grant.key,
+                    create_revision: grant.revision,
                 })
             }
             LockMethod::Unlock => {
                 let UnlockRequest { key } = decode(message)?;
-                let (header, _) = self.ask(caller, &Txn::always(Op::Delete(key))).await?;
+                let (header, _) = self.run_step(caller, &Txn::always(Op::Delete(key))).await?;
                 let header = Some(header);
                 framed(&UnlockResponse { header })
             }
@@ -87,12 +87,12 @@ impl Api {
             ElectionMethod::Campaign => {
                 let CampaignRequest { name, lease, value } = decode(message)?;
                 let contender = |lease| Contender::campaign(&name, lease, value);
-                let (lease, held) = self.hold(caller, lease, contender).await?;
-                let (header, held) = held.ok_or_else(not_leader)?;
+                let (lease, grant) = self.hold(caller, lease, contender).await?;
+                let (header, grant) = grant.ok_or_else(not_leader)?;
                 let leader = LeaderKey {
                     name,
-                    key: held.key,
-                    rev: held.revision,
+                    key: grant.key,
+                    rev: grant.revision,
                     lease,
                 };
                 framed(&CampaignResponse {
@@ -102,10 +102,11 @@ impl Api {
             }
             ElectionMethod::Proclaim => {
                 let ProclaimRequest { leader, value } = decode(message)?;
-                let (held, lease) = leads(leader)?;
+                let (grant, lease) = leads(leader)?;
                 let lease = self.lease_or_new(caller, lease).await?;
-                let (header, answer) = self.ask(caller, &held.proclaim(value, lease)).await?;
-                if !answer.succeeded {
+                let (header, response) =
+                    self.run_step(caller, &grant.proclaim(value, lease)).await?;
+                if !response.succeeded {
                     return Err(not_leader());
                 }
                 let header = Some(header);
@@ -113,16 +114,16 @@ impl Api {
             }
             ElectionMethod::Resign => {
                 let ResignRequest { leader } = decode(message)?;
-                let (held, _) = leads(leader)?;
-                let (header, _) = self.ask(caller, &held.release()).await?;
+                let (grant, _) = leads(leader)?;
+                let (header, _) = self.run_step(caller, &grant.release()).await?;
                 let header = Some(header);
                 framed(&ResignResponse { header })
             }
             ElectionMethod::Leader => {
                 let LeaderRequest { name } = decode(message)?;
-                let (header, answer) = self.ask(caller, &leader(&name)).await?;
-                match LeaderStatus::new(&name, &answer) {
-                    LeaderStatus::Leader { row, .. } => framed(&shown(header, row)),
+                let (header, response) = self.run_step(caller, &leader(&name)).await?;
+                match LeaderStatus::new(&name, &response) {
+                    LeaderStatus::Leader { row, .. } => framed(&leader_response(header, row)),
                     LeaderStatus::NoLeader { .. } => {
                         return Err(Status::unknown("election: no leader"));
                     }
@@ -148,7 +149,7 @@ impl Api {
     }
 
     /// Executes a step of a recipe for a caller.
-    async fn ask(
+    async fn run_step(
         &self,
         caller: &Caller,
         txn: &Txn,
@@ -188,7 +189,7 @@ impl Api {
         let is_new = lease == 0;
         let lease = self.lease_or_new(caller, lease).await?;
         let (new, mut contender) = (is_new.then_some(lease), contender(lease));
-        let (mut answer, answered) = oneshot::channel();
+        let (mut sender, receiver) = oneshot::channel();
         let (api, caller) = (self.clone(), caller.clone());
         tokio::spawn(async move {
             let renewing = async {
@@ -202,27 +203,27 @@ impl Api {
                 }
             };
             let outcome = tokio::select! {
-                outcome = api.contend(&caller, &mut contender, &mut answer) => outcome,
+                outcome = api.contend(&caller, &mut contender, &mut sender) => outcome,
                 never = renewing => match never {},
             };
-            let is_held = matches!(outcome, Ok(Some(_)));
-            let is_delivered = answer.send(outcome).is_ok();
+            let is_granted = matches!(outcome, Ok(Some(_)));
+            let is_delivered = sender.send(outcome).is_ok();
             match new {
-                Some(lease) if !(is_held && is_delivered) => api.end(&caller, lease).await,
-                None if !is_held => api.leave(&caller, &contender).await,
+                Some(lease) if !(is_granted && is_delivered) => api.end(&caller, lease).await,
+                None if !is_granted => api.leave(&caller, &contender).await,
                 _ => {}
             }
         });
         let stopped = |_| Err(unknown(status::unavailable(Unavailable::Stopped)));
-        Ok((lease, answered.await.unwrap_or_else(stopped)?))
+        Ok((lease, receiver.await.unwrap_or_else(stopped)?))
     }
 
     /// Leaves the queue. If this fails, the place is released when its lease expires.
     async fn leave(&self, caller: &Caller, contender: &Contender) {
-        while let Ok((_, seen)) = self.ask(caller, &contender.check()).await
+        while let Ok((_, seen)) = self.run_step(caller, &contender.check()).await
             && let Some(txn) = contender.withdraw(&seen)
         {
-            match self.ask(caller, &txn).await {
+            match self.run_step(caller, &txn).await {
                 Ok((_, left)) if !left.succeeded => {}
                 _ => return,
             }
@@ -244,10 +245,10 @@ impl Api {
         client: &mut oneshot::Sender<Outcome>,
     ) -> Outcome {
         // Not cancelled: otherwise it would be unknown whether there is a key to delete.
-        let (mut header, mut answer) = self.ask(caller, &contender.enter()).await?;
+        let (mut header, mut response) = self.run_step(caller, &contender.enter()).await?;
         let decided = async {
             loop {
-                let txn = match contender.next(&answer) {
+                let txn = match contender.next(&response) {
                     Next::Send(txn) => txn,
                     Next::Wait { key, from } => {
                         // Its own key may be deleted first: with the lease, or by a client.
@@ -258,10 +259,10 @@ impl Api {
                         }
                         contender.check()
                     }
-                    Next::Held(held) => return Ok(Some((header, held))),
+                    Next::Held(grant) => return Ok(Some((header, grant))),
                     Next::Lost => return Ok(None),
                 };
-                (header, answer) = self.ask(caller, &txn).await?;
+                (header, response) = self.run_step(caller, &txn).await?;
             }
         };
         tokio::select! {
@@ -286,14 +287,17 @@ impl Api {
             && let Some(row) = self.row(caller, &key, at).await?
         {
             let header = self.header(at);
-            return Ok((shown(header, row), Some((key, at.next().to_wire()))));
+            return Ok((
+                leader_response(header, row),
+                Some((key, at.next().to_wire())),
+            ));
         }
         loop {
-            let (header, answer) = self.ask(caller, &leader(name)).await?;
-            match LeaderStatus::new(name, &answer) {
+            let (header, response) = self.run_step(caller, &leader(name)).await?;
+            match LeaderStatus::new(name, &response) {
                 LeaderStatus::Leader { row, from } => {
                     let key = row.key.clone();
-                    return Ok((shown(header, row), Some((key, from))));
+                    return Ok((leader_response(header, row), Some((key, from))));
                 }
                 LeaderStatus::NoLeader { prefix, from } => {
                     self.changed(&below(&prefix), from).await;
@@ -305,13 +309,13 @@ impl Api {
     /// Returns a key at a revision; `None` also if that revision was compacted.
     async fn row(&self, caller: &Caller, key: &Bytes, at: Revision) -> Result<Option<Row>, Status> {
         let requester = self.requester(caller).await.map_err(unknown)?;
-        let asked = Range {
+        let range = Range {
             revision: at.to_wire(),
             ..Range::all(point(key))
         };
         let read = self.node.reader().read(|store, values| {
-            store.permit_read(&requester, &asked.range)?;
-            store.range_reply(&asked, values)
+            store.permit_read(&requester, &range.range)?;
+            store.range_reply(&range, values)
         });
         match read.await {
             Ok(mut found) => Ok(found.kvs.pop().map(Row::from)),
@@ -370,11 +374,11 @@ fn leads(leader: Option<LeaderKey>) -> Result<(Held, i64), Status> {
     let LeaderKey {
         key, rev, lease, ..
     } = leader;
-    let held = Held { key, revision: rev };
-    Ok((held, lease))
+    let grant = Held { key, revision: rev };
+    Ok((grant, lease))
 }
 
-fn shown(header: ResponseHeader, leader: Row) -> LeaderResponse {
+fn leader_response(header: ResponseHeader, leader: Row) -> LeaderResponse {
     LeaderResponse {
         header: Some(header),
         kv: Some(KeyValue {

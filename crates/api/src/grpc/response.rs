@@ -7,13 +7,13 @@ use super::listing::Listing;
 /// Response of a unary call.
 pub(super) enum UnaryResponse {
     /// A message with its prefix.
-    Whole(Bytes),
+    Buffered(Bytes),
     /// A message that is written while it is sent.
     Pieces(Box<Listing>),
 }
 
 impl From<Bytes> for UnaryResponse {
     fn from(message: Bytes) -> Self {
-        Self::Whole(message)
+        Self::Buffered(message)
     }
 }

@@ -144,7 +144,7 @@ impl Api {
             Err(status) => Err(status),
         };
         match result {
-            Ok(UnaryResponse::Whole(message)) => {
+            Ok(UnaryResponse::Buffered(message)) => {
                 let bytes = message.len() - PREFIX_BYTES;
                 metrics.sent_bytes.add(bytes as u64);
                 self.end_unary(call, Code::Ok);
@@ -228,10 +228,10 @@ impl Api {
             UnaryMethod::Lock(method) => self.lock(method, caller, message).boxed(),
             UnaryMethod::Election(method) => self.election(method, caller, message).boxed(),
             UnaryMethod::Health(method) => {
-                return self.health(method, message).map(UnaryResponse::Whole);
+                return self.health(method, message).map(UnaryResponse::Buffered);
             }
         };
-        response.await.map(UnaryResponse::Whole)
+        response.await.map(UnaryResponse::Buffered)
     }
 
     /// Serves a streaming call.

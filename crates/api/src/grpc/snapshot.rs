@@ -31,9 +31,9 @@ const BLOB_BYTES: usize = 64 << 10;
 const WAITING: usize = 4;
 /// A snapshot is aborted if its client reads nothing for this long.
 const STALL_LIMIT: Duration = Duration::from_secs(60);
-/// Time limit of a snapshot: this, plus its size divided by `LEAST_BYTES_A_SECOND`.
-const LEAST_LIMIT: Duration = Duration::from_secs(600);
-const LEAST_BYTES_A_SECOND: u64 = 4 << 20;
+/// Time limit of a snapshot: this, plus its size divided by `MIN_BYTES_PER_SECOND`.
+const MIN_TIME_LIMIT: Duration = Duration::from_secs(600);
+const MIN_BYTES_PER_SECOND: u64 = 4 << 20;
 
 /// Maximum number of concurrent snapshots: each uses a thread, and 32 bytes for each version of a key.
 pub(super) const MAX_SNAPSHOTS: usize = 16;
@@ -109,7 +109,7 @@ fn make(
     let mut writer = SnapshotWriter::new(source, header);
     let bytes = *size.get_or_init(|| writer.bytes());
     entry.describe(format_args!("revision={revision} bytes={bytes}"));
-    let allowed = LEAST_LIMIT + Duration::from_secs(bytes / LEAST_BYTES_A_SECOND);
+    let allowed = MIN_TIME_LIMIT + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND);
     let mut spool = Spool::new(node.reader(), sender);
     spool.limit_time(STALL_LIMIT, began + allowed);
     let written = writer.write(Blobs {

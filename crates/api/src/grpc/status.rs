@@ -96,8 +96,8 @@ pub(crate) fn auth(refusal: auth::Refusal) -> Status {
 }
 
 /// Status of a call whose caller could not be authenticated.
-pub(super) fn unauthenticated(why: IdentifyError) -> Status {
-    match why {
+pub(super) fn unauthenticated(cause: IdentifyError) -> Status {
+    match cause {
         IdentifyError::Token => Status::unauthenticated("etcdserver: invalid auth token"),
         IdentifyError::Unavailable(error) => unavailable(error),
     }
@@ -151,9 +151,9 @@ pub(crate) fn not_for_learner() -> Status {
 }
 
 /// Status of a request that was not received completely. Nothing was done.
-pub(super) fn broken(why: &BodyError) -> Status {
-    match why {
-        BodyError::TimedOut => Status::cancelled(why.to_string()),
+pub(super) fn broken(cause: &BodyError) -> Status {
+    match cause {
+        BodyError::TimedOut => Status::cancelled(cause.to_string()),
         BodyError::OverBudget => unavailable(Unavailable::TooManyRequests),
         BodyError::Broken(error) => {
             Status::cancelled(format!("the request was interrupted: {error}"))

@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_one_message_is_refused() {
+    fn body_must_be_exactly_one_message() {
         let bytes = framed(&request());
         let cases: [(&[&[u8]], tonic::Code); 6] = [
             (&[], tonic::Code::Internal),

@@ -203,7 +203,7 @@ impl FastRequest {
     ) -> (Vec<u8>, Option<Body>) {
         let Self { mut request, span } = self;
         request.credentials.certificate = certificate.cloned();
-        let handler = || keys::answer(node, request);
+        let handler = || keys::execute(node, request);
         let response = trace::run(span, handler, |response| response.status).await;
         let mut out = Vec::with_capacity(1024);
         out.extend_from_slice(b"HTTP/1.1 ");
@@ -219,7 +219,7 @@ impl FastRequest {
             line(&mut out, "Connection", b"close");
         }
         let (buffered, body) = match response.body {
-            Content::Whole(bytes) => {
+            Content::Buffered(bytes) => {
                 write!(out, "Content-Length: {}\r\n", bytes.len()).expect("a vector takes all");
                 (bytes, None)
             }

@@ -19,9 +19,9 @@ pub(super) async fn respond(node: &Node, request: Request<Body>) -> Response<Bod
         peer::LINK | peer::STATE => {
             peer::accept(node.peers(), request)
                 .await
-                .unwrap_or_else(|why| {
-                    let status = StatusCode::from_u16(why.status());
-                    refuse(&why, status.unwrap_or(StatusCode::BAD_REQUEST))
+                .unwrap_or_else(|reason| {
+                    let status = StatusCode::from_u16(reason.status());
+                    refuse(&reason, status.unwrap_or(StatusCode::BAD_REQUEST))
                 })
         }
         peer::LEADER => text_response(peer::confirm_leader(node.reader()).await, ""),
@@ -35,6 +35,6 @@ pub(super) async fn respond(node: &Node, request: Request<Body>) -> Response<Bod
     }
 }
 
-fn refuse(why: &PeerRefusal, status: StatusCode) -> Response<Body> {
-    text_response(status, format!("{why}\n"))
+fn refuse(reason: &PeerRefusal, status: StatusCode) -> Response<Body> {
+    text_response(status, format!("{reason}\n"))
 }

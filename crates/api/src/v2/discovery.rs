@@ -41,8 +41,8 @@ pub(super) fn key(path: &[u8]) -> Option<Vec<u8>> {
     let is_token = token
         .iter()
         .all(|digit| b"0123456789abcdef".contains(digit));
-    let is_whole = rest.is_empty() || rest.starts_with(b"/");
-    (is_token && is_whole).then(|| [REGISTRY.as_bytes(), path].concat())
+    let is_complete = rest.is_empty() || rest.starts_with(b"/");
+    (is_token && is_complete).then(|| [REGISTRY.as_bytes(), path].concat())
 }
 
 /// Creates a token for a cluster of `?size=` members, by default 3, and returns its URL.
@@ -61,7 +61,7 @@ pub(super) async fn new(node: &Node, request: &mut Request<Body>) -> Response<Bo
         .and_then(|form| size(&form))
     {
         Ok(size) => size,
-        Err(why) => return text_response(StatusCode::BAD_REQUEST, why),
+        Err(reason) => return text_response(StatusCode::BAD_REQUEST, reason),
     };
     if !node.reader().view(has_room).await {
         let text = format!(
@@ -85,7 +85,7 @@ pub(super) async fn new(node: &Node, request: &mut Request<Body>) -> Response<Bo
             form: parameters(BodyKind::Form, form.as_bytes(), b""),
             event_source: None,
         };
-        let made = keys::answer(node, put).await;
+        let made = keys::execute(node, put).await;
         if made.status != StatusCode::CREATED {
             return made.into_response(node);
         }
@@ -126,14 +126,15 @@ fn address(advertised: &[Url], host: &str) -> String {
     let public = advertised
         .iter()
         .find(|url| !is_loopback(&url.host) && !url.scheme.is_unix());
-    let asked = host.parse::<Authority>().ok();
-    let asked = asked.filter(|asked| public.is_none() || !is_loopback(asked.host()));
+    let authority = host.parse::<Authority>().ok();
+    let authority =
+        authority.filter(|authority| public.is_none() || !is_loopback(authority.host()));
     let url = public.unwrap_or(&advertised[0]);
-    let Some(asked) = asked else {
+    let Some(authority) = authority else {
         return url.to_string();
     };
     // The advertised URL with the same port has the scheme. Any other port is probably forwarded to this member.
-    let ours = |url: &&Url| asked.port_u16() == Some(url.port);
+    let ours = |url: &&Url| authority.port_u16() == Some(url.port);
     let is_secure = advertised
         .iter()
         .find(ours)
@@ -145,7 +146,7 @@ fn address(advertised: &[Url], host: &str) -> String {
     } else {
         Scheme::Http
     };
-    format!("{scheme}://{asked}")
+    format!("{scheme}://{authority}")
 }
 
 #[cfg(test)]
@@ -153,10 +154,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_leads_other_machines_here() {
+    fn token_url_is_reachable_from_other_machines() {
         let local = "http://localhost:2379";
         let public = "http://localhost:2379,https://n1.example:2380";
-        for (advertised, asked, url) in [
+        for (advertised, host, url) in [
             (local, "127.0.0.1:2379", "http://127.0.0.1:2379"),
             (local, "n1.example:80", "http://n1.example:80"),
             (local, "", "http://localhost:2379"),
@@ -168,7 +169,7 @@ mod tests {
             (public, "no host", "https://n1.example:2380"),
         ] {
             let advertised = Url::parse_list(advertised).expect("URLs");
-            assert_eq!(address(&advertised, asked), url, "{asked}");
+            assert_eq!(address(&advertised, host), url, "{host}");
         }
     }
 }

@@ -71,8 +71,8 @@ impl Error {
     }
 
     /// The error for a request whose parameters or path are invalid.
-    pub(super) fn invalid_form(why: impl ToString) -> Self {
-        Self::of_request(Code::InvalidForm, why.to_string())
+    pub(super) fn invalid_form(reason: impl ToString) -> Self {
+        Self::of_request(Code::InvalidForm, reason.to_string())
     }
 
     /// The error for a client without permission, whether or not it has authenticated.
@@ -87,12 +87,12 @@ impl Error {
             R::NotFound(path) => (Code::KeyNotFound, path.to_vec()),
             R::CompareFailed { value, index } => {
                 let mut cause = Vec::new();
-                if let Some((wanted, actual)) = value {
-                    cause = [b"[", &wanted[..], b" != ", actual, b"]"].concat();
+                if let Some((expected, actual)) = value {
+                    cause = [b"[", &expected[..], b" != ", actual, b"]"].concat();
                 }
-                if let Some((wanted, actual)) = index {
+                if let Some((expected, actual)) = index {
                     let space = if cause.is_empty() { "" } else { " " };
-                    cause.extend_from_slice(format!("{space}[{wanted} != {actual}]").as_bytes());
+                    cause.extend_from_slice(format!("{space}[{expected} != {actual}]").as_bytes());
                 }
                 (Code::CompareFailed, cause)
             }

@@ -53,14 +53,14 @@ pub(super) async fn handle(node: &Node, key: &[u8], request: &mut Request<Body>)
         return failure(node, &method, &error).into_response(node);
     }
     let limit = node.config().max_request_bytes * ESCAPED_BYTES + FORM_SLACK_BYTES;
-    let asked = KeysRequest {
+    let parsed = KeysRequest {
         method,
         key: key.to_vec(),
         credentials,
         event_source: EventSource::of(request.headers()),
         form: read_form(node, request, limit).await,
     };
-    answer(node, asked).await.into_response(node)
+    execute(node, parsed).await.into_response(node)
 }
 
 /// Checks that the client may write `key`, before a long body is read.
@@ -98,7 +98,7 @@ pub(crate) struct KeysRequest {
 }
 
 /// Executes a request.
-pub(crate) async fn answer(node: &Node, request: KeysRequest) -> KeysResponse {
+pub(crate) async fn execute(node: &Node, request: KeysRequest) -> KeysResponse {
     let (counts, method) = (&node.metrics().tree, request.method.clone());
     counts.received(method.as_str());
     let began = Instant::now();
@@ -203,14 +203,14 @@ async fn write(
         true => StatusCode::CREATED,
         false => StatusCode::OK,
     };
-    Ok(found(node, status, event.revision, Content::Whole(body)))
+    Ok(found(node, status, event.revision, Content::Buffered(body)))
 }
 
 fn written(
     outcome: Outcome,
     hide: impl FnOnce(&mut Result<Event, tree::Refusal>),
 ) -> Result<Event, Error> {
-    let mut answer = match outcome.result {
+    let mut result = match outcome.result {
         Ok(Reply::Tree(event)) => Ok(*event),
         Ok(other) => unreachable!("a write to the tree is answered by {other:?}"),
         Err(Refusal::Tree(refusal)) => Err(refusal),
@@ -227,8 +227,8 @@ fn written(
             });
         }
     };
-    hide(&mut answer);
-    answer.map_err(|refusal| Error::of_store(&refusal, outcome.revision.get()))
+    hide(&mut result);
+    result.map_err(|refusal| Error::of_store(&refusal, outcome.revision.get()))
 }
 
 async fn get(
@@ -246,7 +246,7 @@ async fn get(
         }
         // If `recursive`, everything below the path is readable. Otherwise each child is checked.
         let sees = (!params.recursive && !rights.is_root()).then(|| rights.clone());
-        let at = revision_asked(store, params.revision)?;
+        let at = revision_to_read(store, params.revision)?;
         let there = View::new(store, at).find(path);
         is_there = Some(there.is_ok());
         let there = there.map_err(|refusal| Error::of_store(&refusal, current.get()))?;
@@ -271,30 +271,30 @@ async fn get(
     Ok(found(node, StatusCode::OK, current, body))
 }
 
-/// Returns the revision to read. If `asked` is 0, that is the latest one.
-fn revision_asked(store: &Store, asked: u64) -> Result<Revision, Error> {
+/// Returns the revision to read. If `requested` is 0, that is the latest one.
+fn revision_to_read(store: &Store, requested: u64) -> Result<Revision, Error> {
     let current = store.revision();
-    match asked {
+    match requested {
         0 => Ok(current),
-        asked if asked > current.get() => {
+        requested if requested > current.get() => {
             let cause = "invalid value for \"revision\"";
             Err(Error::of_request(Code::IndexNotANumber, cause))
         }
-        asked if asked < store.oldest().get() => {
+        requested if requested < store.oldest().get() => {
             let outdated = tree::Refusal::Outdated {
                 oldest: store.oldest(),
-                wanted: asked,
+                wanted: requested,
             };
             Err(Error::of_store(&outdated, current.get()))
         }
-        asked => Ok(Revision::new(asked)),
+        requested => Ok(Revision::new(requested)),
     }
 }
 
-fn broken(why: impl Display) -> Error {
-    Error::of_request(Code::RaftInternal, format!("quorate: {why}"))
+fn broken(reason: impl Display) -> Error {
+    Error::of_request(Code::RaftInternal, format!("quorate: {reason}"))
 }
 
-fn unavailable(why: Unavailable) -> Error {
-    Error::of_request(Code::RaftInternal, format!("etcdserver: {why}"))
+fn unavailable(reason: Unavailable) -> Error {
+    Error::of_request(Code::RaftInternal, format!("etcdserver: {reason}"))
 }

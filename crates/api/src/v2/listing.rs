@@ -116,7 +116,7 @@ impl Listing {
         first: Vec<u8>,
     ) -> Content {
         if self.done {
-            return Content::Whole(first);
+            return Content::Buffered(first);
         }
         let state = (reader.pin_in(store, self.at), self);
         let rest = stream::try_unfold(state, |(pinned, listing)| async move {

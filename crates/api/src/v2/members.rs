@@ -81,7 +81,7 @@ pub(super) async fn members(
         .and_then(|rest| rest.strip_prefix(b"/"));
     let name = name.filter(|name| !name.is_empty());
     let method = request.method().clone();
-    let answer = match (&method, name) {
+    let result = match (&method, name) {
         (&Method::GET, name) => node.reader().view(|store| get(node, store, name)).await,
         (&Method::POST, _) | (&Method::PUT | &Method::DELETE, Some(_)) => {
             return audited_change(node, name.unwrap_or_default(), request).await;
@@ -93,7 +93,7 @@ pub(super) async fn members(
         }
         _ => return method_not_allowed("GET,POST,DELETE,PUT"),
     };
-    answer.unwrap_or_else(|refused| refused.into_response(node))
+    result.unwrap_or_else(|refused| refused.into_response(node))
 }
 
 fn get(node: &Node, store: &Store, name: Option<&[u8]>) -> Result<Response<Body>, V2Error> {
@@ -210,7 +210,7 @@ fn json_urls(body: &[u8]) -> Result<Vec<String>, String> {
         Category::Eof => "unexpected end of JSON input".to_owned(),
         _ => error.to_string(),
     })?;
-    let wrong = |value: &Value, place: &str| {
+    let wrong = |value: &Value, target: &str| {
         let kind = match value {
             Value::Null => "null",
             Value::Bool(_) => "bool",
@@ -219,14 +219,14 @@ fn json_urls(body: &[u8]) -> Result<Vec<String>, String> {
             Value::Array(_) => "array",
             Value::Object(_) => "object",
         };
-        format!("json: cannot unmarshal {kind} into Go {place}")
+        format!("json: cannot unmarshal {kind} into Go {target}")
     };
     let fields = match value {
         Value::Object(fields) => fields,
         Value::Null => return Ok(Vec::new()),
         other => {
-            let place = r#"value of type struct { PeerURLs []string "json:\"peerURLs\"" }"#;
-            return Err(wrong(&other, place));
+            let target = r#"value of type struct { PeerURLs []string "json:\"peerURLs\"" }"#;
+            return Err(wrong(&other, target));
         }
     };
     let urls = fields
@@ -249,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_list_of_urls_is_told_in_gos_words() {
+    fn invalid_peer_urls_get_gos_error_texts() {
         let strct = r#"struct { PeerURLs []string "json:\"peerURLs\"" }"#;
         for (body, expected) in [
             (r#"{"peerURLs":["a","b"]}"#, Ok(vec!["a", "b"])),

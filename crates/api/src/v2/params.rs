@@ -215,7 +215,7 @@ mod tests {
 
     /// Each query also contains all later mistakes, so that the test fails if the order of the checks changes.
     #[test]
-    fn the_first_failure_in_order_is_the_answer() {
+    fn first_invalid_parameter_is_reported() {
         let mistakes = [
             ("prevIndex=", "203", "invalid value for \\\"prevIndex\\\""),
             ("waitIndex=-1", "203", "invalid value for \\\"waitIndex\\\""),

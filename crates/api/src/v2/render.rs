@@ -57,8 +57,10 @@ impl Nodes {
             FileOrDir::File(version) => {
                 let sees = self.sees.as_ref().filter(|_| !self.open.is_empty());
                 let key = || KeyRange::point(path.to_vec().into());
-                let is_shown = sees.is_none_or(|rights| rights.may_read(&key()));
-                let value = is_shown.then(|| version.read(path, values)).transpose()?;
+                let is_readable = sees.is_none_or(|rights| rights.may_read(&key()));
+                let value = is_readable
+                    .then(|| version.read(path, values))
+                    .transpose()?;
                 let timed = self.timed(version.expiry.deadline());
                 fields(out, path, value.as_deref(), false, timed);
                 (version.revision, version.create)

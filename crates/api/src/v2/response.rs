@@ -26,7 +26,7 @@ pub(crate) struct KeysResponse {
 }
 
 pub(crate) enum Content {
-    Whole(Vec<u8>),
+    Buffered(Vec<u8>),
     Stream(Body),
 }
 
@@ -54,7 +54,7 @@ impl KeysResponse {
             response.headers_mut().insert(name, value);
         });
         *response.body_mut() = match self.body {
-            Content::Whole(bytes) => Body::from(bytes),
+            Content::Buffered(bytes) => Body::from(bytes),
             Content::Stream(body) => body,
         };
         response
@@ -87,7 +87,7 @@ pub(super) fn failure(node: &Node, method: &Method, error: &Error) -> KeysRespon
         kind: JSON,
         index: error.index,
         raft: None,
-        body: Content::Whole(error.body()),
+        body: Content::Buffered(error.body()),
     }
 }
 
@@ -111,13 +111,13 @@ impl V2Error {
         json_response(node, status, format!("{{\"message\":{text}}}"))
     }
 
-    pub(super) fn bad_request(why: impl ToString) -> Self {
-        Self(400, why.to_string())
+    pub(super) fn bad_request(reason: impl ToString) -> Self {
+        Self(400, reason.to_string())
     }
 
     /// The error of a change that was not made. As in etcd, the details are only in the log.
-    pub(super) fn not_changed(why: impl Display) -> Self {
-        tracing::warn!(%why, "a v2 request to change members or users failed");
+    pub(super) fn not_changed(reason: impl Display) -> Self {
+        tracing::warn!(%reason, "a v2 request to change members or users failed");
         Self(500, "Internal Server Error".to_owned())
     }
 }

@@ -159,16 +159,16 @@ async fn put_user(
     request: &mut Request<Body>,
     entry: &mut AuditEntry,
 ) -> UsersResult {
-    let asked: UserRequest = body(node, request).await?;
-    if asked.user.unwrap_or_default() != name {
+    let fields: UserRequest = body(node, request).await?;
+    if fields.user.unwrap_or_default() != name {
         let text = "User JSON name does not match the name in the URL";
         return Err(V2Error::bad_request(text));
     }
-    let are_roles_given = asked.roles.is_some();
-    let roles = asked.roles.unwrap_or_default();
+    let are_roles_given = fields.roles.is_some();
+    let roles = fields.roles.unwrap_or_default();
     let (grant, revoke) = (
-        asked.grant.unwrap_or_default(),
-        asked.revoke.unwrap_or_default(),
+        fields.grant.unwrap_or_default(),
+        fields.revoke.unwrap_or_default(),
     );
     for (field, list) in [("roles", &roles), ("grant", &grant), ("revoke", &revoke)] {
         accept_list(entry, field, list)?;
@@ -178,7 +178,7 @@ async fn put_user(
         let text = "User JSON contains both roles and grant/revoke";
         return Err(V2Error::bad_request(text));
     }
-    let password = match asked.password.filter(|password| !password.is_empty()) {
+    let password = match fields.password.filter(|password| !password.is_empty()) {
         None => None,
         Some(password) => {
             entry.describe(format_args!("sets_password=true"));
@@ -249,19 +249,22 @@ async fn put_role(
     request: &mut Request<Body>,
     entry: &mut AuditEntry,
 ) -> UsersResult {
-    let asked: RoleRequest = body(node, request).await?;
-    if asked.role.unwrap_or_default() != name {
+    let fields: RoleRequest = body(node, request).await?;
+    if fields.role.unwrap_or_default() != name {
         let text = "Role JSON name does not match the name in the URL";
         return Err(V2Error::bad_request(text));
     }
-    let paths = |asked: Option<Permissions>| asked.unwrap_or_default().kv.unwrap_or_default();
+    let paths = |fields: Option<Permissions>| fields.unwrap_or_default().kv.unwrap_or_default();
     let patterns = |paths: Paths| Patterns {
         read: paths.read.unwrap_or_default(),
         write: paths.write.unwrap_or_default(),
     };
-    let given = paths(asked.permissions);
+    let given = paths(fields.permissions);
     let permissions = patterns(given.clone());
-    let (grant, revoke) = (patterns(paths(asked.grant)), patterns(paths(asked.revoke)));
+    let (grant, revoke) = (
+        patterns(paths(fields.grant)),
+        patterns(paths(fields.revoke)),
+    );
     for (field, patterns) in [
         ("permissions", &permissions),
         ("grant", &grant),
@@ -371,13 +374,13 @@ fn refused(refusal: Refusal) -> V2Error {
 async fn body<T: DeserializeOwned>(node: &Node, request: &mut Request<Body>) -> Result<T, V2Error> {
     let body = read_body(node, request).await?;
     let mut values = serde_json::Deserializer::from_slice(&body).into_iter();
-    let asked = match values.next() {
+    let fields = match values.next() {
         Some(Ok(Value::Null)) => Ok(Value::Object(Map::new())),
         Some(Ok(value @ Value::Object(_))) => Ok(in_lower_case(value)),
         _ => Err(()),
     };
-    let asked = asked.and_then(|asked| serde_json::from_value(asked).map_err(drop));
-    asked.map_err(|()| V2Error::bad_request("Invalid JSON in request body."))
+    let fields = fields.and_then(|fields| serde_json::from_value(fields).map_err(drop));
+    fields.map_err(|()| V2Error::bad_request("Invalid JSON in request body."))
 }
 
 fn in_lower_case(value: Value) -> Value {

@@ -101,7 +101,7 @@ impl Form {
 pub(crate) fn media_type(header: &str) -> (String, Result<(), FormError>) {
     let base = header.split(';').next().unwrap_or_default();
     let kind = base.trim().to_ascii_lowercase();
-    let wrong = |why| (String::new(), Err(FormError::MediaType(why)));
+    let wrong = |reason| (String::new(), Err(FormError::MediaType(reason)));
     let (first, rest) = token(&kind);
     if first.is_empty() {
         return wrong("no media type");
@@ -119,7 +119,7 @@ pub(crate) fn media_type(header: &str) -> (String, Result<(), FormError>) {
         }
     }
     match parameters(&header[base.len()..]) {
-        Err(why @ "duplicate parameter name") => wrong(why),
+        Err(reason @ "duplicate parameter name") => wrong(reason),
         checked => (kind, checked.map_err(FormError::MediaType)),
     }
 }
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_of_several_counts_and_plus_is_a_space() {
+    fn first_duplicate_wins_and_plus_is_a_space() {
         let (form, result) = form("a=1&a=2&b=x+y%2B&c&=n");
         assert_eq!(result, Ok(()));
         assert_eq!(form.get("a"), Some(b"1".as_slice()));
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn media_types_are_judged_as_go_does() {
+    fn media_types_are_validated_as_in_go() {
         let ok = |text: &str| matches!(media_type(text), (_, Ok(())));
         assert_eq!(media_type("A/B; charset=\"u\\\"8\" ; x=y;").0, "a/b");
         assert!(ok("a/b;") && ok("a") && ok("a/b; c=d") && ok("a/b; c=\"\""));

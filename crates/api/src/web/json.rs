@@ -38,27 +38,27 @@ pub(crate) fn string(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 /// Bytes that are never escaped, whatever follows them.
-const PLAIN: [bool; 256] = {
-    let mut plain = [true; 256];
+const IS_LITERAL: [bool; 256] = {
+    let mut literal = [true; 256];
     let mut byte = 0;
     while byte < 256 {
-        plain[byte] = !matches!(
+        literal[byte] = !matches!(
             byte as u8,
             0..0x20 | b'"' | b'\\' | b'<' | b'>' | b'&' | 0xe2
         );
         byte += 1;
     }
-    plain
+    literal
 };
 
 /// Appends UTF-8, escaped. Outside ASCII, only U+2028 and U+2029 (E2 80 A8 and A9) are escaped.
 fn escaped(out: &mut Vec<u8>, text: &[u8]) {
-    let mut plain = 0;
+    let mut literal_start = 0;
     let mut at = 0;
     loop {
         at += text[at..]
             .iter()
-            .take_while(|byte| PLAIN[usize::from(**byte)])
+            .take_while(|byte| IS_LITERAL[usize::from(**byte)])
             .count();
         let Some(&byte) = text.get(at) else { break };
         let (len, code) = match (byte, text.get(at + 1..at + 3)) {
@@ -69,7 +69,7 @@ fn escaped(out: &mut Vec<u8>, text: &[u8]) {
             }
             _ => (1, u32::from(byte)),
         };
-        out.extend_from_slice(&text[plain..at]);
+        out.extend_from_slice(&text[literal_start..at]);
         match byte {
             b'"' | b'\\' => out.extend_from_slice(&[b'\\', byte]),
             b'\n' => out.extend_from_slice(b"\\n"),
@@ -78,9 +78,9 @@ fn escaped(out: &mut Vec<u8>, text: &[u8]) {
             _ => out.extend_from_slice(format!("\\u{code:04x}").as_bytes()),
         }
         at += len;
-        plain = at;
+        literal_start = at;
     }
-    out.extend_from_slice(&text[plain..]);
+    out.extend_from_slice(&text[literal_start..]);
 }
 
 /// Appends a decimal number.

@@ -90,9 +90,9 @@ const ODD: &[(&str, bool)] = &[
     ),
 ];
 
-async fn all_of(mut answers: DuplexStream) -> String {
+async fn all_of(mut responses: DuplexStream) -> String {
     let mut bytes = Vec::new();
-    answers.read_to_end(&mut bytes).await.expect("answers");
+    responses.read_to_end(&mut bytes).await.expect("answers");
     String::from_utf8(bytes).expect("JSON and headers")
 }
 
@@ -122,7 +122,7 @@ async fn by_fast_path(node: &Node, pieces: &[&[u8]], is_closing: bool) -> String
         }
         drop(server);
     };
-    let asking = async {
+    let sending = async {
         for piece in &pieces[1..] {
             client.write_all(piece).await.expect("taken");
             tokio::task::yield_now().await;
@@ -130,7 +130,7 @@ async fn by_fast_path(node: &Node, pieces: &[&[u8]], is_closing: bool) -> String
         client.shutdown().await.expect("ended");
         all_of(client).await
     };
-    tokio::join!(serving, asking).1
+    tokio::join!(serving, sending).1
 }
 
 /// The responses of hyper. If `is_closing`, it shuts down after it has read the first request.
@@ -148,20 +148,20 @@ async fn by_hyper(node: &Node, requests: &[u8], is_closing: bool) -> String {
         assert!(serving.as_mut().now_or_never().is_none());
         serving.as_mut().graceful_shutdown();
     }
-    let (served, answers) = tokio::join!(serving, all_of(client));
+    let (served, responses) = tokio::join!(serving, all_of(client));
     served.expect("served");
-    answers
+    responses
 }
 
 /// The single responses, without headers that depend on the member or on the time.
-fn alike(answers: &str) -> Vec<String> {
-    let answers = answers.split("HTTP/1.1 ").skip(1);
+fn alike(responses: &str) -> Vec<String> {
+    let responses = responses.split("HTTP/1.1 ").skip(1);
     let differs = |line: &&str| line.starts_with("Date: ") || line.starts_with("X-Raft-Index: ");
-    let alike = |answer: &str| {
-        let (differing, rest): (Vec<_>, Vec<_>) = answer.split("\r\n").partition(differs);
+    let alike = |response: &str| {
+        let (differing, rest): (Vec<_>, Vec<_>) = response.split("\r\n").partition(differs);
         format!("{} left out\n{}", differing.len(), rest.join("\n"))
     };
-    answers.map(alike).collect()
+    responses.map(alike).collect()
 }
 
 fn escaped(pairs: &Value) -> String {
@@ -236,11 +236,11 @@ async fn fast_path_and_hyper_send_the_same_bytes() {
     }
     requests.push(b"GET /v2/keys/long HTTP/1.1\r\n\r\n".to_vec());
     let mut all = requests.concat();
-    let answers = by_fast_path(&fast.node, &[&all], false).await;
-    assert!(answers.contains("\r\nTransfer-Encoding: chunked\r\n"));
+    let responses = by_fast_path(&fast.node, &[&all], false).await;
+    assert!(responses.contains("\r\nTransfer-Encoding: chunked\r\n"));
     all.extend(b"GET /version HTTP/1.1\r\nConnection: close\r\n\r\n");
     let (ours, theirs) = (
-        alike(&answers),
+        alike(&responses),
         alike(&by_hyper(&hyper.node, &all, false).await),
     );
     assert_eq!(
@@ -260,23 +260,23 @@ async fn requests_may_come_in_pieces_and_together() {
     let member = Member::start().await;
     let requests = b"PUT /v2/keys/none?prevExist=true HTTP/1.1\r\nContent-Length: 7\r\n\
         Content-Type: application/x-www-form-urlencoded\r\n\r\nvalue=xGET /v2/keys/no HTTP/1.1\r\n\r\n";
-    let whole = alike(&by_fast_path(&member.node, &[requests], false).await);
-    assert_eq!(whole.len(), 2);
+    let expected = alike(&by_fast_path(&member.node, &[requests], false).await);
+    assert_eq!(expected.len(), 2);
     for cut in 1..requests.len() {
         let (first, rest) = requests.split_at(cut);
-        let answers = by_fast_path(&member.node, &[first, rest], false).await;
-        assert_eq!(alike(&answers), whole, "cut at {cut}");
+        let responses = by_fast_path(&member.node, &[first, rest], false).await;
+        assert_eq!(alike(&responses), expected, "cut at {cut}");
     }
     let bytes: Vec<&[u8]> = requests.chunks(1).collect();
     assert_eq!(
         alike(&by_fast_path(&member.node, &bytes, false).await),
-        whole
+        expected
     );
     member.stop().await;
 }
 
 #[tokio::test]
-async fn the_last_answer_says_that_it_is_the_last() {
+async fn last_response_has_connection_close() {
     let member = Member::start().await;
     let requests = b"GET /v2/keys HTTP/1.1\r\n\r\n".repeat(2);
     let ours = by_fast_path(&member.node, &[&requests], true).await;
@@ -287,7 +287,7 @@ async fn the_last_answer_says_that_it_is_the_last() {
 }
 
 #[tokio::test]
-async fn a_head_that_hyper_is_given_has_its_own_time() {
+async fn head_timeout_restarts_for_a_request_passed_to_hyper() {
     let member = Member::start().await;
     let (mut client, mut server) = duplex(1 << 10);
     let (_closing, closed) = watch::channel(false);
@@ -321,51 +321,51 @@ async fn a_head_that_hyper_is_given_has_its_own_time() {
 }
 
 /// Sends each request on its own connection, and closes the sending side after it.
-async fn ask(node: &Node, requests: impl IntoIterator<Item = String>) -> Vec<String> {
-    let mut answers = Vec::new();
+async fn by_connections(node: &Node, requests: impl IntoIterator<Item = String>) -> Vec<String> {
+    let mut responses = Vec::new();
     for request in requests {
         let (mut client, server) = duplex(1 << 20);
         let request = request.replace('\n', "\r\n");
         client.write_all(request.as_bytes()).await.expect("taken");
         client.shutdown().await.expect("ended");
         let service = service_fn(|request: Request<Incoming>| async {
-            let answer = quorate_embedded::respond(node, request.map(Body::new)).await;
-            Ok::<_, std::convert::Infallible>(answer)
+            let response = quorate_embedded::respond(node, request.map(Body::new)).await;
+            Ok::<_, std::convert::Infallible>(response)
         });
         let mut builder = http1_builder();
         builder.half_close(true);
         let serving = builder.serve_connection(TokioIo::new(server), service);
         // After a truncated request, the connection may end with or without an error.
-        let (_, answer) = tokio::join!(serving, all_of(client));
-        answers.push(answer);
+        let (_, response) = tokio::join!(serving, all_of(client));
+        responses.push(response);
     }
-    answers
+    responses
 }
 
 #[tokio::test]
-async fn what_is_not_understood_or_not_whole_writes_nothing() {
+async fn invalid_or_truncated_body_writes_nothing() {
     const FORM: &str = "Content-Type: application/x-www-form-urlencoded\n";
     let member = Member::start().await;
     let node = &member.node;
-    let kept = "PUT /v2/keys/a?value=kept&ttl=1000 HTTP/1.1\r\n\r\n";
-    by_fast_path(node, &[kept.as_bytes()], false).await;
+    let first_put = "PUT /v2/keys/a?value=kept&ttl=1000 HTTP/1.1\r\n\r\n";
+    by_fast_path(node, &[first_put.as_bytes()], false).await;
     let with = |method: &str, kind: &str, length: usize, body: &str| {
         format!("{method} /v2/keys/a HTTP/1.1\n{kind}Content-Length: {length}\n\n{body}")
     };
-    let whole = |method, kind, body: &str| with(method, kind, body.len(), body);
+    let complete = |method, kind, body: &str| with(method, kind, body.len(), body);
     let json = "Content-Type: application/json\n";
     let refused = [
-        whole("PUT", json, r#"{"value":"x"}"#),
-        whole("PUT", FORM, r#"{"value":"x"}"#),
-        whole("PUT", FORM, r#"{"url":"/?a=1&value=2"}"#),
-        whole("PUT", FORM, "value=AT&T"),
-        whole("PUT", FORM, "hello"),
-        whole("PUT", FORM, "val=x"),
-        whole("PUT", "Content-Type: text/plain\n", "value=x"),
-        whole("PUT", "", "value=x"),
-        whole("POST", json, "{}"),
-        whole("DELETE", FORM, "prevValue=other"),
-        whole("DELETE", "", "prevExist=false"),
+        complete("PUT", json, r#"{"value":"x"}"#),
+        complete("PUT", FORM, r#"{"value":"x"}"#),
+        complete("PUT", FORM, r#"{"url":"/?a=1&value=2"}"#),
+        complete("PUT", FORM, "value=AT&T"),
+        complete("PUT", FORM, "hello"),
+        complete("PUT", FORM, "val=x"),
+        complete("PUT", "Content-Type: text/plain\n", "value=x"),
+        complete("PUT", "", "value=x"),
+        complete("POST", json, "{}"),
+        complete("DELETE", FORM, "prevValue=other"),
+        complete("DELETE", "", "prevExist=false"),
     ];
     let cut = [
         with("PUT", "", 15, ""),
@@ -378,32 +378,33 @@ async fn what_is_not_understood_or_not_whole_writes_nothing() {
     ];
     for request in &refused {
         let request = request.replace('\n', "\r\n");
-        let answer = by_fast_path(node, &[request.as_bytes()], false).await;
-        let is_refused = answer.starts_with("HTTP/1.1 400") && answer.contains("not understood");
-        assert!(is_refused, "{request}: {answer}");
+        let response = by_fast_path(node, &[request.as_bytes()], false).await;
+        let is_refused =
+            response.starts_with("HTTP/1.1 400") && response.contains("not understood");
+        assert!(is_refused, "{request}: {response}");
     }
-    for (request, answer) in refused
+    for (request, response) in refused
         .iter()
         .chain(&cut)
-        .zip(ask(node, refused.iter().chain(&cut).cloned()).await)
+        .zip(by_connections(node, refused.iter().chain(&cut).cloned()).await)
     {
-        assert!(!answer.starts_with("HTTP/1.1 2"), "{request}: {answer}");
+        assert!(!response.starts_with("HTTP/1.1 2"), "{request}: {response}");
     }
     let get = b"GET /v2/keys/a HTTP/1.1\r\n\r\n";
-    let answer = by_fast_path(node, &[get], false).await;
+    let response = by_fast_path(node, &[get], false).await;
     assert!(
-        answer.contains(r#""value":"kept""#) && answer.contains(r#""ttl":"#),
-        "{answer}"
+        response.contains(r#""value":"kept""#) && response.contains(r#""ttl":"#),
+        "{response}"
     );
     for taken in [
-        whole("PUT", "", ""),
-        whole("PUT", json, ""),
-        whole("PUT", FORM, ""),
-        whole("PUT", FORM, "value=x&unknown=1&"),
+        complete("PUT", "", ""),
+        complete("PUT", json, ""),
+        complete("PUT", FORM, ""),
+        complete("PUT", FORM, "value=x&unknown=1&"),
     ] {
         let taken = taken.replace('\n', "\r\n");
-        let answer = by_fast_path(node, &[taken.as_bytes()], false).await;
-        assert!(answer.starts_with("HTTP/1.1 200"), "{taken}: {answer}");
+        let response = by_fast_path(node, &[taken.as_bytes()], false).await;
+        assert!(response.starts_with("HTTP/1.1 200"), "{taken}: {response}");
     }
     member.stop().await;
 }

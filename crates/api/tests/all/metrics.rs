@@ -150,7 +150,7 @@ const PUT: [(&str, &str); 3] = [
 ];
 
 #[test]
-fn calls_and_what_they_did_are_counted() {
+fn calls_and_their_effects_are_counted() {
     block_on(async {
         let member = Member::start().await;
         let before = member.scrape().await;
@@ -306,8 +306,8 @@ fn streams_and_leases_are_counted() {
             lease.lease_grant(grant).await.expect("a lease");
         }
         let alive = tokio_stream::once(LeaseKeepAliveRequest { id: 7 });
-        let kept = lease.lease_keep_alive(alive).await.expect("a stream");
-        assert_eq!(kept.into_inner().collect::<Vec<_>>().await.len(), 1);
+        let renewals = lease.lease_keep_alive(alive).await.expect("a stream");
+        assert_eq!(renewals.into_inner().collect::<Vec<_>>().await.len(), 1);
         let revoke = LeaseRevokeRequest { id: 8 };
         lease.lease_revoke(revoke).await.expect("an end");
         let closed = member
@@ -335,7 +335,7 @@ fn streams_and_leases_are_counted() {
 }
 
 #[test]
-fn what_v2_clients_do_is_counted() {
+fn v2_requests_are_counted() {
     block_on(async {
         let member = Member::start().await;
         for (request, status) in [
@@ -348,7 +348,7 @@ fn what_v2_clients_do_is_counted() {
             ("DELETE /v2/keys/a", 404),
             ("PUT /v2/keys/short?value=1&ttl=1", 201),
         ] {
-            assert_eq!(member.ask(request).await.status, status, "{request}");
+            assert_eq!(member.fetch(request).await.status, status, "{request}");
         }
         let scrape = member
             .scrape_until(|scrape| {
@@ -377,7 +377,7 @@ fn what_v2_clients_do_is_counted() {
         let received = [("method", "PUT")];
         assert_eq!(scrape.get("etcd_http_received_total", &received), Some(4.0));
         assert_eq!(
-            member.ask("GET /v2/stats/store").await.body,
+            member.fetch("GET /v2/stats/store").await.body,
             "{\"getsSuccess\":1,\"getsFail\":1,\"setsSuccess\":2,\"setsFail\":0,\
              \"deleteSuccess\":0,\"deleteFail\":1,\"updateSuccess\":1,\"updateFail\":0,\
              \"createSuccess\":0,\"createFail\":0,\"compareAndSwapSuccess\":0,\
@@ -389,7 +389,7 @@ fn what_v2_clients_do_is_counted() {
 }
 
 #[test]
-fn probes_say_what_they_checked() {
+fn probes_list_their_checks() {
     block_on(async {
         let member = Member::start().await;
         let ready = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n\
@@ -418,19 +418,23 @@ fn probes_say_what_they_checked() {
                 "{\"health\":\"true\",\"reason\":\"\"}",
             ),
         ] {
-            for answer in [
-                member.ask(&format!("GET {path}")).await,
-                member.ask_metrics(path).await,
+            for response in [
+                member.fetch(&format!("GET {path}")).await,
+                member.fetch_metrics(path).await,
             ] {
-                assert_eq!((answer.status, &answer.body[..]), (status, body), "{path}");
+                assert_eq!(
+                    (response.status, &response.body[..]),
+                    (status, body),
+                    "{path}"
+                );
             }
         }
-        let refused = member.ask("POST /readyz").await;
+        let refused = member.fetch("POST /readyz").await;
         assert_eq!(
             (refused.status, refused.header("allow")),
             (405, Some("GET"))
         );
-        assert_eq!(member.ask_metrics("/version").await.status, 404);
+        assert_eq!(member.fetch_metrics("/version").await.status, 404);
         let scrape = member.scrape().await;
         let checks = [
             ("type", "readyz"),
@@ -447,7 +451,7 @@ fn probes_say_what_they_checked() {
 }
 
 #[test]
-fn alarms_are_told_unless_they_are_excluded() {
+fn health_reports_alarms_unless_excluded() {
     block_on(async {
         let member = Member::start().await;
         let mut maintenance = MaintenanceClient::new(member.channel().await);
@@ -458,42 +462,42 @@ fn alarms_are_told_unless_they_are_excluded() {
                 alarm,
             };
             maintenance.alarm(request).await.expect("raised");
-            let answer = member.ask("GET /health").await;
+            let response = member.fetch("GET /health").await;
             let body = format!("{{\"health\":\"false\",\"reason\":\"ALARM {name}\"}}\n");
-            assert_eq!((answer.status, answer.body), (503, body));
+            assert_eq!((response.status, response.body), (503, body));
             let excluding = format!("GET /health?exclude=X&exclude={name}");
-            assert_eq!(member.ask(&excluding).await.status, 200);
-            assert_eq!(member.ask("GET /livez").await.status, 200);
-            let answer = member.ask("GET /readyz").await;
-            assert_eq!(answer.status, readyz, "{}", answer.body);
+            assert_eq!(member.fetch(&excluding).await.status, 200);
+            assert_eq!(member.fetch("GET /livez").await.status, 200);
+            let response = member.fetch("GET /readyz").await;
+            assert_eq!(response.status, readyz, "{}", response.body);
             if readyz != 200 {
                 let failed = "[-]data_corruption failed: alarm activated: CORRUPT\n";
-                assert!(answer.body.starts_with(failed), "{}", answer.body);
+                assert!(response.body.starts_with(failed), "{}", response.body);
                 assert_eq!(
                     member
-                        .ask("GET /readyz?exclude=data_corruption")
+                        .fetch("GET /readyz?exclude=data_corruption")
                         .await
                         .status,
                     200
                 );
                 assert_eq!(
-                    member.ask("GET /readyz/linearizable_read").await.status,
+                    member.fetch("GET /readyz/linearizable_read").await.status,
                     200
                 );
             }
             request.action = AlarmAction::Deactivate.into();
             maintenance.alarm(request).await.expect("cleared");
-            assert_eq!(member.ask("GET /health").await.status, 200);
+            assert_eq!(member.fetch("GET /health").await.status, 200);
         }
         member.stop().await;
     });
 }
 
 #[test]
-fn variables_and_the_level_of_the_log() {
+fn debug_vars_and_log_level_are_served() {
     block_on(async {
         let member = Member::start().await;
-        let vars = member.ask("GET /debug/vars").await;
+        let vars = member.fetch("GET /debug/vars").await;
         let vars: serde_json::Value = serde_json::from_str(&vars.body).expect("JSON");
         assert_eq!(vars["raft.status"]["raftState"], "StateLeader");
         assert_eq!(
@@ -502,7 +506,7 @@ fn variables_and_the_level_of_the_log() {
         );
         assert!(vars["file_descriptor_limit"].as_u64() > Some(0), "{vars}");
         assert!(vars["cmdline"].is_array(), "{vars}");
-        for (body, status, answer) in [
+        for (body, status, response) in [
             ("{\"Level\":\"DEBUG\"}", 204, ""),
             ("{\"level\":\"warning\"} and more", 204, ""),
             ("{\"Level\":\"I\"}", 204, ""),
@@ -516,15 +520,15 @@ fn variables_and_the_level_of_the_log() {
             ("", 400, "{\"message\":\"Invalid json body\"}"),
         ] {
             let got = member.send("PUT /config/local/log", body).await;
-            assert_eq!((got.status, &got.body[..]), (status, answer), "{body}");
+            assert_eq!((got.status, &got.body[..]), (status, response), "{body}");
         }
-        assert_eq!(member.ask("GET /config/local/log").await.status, 405);
+        assert_eq!(member.fetch("GET /config/local/log").await.status, 405);
         member.stop().await;
     });
 }
 
 #[test]
-fn where_users_are_enabled_only_root_sees_the_command_line_and_sets_the_level_of_the_log() {
+fn command_line_and_log_level_require_root() {
     block_on(async {
         let member = Member::start().await;
         for (request, body) in [
@@ -543,15 +547,15 @@ fn where_users_are_enabled_only_root_sees_the_command_line_and_sets_the_level_of
         }
         let (root, user) = ("cm9vdDpwdw==", "dTpwdw==");
         for (who, is_root) in [(Some(root), true), (Some(user), false), (None, false)] {
-            let ask = async |request, body| match who {
+            let fetch = async |request, body| match who {
                 Some(who) => member.send_as(who, request, body).await,
                 None => member.send(request, body).await,
             };
-            let vars = ask("GET /debug/vars", "").await;
+            let vars = fetch("GET /debug/vars", "").await;
             let vars: serde_json::Value = serde_json::from_str(&vars.body).expect("JSON");
             let arguments = vars["cmdline"].as_array().expect("a list");
             assert_eq!(!arguments.is_empty(), is_root, "{who:?}: {vars}");
-            let level = ask("PUT /config/local/log", "{\"Level\":\"INFO\"}").await;
+            let level = fetch("PUT /config/local/log", "{\"Level\":\"INFO\"}").await;
             assert_eq!(level.status, if is_root { 204 } else { 401 }, "{who:?}");
         }
         member.stop().await;

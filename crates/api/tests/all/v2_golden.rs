@@ -50,14 +50,14 @@ fn ten_thousand_requests_of_a_user_cost_no_comparison() {
             r#"v2 PUT /v2/auth/users/root json={"user":"root","password":"pw"}"#,
             "v2 PUT /v2/auth/enable",
         ] {
-            assert!(session.answer(request).await.starts_with("20"), "{request}");
+            assert!(session.run(request).await.starts_with("20"), "{request}");
         }
         let get = "v2 GET /v2/keys/ by=root:pw";
         for _ in 0..100 {
             let session = &session;
-            let crowd = (0..100).map(|_| v2::answer_once(session, get.split_at(3).1));
-            for answer in futures_util::future::join_all(crowd).await {
-                assert!(answer.starts_with("200"), "{answer}");
+            let crowd = (0..100).map(|_| v2::run_once(session, get.split_at(3).1));
+            for run in futures_util::future::join_all(crowd).await {
+                assert!(run.starts_with("200"), "{run}");
             }
         }
         let metrics = v2::metrics(&session).await;
@@ -75,14 +75,14 @@ fn ten_thousand_requests_of_a_user_cost_no_comparison() {
 fn discovery_tokens_end_and_are_bounded() {
     block_on(async {
         let mut session = Session::start().await;
-        let crowd = (0..1000).map(|_| v2::answer_once(&session, "GET /new"));
-        for answer in futures_util::future::join_all(crowd).await {
-            let token = answer.strip_prefix("200 index - http://localhost/");
-            assert_eq!(token.map(str::len), Some(32), "{answer}");
+        let crowd = (0..1000).map(|_| v2::run_once(&session, "GET /new"));
+        for run in futures_util::future::join_all(crowd).await {
+            let token = run.strip_prefix("200 index - http://localhost/");
+            assert_eq!(token.map(str::len), Some(32), "{run}");
         }
-        let answer = session.answer("v2 GET /new").await;
-        assert!(answer.starts_with("429 "), "{answer}");
-        let listing = session.answer("v2 GET /v2/keys/_etcd/registry").await;
+        let run = session.run("v2 GET /new").await;
+        assert!(run.starts_with("429 "), "{run}");
+        let listing = session.run("v2 GET /v2/keys/_etcd/registry").await;
         assert_eq!(listing.matches("\"ttl\":").count(), 1000, "{listing}");
         session.stop().await;
     });
@@ -98,32 +98,32 @@ fn no_job_of_a_queue_starves() {
             let put = format!("v2 POST /v2/keys/{queue} value=job");
             let mut waiting = Vec::new();
             for _ in 0..5 {
-                waiting.push(keys(&session.answer(&put).await).remove(0));
+                waiting.push(keys(&session.run(&put).await).remove(0));
             }
             for _ in 0..60 {
-                session.answer(&put).await;
+                session.run(&put).await;
                 let list = format!("v2 GET /v2/keys/{queue} recursive=true");
-                let mut jobs = keys(&session.answer(&list).await);
+                let mut jobs = keys(&session.run(&list).await);
                 let job = if takes_last {
                     jobs.pop()
                 } else {
                     Some(jobs.remove(1))
                 };
                 let job = job.expect("a job");
-                session.answer(&format!("v2 DELETE /v2/keys{job}")).await;
+                session.run(&format!("v2 DELETE /v2/keys{job}")).await;
                 waiting.retain(|waits| *waits != job);
             }
             assert!(waiting.is_empty(), "{queue}: {waiting:?} were never taken");
             let sorted = format!("v2 GET /v2/keys/{queue} sorted=true");
-            assert!(keys(&session.answer(&sorted).await).is_sorted());
+            assert!(keys(&session.run(&sorted).await).is_sorted());
         }
         session.stop().await;
     });
 }
 
 /// The keys in a response, in order.
-fn keys(answer: &str) -> Vec<String> {
-    let keys = answer.split("\"key\":\"").skip(1);
+fn keys(run: &str) -> Vec<String> {
+    let keys = run.split("\"key\":\"").skip(1);
     keys.map(|rest| rest.split('"').next().unwrap_or_default().to_owned())
         .collect()
 }
@@ -201,7 +201,7 @@ async fn replay(script: &str) -> String {
         }
         printed += "---\n";
         for request in requests {
-            printed += &session.answer(request).await;
+            printed += &session.run(request).await;
         }
         // The expected output.
         while lines.next_if(|line| !line.is_empty()).is_some() {}

@@ -16,18 +16,18 @@ impl Api {
     /// Answers `Backups`.
     pub(super) async fn backups(&self, request: BackupsRequest) -> Result<BackupsResponse, Status> {
         let Some(config) = self.node.config().backup.clone() else {
-            let why = "this member writes no backups: start all members with --backup-to";
-            return Err(Status::failed_precondition(why));
+            let reason = "this member writes no backups: start all members with --backup-to";
+            return Err(Status::failed_precondition(reason));
         };
         let (turn, node) = (TURN.acquire().await, self.node.clone());
-        let (answer, answered) = tokio::sync::oneshot::channel();
+        let (sender, receiver) = tokio::sync::oneshot::channel();
         // Not a thread of the runtime, which would delay a shutdown.
         std::thread::spawn(move || {
             // The client may have disconnected.
-            let _ = answer.send(read(&node, &config.location, request.verify));
+            let _ = sender.send(read(&node, &config.location, request.verify));
             drop(turn);
         });
-        let response = answered.await;
+        let response = receiver.await;
         let response = response.map_err(|_| Status::internal("the backup's thread panicked"))?;
         let failed = |error: BackupError| Status::failed_precondition(redact(&error.to_string()));
         Ok(BackupsResponse {

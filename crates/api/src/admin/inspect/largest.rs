@@ -7,7 +7,7 @@ pub(super) struct Largest<T> {
     limit: usize,
     items: Vec<(u64, T)>,
     /// The smallest weight of the first `limit` items, once there were more.
-    least: Option<u64>,
+    min_weight: Option<u64>,
 }
 
 impl<T> Largest<T> {
@@ -16,13 +16,16 @@ impl<T> Largest<T> {
         Self {
             limit,
             items: Vec::new(),
-            least: None,
+            min_weight: None,
         }
     }
 
     /// Adds an item, which is created only if it may stay.
     pub(super) fn add(&mut self, weight: u64, item: impl FnOnce() -> T) {
-        if self.least.is_some_and(|least| weight <= least) {
+        if self
+            .min_weight
+            .is_some_and(|min_weight| weight <= min_weight)
+        {
             return;
         }
         self.items.push((weight, item()));
@@ -35,14 +38,14 @@ impl<T> Largest<T> {
     pub(super) fn into_items(mut self) -> (Vec<T>, bool) {
         self.cut();
         let items = self.items.into_iter().map(|(_, item)| item);
-        (items.collect(), self.least.is_some())
+        (items.collect(), self.min_weight.is_some())
     }
 
     fn cut(&mut self) {
         self.items.sort_by_key(|(weight, _)| Reverse(*weight));
         if self.items.len() > self.limit {
             self.items.truncate(self.limit);
-            self.least = self.items.last().map(|(weight, _)| *weight);
+            self.min_weight = self.items.last().map(|(weight, _)| *weight);
         }
     }
 }
@@ -52,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_largest_stay_in_order_and_the_first_of_equals() {
+    fn keeps_the_largest_items_in_stable_order() {
         let largest = |limit, weights: &[u64]| {
             let mut largest = Largest::new(limit);
             for (at, weight) in weights.iter().enumerate() {

@@ -18,13 +18,13 @@ impl Api {
             (known, store.alarms().clone())
         });
         let (known, alarms) = copied.await;
-        let answers = join_all(known.iter().map(|member| self.status_of(member.id))).await;
-        let statuses = answers.iter().flatten().flat_map(|answer| &answer.status);
+        let reports = join_all(known.iter().map(|member| self.status_of(member.id))).await;
+        let statuses = reports.iter().flatten().flat_map(|report| &report.status);
         let committed = statuses.map(|status| status.raft_index).max().unwrap_or(0);
-        let members = known.into_iter().zip(answers).map(|(member, answer)| {
-            let is_reachable = answer.is_some();
-            let clock_ahead_ms = answer.as_ref().map_or(0, |answer| answer.clock_ahead_ms);
-            let status = answer.and_then(|answer| answer.status);
+        let members = known.into_iter().zip(reports).map(|(member, report)| {
+            let is_reachable = report.is_some();
+            let clock_ahead_ms = report.as_ref().map_or(0, |report| report.clock_ahead_ms);
+            let status = report.and_then(|report| report.status);
             let applied = status.as_ref().map(|status| status.raft_applied_index);
             Member {
                 id: member.id,

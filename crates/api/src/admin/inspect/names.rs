@@ -32,8 +32,9 @@ impl Api {
             .await?;
         if !request.from.is_empty() {
             if !rest.contains(&request.from) {
-                let why = "`from` does not begin with the prefix: use `next` of the last response";
-                return Err(Status::invalid_argument(why));
+                let reason =
+                    "`from` does not begin with the prefix: use `next` of the last response";
+                return Err(Status::invalid_argument(reason));
             }
             rest.start = request.from;
         }

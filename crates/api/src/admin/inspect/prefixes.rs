@@ -82,8 +82,8 @@ impl Groups {
             rest = more;
         }
         for _ in 0..self.depth {
-            let mut places = rest.windows(delimiter.len());
-            let Some(at) = places.position(|bytes| bytes == delimiter) else {
+            let mut windows = rest.windows(delimiter.len());
+            let Some(at) = windows.position(|bytes| bytes == delimiter) else {
                 return Some(key);
             };
             rest = &rest[at + delimiter.len()..];
@@ -315,8 +315,8 @@ fn changes(store: &Store, at: Position) -> (Vec<(Key, u64)>, Option<Position>) {
 /// The first revision whose changes are counted.
 fn first_counted(store: &Store, since: i64) -> Revision {
     let since = Revision::from_wire(since);
-    let most = since.map_or(CHANGES, |_| MAX_CHANGES);
-    let first = store.revision_at(store.history_len().saturating_sub(most));
+    let max_changes = since.map_or(CHANGES, |_| MAX_CHANGES);
+    let first = store.revision_at(store.history_len().saturating_sub(max_changes));
     let first = first.unwrap_or(store.revision().next());
     since.map_or(first, |since| {
         first.max(since.min(Revision::MAX_LOADED).next())

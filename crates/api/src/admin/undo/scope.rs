@@ -49,8 +49,8 @@ impl Scope {
             (Some(undone), None) => undone.previous().max(Revision::FIRST),
             (None, Some(to)) if range.is_some() => to,
             _ => {
-                let why = "set either `revision`, or `to_revision` and `key`";
-                return Err(Status::invalid_argument(why));
+                let reason = "set either `revision`, or `to_revision` and `key`";
+                return Err(Status::invalid_argument(reason));
             }
         };
         let refused = |refusal| refused(undone, refusal);
@@ -61,8 +61,8 @@ impl Scope {
             return Err(refused(Refusal::Future { asked, latest }));
         }
         if now < before {
-            let why = "`shown_revision` is before the revision to return to";
-            return Err(Status::invalid_argument(why));
+            let reason = "`shown_revision` is before the revision to return to";
+            return Err(Status::invalid_argument(reason));
         }
         Ok(Self {
             undone,
@@ -164,8 +164,8 @@ impl Scope {
                 range: KeyRange::point(Bytes::copy_from_slice(key)),
                 prev_kv: false,
             })),
-            (Some(before), _) => match self.why_left_out(store, key, before, now) {
-                Some(why) => Err(why),
+            (Some(before), _) => match self.reason_to_skip(store, key, before, now) {
+                Some(reason) => Err(reason),
                 None => Ok(put(key, before, values)?),
             },
         };
@@ -181,7 +181,7 @@ impl Scope {
     }
 
     /// Why a version would never expire if it was restored (UNDO-2); `None` if it may be restored.
-    fn why_left_out(
+    fn reason_to_skip(
         &self,
         store: &Store,
         key: &Key,

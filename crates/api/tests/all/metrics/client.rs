@@ -22,23 +22,23 @@ pub(crate) trait HttpClient {
     fn member(&self) -> &Member;
 
     /// Sends `METHOD TARGET` to the client port.
-    async fn ask(&self, request: &str) -> HttpResponse {
-        ask(self.member().client.address, request, "", "").await
+    async fn fetch(&self, request: &str) -> HttpResponse {
+        fetch(self.member().client.address, request, "", "").await
     }
 
     async fn send(&self, request: &str, body: &str) -> HttpResponse {
-        ask(self.member().client.address, request, "", body).await
+        fetch(self.member().client.address, request, "", body).await
     }
 
     /// Sends as a user, with base64 credentials for HTTP Basic.
     async fn send_as(&self, basic: &str, request: &str, body: &str) -> HttpResponse {
         let header = format!("Authorization: Basic {basic}\r\n");
-        ask(self.member().client.address, request, &header, body).await
+        fetch(self.member().client.address, request, &header, body).await
     }
 
     /// Sends a JSON body.
     async fn send_json(&self, request: &str, body: &str) -> HttpResponse {
-        ask(
+        fetch(
             self.member().client.address,
             request,
             "Content-Type: application/json\r\n",
@@ -48,8 +48,8 @@ pub(crate) trait HttpClient {
     }
 
     /// Gets `target` from the metrics port.
-    async fn ask_metrics(&self, target: &str) -> HttpResponse {
-        ask(
+    async fn fetch_metrics(&self, target: &str) -> HttpResponse {
+        fetch(
             self.member().metrics.address,
             &format!("GET {target}"),
             "",
@@ -60,11 +60,11 @@ pub(crate) trait HttpClient {
 
     /// Reads `/metrics`.
     async fn scrape(&self) -> Scrape {
-        let answer = self.ask_metrics("/metrics").await;
-        assert_eq!(answer.status, 200);
+        let response = self.fetch_metrics("/metrics").await;
+        assert_eq!(response.status, 200);
         let kind = Some("text/plain; version=0.0.4; charset=utf-8");
-        assert_eq!(answer.header("content-type"), kind);
-        Scrape::parse(&answer.body)
+        assert_eq!(response.header("content-type"), kind);
+        Scrape::parse(&response.body)
     }
 
     /// Reads `/metrics` until `shows` is true.
@@ -95,7 +95,7 @@ impl HttpResponse {
     }
 }
 
-async fn ask(address: SocketAddr, request: &str, headers: &str, body: &str) -> HttpResponse {
+async fn fetch(address: SocketAddr, request: &str, headers: &str, body: &str) -> HttpResponse {
     let (method, target) = request.split_once(' ').expect("METHOD TARGET");
     let len = body.len();
     let text = format!(

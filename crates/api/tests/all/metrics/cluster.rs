@@ -95,24 +95,24 @@ fn needing_leader<T>(message: T) -> Request<T> {
     request
 }
 
-fn said(status: &Status) -> (Code, &str) {
+fn code_and_text(status: &Status) -> (Code, &str) {
     (status.code(), status.message())
 }
 
 #[test]
-fn members_are_changed_over_v2_and_each_says_how_it_sees_the_others() {
+fn v2_changes_members_and_each_member_reports_its_peers() {
     block_on(async {
         let mut cluster = Cluster::start(3).await;
         let (leader, follower) = cluster.leader_and_follower().await;
         let leads = &cluster.members[leader];
         let follows = &cluster.members[follower];
-        let answer = follows.ask("GET /v2/stats/leader").await;
+        let response = follows.fetch("GET /v2/stats/leader").await;
         assert_eq!(
-            (answer.status, &answer.body[..]),
+            (response.status, &response.body[..]),
             (403, r#"{"message":"not current leader"}"#)
         );
-        let answer = leads.ask("GET /v2/stats/leader").await;
-        let stats: serde_json::Value = serde_json::from_str(&answer.body).expect("JSON");
+        let response = leads.fetch("GET /v2/stats/leader").await;
+        let stats: serde_json::Value = serde_json::from_str(&response.body).expect("JSON");
         let id = format!("{:x}", follows.node.member_id());
         assert!(
             stats["followers"][&id]["latency"]["current"].is_number(),
@@ -150,16 +150,16 @@ fn members_are_changed_over_v2_and_each_says_how_it_sees_the_others() {
             ),
             ("PUT", &own, 500, r#"{"message":"Internal Server Error"}"#),
         ] {
-            let answer = follows.send_json(&format!("{request} {path}"), body).await;
+            let response = follows.send_json(&format!("{request} {path}"), body).await;
             assert_eq!(
-                (answer.status, &answer.body[..]),
+                (response.status, &response.body[..]),
                 (status, text),
                 "{request} {body}"
             );
         }
         let removed = cluster.members.remove(third);
-        let why = removed.ended().await;
-        assert!(why.contains("permanently removed"), "{why}");
+        let reason = removed.ended().await;
+        assert!(reason.contains("permanently removed"), "{reason}");
         for member in cluster.members {
             member.stop().await;
         }
@@ -167,18 +167,18 @@ fn members_are_changed_over_v2_and_each_says_how_it_sees_the_others() {
 }
 
 #[test]
-fn a_member_that_is_asked_to_remove_itself_says_so_and_ends() {
+fn member_that_removes_itself_responds_and_stops() {
     block_on(async {
         let mut cluster = Cluster::start(3).await;
         let (_, follower) = cluster.leader_and_follower().await;
         let leaves = cluster.members.remove(follower);
         let id = leaves.node.member_id();
         let mut members = ClusterClient::new(leaves.channel().await);
-        let answer = members.member_remove(MemberRemoveRequest { id }).await;
-        let left = answer.expect("it is removed").into_inner().members;
+        let response = members.member_remove(MemberRemoveRequest { id }).await;
+        let left = response.expect("it is removed").into_inner().members;
         assert!(left.len() == 2 && left.iter().all(|member| member.id != id));
-        let why = leaves.ended().await;
-        assert!(why.contains("permanently removed"), "{why}");
+        let reason = leaves.ended().await;
+        assert!(reason.contains("permanently removed"), "{reason}");
         for member in cluster.members {
             member.stop().await;
         }
@@ -201,7 +201,7 @@ async fn crowd(address: SocketAddr) -> Vec<TcpStream> {
 }
 
 #[test]
-fn silent_connections_keep_neither_members_nor_scrapers_out() {
+fn idle_connections_do_not_block_peers_or_scrapers() {
     block_on(async {
         let mut cluster = Cluster::start(1).await;
         cluster.peers.push(ReservedUrl::new());
@@ -213,10 +213,10 @@ fn silent_connections_keep_neither_members_nor_scrapers_out() {
         members.member_add(request).await.expect("it is added");
         let _at_peers = crowd(cluster.peers[0].address).await;
         let _at_metrics = crowd(cluster.members[0].metrics.address).await;
-        let scraped = cluster.members[0].ask_metrics("/metrics").await;
+        let scraped = cluster.members[0].fetch_metrics("/metrics").await;
         assert_eq!(scraped.status, 200);
         let added = cluster.start_member(1, ClusterState::Existing).await;
-        while added.ask("GET /readyz").await.status != 200 {
+        while added.fetch("GET /readyz").await.status != 200 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         added.stop().await;
@@ -225,7 +225,7 @@ fn silent_connections_keep_neither_members_nor_scrapers_out() {
 
 /// It is a learner at first, but etcdctl must print "added to cluster" for scripts.
 #[test]
-fn a_voter_is_added_as_one() {
+fn added_voter_is_reported_as_a_voter() {
     block_on(async {
         let mut cluster = Cluster::start(1).await;
         let mut members = ClusterClient::new(cluster.members[0].channel().await);
@@ -267,7 +267,7 @@ fn a_member_can_be_removed_and_added_again_within_a_second() {
 }
 
 #[test]
-fn a_learner_answers_what_a_learner_may_until_it_is_promoted() {
+fn learner_serves_only_learner_methods_until_promoted() {
     block_on(async {
         let mut cluster = Cluster::start(1).await;
         cluster.peers.push(ReservedUrl::new());
@@ -300,15 +300,18 @@ fn a_learner_answers_what_a_learner_may_until_it_is_promoted() {
         ];
         for refusal in refusals {
             let refusal = refusal.expect_err("it is refused");
-            assert_eq!(said(&refusal), (Code::FailedPrecondition, NOT_FOR_LEARNER));
+            assert_eq!(
+                code_and_text(&refusal),
+                (Code::FailedPrecondition, NOT_FOR_LEARNER)
+            );
         }
         kv.range(range(true)).await.expect("it reads its own");
         let mut maintenance = MaintenanceClient::new(channel.clone());
         let status = maintenance.status(StatusRequest::default()).await;
         assert!(status.expect("it says how it is").into_inner().is_learner);
-        assert_eq!(learner.ask("GET /health").await.status, 200);
-        assert_eq!(learner.ask("GET /livez").await.status, 200);
-        let ready = learner.ask("GET /readyz").await;
+        assert_eq!(learner.fetch("GET /health").await.status, 200);
+        assert_eq!(learner.fetch("GET /livez").await.status, 200);
+        let ready = learner.fetch("GET /readyz").await;
         let failed = "[-]non_learner failed: not supported for learner";
         assert!(
             ready.status == 503 && ready.body.contains(failed),
@@ -324,14 +327,14 @@ fn a_learner_answers_what_a_learner_may_until_it_is_promoted() {
         }
         let again = members.member_promote(MemberPromoteRequest { id }).await;
         assert_eq!(
-            said(&again.expect_err("it votes")),
+            code_and_text(&again.expect_err("it votes")),
             (
                 Code::FailedPrecondition,
                 "etcdserver: can only promote a learner member"
             )
         );
         let promoted = |status: u16| status == 200;
-        while !promoted(learner.ask("GET /readyz").await.status) {
+        while !promoted(learner.fetch("GET /readyz").await.status) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         kv.range(range(false)).await.expect("it serves all");
@@ -340,7 +343,7 @@ fn a_learner_answers_what_a_learner_may_until_it_is_promoted() {
 }
 
 #[test]
-fn without_a_quorum_streams_end_and_requests_are_told_why_in_time() {
+fn quorum_loss_ends_streams_and_fails_requests_with_the_reason() {
     block_on(async {
         let mut cluster = Cluster::start(3).await;
         let (leader, _) = cluster.leader_and_follower().await;
@@ -388,16 +391,16 @@ fn without_a_quorum_streams_end_and_requests_are_told_why_in_time() {
             member.stop().await;
         }
         let ended = bound.next().await.expect("an end").expect_err("an error");
-        assert_eq!(said(&ended), (Code::Unavailable, NO_LEADER));
+        assert_eq!(code_and_text(&ended), (Code::Unavailable, NO_LEADER));
         let ended = renewals
             .next()
             .await
             .expect("an end")
             .expect_err("an error");
-        assert_eq!(said(&ended), (Code::Unavailable, NO_LEADER));
+        assert_eq!(code_and_text(&ended), (Code::Unavailable, NO_LEADER));
         let refused = kv.put(needing_leader(PutRequest::default())).await;
         assert_eq!(
-            said(&refused.expect_err("at once")),
+            code_and_text(&refused.expect_err("at once")),
             (Code::Unavailable, NO_LEADER)
         );
 
@@ -408,7 +411,7 @@ fn without_a_quorum_streams_end_and_requests_are_told_why_in_time() {
             (status.leader, &status.errors[..]),
             (0, &[NO_LEADER.to_owned()][..])
         );
-        let health = last.ask("GET /health").await;
+        let health = last.fetch("GET /health").await;
         assert_eq!(
             (health.status, &health.body[..]),
             (
@@ -416,9 +419,9 @@ fn without_a_quorum_streams_end_and_requests_are_told_why_in_time() {
                 "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n"
             )
         );
-        let answer = last.ask("GET /v2/members/leader").await;
+        let response = last.fetch("GET /v2/members/leader").await;
         assert_eq!(
-            (answer.status, &answer.body[..]),
+            (response.status, &response.body[..]),
             (503, r#"{"message":"During election"}"#)
         );
         let local = RangeRequest {
@@ -427,7 +430,7 @@ fn without_a_quorum_streams_end_and_requests_are_told_why_in_time() {
             ..RangeRequest::default()
         };
         kv.range(local).await.expect("it reads its own");
-        assert_eq!(last.ask("GET /v2/keys/k").await.status, 404);
+        assert_eq!(last.fetch("GET /v2/keys/k").await.status, 404);
 
         let put = PutRequest {
             key: "k".into(),
@@ -441,19 +444,22 @@ fn without_a_quorum_streams_end_and_requests_are_told_why_in_time() {
         let (put, range, written, read, added) = tokio::join!(
             kv.put(put),
             other_kv.range(range),
-            last.ask("PUT /v2/keys/k?value=1"),
-            last.ask("GET /v2/keys/k?quorum=true"),
+            last.fetch("PUT /v2/keys/k?value=1"),
+            last.fetch("GET /v2/keys/k?quorum=true"),
             last.send_json("POST /v2/members", new_member),
         );
         let late = "etcdserver: request timed out";
         for failed in [put.map(drop), range.map(drop)] {
-            assert_eq!(said(&failed.expect_err("late")), (Code::Unavailable, late));
+            assert_eq!(
+                code_and_text(&failed.expect_err("late")),
+                (Code::Unavailable, late)
+            );
         }
         let body = format!(
             "{{\"errorCode\":300,\"message\":\"Raft Internal Error\",\"cause\":\"{late}\",\"index\":0}}\n"
         );
-        for answer in [written, read] {
-            assert_eq!((answer.status, &answer.body), (500, &body));
+        for response in [written, read] {
+            assert_eq!((response.status, &response.body), (500, &body));
         }
         assert_eq!(added.status, 500);
         let created = free.next();

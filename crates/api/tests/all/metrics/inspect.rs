@@ -79,9 +79,9 @@ fn a_member_reports_the_others_also_those_that_do_not_respond() {
 fn the_gateway_reports_members_as_json() {
     block_on(async {
         let member = Member::start().await;
-        let answer = member.send_json("POST /v3/inspect/members", "{}").await;
-        assert_eq!(answer.status, 200, "{}", answer.body);
-        let response: serde_json::Value = serde_json::from_str(&answer.body).expect("JSON");
+        let fetched = member.send_json("POST /v3/inspect/members", "{}").await;
+        assert_eq!(fetched.status, 200, "{}", fetched.body);
+        let response: serde_json::Value = serde_json::from_str(&fetched.body).expect("JSON");
         let own = &response["members"][0];
         assert_eq!(own["id"], member.node.member_id().to_string());
         assert_eq!(

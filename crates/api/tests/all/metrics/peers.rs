@@ -13,11 +13,11 @@ use quorate_embedded::{Member, ReservedUrl, block_on};
 
 /// Opens a peer connection as `member`, and returns the response headers.
 async fn greet(address: SocketAddr, node: &Node, member: u64, urls: &str) -> String {
-    let (cluster, wanted) = (node.cluster_id(), node.member_id());
+    let (cluster, target) = (node.cluster_id(), node.member_id());
     let request = format!(
         "GET /quorate/link HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: quorate-1\r\n\
          X-Etcd-Cluster-ID: {cluster:x}\r\nX-Quorate-Member: {member:x}\r\n\
-         X-Quorate-Wanted: {wanted:x}\r\nX-Quorate-Directory: 0\r\nX-Quorate-Incarnation: ff\r\n\
+         X-Quorate-Wanted: {target:x}\r\nX-Quorate-Directory: 0\r\nX-Quorate-Incarnation: ff\r\n\
          X-Quorate-Last-Index: ffffff\r\nX-Quorate-Peer-URLs: {urls}\r\n\r\n"
     );
     let mut stream = TcpStream::connect(address).await.expect("it listens");
@@ -46,10 +46,10 @@ async fn start_first() -> (Cluster, Member) {
 }
 
 #[test]
-fn only_members_are_told_the_identity_of_a_directory() {
+fn directory_id_is_sent_only_to_members() {
     block_on(async {
         let (cluster, first) = start_first().await;
-        let [asked, other] = [0, 1].map(|at| cluster.peers[at].address);
+        let [address, other] = [0, 1].map(|at| cluster.peers[at].address);
         let other = TcpListener::bind(other).await.expect("the port is free");
         let (mut stream, _) = other.accept().await.expect("a connection");
         let head = read_head(&mut stream).await;
@@ -60,31 +60,31 @@ fn only_members_are_told_the_identity_of_a_directory() {
 
         let unknown = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let url = format!("http://{}", unknown.local_addr().expect("its address"));
-        let answer = greet(asked, &first.node, 0xdead, &url).await;
-        assert!(answer.starts_with("HTTP/1.1 101"), "{answer}");
+        let response = greet(address, &first.node, 0xdead, &url).await;
+        assert!(response.starts_with("HTTP/1.1 101"), "{response}");
         let (mut stream, _) = unknown.accept().await.expect("a connection");
-        for head in [answer, read_head(&mut stream).await] {
+        for head in [response, read_head(&mut stream).await] {
             assert!(!head.contains(identity), "{head}");
         }
     });
 }
 
 #[test]
-fn a_member_that_lost_its_leader_lets_in_nobody_without_a_proof() {
+fn leaderless_member_refuses_peers_without_a_proof() {
     block_on(async {
         let mut cluster = Cluster::start(2).await;
         cluster.leader_and_follower().await;
         let gone = cluster.members.remove(1);
         let node = cluster.members[0].node.clone();
-        let asked = cluster.peers[0].address;
-        let answer = greet(asked, &node, gone.node.member_id(), "").await;
-        assert!(answer.starts_with("HTTP/1.1 409"), "{answer}");
+        let address = cluster.peers[0].address;
+        let response = greet(address, &node, gone.node.member_id(), "").await;
+        assert!(response.starts_with("HTTP/1.1 409"), "{response}");
         gone.stop().await;
         while node.status().leader.is_some() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        let answer = greet(asked, &node, 0xdead, "").await;
-        assert!(answer.starts_with("HTTP/1.1 404"), "{answer}");
+        let response = greet(address, &node, 0xdead, "").await;
+        assert!(response.starts_with("HTTP/1.1 404"), "{response}");
     });
 }
 
@@ -101,24 +101,27 @@ async fn be_etcd(address: SocketAddr) -> [String; 2] {
             _ => ("404 Not Found", ""),
         };
         let len = body.len();
-        let answer = format!(
+        let response = format!(
             "HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {len}\r\n\r\n{body}"
         );
-        let written = stream.write_all(answer.as_bytes()).await;
+        let written = stream.write_all(response.as_bytes()).await;
         written.expect("it reads");
     }
     paths
 }
 
 #[test]
-fn an_etcd_in_place_of_a_member_stops_only_who_never_had_a_leader() {
+fn etcd_peer_stops_only_a_member_that_never_had_a_leader() {
     block_on(async {
         let (alone, waits) = start_first().await;
         let paths = be_etcd(alone.peers[1].address).await;
         assert_eq!(paths, ["/quorate/link", "/raft/probing"]);
-        let why = waits.ended().await;
+        let reason = waits.ended().await;
         let text = format!("the member at {} is an etcd", alone.peers[1].url);
-        assert!(why.contains(&text) && why.contains("util import"), "{why}");
+        assert!(
+            reason.contains(&text) && reason.contains("util import"),
+            "{reason}"
+        );
 
         let mut cluster = Cluster::start(2).await;
         cluster.leader_and_follower().await;

@@ -16,9 +16,9 @@ async fn exported() -> BTreeMap<String, String> {
     let secured = Member::start_with(|config| config.tls.clients.auto = true).await;
     // Some metrics have a label for what was requested.
     for request in ["PUT", "GET", "DELETE", "DELETE"] {
-        secured.ask(&format!("{request} /v2/keys/a")).await;
+        secured.fetch(&format!("{request} /v2/keys/a")).await;
     }
-    secured.ask("GET /v2/keys/a").await;
+    secured.fetch("GET /v2/keys/a").await;
     let put = secured
         .send_json("POST /v3/kv/put", r#"{"key":"YQ=="}"#)
         .await;

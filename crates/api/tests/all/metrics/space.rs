@@ -59,8 +59,8 @@ impl Client {
             member_id,
             alarm: AlarmType::Nospace.into(),
         };
-        let answer = self.maintenance.alarm(request).await.expect("an answer");
-        answer.into_inner().alarms
+        let response = self.maintenance.alarm(request).await.expect("an answer");
+        response.into_inner().alarms
     }
 
     async fn delete_all(&mut self) {
@@ -79,7 +79,7 @@ impl Client {
 }
 
 async fn healthy_again(member: &Member, health: &str) {
-    while member.ask("GET /health").await.body != health {
+    while member.fetch("GET /health").await.body != health {
         tokio::task::yield_now().await;
     }
 }
@@ -88,7 +88,7 @@ const WELL: &str = "{\"health\":\"true\",\"reason\":\"\"}";
 const SICK: &str = "{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}\n";
 
 #[test]
-fn a_write_over_the_quota_raises_an_alarm_which_goes_when_there_is_room() {
+fn quota_alarm_is_raised_and_clears_when_space_is_freed() {
     block_on(async {
         let member = Member::start_with(|config| config.member.quota_bytes = Some(QUOTA)).await;
         let mut client = Client::of(&member).await;
@@ -107,12 +107,15 @@ fn a_write_over_the_quota_raises_an_alarm_which_goes_when_there_is_room() {
             .lease_grant(LeaseGrantRequest { id: 0, ttl: 60 })
             .await;
         assert_eq!(lease.expect_err("refused").message(), NO_SPACE);
-        let answer = member.ask("PUT /v2/keys/small?value=x").await;
-        let index = answer.header("x-etcd-index").expect("an index").to_owned();
+        let response = member.fetch("PUT /v2/keys/small?value=x").await;
+        let index = response
+            .header("x-etcd-index")
+            .expect("an index")
+            .to_owned();
         let body = format!(
             "{{\"errorCode\":300,\"message\":\"Raft Internal Error\",\"cause\":\"{NO_SPACE}\",\"index\":{index}}}\n"
         );
-        assert_eq!((answer.status, answer.body), (500, body));
+        assert_eq!((response.status, response.body), (500, body));
         let raised = vec![AlarmMember {
             member_id: id,
             alarm: AlarmType::Nospace.into(),
@@ -136,7 +139,7 @@ fn a_write_over_the_quota_raises_an_alarm_which_goes_when_there_is_room() {
         healthy_again(&member, WELL).await;
         assert_eq!(client.alarm(AlarmAction::Get, 0).await, []);
         client.put("small", 1).await.expect("writes work again");
-        assert_eq!(member.ask("PUT /v2/keys/small?value=x").await.status, 201);
+        assert_eq!(member.fetch("PUT /v2/keys/small?value=x").await.status, 201);
         member.stop().await;
     });
 }
@@ -170,7 +173,7 @@ fn a_client_clears_the_alarm_until_a_write_is_refused_again() {
 }
 
 #[test]
-fn what_fits_no_quota_raises_no_alarm() {
+fn write_larger_than_the_quota_raises_no_alarm() {
     block_on(async {
         let member = Member::start_with(|config| config.member.quota_bytes = Some(1000)).await;
         let mut client = Client::of(&member).await;
@@ -207,7 +210,7 @@ fn leases_and_directories_take_space() {
         let mut made = 0;
         while made < quota {
             let directory = format!("PUT /v2/keys/{made}?dir=true");
-            if member.ask(&directory).await.status != 201 {
+            if member.fetch(&directory).await.status != 201 {
                 break;
             }
             made += 1;

@@ -70,8 +70,8 @@ impl Scrape {
     /// The samples that have at least these labels.
     pub(crate) fn all(&self, name: &str, labels: &[(&str, &str)]) -> Vec<f64> {
         let matching = self.samples.iter().filter(|((sample, has), _)| {
-            let mut wanted = labels.iter();
-            sample == name && wanted.all(|(k, v)| has.get(*k).is_some_and(|value| value == v))
+            let mut expected = labels.iter();
+            sample == name && expected.all(|(k, v)| has.get(*k).is_some_and(|value| value == v))
         });
         matching.map(|(_, value)| *value).collect()
     }

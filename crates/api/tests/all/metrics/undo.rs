@@ -80,17 +80,17 @@ impl Session {
     }
 
     /// Undoes as `quoratectl` does: the difference first.
-    async fn undo_as_shown(&self, request: &UndoRequest) -> Result<UndoResponse, Status> {
-        let shown = self.undo(request).await?;
-        assert!(!shown.is_done);
+    async fn preview_and_undo(&self, request: &UndoRequest) -> Result<UndoResponse, Status> {
+        let preview = self.undo(request).await?;
+        assert!(!preview.is_done);
         let request = UndoRequest {
-            shown_revision: revision(&shown),
+            shown_revision: revision(&preview),
             ..request.clone()
         };
         let done = self.undo(&request).await?;
         assert_eq!(
             (done.restored, done.deleted),
-            (shown.restored, shown.deleted)
+            (preview.restored, preview.deleted)
         );
         Ok(done)
     }
@@ -140,7 +140,10 @@ fn ten_thousand_deleted_keys_are_restored_at_once_and_deleted_again() {
         session.put("other", "2").await;
         assert_eq!(session.keys().await.len(), 1);
 
-        let done = session.undo_as_shown(&of(mistake)).await.expect("undone");
+        let done = session
+            .preview_and_undo(&of(mistake))
+            .await
+            .expect("undone");
         assert_eq!(
             (done.is_done, done.restored, done.deleted),
             (true, 10_000, 0)
@@ -154,7 +157,7 @@ fn ten_thousand_deleted_keys_are_restored_at_once_and_deleted_again() {
         assert_eq!((again.restored, again.deleted, again.keys.len()), (0, 0, 0));
 
         let undone = of(revision(&done));
-        let undone = session.undo_as_shown(&undone).await.expect("undone");
+        let undone = session.preview_and_undo(&undone).await.expect("undone");
         assert_eq!((undone.restored, undone.deleted), (0, 10_000));
         assert_eq!(session.keys().await.len(), 1);
         session.member.stop().await;
@@ -198,7 +201,7 @@ fn changes_that_are_too_large_for_a_transaction_are_undone_in_parts() {
                 range_end: range_end.into(),
                 ..of(mistake)
             };
-            let done = session.undo_as_shown(&part).await.expect("it fits");
+            let done = session.preview_and_undo(&part).await.expect("it fits");
             assert_eq!(done.keys.len(), 1, "a response ends after 1 MiB");
         }
         assert_eq!(session.keys().await.len(), 20);
@@ -220,8 +223,8 @@ fn a_key_that_is_changed_after_the_difference_was_shown_is_not_overwritten() {
         let mistake = session
             .txn(vec![delete("a"), Op::RequestPut(put("b", "2"))])
             .await;
-        let shown = session.undo(&of(mistake)).await.expect("a difference");
-        assert_eq!((shown.restored, revision(&shown)), (2, mistake));
+        let preview = session.undo(&of(mistake)).await.expect("a difference");
+        assert_eq!((preview.restored, revision(&preview)), (2, mistake));
         for write in [
             Op::RequestPut(put("a", "3")),
             Op::RequestPut(put("b", "3")),
@@ -242,28 +245,28 @@ fn a_key_that_is_changed_after_the_difference_was_shown_is_not_overwritten() {
 
         // The later changes are shown, and undone only on request.
         let refused = session
-            .undo_as_shown(&of(mistake))
+            .preview_and_undo(&of(mistake))
             .await
             .expect_err("changed again");
         assert!(refused.message().contains("set `overwrite`"), "{refused}");
-        let shown = session.undo(&of(mistake)).await.expect("a difference");
-        let again = shown.keys.iter().map(|key| key.changed_again - mistake);
+        let preview = session.undo(&of(mistake)).await.expect("a difference");
+        let again = preview.keys.iter().map(|key| key.changed_again - mistake);
         assert_eq!(
-            (shown.changed_again, Vec::from_iter(again)),
+            (preview.changed_again, Vec::from_iter(again)),
             (2, vec![1, 3])
         );
         let request = UndoRequest {
             overwrite: true,
             ..of(mistake)
         };
-        session.undo_as_shown(&request).await.expect("undone");
+        session.preview_and_undo(&request).await.expect("undone");
         let values = session.keys().await.into_values();
         assert!(values.map(|(value, _)| value).eq(["1", "1", "1"]));
 
         // Without the keys that did not exist.
         session.put("d", "4").await;
         let all = session
-            .undo_as_shown(&to(created, "d"))
+            .preview_and_undo(&to(created, "d"))
             .await
             .expect("undone");
         assert_eq!((all.restored, all.deleted), (0, 1));
@@ -294,8 +297,8 @@ fn a_key_that_would_never_expire_is_left_out() {
             "long/file?value=1",
         ] {
             let request = format!("PUT /v2/keys/{request}");
-            let answer = session.member.ask(&request).await;
-            assert_eq!(answer.status, 201, "{}", answer.body);
+            let response = session.member.fetch(&request).await;
+            assert_eq!(response.status, 201, "{}", response.body);
         }
         let before = session.member.node.reader().revision().to_wire();
         session
@@ -312,7 +315,7 @@ fn a_key_that_would_never_expire_is_left_out() {
         session.txn(vec![Op::RequestPut(change)]).await;
         let deleted = session
             .member
-            .ask("DELETE /v2/keys/dir?recursive=true")
+            .fetch("DELETE /v2/keys/dir?recursive=true")
             .await;
         assert_eq!(deleted.status, 200, "{}", deleted.body);
         let revoke = LeaseRevokeRequest { id: 7 };
@@ -323,7 +326,7 @@ fn a_key_that_would_never_expire_is_left_out() {
             range_end: "\0".into(),
             ..to(before, "")
         };
-        let done = session.undo_as_shown(&all).await.expect("undone");
+        let done = session.preview_and_undo(&all).await.expect("undone");
         let left_out = done.keys.iter().filter(|key| !key.left_out.is_empty());
         let left_out = left_out.map(|key| (&key.key[..], &key.left_out[..]));
         let expected: [(&[u8], _); 3] = [
@@ -342,7 +345,7 @@ fn a_key_that_would_never_expire_is_left_out() {
             ("lock/held", "1", 8),
         ];
         assert_eq!(Vec::from_iter(keys), expected);
-        let changed = session.member.ask("GET /v2/keys/short/changed").await;
+        let changed = session.member.fetch("GET /v2/keys/short/changed").await;
         assert!(changed.body.contains("\"ttl\":"), "{}", changed.body);
         session.member.stop().await;
     });
@@ -354,14 +357,14 @@ fn a_key_is_left_out_if_its_directory_ends_after_the_difference_was_shown() {
     block_on(async {
         let session = Session::start().await;
         let member = &session.member;
-        member.ask("PUT /v2/keys/dir?dir=true&ttl=600").await;
+        member.fetch("PUT /v2/keys/dir?dir=true&ttl=600").await;
         session.put("/dir/file", "1").await;
         let mistake = session.delete("/dir/").await;
-        let shown = session.undo(&of(mistake)).await.expect("a difference");
-        assert_eq!(shown.restored, 1);
-        member.ask("DELETE /v2/keys/dir?recursive=true").await;
+        let preview = session.undo(&of(mistake)).await.expect("a difference");
+        assert_eq!(preview.restored, 1);
+        member.fetch("DELETE /v2/keys/dir?recursive=true").await;
         let confirmed = UndoRequest {
-            shown_revision: revision(&shown),
+            shown_revision: revision(&preview),
             ..of(mistake)
         };
         let done = session.undo(&confirmed).await.expect("a response");
@@ -474,7 +477,7 @@ fn a_revision_that_cannot_be_read_is_refused() {
             overwrite: true,
             ..of(7)
         };
-        session.undo_as_shown(&request).await.expect("undone");
+        session.preview_and_undo(&request).await.expect("undone");
         assert_eq!(session.keys().await["k"].0, "6");
         session.member.stop().await;
     });

@@ -95,7 +95,7 @@ async fn keys(body: &mut BodyDataStream, count: usize) -> Vec<String> {
 }
 
 #[test]
-fn a_stream_is_told_all_of_a_large_revision_in_order() {
+fn stream_receives_a_large_revision_in_order() {
     run(async |session| {
         put_many(&session).await;
         let stream = "/v2/keys/d?wait=true&recursive=true&stream=true";
@@ -150,11 +150,8 @@ fn a_long_listing_is_of_one_revision() {
         // The first piece exists already. The rest is read after the deletes.
         delete_all(&session).await;
         let body = to_bytes(listing, usize::MAX).await.expect("a whole body");
-        let answer: serde_json::Value = serde_json::from_slice(&body).expect("an answer");
-        assert_eq!(
-            answer["node"]["nodes"].as_array().expect("nodes").len(),
-            MANY
-        );
+        let json: serde_json::Value = serde_json::from_slice(&body).expect("an answer");
+        assert_eq!(json["node"]["nodes"].as_array().expect("nodes").len(), MANY);
         session
     });
 }

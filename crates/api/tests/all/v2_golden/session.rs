@@ -30,14 +30,14 @@ impl Session {
     }
 
     /// Runs a request, and returns its output with a final newline.
-    pub(super) async fn answer(&mut self, request: &str) -> String {
+    pub(super) async fn run(&mut self, request: &str) -> String {
         let (dialect, rest) = request.split_once(' ').expect("a dialect and a request");
-        let answer = match dialect {
-            "v2" => super::v2::answer(self, rest).await,
-            "v3" => super::v3::answer(&self.node, rest).await,
+        let run = match dialect {
+            "v2" => super::v2::run(self, rest).await,
+            "v3" => super::v3::run(&self.node, rest).await,
             other => panic!("no dialect {other}"),
         };
-        format!("{answer}\n")
+        format!("{run}\n")
     }
 
     pub(super) async fn stop(self) {

@@ -19,7 +19,7 @@ pub(super) struct Lines {
     end: &'static str,
 }
 
-pub(super) async fn answer(session: &mut Session, request: &str) -> String {
+pub(super) async fn run(session: &mut Session, request: &str) -> String {
     let (verb, rest) = request.split_once(' ').expect("a method and a path");
     match verb {
         "next" => {
@@ -47,17 +47,17 @@ pub(super) async fn answer(session: &mut Session, request: &str) -> String {
                 );
                 return format!("{name}: {head}");
             }
-            format!("{name}: {head} {}", whole(response).await)
+            format!("{name}: {head} {}", read_body(response).await)
         }
-        _ => answer_once(session, request).await,
+        _ => run_once(session, request).await,
     }
 }
 
 /// The response to a request other than a watch.
-pub(super) async fn answer_once(session: &Session, request: &str) -> String {
+pub(super) async fn run_once(session: &Session, request: &str) -> String {
     let (method, rest) = request.split_once(' ').expect("a method and a path");
     let response = send(session, method, rest).await;
-    format!("{} {}", head(&response), whole(response).await)
+    format!("{} {}", head(&response), read_body(response).await)
 }
 
 pub(super) async fn metrics(session: &Session) -> String {
@@ -82,8 +82,8 @@ async fn send(session: &Session, method: &str, request: &str) -> Response<Body> 
         .method(method)
         .header("host", "localhost");
     if let Some(user) = user {
-        let shown = base64::engine::general_purpose::STANDARD.encode(user);
-        builder = builder.header("authorization", format!("Basic {shown}"));
+        let encoded = base64::engine::general_purpose::STANDARD.encode(user);
+        builder = builder.header("authorization", format!("Basic {encoded}"));
     }
     for (name, value) in [("accept", accept), ("last-event-id", last_id)] {
         if let Some(value) = value {
@@ -126,17 +126,17 @@ fn head(response: &Response<Body>) -> String {
     )
 }
 
-async fn whole(response: Response<Body>) -> String {
+async fn read_body(response: Response<Body>) -> String {
     let read = axum::body::to_bytes(response.into_body(), usize::MAX);
     let body = tokio::time::timeout(RESPONSE_TIMEOUT, read)
         .await
         .expect("an answer")
         .expect("a body");
-    shown(&body)
+    render(&body)
 }
 
 /// Masks what differs between runs: times, and the remaining TTL in a get or a previous node.
-fn shown(body: &[u8]) -> String {
+fn render(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body).trim_end().to_owned();
     let text = mask(&text, "\"expiration\":\"", '"', "TIME");
     let is_get = text.contains("\"action\":\"get\"");
@@ -171,7 +171,7 @@ impl Lines {
             let end = self.end.as_bytes();
             if let Some(at) = self.buffer.windows(end.len()).position(|part| part == end) {
                 let line: Vec<u8> = self.buffer.drain(..at + end.len()).collect();
-                return shown(&line).replace('\n', " | ");
+                return render(&line).replace('\n', " | ");
             }
             match self.body.next().await {
                 Some(Ok(piece)) => self.buffer.extend_from_slice(&piece),

@@ -11,7 +11,7 @@ use quorate_store::{
 
 use super::session::bytes;
 
-pub(super) async fn answer(node: &Node, request: &str) -> String {
+pub(super) async fn run(node: &Node, request: &str) -> String {
     let (verb, rest) = request.split_once(' ').unwrap_or((request, ""));
     let number = |word: &str| word.parse::<i64>().expect("a number");
     let body = match verb {
@@ -92,11 +92,11 @@ async fn print(node: &Node, text: impl Fn(&Store, &dyn Values) -> String) -> Str
 fn get(store: &Store, values: &dyn Values, request: &str) -> String {
     let (keys, revision) = request.split_once(" rev=").unwrap_or((request, "0"));
     let revision = revision.parse().expect("a revision");
-    let asked = Range {
+    let read = Range {
         revision,
         ..Range::all(range(keys))
     };
-    let found = match store.range_reply(&asked, values) {
+    let found = match store.range_reply(&read, values) {
         Ok(found) => found,
         Err(error) => return format!("Error: {error}"),
     };
@@ -105,12 +105,12 @@ fn get(store: &Store, values: &dyn Values, request: &str) -> String {
         printed += ", no keys";
     }
     for kv in &found.kvs {
-        printed += &format!("\n  {}", shown(kv));
+        printed += &format!("\n  {}", render(kv));
     }
     printed
 }
 
-fn shown(kv: &KeyValue) -> String {
+fn render(kv: &KeyValue) -> String {
     let lease = if kv.lease == 0 {
         String::new()
     } else {
@@ -131,7 +131,7 @@ fn outcome(outcome: &Outcome) -> String {
         Err(refusal) => return format!("Error: {refusal}"),
         Ok(Reply::Put { prev }) => match prev {
             None => "put".to_owned(),
-            Some(kv) => format!("put over {}", shown(kv)),
+            Some(kv) => format!("put over {}", render(kv)),
         },
         Ok(Reply::Deleted { count, .. }) => format!("deleted {count}"),
         Ok(Reply::Txn(_)) => "txn".to_owned(),
@@ -163,7 +163,7 @@ fn events(store: &Store, values: &dyn Values, from: i64) -> String {
         let kind = if version.count == 0 {
             format!("DELETE {}", change.key.escape_ascii())
         } else {
-            format!("PUT {}", shown(&kv))
+            format!("PUT {}", render(&kv))
         };
         let prev = prev.map(|value| format!("  prev {}", value.escape_ascii()));
         printed += &format!("\n  {}.{} {kind}", change.revision, change.sub);

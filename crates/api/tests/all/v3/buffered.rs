@@ -23,7 +23,7 @@ use super::http2::{framed, grpc};
 use quorate_embedded::{Member, block_on};
 
 const VALUE_BYTES: usize = 1_000_000;
-const ASKED: usize = 40;
+const CALLS: usize = 40;
 
 /// A connection with unlimited flow control, but only 4 kB per stream until `widen` is sent.
 async fn connect_narrow(member: &Member) -> (SendRequest<Bytes>, oneshot::Sender<()>) {
@@ -61,7 +61,7 @@ async fn put(client: &mut KvClient<Channel>, key: &str, len: usize) {
     client.put(put).await.expect("a put");
 }
 
-async fn whole(mut body: RecvStream) -> Vec<u8> {
+async fn read_body(mut body: RecvStream) -> Vec<u8> {
     let mut all = Vec::new();
     while let Some(piece) = body.data().await {
         let piece = piece.expect("no reset");
@@ -76,10 +76,10 @@ async fn whole(mut body: RecvStream) -> Vec<u8> {
 async fn buffered(member: &Member) -> usize {
     let (mut sender, _ended) = super::http2::connect(member).await;
     let request = Request::get("http://localhost/metrics").body(());
-    let (answer, _) = sender
+    let (response, _) = sender
         .send_request(request.expect("a request"), true)
         .expect("open");
-    let text = whole(answer.await.expect("an answer").into_body()).await;
+    let text = read_body(response.await.expect("an answer").into_body()).await;
     let text = String::from_utf8(text).expect("text");
     let mut lines = text.lines();
     let value = lines.find_map(|line| line.strip_prefix("quorate_buffered_answer_bytes "));
@@ -88,7 +88,7 @@ async fn buffered(member: &Member) -> usize {
 
 /// CALLS-1
 #[test]
-fn answers_that_are_not_taken_keep_others_waiting_but_no_watch() {
+fn unread_responses_delay_calls_but_not_watches() {
     block_on(async {
         let member = Member::start().await;
         let mut other = KvClient::new(member.channel().await);
@@ -100,42 +100,45 @@ fn answers_that_are_not_taken_keep_others_waiting_but_no_watch() {
                 ..WatchCreateRequest::default()
             })),
         });
-        let (answer, mut requests) = sender
+        let (response, mut requests) = sender
             .send_request(grpc("/etcdserverpb.Watch/Watch"), false)
             .expect("open");
         requests.send_data(creation, false).expect("open");
-        let mut events = answer.await.expect("an answer").into_body();
+        let mut events = response.await.expect("an answer").into_body();
         events.data().await.expect("created").expect("created");
 
         let range = framed(&RangeRequest {
             key: "large".into(),
             ..RangeRequest::default()
         });
-        let mut answers = Vec::new();
-        for _ in 0..ASKED {
+        let mut responses = Vec::new();
+        for _ in 0..CALLS {
             let request = grpc("/etcdserverpb.KV/Range");
-            let (answer, mut body) = sender.send_request(request, false).expect("open");
+            let (response, mut body) = sender.send_request(request, false).expect("open");
             body.send_data(range.clone(), true).expect("open");
-            answers.push(answer);
+            responses.push(response);
         }
         // One write sent all requests, so all have arrived when the first is answered.
         let mut begun = Vec::new();
-        for answer in answers.drain(..4) {
-            begun.push(answer.await.expect("an answer").into_body());
+        for response in responses.drain(..4) {
+            begun.push(response.await.expect("an answer").into_body());
         }
         put(&mut other, "watched", 1).await;
         events.data().await.expect("an event").expect("an event");
-        let held = buffered(&member).await;
-        assert!((3 * VALUE_BYTES..7 * VALUE_BYTES).contains(&held), "{held}");
+        let bytes = buffered(&member).await;
+        assert!(
+            (3 * VALUE_BYTES..7 * VALUE_BYTES).contains(&bytes),
+            "{bytes}"
+        );
 
         widen.send(()).expect("it is connected");
-        for answer in answers {
-            begun.push(answer.await.expect("an answer").into_body());
+        for response in responses {
+            begun.push(response.await.expect("an answer").into_body());
         }
         for body in begun {
-            let message = whole(body).await;
-            let answer = RangeResponse::decode(&message[5..]).expect("an answer");
-            assert_eq!(answer.kvs[0].value.len(), VALUE_BYTES);
+            let message = read_body(body).await;
+            let response = RangeResponse::decode(&message[5..]).expect("an answer");
+            assert_eq!(response.kvs[0].value.len(), VALUE_BYTES);
         }
         while buffered(&member).await >= VALUE_BYTES {
             tokio::task::yield_now().await;
@@ -152,7 +155,7 @@ fn send(sender: &mut SendRequest<Bytes>, method: &str, message: &impl Message) -
 }
 
 async fn receive(response: ResponseFuture) -> Vec<u8> {
-    let body = async { whole(response.await.expect("a response").into_body()).await };
+    let body = async { read_body(response.await.expect("a response").into_body()).await };
     let body = timeout(Duration::from_secs(60), body).await;
     body.expect("the call is not blocked")
 }

@@ -20,13 +20,13 @@ async fn send(member: &Member, line: &str, json: &str) -> String {
     );
     let written = stream.write_all(request.as_bytes()).await;
     written.expect("it reads");
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).await.expect("an answer");
-    String::from_utf8_lossy(&answer).into_owned()
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).await.expect("an answer");
+    String::from_utf8_lossy(&response).into_owned()
 }
 
-fn status(answer: &str) -> &str {
-    answer.split(' ').nth(1).expect("a status")
+fn status(response: &str) -> &str {
+    response.split(' ').nth(1).expect("a status")
 }
 
 async fn start(console: Console) -> Member {
@@ -42,8 +42,8 @@ fn the_page_and_its_files_are_served_with_strict_headers() {
             ("/ui/main.js", "text/javascript", "import "),
             ("/ui/frame.css", "text/css", ":root"),
         ] {
-            let answer = send(&member, &format!("GET {path}"), "").await;
-            assert_eq!(status(&answer), "200", "{path}");
+            let response = send(&member, &format!("GET {path}"), "").await;
+            assert_eq!(status(&response), "200", "{path}");
             for expected in [
                 kind,
                 part,
@@ -53,11 +53,11 @@ fn the_page_and_its_files_are_served_with_strict_headers() {
                 "Referrer-Policy: same-origin",
             ] {
                 assert!(
-                    answer.contains(expected),
-                    "{path}: no {expected} in {answer}"
+                    response.contains(expected),
+                    "{path}: no {expected} in {response}"
                 );
             }
-            assert!(!answer.contains("unsafe-"), "{path}");
+            assert!(!response.contains("unsafe-"), "{path}");
         }
         for (path, expected) in [
             ("/ui", "308"),
@@ -90,8 +90,8 @@ fn console_2_reads_unless_writes_are_allowed() {
                 ("/ui/v3/lease/grant", r#"{"TTL":9}"#),
                 ("/ui/v3/auth/role/add", r#"{"name":"r"}"#),
             ] {
-                let answer = send(&member, &format!("POST {path}"), json).await;
-                assert_eq!(status(&answer), write, "{console:?} {path}: {answer}");
+                let response = send(&member, &format!("POST {path}"), json).await;
+                assert_eq!(status(&response), write, "{console:?} {path}: {response}");
             }
             let mut client = KvClient::new(member.channel().await);
             let request = RangeRequest {

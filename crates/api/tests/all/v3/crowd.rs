@@ -41,8 +41,8 @@ fn a_thousand_long_polls_and_a_hundred_streams_of_v2_miss_nothing() {
             expected.push((format!("/c/{}", put % KEYS), first + put));
         }
         for (key, mut body) in polls {
-            let told = lines(&mut body, usize::MAX).await;
-            assert_eq!(told, [(format!("/c/{key}"), first + key)]);
+            let events = lines(&mut body, usize::MAX).await;
+            assert_eq!(events, [(format!("/c/{key}"), first + key)]);
         }
         for reader in readers {
             assert_eq!(reader.await.expect("no panic"), expected);
@@ -77,11 +77,11 @@ async fn lines(body: &mut Body, count: usize) -> Vec<(String, u64)> {
     let lines = text
         .split(|byte| *byte == b'\n')
         .filter(|line| !line.is_empty());
-    let told = lines.map(|line| {
+    let events = lines.map(|line| {
         let event: serde_json::Value = serde_json::from_slice(line).expect("JSON");
         let node = &event["node"];
         let key = node["key"].as_str().expect("a key").to_owned();
         (key, node["modifiedIndex"].as_u64().expect("an index"))
     });
-    told.collect()
+    events.collect()
 }

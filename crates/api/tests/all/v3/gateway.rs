@@ -78,7 +78,7 @@ async fn call(member: &Member, path: &str, body: &Value) -> Value {
 }
 
 #[test]
-fn a_watch_goes_on_after_its_body_ended() {
+fn watch_continues_after_its_request_body_ends() {
     block_on(async {
         let member = Member::start().await;
         let create = r#"{"create_request":{"key":"aw==","watchId":"7"}} {"progress_request":{}}"#;
@@ -102,7 +102,7 @@ fn a_watch_goes_on_after_its_body_ended() {
 }
 
 #[test]
-fn a_stream_takes_requests_as_they_come_and_is_silent_until_it_has_an_answer() {
+fn stream_sends_no_head_before_its_first_response() {
     block_on(async {
         let member = Member::start().await;
         let mut watch = Http::open(&member, "/v3/watch", "").await;
@@ -141,7 +141,7 @@ fn keep_alives_are_answered_one_by_one_and_end_with_the_body() {
 }
 
 #[test]
-fn what_is_no_message_ends_a_stream_with_an_error_behind_its_replies() {
+fn invalid_message_ends_a_stream_after_earlier_responses() {
     block_on(async {
         let member = Member::start().await;
         call(&member, "/v3/lease/grant", &json!({"ID": 5, "TTL": "3600"})).await;
@@ -165,7 +165,7 @@ fn what_is_no_message_ends_a_stream_with_an_error_behind_its_replies() {
 }
 
 #[test]
-fn a_deadline_ends_a_stream_before_and_behind_its_head() {
+fn deadline_ends_a_stream_before_and_after_its_head() {
     block_on(async {
         let member = Member::start().await;
         let late = json!({"error": {"code": 4, "message": "context deadline exceeded"}});
@@ -212,7 +212,7 @@ fn a_body_without_end_is_refused() {
 }
 
 #[test]
-fn a_request_that_did_not_arrive_whole_is_not_executed() {
+fn truncated_request_is_not_executed() {
     block_on(async {
         let member = Member::start().await;
         let put = r#"{"key":"Y3V0"}"#;

@@ -106,8 +106,8 @@ async fn replay(script: &str) -> String {
             }
         }
         for request in requests {
-            for answer in session.perform(&request).await {
-                printed.push_str(&answer);
+            for response in session.perform(&request).await {
+                printed.push_str(&response);
                 printed.push('\n');
             }
         }
@@ -151,8 +151,8 @@ impl Session {
 
     async fn unary(&self, line: &str, metadata: &[(&'static str, Vec<u8>)]) -> String {
         let (method, request) = parse(line);
-        let answer = self.wire.unary(&method, &request, metadata).await;
-        answer.map_or_else(|status| failed(&status), |answer| self.print(answer))
+        let response = self.wire.unary(&method, &request, metadata).await;
+        response.map_or_else(|status| failed(&status), |response| self.print(response))
     }
 
     async fn stream(&mut self, name: &str, line: &str) -> Vec<String> {
@@ -165,8 +165,8 @@ impl Session {
         if method.name() == "Watch" {
             return self.drain(name).await;
         }
-        let answer = self.streams.get_mut(name).expect("opened").next().await;
-        vec![self.answered(answer)]
+        let response = self.streams.get_mut(name).expect("opened").next().await;
+        vec![self.print_response(response)]
     }
 
     /// Prints all sent and pending responses of a Watch stream.
@@ -179,29 +179,29 @@ impl Session {
         }
         let mut printed = Vec::new();
         loop {
-            let answer = self
+            let response = self
                 .streams
                 .get_mut(name)
                 .expect("an open stream")
                 .next()
                 .await;
-            match &answer {
+            match &response {
                 Ok(Some(message)) if field(message, "watch_id") == Value::I64(BARRIER) => {
                     if field(message, "canceled") == Value::Bool(true) {
                         return printed;
                     }
                 }
-                Ok(Some(_)) => printed.push(self.answered(answer)),
+                Ok(Some(_)) => printed.push(self.print_response(response)),
                 Ok(None) | Err(_) => {
-                    printed.push(self.answered(answer));
+                    printed.push(self.print_response(response));
                     return printed;
                 }
             }
         }
     }
 
-    fn answered(&self, answer: Result<Option<DynamicMessage>, Status>) -> String {
-        match answer {
+    fn print_response(&self, response: Result<Option<DynamicMessage>, Status>) -> String {
+        match response {
             Ok(Some(message)) => self.print(message),
             Ok(None) => "the stream ended".to_owned(),
             Err(status) => failed(&status),
@@ -209,7 +209,7 @@ impl Session {
     }
 
     /// A response as text, with placeholders for what differs between runs.
-    fn print(&self, answer: DynamicMessage) -> String {
+    fn print(&self, response: DynamicMessage) -> String {
         let ids = [
             (
                 format!("cluster_id:{}", self.member.node.cluster_id()),
@@ -222,16 +222,16 @@ impl Session {
             (format!("ID:{}", self.member.node.member_id()), "ID:MEMBER"),
             (self.member.url.clone(), "URL"),
         ];
-        let text = answer.to_text_format();
+        let text = response.to_text_format();
         let text = ids
             .iter()
             .fold(text, |text, (from, to)| text.replace(from, to));
-        short(&text.replace("cluster_id:CLUSTER,member_id:MEMBER,", "IDS,"))
+        abbreviate(&text.replace("cluster_id:CLUSTER,member_id:MEMBER,", "IDS,"))
     }
 }
 
 /// `ZEROS(length)` for long values.
-fn short(text: &str) -> String {
+fn abbreviate(text: &str) -> String {
     let literals = text.split('"').map(|literal| {
         let zeros = literal.len() / ZERO.len();
         if zeros > 16 && literal == ZERO.repeat(zeros) {

@@ -36,8 +36,8 @@ pub(crate) fn framed(message: &impl Message) -> Bytes {
         .into()
 }
 
-async fn body(answer: Response<RecvStream>) -> Vec<u8> {
-    let (mut body, mut all) = (answer.into_body(), Vec::new());
+async fn body(response: Response<RecvStream>) -> Vec<u8> {
+    let (mut body, mut all) = (response.into_body(), Vec::new());
     while let Some(piece) = body.data().await {
         all.extend(piece.expect("it is whole"));
     }
@@ -45,12 +45,12 @@ async fn body(answer: Response<RecvStream>) -> Vec<u8> {
 }
 
 /// Sends a request's body in two parts, so that the server reads the first one separately.
-pub(crate) async fn send_cut(mut body: SendStream<Bytes>, mut whole: Bytes, at: usize) {
-    body.send_data(whole.split_to(at), false).expect("open");
+pub(crate) async fn send_cut(mut body: SendStream<Bytes>, mut message: Bytes, at: usize) {
+    body.send_data(message.split_to(at), false).expect("open");
     for _ in 0..100 {
         yield_now().await;
     }
-    body.send_data(whole, true).expect("open");
+    body.send_data(message, true).expect("open");
 }
 
 #[test]
@@ -65,44 +65,46 @@ fn a_call_is_answered_however_its_request_is_cut() {
         });
         for (revision, cut) in [(2, 1), (3, 5), (4, 50_000), (5, put.len())] {
             let request = grpc("/etcdserverpb.KV/Put");
-            let (answer, requests) = sender.send_request(request, false).expect("open");
+            let (response, requests) = sender.send_request(request, false).expect("open");
             send_cut(requests, put.clone(), cut).await;
-            let answer = body(answer.await.expect("an answer")).await;
-            let answer = PutResponse::decode(&answer[5..]).expect("one message");
-            assert_eq!(answer.header.expect("a header").revision, revision);
+            let response = body(response.await.expect("an answer")).await;
+            let response = PutResponse::decode(&response[5..]).expect("one message");
+            assert_eq!(response.header.expect("a header").revision, revision);
         }
         member.stop().await;
     });
 }
 
 #[test]
-fn plain_http_is_spoken_too() {
+fn v2_is_served_over_http2() {
     block_on(async {
         let member = Member::start().await;
         let (mut sender, _ended) = connect(&member).await;
-        let mut ask = |method: Method, path: &str, sent: &'static str| {
+        let mut fetch = |method: Method, path: &str, sent: &'static str| {
             let request = Request::builder()
                 .method(method)
                 .uri(format!("http://127.0.0.1{path}"))
                 .header("content-type", "application/x-www-form-urlencoded");
             let request = request.body(()).expect("a request");
-            let (answer, mut body) = sender.send_request(request, sent.is_empty()).expect("open");
+            let (response, mut body) = sender.send_request(request, sent.is_empty()).expect("open");
             if !sent.is_empty() {
                 body.send_data(sent.into(), true).expect("open");
             }
-            answer
+            response
         };
-        let put = ask(Method::PUT, "/v2/keys/a", "value=1")
+        let put = fetch(Method::PUT, "/v2/keys/a", "value=1")
             .await
             .expect("an answer");
         assert_eq!(put.status(), StatusCode::CREATED);
         assert_eq!(put.headers()["x-etcd-index"], "2");
-        let whole = ask(Method::GET, "/v2/keys/a", "").await.expect("an answer");
-        let headers = whole.headers().clone();
+        let get = fetch(Method::GET, "/v2/keys/a", "")
+            .await
+            .expect("an answer");
+        let headers = get.headers().clone();
         assert!(headers.contains_key("date"));
-        let len = body(whole).await.len();
+        let len = body(get).await.len();
         assert_eq!(headers["content-length"], len.to_string());
-        let head = ask(Method::HEAD, "/v2/keys/a", "")
+        let head = fetch(Method::HEAD, "/v2/keys/a", "")
             .await
             .expect("an answer");
         assert_eq!(head.headers()["content-length"], len.to_string());
@@ -113,7 +115,7 @@ fn plain_http_is_spoken_too() {
 
 /// Also if only other keys change. Otherwise the client could not resume after a compaction.
 #[test]
-fn a_browser_is_told_that_nothing_happened() {
+fn event_source_receives_keepalives_with_its_position() {
     block_on(async {
         let often = std::time::Duration::from_millis(100);
         let member =
@@ -121,12 +123,12 @@ fn a_browser_is_told_that_nothing_happened() {
         let (mut sender, _ended) = connect(&member).await;
         let request = Request::get("http://localhost/v2/keys/k?wait=true&stream=true");
         let request = request.header("accept", "text/event-stream").body(());
-        let (answer, _) = sender
+        let (response, _) = sender
             .send_request(request.expect("a request"), true)
             .expect("open");
-        let answer = answer.await.expect("an answer");
-        assert_eq!(answer.headers()["content-type"], "text/event-stream");
-        let mut body = answer.into_body();
+        let response = response.await.expect("an answer");
+        assert_eq!(response.headers()["content-type"], "text/event-stream");
+        let mut body = response.into_body();
         let first = body.data().await.expect("a sign").expect("a piece");
         assert_eq!(first, ":\nid: 1\n\n");
         let other = Request::put("http://localhost/v2/keys/other").body(());
@@ -159,10 +161,10 @@ fn a_watch_ends_with_its_stream_or_its_connection() {
         for resets in [true, false] {
             let (mut sender, ended) = connect(&member).await;
             let request = grpc("/etcdserverpb.Watch/Watch");
-            let (answer, mut requests) = sender.send_request(request, false).expect("open");
+            let (response, mut requests) = sender.send_request(request, false).expect("open");
             requests.send_data(creation.clone(), false).expect("open");
-            let mut answer = answer.await.expect("an answer").into_body();
-            answer.data().await.expect("created").expect("created");
+            let mut response = response.await.expect("an answer").into_body();
+            response.data().await.expect("created").expect("created");
             assert_eq!(member.node.watches().keys.watchers(), 1);
             if resets {
                 requests.send_reset(Reason::CANCEL);
@@ -178,14 +180,14 @@ fn a_watch_ends_with_its_stream_or_its_connection() {
 }
 
 #[test]
-fn a_server_that_stops_says_so() {
+fn stopping_server_closes_connections_cleanly() {
     block_on(async {
         let member = Member::start().await;
         let (mut sender, ended) = connect(&member).await;
         // Before the first request the server may not know the protocol.
         let request = Request::get("http://localhost/version").body(());
-        let asked = sender.send_request(request.expect("a request"), true);
-        body(asked.expect("open").0.await.expect("an answer")).await;
+        let sent = sender.send_request(request.expect("a request"), true);
+        body(sent.expect("open").0.await.expect("an answer")).await;
         member.stop().await;
         ended.await.expect("no panic").expect("it ends well");
         drop(sender);

@@ -106,7 +106,7 @@ fn call(request: &RangeRequest) -> Request<Body> {
 }
 
 /// The body of a response, its trailers, and its number of pieces.
-async fn answer(services: &mut Api, request: &RangeRequest) -> (Bytes, HeaderMap, usize) {
+async fn read_range(services: &mut Api, request: &RangeRequest) -> (Bytes, HeaderMap, usize) {
     let Ok(response) = services.call(call(request)).await;
     assert!(
         !response.headers().contains_key("grpc-status"),
@@ -222,33 +222,34 @@ fn variants(revision: i64) -> Vec<RangeRequest> {
 }
 
 #[test]
-fn an_answer_in_pieces_is_the_answer() {
+fn chunked_range_equals_the_unsplit_response() {
     block_on(async {
         let (member, _, revision) = filled().await;
         let mut at_once = services(&member, usize::MAX, usize::MAX);
         let mut in_pieces = services(&member, 10, usize::MAX);
-        let mut most = 0;
+        let mut max_pieces = 0;
         for request in variants(revision) {
-            let (whole, end, one) = answer(&mut at_once, &request).await;
+            let (unsplit, end, one) = read_range(&mut at_once, &request).await;
             assert_eq!(one, 1, "{request:?}");
-            let (bytes, trailers, pieces) = answer(&mut in_pieces, &request).await;
-            assert!(bytes == whole, "{request:?}");
+            let (bytes, trailers, pieces) = read_range(&mut in_pieces, &request).await;
+            assert!(bytes == unsplit, "{request:?}");
             assert_eq!(trailers, end, "{request:?}");
-            most = most.max(pieces);
+            max_pieces = max_pieces.max(pieces);
         }
-        assert!(most >= KEYS / 512, "{most} pieces");
+        assert!(max_pieces >= KEYS / 512, "{max_pieces} pieces");
         member.stop().await;
     });
 }
 
 #[test]
-fn what_is_within_the_bounds_is_answered_at_once() {
+fn range_within_the_limits_is_not_split() {
     block_on(async {
         let member = Member::start().await;
         let mut client = KvClient::new(member.channel().await);
         fill(&mut client, 0..1_200).await;
-        let (whole, ..) = answer(&mut services(&member, usize::MAX, usize::MAX), &all()).await;
-        let message = whole.len() - PREFIX_BYTES;
+        let (unsplit, ..) =
+            read_range(&mut services(&member, usize::MAX, usize::MAX), &all()).await;
+        let message = unsplit.len() - PREFIX_BYTES;
         let one = RangeRequest {
             key: key(4),
             range_end: Bytes::new(),
@@ -265,7 +266,7 @@ fn what_is_within_the_bounds_is_answered_at_once() {
             (one, 1, 1, 1),
         ] {
             let mut services = services(&member, keys, bytes);
-            let (_, _, found) = answer(&mut services, &request).await;
+            let (_, _, found) = read_range(&mut services, &request).await;
             assert_eq!(found, pieces, "{keys} keys, {bytes} bytes");
         }
         // Deleted keys count, because they take time.
@@ -279,17 +280,18 @@ fn what_is_within_the_bounds_is_answered_at_once() {
             key: "j".into(),
             ..all()
         };
-        let (_, _, found) = answer(&mut services(&member, 1_200, usize::MAX), &from).await;
+        let (_, _, found) = read_range(&mut services(&member, 1_200, usize::MAX), &from).await;
         assert_eq!(found, 3);
         member.stop().await;
     });
 }
 
 #[test]
-fn writes_go_on_between_pieces_and_are_not_in_them() {
+fn writes_between_pieces_are_applied_but_not_listed() {
     block_on(async {
         let (member, mut client, _) = filled().await;
-        let (expected, ..) = answer(&mut services(&member, usize::MAX, usize::MAX), &all()).await;
+        let (expected, ..) =
+            read_range(&mut services(&member, usize::MAX, usize::MAX), &all()).await;
         let Ok(response) = services(&member, 10, 10).call(call(&all())).await;
         let mut body = response.into_body();
         let (mut bytes, mut number) = (BytesMut::new(), 0);
@@ -360,7 +362,7 @@ fn a_range_that_is_overtaken_by_a_compaction_is_complete_or_fails_as_compacted()
                 sort_order,
                 ..all()
             };
-            let (expected, success, _) = answer(&mut services(&member, 10, 10), &request).await;
+            let (expected, success, _) = read_range(&mut services(&member, 10, 10), &request).await;
             assert!(overtaken(&member, &request, false).await == (expected, success));
 
             let (message, trailers) = overtaken(&member, &request, true).await;
@@ -384,15 +386,15 @@ fn a_range_that_is_overtaken_by_a_compaction_is_complete_or_fails_as_compacted()
 }
 
 #[test]
-fn a_compaction_before_the_first_piece_has_it_read_again() {
+fn compaction_before_the_first_piece_retries_the_range() {
     block_on(async {
         let (member, mut client, _) = filled().await;
         let mut in_pieces = services(&member, 10, 10);
         for is_again in [true, false] {
             let now = member.node.reader().revision().to_wire();
-            let asked = if is_again { 0 } else { now };
+            let requested = if is_again { 0 } else { now };
             let request = RangeRequest {
-                revision: asked,
+                revision: requested,
                 ..all()
             };
             let mut calling = pin!(in_pieces.call(call(&request)));
@@ -412,9 +414,9 @@ fn a_compaction_before_the_first_piece_has_it_read_again() {
                     .await
                     .expect("whole")
                     .to_bytes();
-                let answer = RangeResponse::decode(&body[PREFIX_BYTES..]).expect("an answer");
-                assert_eq!(answer.header.expect("a header").revision, latest);
-                assert_eq!(answer.kvs.last().map(|kv| &kv.key), Some(&key(KEYS)));
+                let decoded = RangeResponse::decode(&body[PREFIX_BYTES..]).expect("an answer");
+                assert_eq!(decoded.header.expect("a header").revision, latest);
+                assert_eq!(decoded.kvs.last().map(|kv| &kv.key), Some(&key(KEYS)));
             } else {
                 assert_eq!(status.expect("refused").code(), Code::OutOfRange);
             }
@@ -424,7 +426,7 @@ fn a_compaction_before_the_first_piece_has_it_read_again() {
 }
 
 #[test]
-fn a_client_that_stops_reading_stops_nobody_else() {
+fn stalled_client_does_not_block_others() {
     block_on(async {
         let (member, mut client, revision) = filled().await;
         let wire = Wire(member.channel().await);
@@ -482,40 +484,40 @@ async fn as_json(member: &Member, request: serde_json::Value) -> serde_json::Val
     );
     let text = format!("{head}\r\n\r\n{body}");
     socket.write_all(text.as_bytes()).await.expect("it is read");
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).await.expect("text");
-    let (head, body) = answer.split_once("\r\n\r\n").expect("a head");
+    let mut response = String::new();
+    socket.read_to_string(&mut response).await.expect("text");
+    let (head, body) = response.split_once("\r\n\r\n").expect("a head");
     assert!(head.starts_with("HTTP/1.0 200 OK"), "{head}");
     serde_json::from_str(body).expect("JSON")
 }
 
 #[test]
-fn the_gateway_makes_one_json_of_a_long_answer() {
+fn gateway_merges_a_long_range_into_one_object() {
     block_on(async {
         let (member, client, revision) = filled().await;
         let mut client = client.max_decoding_message_size(usize::MAX);
-        let answer = client.range(all()).await.expect("a range").into_inner();
+        let decoded = client.range(all()).await.expect("a range").into_inner();
         let base64 = |bytes: &Bytes| base64::engine::general_purpose::STANDARD.encode(bytes);
         let all = json!({ "key": "aw==", "range_end": "bA==" });
         let long = as_json(&member, all).await;
         assert_eq!(long["header"]["revision"], revision.to_string());
-        assert_eq!(long["count"], answer.count.to_string());
+        assert_eq!(long["count"], decoded.count.to_string());
         let kvs = long["kvs"].as_array().expect("keys");
-        assert_eq!(kvs.len(), answer.kvs.len());
-        for (shown, kv) in kvs.iter().zip(&answer.kvs) {
-            assert_eq!(shown["key"], base64(&kv.key));
-            assert_eq!(shown["mod_revision"], kv.mod_revision.to_string());
-            let value = shown["value"].as_str().unwrap_or_default();
+        assert_eq!(kvs.len(), decoded.kvs.len());
+        for (json_kv, kv) in kvs.iter().zip(&decoded.kvs) {
+            assert_eq!(json_kv["key"], base64(&kv.key));
+            assert_eq!(json_kv["mod_revision"], kv.mod_revision.to_string());
+            let value = json_kv["value"].as_str().unwrap_or_default();
             assert_eq!(value, base64(&kv.value));
         }
         let some = json!({ "key": "aw==", "range_end": "bA==", "limit": 10 });
-        let short = as_json(&member, some).await;
+        let small = as_json(&member, some).await;
         assert_eq!(
-            (&short["kvs"], &short["count"]),
+            (&small["kvs"], &small["count"]),
             (&kvs[..10].into(), &long["count"])
         );
         assert_eq!(
-            (&short["more"], &long["more"]),
+            (&small["more"], &long["more"]),
             (&true.into(), &serde_json::Value::Null)
         );
         member.stop().await;

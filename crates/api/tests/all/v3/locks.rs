@@ -41,23 +41,23 @@ impl Client {
     }
 
     /// Requests the lock `l`, and returns the call once its key is in the queue.
-    async fn asks(&self) -> JoinHandle<Result<LockResponse, Status>> {
+    async fn request_lock(&self) -> JoinHandle<Result<LockResponse, Status>> {
         let (name, lease) = ("l".into(), self.lease);
         let mut client = LockClient::new(self.channel.clone());
         let call = tokio::spawn(async move {
-            let answer = client.lock(LockRequest { name, lease }).await;
-            answer.map(tonic::Response::into_inner)
+            let response = client.lock(LockRequest { name, lease }).await;
+            response.map(tonic::Response::into_inner)
         });
         self.until(|keys| keys.contains(&format!("l/{lease:x}")))
             .await;
         call
     }
 
-    async fn unlocks(&self, held: &LockResponse) -> i64 {
-        let key = held.key.clone();
+    async fn unlocks(&self, granted: &LockResponse) -> i64 {
+        let key = granted.key.clone();
         let mut client = LockClient::new(self.channel.clone());
-        let answer = client.unlock(UnlockRequest { key }).await;
-        let header = answer.expect("unlocked").into_inner().header;
+        let response = client.unlock(UnlockRequest { key }).await;
+        let header = response.expect("unlocked").into_inner().header;
         header.expect("a header").revision
     }
 
@@ -83,12 +83,12 @@ impl Client {
     }
 
     /// Writes on the condition that the lock is still held. Returns whether it succeeded.
-    async fn writes(&self, held: &LockResponse) -> bool {
+    async fn writes(&self, granted: &LockResponse) -> bool {
         let guard = Compare {
             result: CompareResult::Equal.into(),
             target: CompareTarget::Create.into(),
-            key: held.key.clone(),
-            target_union: Some(TargetUnion::CreateRevision(held.create_revision)),
+            key: granted.key.clone(),
+            target_union: Some(TargetUnion::CreateRevision(granted.create_revision)),
             ..Compare::default()
         };
         let put = PutRequest {
@@ -102,38 +102,38 @@ impl Client {
             }],
             failure: Vec::new(),
         };
-        let answer = KvClient::new(self.channel.clone()).txn(txn).await;
-        answer.expect("a txn").into_inner().succeeded
+        let response = KvClient::new(self.channel.clone()).txn(txn).await;
+        response.expect("a txn").into_inner().succeeded
     }
 }
 
-async fn held(call: JoinHandle<Result<LockResponse, Status>>) -> LockResponse {
+async fn granted(call: JoinHandle<Result<LockResponse, Status>>) -> LockResponse {
     call.await.expect("no panic").expect("it is held")
 }
 
 #[test]
-fn a_lock_goes_through_the_queue_with_rising_tokens_and_its_guard_with_it() {
+fn lock_is_granted_in_order_with_rising_fencing_tokens() {
     block_on(async {
         let member = Member::start().await;
         let mut clients = Vec::new();
         for lease in 1..=3 {
             clients.push(Client::new(&member, lease).await);
         }
-        let first = held(clients[0].asks().await).await;
-        let second = clients[1].asks().await;
-        let third = clients[2].asks().await;
+        let first = granted(clients[0].request_lock().await).await;
+        let second = clients[1].request_lock().await;
+        let third = clients[2].request_lock().await;
         assert!(clients[0].writes(&first).await);
         assert!(!second.is_finished() && !third.is_finished());
         let revision = clients[0].unlocks(&first).await;
-        let second = held(second).await;
+        let second = granted(second).await;
         assert!(!clients[0].writes(&first).await, "it is another's");
         assert!(clients[1].writes(&second).await);
         // A read at the header's revision must include the previous holder's writes.
         assert!(second.header.expect("a header").revision >= revision);
         assert!(!third.is_finished());
         clients[1].unlocks(&second).await;
-        let third = held(third).await;
-        let tokens = [&first, &second, &third].map(|held| held.create_revision);
+        let third = granted(third).await;
+        let tokens = [&first, &second, &third].map(|granted| granted.create_revision);
         assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
         drop(clients);
         member.stop().await;
@@ -141,17 +141,17 @@ fn a_lock_goes_through_the_queue_with_rising_tokens_and_its_guard_with_it() {
 }
 
 #[test]
-fn who_no_longer_waits_leaves_no_place_in_the_queue() {
+fn cancelled_lock_call_leaves_the_queue() {
     block_on(async {
         let member = Member::start().await;
         let first = Client::new(&member, 1).await;
-        let lock = held(first.asks().await).await;
+        let lock = granted(first.request_lock().await).await;
         // A cancelled call, and one whose connection was closed.
         let second = Client::new(&member, 2).await;
-        second.asks().await.abort();
+        second.request_lock().await.abort();
         first.until(|keys| keys == ["l/1"]).await;
         let third = Client::new(&member, 3).await;
-        let call = third.asks().await;
+        let call = third.request_lock().await;
         call.abort();
         drop((call, third));
         first.until(|keys| keys == ["l/1"]).await;
@@ -173,11 +173,11 @@ fn who_no_longer_waits_leaves_no_place_in_the_queue() {
 }
 
 #[test]
-fn a_lease_that_only_its_call_knows_is_renewed_while_that_waits() {
+fn implicit_lease_is_renewed_while_the_call_waits() {
     block_on(async {
         let member = Member::start().await;
         let first = Client::new(&member, 1).await;
-        held(first.asks().await).await;
+        granted(first.request_lock().await).await;
         let (name, lease) = ("l".into(), 0);
         let mut waiting = LockClient::new(first.channel.clone());
         let call = tokio::spawn(async move { waiting.lock(LockRequest { name, lease }).await });
@@ -190,8 +190,8 @@ fn a_lease_that_only_its_call_knows_is_renewed_while_that_waits() {
         let mut left = i64::MAX;
         loop {
             let request = LeaseTimeToLiveRequest { id, keys: false };
-            let answer = leases.lease_time_to_live(request).await;
-            let ttl = answer.expect("an answer").into_inner().ttl;
+            let response = leases.lease_time_to_live(request).await;
+            let ttl = response.expect("an answer").into_inner().ttl;
             assert!(ttl >= 0, "it has ended");
             if ttl > left {
                 break;
@@ -206,13 +206,13 @@ fn a_lease_that_only_its_call_knows_is_renewed_while_that_waits() {
 }
 
 #[test]
-fn a_place_in_the_queue_ends_with_its_lease_and_with_the_member() {
+fn waiting_lock_call_ends_with_its_lease_or_the_member() {
     block_on(async {
         let member = Member::start().await;
         let first = Client::new(&member, 1).await;
-        held(first.asks().await).await;
+        granted(first.request_lock().await).await;
         let (second, third) = (Client::new(&member, 2).await, Client::new(&member, 3).await);
-        let (lost, waits) = (second.asks().await, third.asks().await);
+        let (lost, waits) = (second.request_lock().await, third.request_lock().await);
         let revoke = LeaseRevokeRequest { id: 2 };
         let mut leases = LeaseClient::new(second.channel.clone());
         leases.lease_revoke(revoke).await.expect("revoked");
@@ -228,7 +228,7 @@ fn a_place_in_the_queue_ends_with_its_lease_and_with_the_member() {
 }
 
 #[test]
-fn an_observer_is_shown_each_proclamation_and_each_leader() {
+fn observer_receives_each_proclamation_and_each_leader() {
     block_on(async {
         let member = Member::start().await;
         let (one, two) = (Client::new(&member, 1).await, Client::new(&member, 2).await);
@@ -241,35 +241,35 @@ fn an_observer_is_shown_each_proclamation_and_each_leader() {
                 value: value.into(),
             };
             async move {
-                let answer = election.campaign(request).await.expect("elected");
-                answer.into_inner().leader.expect("a leader")
+                let response = election.campaign(request).await.expect("elected");
+                response.into_inner().leader.expect("a leader")
             }
         };
         // There may not be a leader yet.
         let observe = client.observe(LeaderRequest { name: "e".into() });
         let (observed, leader) = tokio::join!(observe, campaign(&one, "0"));
         let mut observed = observed.expect("a stream").into_inner();
-        let mut shown = async || {
+        let mut next_value = async || {
             let next = observed.message().await.expect("no error").expect("more");
             let kv = next.kv.expect("a leader");
             assert!(next.header.expect("a header").revision >= kv.mod_revision);
             String::from_utf8_lossy(&kv.value).into_owned()
         };
-        assert_eq!(shown().await, "0");
+        assert_eq!(next_value().await, "0");
         let next = tokio::spawn(campaign(&two, "next"));
         for number in 1..=20 {
             let proclaimed = proclaim(&mut client, &leader, &number.to_string()).await;
             proclaimed.expect("it leads");
         }
         for number in 1..=20 {
-            assert_eq!(shown().await, number.to_string());
+            assert_eq!(next_value().await, number.to_string());
         }
         let resign = ResignRequest {
             leader: Some(leader.clone()),
         };
         client.resign(resign).await.expect("resigned");
         assert!(next.await.expect("no panic").rev > leader.rev);
-        assert_eq!(shown().await, "next");
+        assert_eq!(next_value().await, "next");
         let late = proclaim(&mut client, &leader, "late").await;
         assert_eq!(late.expect_err("refused").message(), "election: not leader");
         drop((observed, client, one, two));

@@ -66,23 +66,23 @@ impl Client {
     /// All pieces merged into one response, and their number.
     async fn streamed(&mut self, request: RangeRequest) -> Result<(RangeResponse, usize), Status> {
         let mut stream = self.kv.range_stream(request).await?.into_inner();
-        let (mut whole, mut pieces) = (RangeResponse::default(), 0);
+        let (mut merged, mut pieces) = (RangeResponse::default(), 0);
         while let Some(piece) = stream.message().await? {
             let piece = piece.range_response.expect("a piece");
-            assert_eq!(whole.header, None, "the header comes last");
-            whole.header = piece.header;
-            whole.kvs.extend(piece.kvs);
-            whole.more = piece.more;
-            whole.count = piece.count;
+            assert_eq!(merged.header, None, "the header comes last");
+            merged.header = piece.header;
+            merged.kvs.extend(piece.kvs);
+            merged.more = piece.more;
+            merged.count = piece.count;
             pieces += 1;
         }
-        Ok((whole, pieces))
+        Ok((merged, pieces))
     }
 }
 
 /// The hashes are from etcd 3.4.23 after the same commands.
 #[test]
-fn hash_kv_is_etcds() {
+fn hash_kv_matches_etcd() {
     block_on(async {
         let member = Member::start().await;
         let mut client = Client::of(&member).await;
@@ -153,7 +153,7 @@ fn txn() -> TxnRequest {
 }
 
 #[test]
-fn defragment_says_nothing_and_hash_follows_the_state() {
+fn defragment_response_is_empty_and_hash_changes_with_the_state() {
     block_on(async {
         let member = Member::start().await;
         let mut client = Client::of(&member).await;
@@ -179,7 +179,7 @@ fn defragment_says_nothing_and_hash_follows_the_state() {
 }
 
 #[test]
-fn the_pieces_of_a_range_are_the_range() {
+fn range_stream_equals_range() {
     block_on(async {
         let member = Member::start().await;
         let mut client = Client::of(&member).await;
@@ -248,9 +248,9 @@ fn the_pieces_of_a_range_are_the_range() {
             },
         ];
         for request in requests {
-            let whole = client.kv.range(request.clone()).await.expect("a range");
+            let unary = client.kv.range(request.clone()).await.expect("a range");
             let (streamed, _) = client.streamed(request.clone()).await.expect("pieces");
-            assert_eq!(streamed, whole.into_inner(), "{request:?}");
+            assert_eq!(streamed, unary.into_inner(), "{request:?}");
         }
         let (_, pieces) = client.streamed(all).await.expect("pieces");
         assert_eq!(pieces, 5, "of 10, 20, 40, 80 and the rest");

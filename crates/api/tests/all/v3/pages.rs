@@ -16,9 +16,9 @@ async fn status(port: &ReservedUrl, line: &str, headers: &str) -> u16 {
         .write_all(request.as_bytes())
         .await
         .expect("it reads");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.expect("text");
-    let status = answer.split(' ').nth(1).expect("an answer");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.expect("text");
+    let status = response.split(' ').nth(1).expect("an answer");
     status.parse().expect("a number")
 }
 

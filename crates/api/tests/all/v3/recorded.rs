@@ -103,14 +103,14 @@ impl Replay {
             return false;
         };
         let (expected, mut printed) = if method.is_server_streaming() {
-            let wanted = step["messages"].as_array().expect("messages");
+            let recorded = step["messages"].as_array().expect("messages");
             (
-                Value::from(wanted.clone()),
-                self.stream(method, &message, wanted.len()).await,
+                Value::from(recorded.clone()),
+                self.stream(method, &message, recorded.len()).await,
             )
         } else {
-            let answer = self.wire.unary(method, &message, &[]).await;
-            (step["json"].clone(), unary(answer))
+            let response = self.wire.unary(method, &message, &[]).await;
+            (step["json"].clone(), unary(response))
         };
         for (name, path) in step["capture"].as_object().into_iter().flatten() {
             let value = path.as_str().map_or(&Value::Null, |path| &printed[path]);
@@ -169,12 +169,12 @@ impl Replay {
         &self,
         method: &MethodDescriptor,
         request: &DynamicMessage,
-        wanted: usize,
+        count: usize,
     ) -> Value {
         let mut stream = self.wire.open(method).await;
         stream.send(request).await;
         let mut messages = Vec::new();
-        while messages.len() < wanted {
+        while messages.len() < count {
             match stream.next().await {
                 Ok(Some(message)) => messages.push(json!({ "result": to_json(&message) })),
                 Ok(None) => break,
@@ -212,8 +212,8 @@ impl Replay {
     }
 }
 
-fn unary(answer: Result<DynamicMessage, Status>) -> Value {
-    match answer {
+fn unary(response: Result<DynamicMessage, Status>) -> Value {
+    match response {
         Ok(message) => to_json(&message),
         Err(status) => json!({ "code": status.code() as i32, "message": status.message() }),
     }

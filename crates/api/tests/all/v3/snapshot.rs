@@ -30,12 +30,15 @@ async fn http(member: &Member, method: &str, path: &str, form: &str) -> String {
         .write_all(request.as_bytes())
         .await
         .expect("it is read");
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).await.expect("an answer");
-    let (head, body) = answer.split_once("\r\n\r\n").expect("a head");
+    let mut response = String::new();
+    socket
+        .read_to_string(&mut response)
+        .await
+        .expect("an answer");
+    let (head, body) = response.split_once("\r\n\r\n").expect("a head");
     assert!(
         head.starts_with("HTTP/1.1 20"),
-        "{method} {path} {form}: {answer}"
+        "{method} {path} {form}: {response}"
     );
     body.to_owned()
 }
@@ -180,16 +183,16 @@ fn a_snapshot_restored_here_loses_nothing() {
         let channel = member.channel().await;
         fill(&member, &channel).await;
         save(&channel, &file).await;
-        let wanted = seen(&member, &channel).await;
+        let expected = seen(&member, &channel).await;
         member.stop().await;
 
         restore(&file, &data_dir);
         let restored = Member::start_on(data_dir.clone()).await;
         let channel = restored.channel().await;
         let found = seen(&restored, &channel).await;
-        assert_eq!(found.len(), wanted.len());
-        for (found, wanted) in found.iter().zip(&wanted) {
-            assert_eq!(found, wanted);
+        assert_eq!(found.len(), expected.len());
+        for (found, expected) in found.iter().zip(&expected) {
+            assert_eq!(found, expected);
         }
         save(&channel, &again).await;
         restored.stop().await;
@@ -264,7 +267,7 @@ fn a_snapshot_is_of_one_revision_while_writes_and_compactions_go_on() {
 }
 
 #[test]
-fn a_client_that_goes_away_holds_nothing() {
+fn disconnected_snapshot_client_releases_its_state() {
     block_on(async {
         let member = Member::start().await;
         let channel = member.channel().await;

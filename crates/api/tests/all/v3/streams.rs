@@ -25,7 +25,7 @@ use quorate_embedded::{Member, block_on};
 
 /// WATCHER-1.
 #[test]
-fn a_reader_that_slept_misses_nothing() {
+fn slow_watcher_misses_no_event() {
     block_on(async {
         let member = Member::start().await;
         let (_requests, mut responses) = watch(&member, creation(), LONG).await;
@@ -49,7 +49,7 @@ fn a_reader_that_slept_misses_nothing() {
 }
 
 #[test]
-fn a_reader_overtaken_by_compaction_is_told_where_to_start_again() {
+fn compacted_watcher_receives_the_compact_revision() {
     block_on(async {
         let member = Member::start().await;
         let (_requests, mut responses) = watch(&member, creation(), LONG).await;
@@ -75,7 +75,7 @@ fn a_reader_overtaken_by_compaction_is_told_where_to_start_again() {
 }
 
 #[test]
-fn a_quiet_watcher_is_told_how_far_it_was_served() {
+fn idle_watcher_receives_progress_notifications() {
     block_on(async {
         let member = Member::start().await;
         let request = WatchCreateRequest {
@@ -98,7 +98,7 @@ fn a_quiet_watcher_is_told_how_far_it_was_served() {
 }
 
 #[test]
-fn a_keep_alive_stream_ends_well_when_its_client_is_done() {
+fn keep_alive_stream_ends_with_ok_after_its_last_request() {
     block_on(async {
         let member = Member::start().await;
         let mut client = LeaseClient::new(grpc::Api::new(member.node.clone(), LONG));
@@ -108,12 +108,12 @@ fn a_keep_alive_stream_ends_well_when_its_client_is_done() {
         let opened = client.lease_keep_alive(tokio_stream::iter(requests)).await;
         let mut responses = opened.expect("a stream").into_inner();
         for ttl in [100, 0] {
-            let answer = responses
+            let response = responses
                 .message()
                 .await
                 .expect("no error")
                 .expect("an answer");
-            assert_eq!(answer.ttl, ttl);
+            assert_eq!(response.ttl, ttl);
         }
         assert_eq!(responses.message().await.expect("no error"), None);
         member.stop().await;
@@ -121,11 +121,11 @@ fn a_keep_alive_stream_ends_well_when_its_client_is_done() {
 }
 
 #[test]
-fn a_client_that_asks_and_does_not_read_is_not_listened_to() {
+fn unread_responses_stop_the_reading_of_requests() {
     block_on(async {
         let member = Member::start().await;
-        let asked = Arc::new(AtomicUsize::new(0));
-        let counter = asked.clone();
+        let sent = Arc::new(AtomicUsize::new(0));
+        let counter = sent.clone();
         let progress = (0..MANY).map(move |number| {
             counter.fetch_add(1, Relaxed);
             let request_union = match number {
@@ -144,8 +144,8 @@ fn a_client_that_asks_and_does_not_read_is_not_listened_to() {
         for _ in 0..100 {
             tokio::task::yield_now().await;
         }
-        let held = asked.load(Relaxed);
-        assert!(held < MANY / 10, "{held} requests were taken");
+        let count = sent.load(Relaxed);
+        assert!(count < MANY / 10, "{count} requests were taken");
         for _ in 1..MANY {
             assert_eq!(next(&mut responses).await.watch_id, -1);
         }
@@ -206,7 +206,7 @@ fn a_request_that_is_not_polled_again_delays_no_other() {
 const MANY: usize = 100_000;
 
 #[test]
-fn open_streams_hear_that_the_member_stops() {
+fn open_streams_fail_when_the_member_stops() {
     block_on(async {
         let member = Member::start().await;
         let (_requests, mut responses) = watch(&member, creation(), LONG).await;
@@ -219,7 +219,7 @@ fn open_streams_hear_that_the_member_stops() {
 }
 
 #[test]
-fn a_path_that_names_nothing_is_told_so() {
+fn unknown_method_is_unimplemented() {
     block_on(async {
         let member = Member::start().await;
         let services = grpc::Api::new(member.node.clone(), LONG);

@@ -114,8 +114,8 @@ pub(super) async fn log_in(auth: &mut AuthClient<Channel>, name: &str) -> String
         name: name.to_owned(),
         password: "pw".to_owned(),
     };
-    let answer = auth.authenticate(request).await.expect("a login");
-    answer.into_inner().token
+    let response = auth.authenticate(request).await.expect("a login");
+    response.into_inner().token
 }
 
 /// Signed tokens, with a secret in this directory.
@@ -141,8 +141,8 @@ fn watch(key: &str) -> WatchRequest {
     }
 }
 
-fn refused<T: std::fmt::Debug>(answer: Result<T, Status>) -> (Code, String) {
-    let status = answer.expect_err("refused");
+fn refused<T: std::fmt::Debug>(response: Result<T, Status>) -> (Code, String) {
+    let status = response.expect_err("refused");
     (status.code(), status.message().to_owned())
 }
 
@@ -157,7 +157,7 @@ fn unnamed() -> (Code, String) {
 }
 
 #[test]
-fn every_kind_of_call_is_judged() {
+fn every_kind_of_call_checks_permissions() {
     block_on(async {
         let member =
             Member::start_with(|config| config.member.logins = cheap(TokenKind::Simple)).await;
@@ -209,21 +209,24 @@ fn every_kind_of_call_is_judged() {
         assert_eq!(all.into_inner().leases.len(), 1);
         let mut keep = async |token: &str| {
             let requests = tokio_stream::once(LeaseKeepAliveRequest { id: 7 });
-            let answers = leases.lease_keep_alive(by(token, requests)).await?;
-            answers.into_inner().next().await.expect("an answer")
+            let responses = leases.lease_keep_alive(by(token, requests)).await?;
+            responses.into_inner().next().await.expect("an answer")
         };
         assert_eq!(refused(keep("").await), unnamed());
         assert_eq!(refused(keep(&al).await), denied());
         assert_eq!(keep(&root).await.expect("root may").ttl, 600);
 
         early.send(watch("a")).await.expect("it is read");
-        let answer = watching
+        let response = watching
             .next()
             .await
             .expect("an answer")
             .expect("a response");
         let reason = "rpc error: code = InvalidArgument desc = etcdserver: user name is empty";
-        assert_eq!((answer.canceled, &*answer.cancel_reason), (true, reason));
+        assert_eq!(
+            (response.canceled, &*response.cancel_reason),
+            (true, reason)
+        );
         member.stop().await;
     });
 }
@@ -253,10 +256,10 @@ fn a_login_does_not_wait_for_a_flood_of_wrong_passwords() {
         });
         let (_, _, flood) = select_all(flood).await;
         log_in(&mut auth, "al").await;
-        let answered = flood.iter().filter(|login| login.is_finished()).count();
+        let finished = flood.iter().filter(|login| login.is_finished()).count();
         assert!(
-            answered < 100,
-            "{answered} of the flood were answered first"
+            finished < 100,
+            "{finished} of the flood were answered first"
         );
         flood.iter().for_each(JoinHandle::abort);
         member.stop().await;
@@ -265,7 +268,7 @@ fn a_login_does_not_wait_for_a_flood_of_wrong_passwords() {
 
 /// WATCH-1.
 #[test]
-fn a_watch_ends_with_the_right_to_it() {
+fn watch_ends_when_its_permission_is_revoked() {
     block_on(async {
         let member =
             Member::start_with(|config| config.member.logins = cheap(TokenKind::Simple)).await;
@@ -373,8 +376,8 @@ fn a_lock_is_taken_with_the_rights_of_its_caller() {
         assert_eq!(unknown, without_code(unnamed()));
         let foreign = refused(locks.lock(by(&al, lock("x"))).await);
         assert_eq!(foreign, without_code(denied()));
-        let held = locks.lock(by(&al, lock("a"))).await.expect("his own");
-        let key = held.into_inner().key;
+        let grant = locks.lock(by(&al, lock("a"))).await.expect("his own");
+        let key = grant.into_inner().key;
         let unlock = || UnlockRequest { key: key.clone() };
         assert_eq!(refused(locks.unlock(unlock()).await), unknown);
         locks.unlock(by(&al, unlock())).await.expect("his own");
@@ -424,9 +427,9 @@ fn a_signed_token_ends_with_the_password_and_not_before() {
 }
 
 /// The gRPC status, from the trailers or the headers.
-async fn grpc_status(answer: axum::http::Response<RecvStream>) -> String {
-    let mut fields = answer.headers().clone();
-    let mut body = answer.into_body();
+async fn grpc_status(response: axum::http::Response<RecvStream>) -> String {
+    let mut fields = response.headers().clone();
+    let mut body = response.into_body();
     while let Some(piece) = body.data().await {
         piece.expect("it is whole");
     }
@@ -436,7 +439,7 @@ async fn grpc_status(answer: axum::http::Response<RecvStream>) -> String {
 
 /// Complete and partial requests are handled separately, and both must check the token.
 #[test]
-fn a_token_is_judged_however_its_call_arrives() {
+fn token_is_checked_however_the_request_is_framed() {
     block_on(async {
         let directory = tempfile::tempdir().expect("a directory");
         let logins = signed(&directory);
@@ -456,20 +459,24 @@ fn a_token_is_judged_however_its_call_arrives() {
             (Some(&*expired), Code::Unauthenticated),
             (None, Code::InvalidArgument),
         ] {
-            for is_whole in [true, false] {
+            for is_one_frame in [true, false] {
                 let mut request = grpc("/etcdserverpb.KV/Put");
                 if let Some(token) = token {
                     let token = token.parse().expect("visible text");
                     request.headers_mut().insert("token", token);
                 }
-                let (answer, mut body) = sender.send_request(request, false).expect("open");
-                if is_whole {
+                let (response, mut body) = sender.send_request(request, false).expect("open");
+                if is_one_frame {
                     body.send_data(message.clone(), true).expect("open");
                 } else {
                     send_cut(body, message.clone(), 5).await;
                 }
-                let status = grpc_status(answer.await.expect("an answer")).await;
-                assert_eq!(status, (code as i32).to_string(), "{token:?} {is_whole}");
+                let status = grpc_status(response.await.expect("an answer")).await;
+                assert_eq!(
+                    status,
+                    (code as i32).to_string(),
+                    "{token:?} {is_one_frame}"
+                );
             }
         }
         member.stop().await;

@@ -63,8 +63,8 @@ impl Wire {
             request.metadata_mut().insert(*name, value);
         }
         let mut client = self.ready().await;
-        let answer = client.unary(request, path(method), Raw).await?.into_inner();
-        Ok(decode(method, answer))
+        let response = client.unary(request, path(method), Raw).await?.into_inner();
+        Ok(decode(method, response))
     }
 
     /// Opens a stream.
@@ -72,14 +72,14 @@ impl Wire {
         let (requests, receiver) = tokio::sync::mpsc::channel(8);
         let outgoing = tokio_stream::wrappers::ReceiverStream::new(receiver);
         let mut client = self.ready().await;
-        let answer = client
+        let response = client
             .streaming(Request::new(outgoing), path(method), Raw)
             .await;
-        let answers = answer.map(tonic::Response::into_inner);
+        let responses = response.map(tonic::Response::into_inner);
         Stream {
             method: method.clone(),
             requests,
-            answers,
+            responses,
         }
     }
 
@@ -91,8 +91,8 @@ impl Wire {
     ) -> Result<Streaming<Bytes>, Status> {
         let mut client = self.ready().await;
         let request = Request::new(message);
-        let answer = client.server_streaming(request, path(method), Raw).await?;
-        Ok(answer.into_inner())
+        let response = client.server_streaming(request, path(method), Raw).await?;
+        Ok(response.into_inner())
     }
 
     async fn ready(&self) -> Grpc<Channel> {
@@ -106,7 +106,7 @@ impl Wire {
 pub(crate) struct Stream {
     pub(crate) method: MethodDescriptor,
     requests: tokio::sync::mpsc::Sender<Bytes>,
-    answers: Result<Streaming<Bytes>, Status>,
+    responses: Result<Streaming<Bytes>, Status>,
 }
 
 impl Stream {
@@ -120,8 +120,8 @@ impl Stream {
 
     /// The next response; `None` at the end.
     pub(crate) async fn next(&mut self) -> Result<Option<DynamicMessage>, Status> {
-        let answers = self.answers.as_mut().map_err(|status| status.clone())?;
-        Ok(answers
+        let responses = self.responses.as_mut().map_err(|status| status.clone())?;
+        Ok(responses
             .message()
             .await?
             .map(|bytes| decode(&self.method, bytes)))
