@@ -5,6 +5,8 @@
 //!
 //! Source: docs/spec/v3-api.md §2.2 to §2.5.
 
+pub mod mirror;
+
 use bytes::Bytes;
 use quorate_store::auth::Access;
 use quorate_store::command::{self, Blob, Limits, Op, Operand, Relation, Sort};
