@@ -3,32 +3,31 @@
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 
-use super::Stop;
-use super::source::Source;
-use crate::output::note;
+use crate::source::Source;
+use crate::stop::Stop;
 
 /// The member id of our alarm. No member has it, so an alarm about real corruption is never cleared.
 const OWNER: u64 = u64::from_be_bytes(*b"\0quorate");
 
-pub(super) async fn raise(source: &Source) -> Result<(), Stop> {
+pub(crate) async fn raise(source: &Source) -> Result<(), Stop> {
     send(source, AlarmAction::Activate, AlarmType::Corrupt)
         .await
         .map(drop)
 }
 
-pub(super) async fn clear(source: &Source) -> Result<(), Stop> {
+pub(crate) async fn clear(source: &Source) -> Result<(), Stop> {
     send(source, AlarmAction::Deactivate, AlarmType::Corrupt)
         .await
         .map(drop)
 }
 
-pub(super) async fn is_raised(source: &Source) -> Result<bool, Stop> {
+pub(crate) async fn is_raised(source: &Source) -> Result<bool, Stop> {
     let alarms = send(source, AlarmAction::Get, AlarmType::None).await?;
     Ok(alarms.iter().any(|alarm| alarm.member_id == OWNER))
 }
 
 /// Refuses an etcd that has alarms of its own. If it `is_only_read`, NOSPACE is only reported.
-pub(super) async fn check_others(source: &Source, is_only_read: bool) -> Result<(), Stop> {
+pub(crate) async fn check_others(source: &Source, is_only_read: bool) -> Result<(), Stop> {
     let alarms = send(source, AlarmAction::Get, AlarmType::None).await?;
     for alarm in alarms.iter().filter(|alarm| alarm.member_id != OWNER) {
         let (member, name) = (alarm.member_id, alarm.alarm().as_str_name());
@@ -36,7 +35,7 @@ pub(super) async fn check_others(source: &Source, is_only_read: bool) -> Result<
         if alarm.alarm() == AlarmType::Corrupt || !is_only_read {
             return Err(Stop::Fail(format!("{text}: repair etcd first")));
         }
-        note(format_args!("{text}, which is not copied"));
+        source.env.note(format_args!("{text}, which is not copied"));
     }
     Ok(())
 }

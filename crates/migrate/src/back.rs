@@ -13,18 +13,20 @@ mod replay;
 use std::pin::pin;
 use std::time::Duration;
 
-use quorate_client::client::{Client, RequestError};
+use futures_util::FutureExt as _;
+use quorate_planted::planted;
 use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_proto::mirrorpb::{FreezeRequest, StatusRequest, StatusResponse};
-use tokio::time::{sleep, timeout};
 
-use super::progress::Progress;
-use super::release::RELEASE_TIMEOUT;
-use super::source::{COMPACTED, Source};
-use super::target::Target;
-use super::{Stop, alarm, compare, has_v2_copy, report, retry, retry_for, supervise, v2};
+use crate::client::Client;
 use crate::command::Migrate;
-use crate::output::note;
+use crate::env::race;
+use crate::progress::Progress;
+use crate::release::RELEASE_TIMEOUT;
+use crate::source::{COMPACTED, Source};
+use crate::stop::Stop;
+use crate::target::{Target, has_v2_copy};
+use crate::{alarm, compare, v2};
 
 /// Pause after etcd has caught up.
 const ROUND_PAUSE: Duration = Duration::from_millis(200);
@@ -32,34 +34,37 @@ const ROUND_PAUSE: Duration = Duration::from_millis(200);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs until clients can return if it is a cut-over, and otherwise until `shutdown`.
-pub(super) async fn run(
+pub(crate) async fn run(
     source: &Source,
     target: &Target,
     command: &Migrate,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), String> {
-    let renewer = Client::new(source.client.settings.clone()).map_err(|failure| failure.text)?;
-    let (watchdog, mut shutdown) = (&source.watchdog, pin!(shutdown));
+    let (env, mut shutdown) = (&source.env, pin!(shutdown));
+    let renewer = Client(source.client.duplicate()?);
     let work = async {
-        let check = retry(watchdog, async || check_pair(source, target).await);
-        let was_switched = supervise(watchdog, command, &mut shutdown, check).await?;
-        let copy = retry(watchdog, async || advance(source, target, command).await);
+        let check = env.retry(async || check_pair(source, target).await);
+        let was_switched = env.supervise(command, &mut shutdown, check).await?;
+        let copy = env.retry(async || advance(source, target, command).await);
         let result = match command.cut_over {
-            true => supervise(watchdog, command, shutdown, copy).await,
-            false => tokio::select! {
-                result = copy => result,
-                () = shutdown => return stop(source, target).await,
-            },
+            true => Some(env.supervise(command, shutdown, copy).await),
+            false => race(copy.map(Some), shutdown.map(|()| None)).await,
         };
-        let Err(reason) = result else { return Ok(()) };
-        note(reason);
-        let may_have_returned = !was_switched || target.has_begun_attempt();
-        Err(cancel(source, target, command, may_have_returned).await)
+        match result {
+            None => stop(source, target).await,
+            Some(Ok(())) => Ok(()),
+            Some(Err(reason)) => {
+                env.note(reason);
+                let may_have_returned = !was_switched || target.has_begun_attempt();
+                Err(cancel(source, target, command, may_have_returned).await)
+            }
+        }
     };
-    tokio::select! {
-        result = work => result,
-        never = leases::keep_alive(&renewer, source.limits.renewals) => match never {},
-    }
+    race(
+        work,
+        leases::keep_alive(env, &renewer).map(|never| match never {}),
+    )
+    .await
 }
 
 /// Refuses clusters that have not been through a cut-over together. Returns whether the clients are
@@ -86,15 +91,17 @@ async fn check_pair(source: &Source, target: &Target) -> Result<bool, Stop> {
 /// Keeps the leases of etcd from expiring while nothing renews them.
 async fn stop(source: &Source, target: &Target) -> Result<(), String> {
     // Another command may be letting clients return.
-    if matches!(timeout(STATUS_TIMEOUT, target.status()).await, Ok(Ok(status)) if status.is_mirror)
-    {
+    let status = source.env.timeout(STATUS_TIMEOUT, target.status()).await;
+    if matches!(status, Some(Ok(status)) if status.is_mirror) {
         return Ok(());
     }
     let raised = alarm::raise(source).await;
     raised.map_err(
         |_| "cannot raise the alarm of etcd: repeat this command before its leases expire",
     )?;
-    note("etcd refuses writes again. Repeat this command to continue");
+    source
+        .env
+        .note("etcd refuses writes again. Repeat this command to continue");
     Ok(())
 }
 
@@ -119,12 +126,12 @@ async fn cancel(
         command.with_flags("--back"),
         command.with_flags("--back --cut-over"),
     );
-    let is_writable = retry_for(RELEASE_TIMEOUT, unfreeze).await;
+    let is_writable = source.env.retry_for(RELEASE_TIMEOUT, unfreeze).await;
     if !is_writable.unwrap_or(!may_have_returned) {
         return format!("the new cluster may refuse writes: when it responds, run {cut_over}");
     }
     let raise = async || alarm::raise(source).await;
-    if retry_for(RELEASE_TIMEOUT, raise).await.is_none() {
+    if source.env.retry_for(RELEASE_TIMEOUT, raise).await.is_none() {
         return format!(
             "etcd is not up to date, and may accept writes: keep clients away from it, and run \
              {back} when both clusters respond"
@@ -137,7 +144,9 @@ async fn cancel(
             command.with_flags("--abort")
         );
     }
-    note("the new cluster accepts writes, and etcd refuses them");
+    source
+        .env
+        .note("the new cluster accepts writes, and etcd refuses them");
     let repeat = if command.cut_over { cut_over } else { back };
     format!(
         "etcd is not up to date. To try again, run {repeat}. If you cannot remove the cause, \
@@ -147,13 +156,13 @@ async fn cancel(
 
 async fn advance(source: &Source, target: &Target, command: &Migrate) -> Result<(), Stop> {
     let cut_over = command.cut_over;
-    let mut progress = Progress::new("copied back", source.latest().await?.revision);
+    let mut progress = Progress::new(&source.env, "copied back", source.latest().await?.revision);
     // The revision that etcd has reached in the last round. The first round compares all versions.
     let mut copied = None;
     loop {
         // In this order: all that etcd has must be older than the status.
         let revision = source.latest().await?.revision;
-        let old_leases = leases::list(&source.client).await?;
+        let old_leases = source.client.lease_ids().await?;
         let status = target
             .send(StatusRequest { with_leases: true }, true)
             .await?;
@@ -162,13 +171,15 @@ async fn advance(source: &Source, target: &Target, command: &Migrate) -> Result<
             if !command.without_v2 {
                 v2::read_only::end(source).await?;
             }
-            return report(
+            return source.env.report(
                 "Switch now: clients must use etcd. It accepts writes, and the new cluster refuses them",
             );
         }
         check(&status, revision, latest)?;
         // BACK-1
-        if let Some(copied) = copied.filter(|copied| *copied != revision) {
+        if let Some(copied) = copied.filter(|copied| *copied != revision)
+            && !planted!(BackSkipsStrayWrite)
+        {
             return Err(Stop::Fail(replay::own_write(revision.min(copied + 1))));
         }
         if copied.is_none() && alarm::is_raised(source).await? {
@@ -182,27 +193,44 @@ async fn advance(source: &Source, target: &Target, command: &Migrate) -> Result<
         let returns = cut_over && status.is_frozen;
         if copied.is_none() || returns {
             compare::run(source, target, latest).await?;
-            report(format_args!(
+            source.env.report(format_args!(
                 "the v3 keys of both clusters were equal at revision {latest}"
             ))?;
         }
         copied = Some(latest);
         if returns {
-            alarm::check_others(source, false).await?;
-            // The replay may have granted leases that have ended.
-            let old_leases = leases::list(&source.client).await?;
-            leases::revoke_ended(source, &old_leases, &status.leases).await?;
-            // BACK-2
-            leases::revive(source).await?;
-            target.begin_attempt(&status, latest).await?;
-            note("changes of users and roles are not copied back");
-        } else if cut_over && latest - revision <= target.limits.max_behind {
+            complete_return(source, target, &status, latest).await?;
+        } else if cut_over && latest - revision <= target.env.limits.max_behind {
             target.send(FreezeRequest {}, true).await?;
-            note("the new cluster refuses writes now");
+            source.env.note("the new cluster refuses writes now");
         } else {
-            sleep(ROUND_PAUSE).await;
+            source.env.host.sleep(ROUND_PAUSE).await;
         }
     }
+}
+
+/// Makes the frozen target a mirror again. Both clusters were equal at `latest`.
+async fn complete_return(
+    source: &Source,
+    target: &Target,
+    status: &StatusResponse,
+    latest: i64,
+) -> Result<(), Stop> {
+    alarm::check_others(source, false).await?;
+    // The replay may have granted leases that have ended.
+    let old_leases = source.client.lease_ids().await?;
+    leases::revoke_ended(source, &old_leases, &status.leases).await?;
+    // BACK-2
+    leases::revive(source).await?;
+    // A lease that has expired since the comparison was not renewed, and its keys are gone.
+    if source.latest().await?.revision != latest && !planted!(ReturnsWithExpiredLease) {
+        return Err(Stop::Fail(replay::own_write(latest + 1)));
+    }
+    target.begin_attempt(status, latest).await?;
+    source
+        .env
+        .note("changes of users and roles are not copied back");
+    Ok(())
 }
 
 /// Checks that the revisions after `revision` of etcd, up to `latest` of the new cluster, can be repeated.
@@ -243,7 +271,7 @@ async fn compact(source: &Source, target: &Target, status: &StatusResponse) -> R
         &target.client
     };
     match behind.request(request, true).await {
-        Err(RequestError::Status(status)) if status.message() == COMPACTED => Ok(()),
+        Err(error) if error.text == COMPACTED => Ok(()),
         result => Ok(result.map(drop)?),
     }
 }

@@ -1,11 +1,9 @@
 //! The arguments of `quorate migrate`.
 
-use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args as _, Command, FromArgMatches as _, Parser};
-use quorate_client::settings::Settings;
+use clap::Parser;
 
 /// Copy a running etcd into a new cluster, and keep the copy up to date until clients switch.
 ///
@@ -26,7 +24,7 @@ pub struct Migrate {
     from: Option<String>,
     /// Client URLs of the new cluster.
     #[arg(long, value_name = "URLS", default_value = "http://127.0.0.1:2379")]
-    to: String,
+    pub(crate) to: String,
     /// Make etcd refuse writes, compare both clusters, and let clients write to the new one.
     ///
     /// Otherwise, this command runs until you stop it. Afterwards, change the URLs of the clients.
@@ -53,7 +51,7 @@ pub struct Migrate {
     /// Cancel --cut-over if it makes no progress for this many seconds.
     #[arg(long, value_name = "SECONDS", default_value_t = 20)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
-    stall_timeout: u32,
+    pub(crate) stall_timeout: u32,
     /// For tests: divide the sizes of batches and pages by this number.
     #[arg(long, hide = true, default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
@@ -77,44 +75,31 @@ pub struct Migrate {
     pub without_v2: bool,
     /// A user of etcd with the role root, as NAME:PASSWORD.
     #[arg(long, value_name = "USER")]
-    from_user: Option<String>,
+    pub(crate) from_user: Option<String>,
     /// A file of CA certificates for etcd.
     #[arg(long, value_name = "FILE")]
-    from_cacert: Option<PathBuf>,
+    pub(crate) from_cacert: Option<PathBuf>,
     /// The client certificate for etcd.
     #[arg(long, value_name = "FILE", requires = "from_key")]
-    from_cert: Option<PathBuf>,
+    pub(crate) from_cert: Option<PathBuf>,
     /// The key of --from-cert.
     #[arg(long, value_name = "FILE", requires = "from_cert")]
-    from_key: Option<PathBuf>,
+    pub(crate) from_key: Option<PathBuf>,
     /// Like --from-user, for the new cluster. By default the same, because users are copied.
     #[arg(long, value_name = "USER")]
-    to_user: Option<String>,
+    pub(crate) to_user: Option<String>,
     /// Like --from-cacert, for the new cluster.
     #[arg(long, value_name = "FILE")]
-    to_cacert: Option<PathBuf>,
+    pub(crate) to_cacert: Option<PathBuf>,
     /// Like --from-cert, for the new cluster.
     #[arg(long, value_name = "FILE", requires = "to_key")]
-    to_cert: Option<PathBuf>,
+    pub(crate) to_cert: Option<PathBuf>,
     /// The key of --to-cert.
     #[arg(long, value_name = "FILE", requires = "to_cert")]
-    to_key: Option<PathBuf>,
+    pub(crate) to_key: Option<PathBuf>,
 }
 
 impl Migrate {
-    /// How to connect to etcd.
-    pub fn source(&self) -> Settings {
-        let files = [&self.from_cacert, &self.from_cert, &self.from_key];
-        self.settings(self.source_urls(), self.from_user.as_ref(), files)
-    }
-
-    /// How to connect to the new cluster.
-    pub fn target(&self) -> Settings {
-        let files = [&self.to_cacert, &self.to_cert, &self.to_key];
-        let copied = self.from_user.as_ref().filter(|_| !self.without_auth);
-        self.settings(&self.to, self.to_user.as_ref().or(copied), files)
-    }
-
     /// Time without progress after which a cut-over is cancelled.
     pub fn stall_timeout(&self) -> Duration {
         Duration::from_secs(self.stall_timeout.into())
@@ -159,31 +144,8 @@ impl Migrate {
         format!("`{line} {flags}`")
     }
 
-    fn source_urls(&self) -> &str {
+    pub(crate) fn source_urls(&self) -> &str {
         self.from.as_deref().unwrap_or_default()
-    }
-
-    /// The settings of a client, whose defaults are those of `quoratectl`.
-    fn settings(
-        &self,
-        urls: &str,
-        user: Option<&String>,
-        files: [&Option<PathBuf>; 3],
-    ) -> Settings {
-        // Checksums of large databases take a while.
-        let timeout = format!("--command-timeout={}s", self.stall_timeout.max(30));
-        let words = ["", &timeout, "--endpoints", urls];
-        let mut words = Vec::from_iter(words.map(OsString::from));
-        if let Some(user) = user {
-            words.extend(["--user".into(), user.into()]);
-        }
-        for (flag, file) in ["--cacert", "--cert", "--key"].into_iter().zip(files) {
-            if let Some(file) = file {
-                words.extend([flag.into(), file.into()]);
-            }
-        }
-        let matches = Settings::augment_args(Command::new("")).get_matches_from(words);
-        Settings::from_arg_matches(&matches).expect("flags with a value each")
     }
 }
 

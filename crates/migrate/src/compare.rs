@@ -4,39 +4,38 @@
 //! only the last write. So after a mismatch, the versions in snapshots of both clusters decide.
 
 use std::collections::HashMap;
-use std::fs::File;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::ops::RangeInclusive;
 
-use quorate_client::client::RequestError;
-use quorate_etcd_files::bolt::Database;
-use quorate_etcd_files::{History, ImportError, KeyVersion};
+use futures_util::TryStreamExt as _;
+use futures_util::future::{join, try_join};
 use quorate_proto::etcdserverpb::HashKvRequest;
-use tokio::task::spawn_blocking;
 
-use super::Stop;
-use super::source::{COMPACTED, Source, snapshot};
-use super::target::Target;
-use super::watchdog::Watchdog;
-use crate::output::note;
+use crate::env::Env;
+use crate::host::Snapshot;
+use crate::source::{COMPACTED, Source};
+use crate::stop::Stop;
+use crate::target::Target;
 
 const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
 
 /// Succeeds if `revision` is the latest one of the source, and the target has the same versions up to it.
-pub(super) async fn run(source: &Source, target: &Target, revision: i64) -> Result<(), Stop> {
+pub(crate) async fn run(source: &Source, target: &Target, revision: i64) -> Result<(), Stop> {
     // 0 is the latest revision. Its number does not work if it is also the compacted one.
     let asked = if source.compacted(revision).await? == revision {
         0
     } else {
         revision
     };
-    let (old, new) = tokio::join!(
+    let (old, new) = join(
         source.client.request(HashKvRequest { revision: 0 }, true),
         target
             .client
             .request(HashKvRequest { revision: asked }, true),
-    );
+    )
+    .await;
     let (old, new) = match new {
-        Err(RequestError::Status(status)) if [FUTURE, COMPACTED].contains(&status.message()) => {
+        Err(error) if [FUTURE, COMPACTED].contains(&&*error.text) => {
             return Err(changed());
         }
         new => (old?, new?),
@@ -49,7 +48,7 @@ pub(super) async fn run(source: &Source, target: &Target, revision: i64) -> Resu
     {
         return Err(changed());
     }
-    source.watchdog.step();
+    source.env.watchdog.step();
     if old.hash == new.hash || have_equal_snapshots(source, target, revision).await? {
         return Ok(());
     }
@@ -68,53 +67,51 @@ async fn have_equal_snapshots(
     target: &Target,
     revision: i64,
 ) -> Result<bool, Stop> {
-    note("the checksums differ: comparing snapshots, in case etcd has written a key twice at once");
-    let watchdog = source.watchdog.clone();
-    let (old, new) = tokio::try_join!(source.snapshot(), snapshot(&target.client, &watchdog))?;
-    let comparison = spawn_blocking(move || {
-        let compacted = History::new(&old)?
-            .compacted()
-            .max(History::new(&new)?.compacted());
-        let digest = |database| digest(database, compacted, revision, &watchdog);
-        match (digest(&old)?, digest(&new)?) {
-            (Some(old), Some(new)) => Ok(old == new),
-            _ => Err(changed()),
-        }
-    });
-    comparison.await.expect("reading a snapshot does not panic")
+    let env = &source.env;
+    env.note(
+        "the checksums differ: comparing snapshots, in case etcd has written a key twice at once",
+    );
+    let step = || env.watchdog.step();
+    let (old, new) = try_join(source.snapshot(), target.client.snapshot(&step)).await?;
+    let revisions = old.compacted.max(new.compacted)..=revision;
+    Ok(digest(env, &old, &revisions).await? == digest(env, &new, &revisions).await?)
 }
 
-/// A checksum of the keys at `compacted`, and of the last write of each key in each later revision
-/// up to `revision`. `None` if the snapshot does not have these revisions.
-fn digest(
-    database: &Database<File>,
-    compacted: i64,
-    revision: i64,
-    watchdog: &Watchdog,
-) -> Result<Option<u64>, ImportError> {
+/// A checksum of the keys at the first of `revisions`, and of the last write of each key in each
+/// later one. Asks for a retry if the snapshot does not have these revisions.
+async fn digest(
+    env: &Env,
+    snapshot: &Snapshot,
+    revisions: &RangeInclusive<i64>,
+) -> Result<u64, Stop> {
+    let (compacted, revision) = (*revisions.start(), *revisions.end());
     // Hashes by key: first of the state at `compacted`, then of one revision at a time.
     let mut writes = HashMap::new();
-    let (mut sum, mut current) = (0, compacted);
+    let (mut sum, mut current, mut latest) = (0, compacted, 0);
     let add = |sum: u64, writes: HashMap<_, u64>| writes.into_values().fold(sum, u64::wrapping_add);
-    let latest = History::new(database)?.versions(&mut |KeyVersion { kv, sub }| {
-        watchdog.step();
-        if kv.mod_revision > revision {
-            return;
+    let mut chunks = (snapshot.read)();
+    while let Some(chunk) = chunks.try_next().await? {
+        env.watchdog.step();
+        latest = chunk.latest;
+        let versions = chunk
+            .writes
+            .into_iter()
+            .filter_map(|write| Some((write.kv?, write.sub)));
+        for (kv, sub) in versions.filter(|(kv, _)| kv.mod_revision <= revision) {
+            if kv.mod_revision > current {
+                (sum, current) = (add(sum, std::mem::take(&mut writes)), kv.mod_revision);
+            }
+            if kv.version == 0 && kv.mod_revision <= compacted {
+                writes.remove(&kv.key[..]);
+                continue;
+            }
+            let mut hasher = DefaultHasher::new();
+            (&kv.key, &kv.value, kv.lease, sub).hash(&mut hasher);
+            (kv.create_revision, kv.mod_revision, kv.version).hash(&mut hasher);
+            // A copy, because `kv.key` keeps a page of the snapshot in memory.
+            writes.insert(kv.key.to_vec(), hasher.finish());
         }
-        if kv.mod_revision > current {
-            (sum, current) = (add(sum, std::mem::take(&mut writes)), kv.mod_revision);
-        }
-        if kv.version == 0 && kv.mod_revision <= compacted {
-            writes.remove(&kv.key[..]);
-            return;
-        }
-        let mut hasher = DefaultHasher::new();
-        (&kv.key, &kv.value, kv.lease, sub).hash(&mut hasher);
-        (kv.create_revision, kv.mod_revision, kv.version).hash(&mut hasher);
-        // A copy, because `kv.key` keeps a page of the snapshot in memory.
-        writes.insert(kv.key.to_vec(), hasher.finish());
-    })?;
-    Ok((compacted..=latest)
-        .contains(&revision)
-        .then(|| add(sum, writes)))
+    }
+    let has_revisions = (compacted..=latest).contains(&revision);
+    has_revisions.then(|| add(sum, writes)).ok_or_else(changed)
 }

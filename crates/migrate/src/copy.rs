@@ -1,32 +1,35 @@
 //! Copies the versions in a snapshot of the source that the target does not have.
 //!
-//! The source may have compacted the deletion of a key that the target has. The snapshot then has no version of this key up to the
-//! compaction, and the key is deleted at the first revision after the target's.
+//! The source may have compacted the deletion of a key that the target has. The snapshot then has
+//! no version of this key up to the compaction, and the key is deleted at the first revision after
+//! the target's.
+//!
+//! COPY-1: the target passes the source's compaction only after it has accepted all earlier
+//!     batches. A late batch of an older snapshot may have taken the turn of one, with keys that
+//!     the source has deleted since. Only a retry that starts before the compaction finds those.
 
-use std::collections::HashSet;
-use std::fs::File;
-use std::pin::pin;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use futures_util::{FutureExt as _, StreamExt as _, stream};
-use quorate_etcd_files::bolt::Database;
-use quorate_etcd_files::{History, ImportError, KeyVersion};
+use futures_util::TryStreamExt as _;
+use futures_util::future::LocalBoxFuture;
+use futures_util::stream::FuturesOrdered;
+use quorate_planted::planted;
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::mirrorpb::Write;
 use quorate_proto::mvccpb::KeyValue;
-use tokio::sync::{Semaphore, mpsc};
-use tokio::task::spawn_blocking;
 
-use super::progress::Progress;
-use super::source::Source;
-use super::target::Target;
-use super::watchdog::Watchdog;
-use super::{Stop, users, write_bytes};
 use crate::command::Migrate;
-use crate::output::note;
+use crate::host::Snapshot;
+use crate::limits::write_bytes;
+use crate::progress::Progress;
+use crate::source::Source;
+use crate::stop::Stop;
+use crate::target::Target;
+use crate::users;
 
 /// Copies what is missing up to a snapshot that is taken now. `latest` is of a read before.
-pub(super) async fn run(
+pub(crate) async fn run(
     source: &Source,
     target: &Target,
     latest: &ResponseHeader,
@@ -34,68 +37,125 @@ pub(super) async fn run(
 ) -> Result<(), Stop> {
     // First, so that the target refuses writes and stale reads during the download.
     target.begin(latest.cluster_id, latest.revision).await?;
-    note("reading a snapshot of etcd");
-    let database = source.snapshot().await?;
-    let history = History::new(&database)?;
+    source.env.note("reading a snapshot of etcd");
+    let snapshot = source.snapshot().await?;
     // Before the keys, so that they are never readable without a login.
     if !command.without_auth {
-        users::copy(history.auth(), target).await?;
+        users::copy(&snapshot.auth, target).await?;
     }
-    let compacted = history.compacted();
-    if compacted > latest.revision {
+    if snapshot.compacted > latest.revision && !planted!(CompleteBeforeCompaction) {
         // etcd has compacted during the download, so the gap in its history ends later.
-        target.begin(latest.cluster_id, compacted).await?;
+        target.begin(latest.cluster_id, snapshot.compacted).await?;
     }
-    target.compacted.set(compacted);
-    let after = target.revision();
-    let names = match after < compacted && after > 1 {
-        true => target.names().await?,
-        false => Vec::new(),
-    };
-    let (batches, received) = mpsc::channel(2);
-    let writer = BatchWriter {
-        gap: after + 1,
-        missing: names.into_iter().collect(),
-        writes: Vec::new(),
-        bytes: 0,
-        max_bytes: target.limits.batch_bytes,
-        batches,
-    };
-    let watchdog = source.watchdog.clone();
-    let reading = spawn_blocking(move || read(&database, after, writer, &watchdog));
-    write(source, target, received, latest.revision).await?;
-    reading.await.expect("reading a snapshot does not panic")?;
+    target.compacted.set(snapshot.compacted);
+    write(source, target, &snapshot, latest.revision).await?;
     target.set_leases(source.leases(false).await?).await
 }
 
-/// Sends the batches, several at a time.
+/// Sends all versions after the target's revision. `goal` is only for the progress lines.
 async fn write(
     source: &Source,
     target: &Target,
-    mut batches: mpsc::Receiver<Batch>,
-    latest: i64,
+    snapshot: &Snapshot,
+    goal: i64,
 ) -> Result<(), Stop> {
-    let max_bytes = target.limits.in_flight_bytes;
-    let (mut sent, window) = (target.revision(), Semaphore::new(max_bytes));
-    let mut progress = Progress::new("copied", sent);
-    let admitted = stream::poll_fn(|context| batches.poll_recv(context)).then(async |batch| {
-        let bytes = batch.bytes.min(max_bytes) as u32;
-        (batch, window.acquire_many(bytes).await)
-    });
-    let requests = admitted.map(|(batch, permit)| {
-        let after = std::mem::replace(&mut sent, batch.revision);
-        let response = target.write_after(source, after, batch.writes, batch.revision);
-        response.inspect(|_| drop(permit))
-    });
-    let mut responses = pin!(requests.buffered(usize::MAX));
-    while let Some(response) = responses.next().await {
-        response?;
-        progress.show(target.revision(), latest.max(target.revision()));
+    let after = target.revision();
+    let mut batcher = Batcher {
+        gap: after + 1,
+        deleted: deleted_keys(target, snapshot).await?,
+        batch: Batch::default(),
+        max_bytes: target.env.limits.batch_bytes,
+    };
+    let mut pipeline = Pipeline {
+        source,
+        target,
+        in_flight: FuturesOrdered::new(),
+        in_flight_bytes: 0,
+        sent: after,
+        goal,
+        progress: Progress::new(&source.env, "copied", after),
+    };
+    let (mut chunks, mut latest) = ((snapshot.read)(), 0);
+    while let Some(chunk) = chunks.try_next().await? {
+        source.env.watchdog.step();
+        latest = chunk.latest;
+        let versions = chunk
+            .writes
+            .into_iter()
+            .filter_map(|write| Some((write.kv?, write.sub)));
+        for (kv, sub) in versions.filter(|(kv, _)| kv.mod_revision > after) {
+            if let Some(batch) = batcher.add(kv, sub) {
+                pipeline.send(batch).await?;
+            }
+        }
     }
-    Ok(())
+    assert!(latest > 0, "the snapshot was read to its end");
+    pipeline.send(batcher.finish(latest.max(after))).await?;
+    pipeline.wait_until(None).await
 }
 
-/// Whole revisions.
+/// The keys of the target whose deletion the source has compacted.
+async fn deleted_keys(target: &Target, snapshot: &Snapshot) -> Result<BTreeSet<Bytes>, Stop> {
+    if !(2..snapshot.compacted).contains(&target.revision()) {
+        return Ok(BTreeSet::new());
+    }
+    let mut keys = BTreeSet::from_iter(target.names().await?);
+    let mut chunks = (snapshot.read)();
+    while let Some(chunk) = chunks.try_next().await? {
+        target.env.watchdog.step();
+        let kvs = chunk.writes.into_iter().filter_map(|write| write.kv);
+        for kv in kvs.filter(|kv| kv.mod_revision <= snapshot.compacted) {
+            keys.remove(&kv.key);
+        }
+    }
+    Ok(keys)
+}
+
+/// Sends batches, several at a time.
+struct Pipeline<'a> {
+    source: &'a Source,
+    target: &'a Target,
+    /// Each returns the size of its batch.
+    in_flight: FuturesOrdered<LocalBoxFuture<'a, Result<usize, Stop>>>,
+    in_flight_bytes: usize,
+    /// The last revision of the last batch.
+    sent: i64,
+    goal: i64,
+    progress: Progress<'a>,
+}
+
+impl Pipeline<'_> {
+    async fn send(&mut self, batch: Batch) -> Result<(), Stop> {
+        let (source, target) = (self.source, self.target);
+        let after = std::mem::replace(&mut self.sent, batch.revision);
+        // COPY-1
+        let is_barrier = (after + 1..=batch.revision).contains(&target.compacted.get())
+            && !planted!(PipelinesAcrossCompaction);
+        let room = target.env.limits.in_flight_bytes.checked_sub(batch.bytes);
+        self.wait_until(room.filter(|_| !is_barrier)).await?;
+        self.in_flight_bytes += batch.bytes;
+        self.in_flight.push_back(Box::pin(async move {
+            let response = target.write_after(source, after, batch.writes, batch.revision);
+            response.await.map(|()| batch.bytes)
+        }));
+        Ok(())
+    }
+
+    /// Waits until at most `max_bytes` are in flight; with `None`, for all responses.
+    async fn wait_until(&mut self, max_bytes: Option<usize>) -> Result<(), Stop> {
+        while max_bytes.is_none_or(|max_bytes| self.in_flight_bytes > max_bytes)
+            && let Some(bytes) = self.in_flight.try_next().await?
+        {
+            self.in_flight_bytes -= bytes;
+            let revision = self.target.revision();
+            self.progress.show(revision, self.goal.max(revision));
+        }
+        Ok(())
+    }
+}
+
+/// Complete revisions.
+#[derive(Default)]
 struct Batch {
     bytes: usize,
     /// The last one.
@@ -103,63 +163,38 @@ struct Batch {
     writes: Vec<Write>,
 }
 
-/// Sends all versions after `after` in batches.
-fn read(
-    database: &Database<File>,
-    after: i64,
-    mut writer: BatchWriter,
-    watchdog: &Watchdog,
-) -> Result<(), ImportError> {
-    if !writer.missing.is_empty() {
-        let mut history = History::new(database)?;
-        let compacted = history.compacted();
-        history.versions(&mut |version| {
-            watchdog.step();
-            if version.kv.mod_revision <= compacted {
-                writer.missing.remove(&version.kv.key);
-            }
-        })?;
-    }
-    let latest = History::new(database)?.versions(&mut |version| {
-        watchdog.step();
-        if version.kv.mod_revision > after {
-            writer.add(version);
-        }
-    })?;
-    writer.delete_missing();
-    writer.send(latest.max(after));
-    Ok(())
-}
-
 /// Divides versions into batches.
-struct BatchWriter {
-    /// The revision at which missing keys are deleted.
+struct Batcher {
+    /// The revision at which `deleted` are deleted.
     gap: i64,
-    /// Keys of the target that the source may have deleted before its compaction.
-    missing: HashSet<Bytes>,
-    writes: Vec<Write>,
-    bytes: usize,
+    deleted: BTreeSet<Bytes>,
+    batch: Batch,
     max_bytes: usize,
-    batches: mpsc::Sender<Batch>,
 }
 
-impl BatchWriter {
-    fn add(&mut self, KeyVersion { kv, sub }: KeyVersion) {
+impl Batcher {
+    /// Returns the batch before this version, if it is full.
+    fn add(&mut self, kv: KeyValue, sub: u32) -> Option<Batch> {
         if kv.mod_revision > self.gap {
-            self.delete_missing();
+            self.delete_keys();
         }
-        let last = self.writes.last().and_then(|write| write.kv.as_ref());
-        let last = last.map_or(kv.mod_revision, |last| last.mod_revision);
-        if last < kv.mod_revision && self.bytes >= self.max_bytes {
-            self.send(last);
-        }
+        let is_full = self.batch.revision < kv.mod_revision && self.batch.bytes >= self.max_bytes;
+        let full = is_full.then(|| std::mem::take(&mut self.batch));
         self.push(kv, sub);
+        full
+    }
+
+    /// Returns the last batch, which brings the target to `revision`.
+    fn finish(mut self, revision: i64) -> Batch {
+        self.delete_keys();
+        self.batch.revision = revision;
+        self.batch
     }
 
     /// Deletes the keys that the source has deleted, after the other writes of that revision.
-    fn delete_missing(&mut self) {
-        let next = self.writes.last().map_or(0, |write| write.sub + 1);
-        for (key, sub) in std::mem::take(&mut self.missing).into_iter().zip(next..) {
+    fn delete_keys(&mut self) {
+        let next = self.batch.writes.last().map_or(0, |write| write.sub + 1);
+        for (key, sub) in std::mem::take(&mut self.deleted).into_iter().zip(next..) {
             let kv = KeyValue {
                 key,
                 mod_revision: self.gap,
@@ -170,19 +205,8 @@ impl BatchWriter {
     }
 
     fn push(&mut self, kv: KeyValue, sub: u32) {
-        self.bytes += write_bytes(&kv);
-        let kv = Some(kv);
-        self.writes.push(Write { kv, sub });
-    }
-
-    fn send(&mut self, revision: i64) {
-        let writes = std::mem::take(&mut self.writes);
-        let bytes = std::mem::take(&mut self.bytes);
-        // The receiver stops after a failure.
-        let _ = self.batches.blocking_send(Batch {
-            bytes,
-            revision,
-            writes,
-        });
+        self.batch.bytes += write_bytes(&kv);
+        self.batch.revision = kv.mod_revision;
+        self.batch.writes.push(Write { kv: Some(kv), sub });
     }
 }

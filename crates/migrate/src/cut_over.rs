@@ -5,29 +5,30 @@
 
 use std::cell::Cell;
 
+use quorate_planted::planted;
 use quorate_proto::mirrorpb::{EndRequest, StatusRequest, StatusResponse};
 
-use super::release::{self, StoppedBy};
-use super::source::Source;
-use super::target::Target;
-use super::{Stop, alarm, compare, follow, has_v2_copy, report, users, v2};
 use crate::command::Migrate;
-use crate::output::note;
+use crate::release::{self, StoppedBy};
+use crate::source::Source;
+use crate::stop::Stop;
+use crate::target::{Target, has_v2_copy};
+use crate::{alarm, compare, follow, users, v2};
 
 const SWITCH: &str = "Switch now: change the URLs of all clients. The new cluster accepts writes";
 
 /// A cut-over with all its attempts. After a failure, its owner calls [`release::after_failure`].
 #[derive(Clone, Copy)]
-pub(super) struct CutOver<'a> {
-    pub(super) source: &'a Source,
-    pub(super) target: &'a Target,
-    pub(super) command: &'a Migrate,
+pub(crate) struct CutOver<'a> {
+    pub(crate) source: &'a Source,
+    pub(crate) target: &'a Target,
+    pub(crate) command: &'a Migrate,
     /// Set before the first request that stops the writes of the source.
-    pub(super) stopped_by: &'a Cell<Option<StoppedBy>>,
+    pub(crate) stopped_by: &'a Cell<Option<StoppedBy>>,
 }
 
 impl CutOver<'_> {
-    pub(super) async fn run(self) -> Result<(), Stop> {
+    pub(crate) async fn run(self) -> Result<(), Stop> {
         let Self {
             source,
             target,
@@ -38,9 +39,10 @@ impl CutOver<'_> {
         if !command.without_auth && stopped_by.get().is_none() {
             users::copy_again(source, target).await?;
         }
+        // Clients cannot write during the next step, so copy most of the backlog before it.
         loop {
             let latest = source.latest().await?.revision;
-            if latest - target.revision() <= target.limits.max_behind {
+            if latest - target.revision() <= target.env.limits.max_behind {
                 break;
             }
             follow::run(source, target, Some(latest)).await?;
@@ -54,7 +56,7 @@ impl CutOver<'_> {
     }
 
     /// For a source that has only v2 keys.
-    pub(super) async fn run_v2(self) -> Result<(), Stop> {
+    pub(crate) async fn run_v2(self) -> Result<(), Stop> {
         let Self {
             source,
             target,
@@ -79,6 +81,7 @@ impl CutOver<'_> {
         if !status.is_mirror {
             return Err(Stop::Retry("an earlier cut-over has ended".to_owned()));
         }
+        // From here on, no `End` of an earlier attempt or process can take effect.
         target.begin_attempt(&status, status.complete_at).await?;
         if stopped_by.get().is_none() {
             stopped_by.set(Some(match release::is_stopped(source, command).await? {
@@ -91,16 +94,20 @@ impl CutOver<'_> {
         }
         if !source.is_etcd_2 {
             alarm::raise(source).await?;
-            note("etcd refuses v3 writes now, because of the alarm CORRUPT");
+            source
+                .env
+                .note("etcd refuses v3 writes now, because of the alarm CORRUPT");
         }
-        note("if this command is killed, repeat it, or let etcd accept writes again with --abort");
-        source.watchdog.step();
+        source.env.note(
+            "if this command is killed, repeat it, or let etcd accept writes again with --abort",
+        );
+        source.env.watchdog.step();
         Ok(())
     }
 }
 
 /// Repeats "Switch now" after the end, if that is still true.
-pub(super) async fn confirm(
+pub(crate) async fn confirm(
     source: &Source,
     target: &Target,
     command: &Migrate,
@@ -108,7 +115,7 @@ pub(super) async fn confirm(
 ) -> Result<(), Stop> {
     let ended_at = status.ended_at;
     if !command.cut_over {
-        return report(format_args!(
+        return source.env.report(format_args!(
             "the migration has ended at revision {ended_at}: there is nothing to follow"
         ));
     }
@@ -148,13 +155,13 @@ async fn report_end(target: &Target, command: &Migrate, end: End) -> Result<(), 
         .await?;
     let (leases, ttls) = (status.paused_leases.len(), status.paused_ttls);
     if leases > 0 || ttls > 0 {
-        note(format_args!(
+        target.env.note(format_args!(
             "{leases} leases and {ttls} v2 TTLs do not expire until they are renewed in the new \
              cluster. When no client uses etcd any more, run {}",
             command.with_flags("--confirm-switch")
         ));
     }
-    report(match end {
+    target.env.report(match end {
         End::Revision(revision) => {
             format!("the v3 keys of both clusters were equal at revision {revision}. {SWITCH}")
         }
@@ -170,7 +177,9 @@ async fn finish(source: &Source, target: &Target, command: &Migrate) -> Result<i
     let latest = source.latest().await?.revision;
     follow::run(source, target, Some(latest)).await?;
     follow::synchronize(source, target, latest, true).await?;
-    compare::run(source, target, latest).await?;
+    if !planted!(CutsOverWithoutComparison) {
+        compare::run(source, target, latest).await?;
+    }
     assert_eq!(latest, target.revision(), "CUTOVER-1");
     match command.with_v2 {
         true => v2::copy_and_end(source, target, command).await?,

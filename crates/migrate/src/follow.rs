@@ -2,52 +2,43 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::FutureExt as _;
-use quorate_client::failure::Failure;
-use quorate_client::watcher::Watcher;
-use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use quorate_proto::etcdserverpb::WatchResponse;
 use quorate_proto::mirrorpb::Write;
-use tokio::time::interval;
 
-use super::progress::Progress;
-use super::source::Source;
-use super::target::Target;
-use super::{Stop, write_bytes};
-use crate::output::note;
+use crate::host::Watch;
+use crate::limits::write_bytes;
+use crate::progress::Progress;
+use crate::source::Source;
+use crate::stop::Stop;
+use crate::target::Target;
 
 /// Time between two looks at what a watch does not report: compactions and leases.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Follows the source until the target has reached a revision, or for ever.
-pub(super) async fn run(source: &Source, target: &Target, end: Option<i64>) -> Result<(), Stop> {
-    let mut watcher = Watcher::new(&source.client);
-    let all = Bytes::from_static(b"\0");
-    watcher.add(WatchCreateRequest {
-        key: all.clone(),
-        range_end: all,
-        start_revision: target.revision() + 1,
-        ..WatchCreateRequest::default()
-    });
-    let mut progress = Progress::new("following", target.revision());
-    let mut checks = interval(CHECK_INTERVAL);
+pub(crate) async fn run(source: &Source, target: &Target, end: Option<i64>) -> Result<(), Stop> {
+    let env = &source.env;
+    let mut watch = source.client.watch(target.revision() + 1);
+    let mut progress = Progress::new(&source.env, "following", target.revision());
+    let mut check_at = env.host.now();
     if end.is_none() {
-        note(format_args!(
+        source.env.note(format_args!(
             "the copy is complete at revision {}: following etcd. Use --cut-over to let clients switch",
             target.revision()
         ));
     }
     while end.is_none_or(|end| target.revision() < end) {
-        tokio::select! {
-            response = watcher.next() => {
-                let writes = take_ready(response, &mut watcher, target)?;
-                write_in_batches(source, target, writes).await?;
-            }
-            _ = checks.tick() => {
-                let latest = source.latest().await?.revision;
-                synchronize(source, target, latest, false).await?;
-                progress.show(target.revision(), latest);
-            }
+        if env.host.now() >= check_at {
+            let latest = source.latest().await?.revision;
+            synchronize(source, target, latest, false).await?;
+            progress.show(target.revision(), latest);
+            check_at = env.host.now() + CHECK_INTERVAL;
+        }
+        let pause = check_at.saturating_sub(env.host.now());
+        if let Some(response) = env.timeout(pause, watch.next()).await {
+            let writes = take_ready(response, &mut *watch, target)?;
+            write_in_batches(source, target, writes).await?;
         }
     }
     Ok(())
@@ -66,7 +57,7 @@ async fn write_in_batches(
         let revision = kv.mod_revision;
         bytes += write_bytes(kv);
         batch.push(write);
-        let is_full = bytes >= target.limits.batch_bytes;
+        let is_full = bytes >= target.env.limits.batch_bytes;
         if writes.peek().is_none_or(|next| is_full && next.sub == 0) {
             let batch = std::mem::take(&mut batch);
             target.write(source, batch, revision).await?;
@@ -77,7 +68,7 @@ async fn write_in_batches(
 }
 
 /// Repeats compactions and the grants and ends of leases.
-pub(super) async fn synchronize(
+pub(crate) async fn synchronize(
     source: &Source,
     target: &Target,
     latest: i64,
@@ -92,15 +83,15 @@ pub(super) async fn synchronize(
 
 /// Returns the writes of a response, and of those that have arrived since.
 fn take_ready(
-    first: Result<WatchResponse, Failure>,
-    watcher: &mut Watcher<'_>,
+    first: Result<WatchResponse, String>,
+    watch: &mut dyn Watch,
     target: &Target,
 ) -> Result<Vec<Write>, Stop> {
     let (mut writes, mut bytes) = (Vec::new(), 0);
     let mut last = (target.revision(), 0);
     let mut next = Some(first);
     while let Some(response) = next {
-        let response = response.map_err(|failure| Stop::Fail(failure.text))?;
+        let response = response.map_err(Stop::Fail)?;
         if response.canceled {
             return Err(match response.compact_revision {
                 0 => Stop::Fail(format!("etcd ended the watch: {}", response.cancel_reason)),
@@ -121,8 +112,8 @@ fn take_ready(
             let (sub, kv) = (last.1, Some(kv));
             writes.push(Write { kv, sub });
         }
-        next = match bytes < target.limits.batch_bytes {
-            true => watcher.next().now_or_never(),
+        next = match bytes < target.env.limits.batch_bytes {
+            true => watch.next().now_or_never(),
             false => None,
         };
     }

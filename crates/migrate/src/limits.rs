@@ -1,27 +1,33 @@
 //! The sizes of batches and pages. Tests divide them, so that little data goes far beyond them.
 
+use quorate_proto::mvccpb::KeyValue;
+
 /// Sizes of the requests of a migration.
-#[derive(Clone, Copy)]
-pub(super) struct Limits {
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
     /// Size of the writes in a request, in bytes, unless a single revision has more.
-    pub(super) batch_bytes: usize,
+    pub batch_bytes: usize,
     /// Size of the batches in flight, in bytes: the target receives some while it syncs others. A
     /// member of seven queues 9 MiB.
-    pub(super) in_flight_bytes: usize,
+    pub in_flight_bytes: usize,
     /// Size of a request that the target certainly accepts, in bytes.
-    pub(super) request_bytes: usize,
+    pub request_bytes: usize,
     /// Revisions by which a copy may be behind when the writes of clients are stopped.
-    pub(super) max_behind: i64,
+    pub max_behind: i64,
     /// Names of keys in a response.
-    pub(super) names: i64,
+    pub names: i64,
     /// Concurrent requests for the TTLs of leases.
-    pub(super) ttl_requests: usize,
+    pub ttl_requests: usize,
     /// Leases that are renewed on one stream.
-    pub(super) renewals: usize,
+    pub renewals: usize,
+    /// Operations in one transaction of `--back`; at least 2. By default, etcd allows 128 for the
+    /// sum of all levels of nested ones.
+    pub txn_ops: usize,
 }
 
 impl Limits {
-    pub(super) fn divided_by(divisor: u32) -> Self {
+    /// The default limits, divided by `divisor`, but at least 1.
+    pub fn divided_by(divisor: u32) -> Self {
         let limit = |default: u32| (default / divisor).max(1);
         Self {
             batch_bytes: limit(1 << 20) as usize,
@@ -31,6 +37,12 @@ impl Limits {
             names: limit(10_000).into(),
             ttl_requests: limit(64) as usize,
             renewals: limit(50) as usize,
+            txn_ops: 32,
         }
     }
+}
+
+/// The approximate size of a write, in bytes.
+pub(crate) fn write_bytes(kv: &KeyValue) -> usize {
+    32 + kv.key.len() + kv.value.len()
 }

@@ -1,46 +1,49 @@
 //! Prints how far the copy is.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::output::note;
+use crate::env::Env;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Prints a line now and then.
-pub(super) struct Progress {
+pub(crate) struct Progress<'a> {
+    env: &'a Env,
     what: &'static str,
-    began: (Instant, i64),
-    shown: Instant,
+    began: (Duration, i64),
+    printed_at: Duration,
 }
 
-impl Progress {
+impl<'a> Progress<'a> {
     /// Starts at `revision`.
-    pub(super) fn new(what: &'static str, revision: i64) -> Self {
-        let now = Instant::now();
+    pub(crate) fn new(env: &'a Env, what: &'static str, revision: i64) -> Self {
+        let now = env.host.now();
         Self {
+            env,
             what,
             began: (now, revision),
-            shown: now,
+            printed_at: now,
         }
     }
 
     /// Prints the progress if the last line is old enough.
-    pub(super) fn show(&mut self, revision: i64, latest: i64) {
-        if self.shown.elapsed() < INTERVAL {
+    pub(crate) fn show(&mut self, revision: i64, latest: i64) {
+        let now = self.env.host.now();
+        if now - self.printed_at < INTERVAL {
             return;
         }
-        self.shown = Instant::now();
+        self.printed_at = now;
         let (began, first) = self.began;
         let behind = latest - revision;
-        let left = match seconds_left(began.elapsed(), revision - first, behind) {
+        let left = match seconds_left(now - began, revision - first, behind) {
             Some(seconds) if behind > 0 => format!(", about {seconds} s left"),
             _ => String::new(),
         };
         let what = self.what;
-        note(format_args!(
+        self.env.note(format_args!(
             "{what} revision {revision} of {latest}: {behind} behind{left}"
         ));
-        self.began = (self.shown, revision);
+        self.began = (self.printed_at, revision);
     }
 }
 

@@ -5,23 +5,23 @@
 
 use std::time::Duration;
 
+use quorate_planted::planted;
 use quorate_proto::mirrorpb::FreezeRequest;
-use tokio::time::timeout;
 
-use super::source::Source;
-use super::target::Target;
-use super::{Stop, alarm, report, retry, retry_for, v2};
 use crate::command::Migrate;
-use crate::output::note;
+use crate::source::Source;
+use crate::stop::Stop;
+use crate::target::Target;
+use crate::{alarm, v2};
 
 /// Time to reach the target, which may be down.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time to let a cluster accept writes again.
-pub(super) const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The process that has made etcd refuse writes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum StoppedBy {
+pub(crate) enum StoppedBy {
     ThisProcess,
     /// It may have sent the request that ends the mirror.
     EarlierProcess,
@@ -48,19 +48,22 @@ fn may_release(stopped_by: StoppedBy, has_sent_end: bool, target: TargetState) -
 }
 
 /// Whether a cut-over has made etcd refuse writes of either API.
-pub(super) async fn is_stopped(source: &Source, command: &Migrate) -> Result<bool, Stop> {
+pub(crate) async fn is_stopped(source: &Source, command: &Migrate) -> Result<bool, Stop> {
     Ok(!source.is_etcd_2 && alarm::is_raised(source).await?
         || !command.without_v2 && v2::read_only::is_ours(source).await?)
 }
 
 /// Releases etcd if that is safe. Returns `reason` with the state of both clusters and the remedy.
-pub(super) async fn after_failure(
+pub(crate) async fn after_failure(
     source: &Source,
     target: &Target,
     command: &Migrate,
     stopped_by: Option<StoppedBy>,
     reason: String,
 ) -> String {
+    if planted!(FailedCutOverKeepsEtcdStopped) {
+        return reason;
+    }
     // The current members may be the ones that do not respond.
     source.client.disconnect();
     target.client.disconnect();
@@ -70,18 +73,25 @@ pub(super) async fn after_failure(
     );
     let stopped_by = match stopped_by {
         Some(stopped_by) => stopped_by,
-        None => match retry_for(FENCE_TIMEOUT, async || is_stopped(source, command).await).await {
+        None => match source
+            .env
+            .retry_for(FENCE_TIMEOUT, async || is_stopped(source, command).await)
+            .await
+        {
             Some(true) => StoppedBy::EarlierProcess,
             Some(false) => return reason,
             None => return format!("{reason}. If etcd refuses writes, run {repeat} or {abort}"),
         },
     };
-    let state = retry_for(FENCE_TIMEOUT, async || fence(source, target).await).await;
+    let state = source
+        .env
+        .retry_for(FENCE_TIMEOUT, async || fence(source, target).await)
+        .await;
     let state = state.unwrap_or(TargetState::Unknown);
     let has_sent_end = target.has_sent_end();
     if may_release(stopped_by, has_sent_end, state) {
         let release = async || allow_writes(source, command).await;
-        return match retry_for(RELEASE_TIMEOUT, release).await {
+        return match source.env.retry_for(RELEASE_TIMEOUT, release).await {
             Some(()) => format!("{reason}. etcd accepts writes again"),
             None => format!("{reason}. etcd may still refuse writes: run {abort}"),
         };
@@ -113,7 +123,9 @@ async fn fence(source: &Source, target: &Target) -> Result<TargetState, Stop> {
         // `Begin` would complete a return.
         return Ok(TargetState::Frozen);
     }
-    target.begin_attempt(&status, status.complete_at).await?;
+    if !planted!(ReleasesWithoutFence) {
+        target.begin_attempt(&status, status.complete_at).await?;
+    }
     Ok(TargetState::Fenced)
 }
 
@@ -125,16 +137,16 @@ async fn cluster_id(source: &Source) -> Result<u64, Stop> {
 }
 
 /// `--abort`: makes the target refuse writes if it responds, and then releases etcd.
-pub(super) async fn abort(
+pub(crate) async fn abort(
     source: &Source,
     target: &Target,
     command: &Migrate,
 ) -> Result<(), String> {
-    let watchdog = &source.watchdog;
+    let env = &source.env;
     // An etcd that does not respond must not look like a target that does not.
-    retry(watchdog, async || cluster_id(source).await).await?;
-    let fencing = retry(watchdog, async || fence(source, target).await);
-    let state = timeout(RELEASE_TIMEOUT, fencing).await;
+    env.retry(async || cluster_id(source).await).await?;
+    let fencing = env.retry(async || fence(source, target).await);
+    let state = source.env.timeout(RELEASE_TIMEOUT, fencing).await;
     let state = state.unwrap_or(Ok(TargetState::Unknown)).map_err(|reason| {
         format!(
             "{reason}. The cluster at --to may accept writes, so nothing was changed: correct its \
@@ -143,20 +155,22 @@ pub(super) async fn abort(
     })?;
     match state {
         TargetState::Fenced => {}
+        TargetState::Writable if planted!(AbortLeavesTargetWritable) => {}
         // After an interrupted return, a frozen cluster may have writes that etcd lacks.
         TargetState::Writable | TargetState::Frozen => {
-            retry(watchdog, async || freeze_unused(target, command).await).await?;
+            env.retry(async || freeze_unused(target, command).await)
+                .await?;
         }
-        TargetState::Unknown => note(
+        TargetState::Unknown => source.env.note(
             "warning: could not make the cluster at --to refuse writes: if the cut-over has ended, \
              stop the new cluster, so that no client writes to both",
         ),
     }
     let release = async || {
         allow_writes(source, command).await?;
-        report("etcd accepts writes again")
+        source.env.report("etcd accepts writes again")
     };
-    retry(watchdog, release).await
+    env.retry(release).await
 }
 
 /// Makes the target refuse writes, unless it has some that etcd lacks.
@@ -165,8 +179,9 @@ async fn freeze_unused(target: &Target, command: &Migrate) -> Result<(), Stop> {
     let copied_to = status.copied_to.max(status.ended_at);
     if target.revision() == copied_to {
         let frozen = target.send(FreezeRequest {}, true).await?;
+        // A client may have written just before the freeze.
         if target.revision() == copied_to {
-            note("the new cluster refuses writes now");
+            target.env.note("the new cluster refuses writes now");
             return Ok(());
         }
         target.unfreeze(&frozen).await?;

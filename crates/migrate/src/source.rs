@@ -2,37 +2,31 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
-use std::fs::File;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use quorate_client::client::{Client, RequestError};
-use quorate_etcd_files::bolt::Database;
-use quorate_etcd_files::{Download, ImportError};
-use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{
-    LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest, ResponseHeader, SnapshotRequest,
-    StatusRequest,
+    LeaseTimeToLiveRequest, RangeRequest, ResponseHeader, StatusRequest,
 };
 use quorate_proto::mirrorpb::{self, Lease};
 
-use super::Stop;
-use super::limits::Limits;
-use super::watchdog::Watchdog;
+use crate::client::Client;
+use crate::env::Env;
+use crate::host::Snapshot;
+use crate::stop::Stop;
 
 /// The TTL of a lease that has expired, but is not deleted yet, in seconds.
 const EXPIRED_TTL_S: i64 = 5;
 /// The TTL of a lease that etcd does not have, in seconds: the maximum. If keys refer to it, etcd keeps them.
 const MISSING_TTL_S: i64 = 9_000_000_000;
-pub(super) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
+pub(crate) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
 /// The running etcd.
-pub(super) struct Source {
-    pub(super) client: Client,
-    pub(super) watchdog: Watchdog,
-    pub(super) limits: Limits,
+pub(crate) struct Source {
+    pub(crate) client: Client,
+    pub(crate) env: Env,
     /// It has only the v2 API.
-    pub(super) is_etcd_2: bool,
+    pub(crate) is_etcd_2: bool,
     /// Revisions below this one are compacted.
     oldest: Cell<i64>,
     /// TTLs in seconds, by lease id; `None` if etcd did not have it.
@@ -40,11 +34,10 @@ pub(super) struct Source {
 }
 
 impl Source {
-    pub(super) fn new(client: Client, watchdog: &Watchdog, limits: Limits) -> Self {
+    pub(crate) fn new(client: Client, env: &Env) -> Self {
         Self {
             client,
-            watchdog: watchdog.clone(),
-            limits,
+            env: env.clone(),
             is_etcd_2: false,
             oldest: Cell::new(1),
             ttls: RefCell::default(),
@@ -52,14 +45,14 @@ impl Source {
     }
 
     /// Refuses Quorate, and versions of etcd without HashKV and without a list of leases.
-    pub(super) async fn check_version(&self) -> Result<(), Stop> {
+    pub(crate) async fn check_version(&self) -> Result<(), Stop> {
         let only_in_quorate = mirrorpb::StatusRequest::default();
         match self.client.request(only_in_quorate, true).await {
             Ok(_) => {
                 let why = "--from is a cluster of Quorate, not of etcd: add members to it instead";
                 return Err(Stop::Fail(why.to_owned()));
             }
-            Err(error) if error.is_temporary() => return Err(error.into()),
+            Err(error) if error.is_temporary => return Err(error.into()),
             Err(_) => {}
         }
         let version = self.client.request(StatusRequest {}, true).await?.version;
@@ -75,7 +68,7 @@ impl Source {
     }
 
     /// The header of a linearizable read: every write that was acknowledged before has at most its revision.
-    pub(super) async fn latest(&self) -> Result<ResponseHeader, Stop> {
+    pub(crate) async fn latest(&self) -> Result<ResponseHeader, Stop> {
         let response = self.client.request(one_key(0), true).await?;
         let header = response.header;
         header.ok_or_else(|| Stop::Fail("etcd sends no headers: is this a proxy?".to_owned()))
@@ -83,7 +76,7 @@ impl Source {
 
     /// The revision of the last compaction; -1 if there was none. No request of all versions returns it, so this searches for
     /// the oldest revision that can be read.
-    pub(super) async fn compacted(&self, latest: i64) -> Result<i64, Stop> {
+    pub(crate) async fn compacted(&self, latest: i64) -> Result<i64, Stop> {
         let (mut low, mut high) = (self.oldest.get(), latest);
         if self.is_readable(low).await? {
             high = low;
@@ -102,26 +95,25 @@ impl Source {
     async fn is_readable(&self, revision: i64) -> Result<bool, Stop> {
         match self.client.request(one_key(revision), true).await {
             Ok(_) => Ok(true),
-            Err(RequestError::Status(status)) if status.message() == COMPACTED => Ok(false),
+            Err(error) if error.text == COMPACTED => Ok(false),
             Err(error) => Err(error.into()),
         }
     }
 
-    pub(super) async fn snapshot(&self) -> Result<Database<File>, Stop> {
-        snapshot(&self.client, &self.watchdog).await
+    pub(crate) async fn snapshot(&self) -> Result<Snapshot, Stop> {
+        self.client.snapshot(&|| self.env.watchdog.step()).await
     }
 
     /// All leases. `is_last`: reads all TTLs again, because a client may have granted an id again with another one.
-    pub(super) async fn leases(&self, is_last: bool) -> Result<Vec<Lease>, Stop> {
-        let response = self.client.request(LeaseLeasesRequest {}, true).await?;
-        let ids = Vec::from_iter(response.leases.iter().map(|lease| lease.id));
+    pub(crate) async fn leases(&self, is_last: bool) -> Result<Vec<Lease>, Stop> {
+        let ids = self.client.lease_ids().await?;
         self.read_ttls(&ids, |known| is_last || known.is_none())
             .await?;
         Ok(self.with_ttls(ids, EXPIRED_TTL_S))
     }
 
     /// Leases to which keys are attached, also if they have ended.
-    pub(super) async fn leases_of_keys(&self, ids: Vec<i64>) -> Result<Vec<Lease>, Stop> {
+    pub(crate) async fn leases_of_keys(&self, ids: Vec<i64>) -> Result<Vec<Lease>, Stop> {
         self.read_ttls(&ids, |_| false).await?;
         Ok(self.with_ttls(ids, MISSING_TTL_S))
     }
@@ -139,12 +131,12 @@ impl Source {
             let ttl = self.client.request(request, true).await?.granted_ttl;
             Ok::<_, Stop>((id, ttl))
         });
-        let mut responses = stream::iter(requests).buffer_unordered(self.limits.ttl_requests);
+        let mut responses = stream::iter(requests).buffer_unordered(self.env.limits.ttl_requests);
         while let Some((id, ttl)) = responses.next().await.transpose()? {
             let mut ttls = self.ttls.borrow_mut();
             let known = ttls.entry(id).or_default();
             if ttl > 0 {
-                self.watchdog.step();
+                self.env.watchdog.step();
             }
             // An expired lease has none.
             *known = Some(ttl).filter(|ttl| *ttl > 0).or(*known);
@@ -158,26 +150,6 @@ impl Source {
         let leases = ids.into_iter().map(|id| Lease { id, ttl: ttl(id) });
         leases.collect()
     }
-}
-
-/// Downloads a snapshot to a file without a name, which is deleted when it is closed.
-pub(super) async fn snapshot(client: &Client, watchdog: &Watchdog) -> Result<Database<File>, Stop> {
-    let directory = std::env::temp_dir();
-    let failed = |error| Stop::Fail(format!("{}: {error}", directory.display()));
-    let mut download = Download::new(tempfile::tempfile_in(&directory).map_err(failed)?);
-    let rpc = async |connection| {
-        let client = MaintenanceClient::new(connection);
-        let mut client = client.max_decoding_message_size(usize::MAX);
-        client.snapshot(SnapshotRequest {}).await
-    };
-    let mut responses = client.call(rpc, true).await?;
-    while let Some(response) = responses.message().await.map_err(RequestError::Status)? {
-        download.append(&response.blob).map_err(failed)?;
-        watchdog.step();
-    }
-    let incomplete = || Stop::Retry("the snapshot has a wrong checksum".to_owned());
-    let file = download.finish().ok_or_else(incomplete)?;
-    Ok(Database::open(file).map_err(ImportError::from)?)
 }
 
 /// Reads a key that rarely exists, at `revision`, or the latest if that is 0.

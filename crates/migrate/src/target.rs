@@ -4,65 +4,62 @@ use std::cell::Cell;
 use std::collections::{BTreeSet, HashSet};
 
 use bytes::Bytes;
-use quorate_client::client::Client;
-use quorate_proto::Unary;
 use quorate_proto::inspect::NamesRequest;
 use quorate_proto::mirrorpb::{
     BeginRequest, EndRequest, Lease, SetLeasesRequest, StatusRequest, StatusResponse, Write,
     WriteRequest,
 };
 
-use super::limits::Limits;
-use super::source::Source;
-use super::watchdog::Watchdog;
-use super::{Stop, write_bytes};
-use crate::output::note;
+use crate::client::Client;
+use crate::env::Env;
+use crate::limits::write_bytes;
+use crate::request::Call;
+use crate::source::Source;
+use crate::stop::Stop;
 
 /// Separates nothing, so that the names below the empty prefix are all keys.
 const NO_DELIMITER: &str = "\u{10ffff}\u{10ffff}";
 
 /// The new cluster.
-pub(super) struct Target {
-    pub(super) client: Client,
+pub(crate) struct Target {
+    pub(crate) client: Client,
     revision: Cell<i64>,
     /// The last compaction of the source.
-    pub(super) compacted: Cell<i64>,
+    pub(crate) compacted: Cell<i64>,
     /// The attempt that this process has begun last.
     attempt: Cell<u64>,
     has_sent_end: Cell<bool>,
-    watchdog: Watchdog,
-    pub(super) limits: Limits,
+    pub(crate) env: Env,
 }
 
 impl Target {
-    pub(super) fn new(client: Client, watchdog: &Watchdog, limits: Limits) -> Self {
+    pub(crate) fn new(client: Client, env: &Env) -> Self {
         Self {
             client,
             revision: Cell::new(0),
             compacted: Cell::new(-1),
             attempt: Cell::new(0),
             has_sent_end: Cell::new(false),
-            watchdog: watchdog.clone(),
-            limits,
+            env: env.clone(),
         }
     }
 
     /// Whether this process has sent a request that may have let clients write.
-    pub(super) fn has_sent_end(&self) -> bool {
+    pub(crate) fn has_sent_end(&self) -> bool {
         self.has_sent_end.get()
     }
 
     /// Whether this process has called [`Self::begin_attempt`], which also completes a return.
-    pub(super) fn has_begun_attempt(&self) -> bool {
+    pub(crate) fn has_begun_attempt(&self) -> bool {
         self.attempt.get() > 0
     }
 
     /// The last revision that was copied, as of the last response.
-    pub(super) fn revision(&self) -> i64 {
+    pub(crate) fn revision(&self) -> i64 {
         self.revision.get()
     }
 
-    pub(super) async fn status(&self) -> Result<StatusResponse, Stop> {
+    pub(crate) async fn status(&self) -> Result<StatusResponse, Stop> {
         match self.send(StatusRequest::default(), true).await {
             Err(Stop::Fail(why)) if why.contains("unknown service") => Err(Stop::Fail(
                 "--to is not a cluster of Quorate: --from names etcd, also with --back".to_owned(),
@@ -71,7 +68,7 @@ impl Target {
         }
     }
 
-    pub(super) async fn begin(&self, source: u64, complete_at: i64) -> Result<(), Stop> {
+    pub(crate) async fn begin(&self, source: u64, complete_at: i64) -> Result<(), Stop> {
         let request = BeginRequest {
             source,
             complete_at,
@@ -81,7 +78,7 @@ impl Target {
     }
 
     /// Like [`Self::begin`], and makes the cluster refuse each earlier `End` that is in flight.
-    pub(super) async fn begin_attempt(
+    pub(crate) async fn begin_attempt(
         &self,
         status: &StatusResponse,
         complete_at: i64,
@@ -106,7 +103,7 @@ impl Target {
     }
 
     /// Repeats writes, up to `revision`.
-    pub(super) async fn write(
+    pub(crate) async fn write(
         &self,
         source: &Source,
         writes: Vec<Write>,
@@ -117,17 +114,17 @@ impl Target {
     }
 
     /// The same, as soon as the requests in flight have brought the cluster to the revision `after`.
-    pub(super) async fn write_after(
+    pub(crate) async fn write_after(
         &self,
         source: &Source,
         after: i64,
         writes: Vec<Write>,
         revision: i64,
     ) -> Result<(), Stop> {
-        let writes = last_writes(writes);
+        let writes = last_writes(&self.env, writes);
         let kvs = writes.iter().filter_map(|write| write.kv.as_ref());
         let bytes: usize = kvs.clone().map(write_bytes).sum();
-        if bytes > self.limits.request_bytes {
+        if bytes > self.env.limits.request_bytes {
             return Err(Stop::Fail(format!(
                 "revision {revision} of etcd changes {bytes} bytes, too many for one request: \
                  compact etcd at a later revision, and migrate it to a new, empty cluster"
@@ -142,16 +139,16 @@ impl Target {
             writes,
         };
         self.send(request, false).await?;
-        self.watchdog.copied(revision);
+        self.env.watchdog.copied(revision);
         Ok(())
     }
 
-    pub(super) async fn set_leases(&self, leases: Vec<Lease>) -> Result<(), Stop> {
+    pub(crate) async fn set_leases(&self, leases: Vec<Lease>) -> Result<(), Stop> {
         self.send(SetLeasesRequest { leases }, true).await.map(drop)
     }
 
     /// Adds the v2 nodes of the request, and lets clients write.
-    pub(super) async fn end(&self, v2: EndRequest) -> Result<(), Stop> {
+    pub(crate) async fn end(&self, v2: EndRequest) -> Result<(), Stop> {
         let (revision, attempt) = (self.revision(), self.attempt.get());
         self.has_sent_end.set(true);
         self.send(
@@ -163,29 +160,29 @@ impl Target {
             false,
         )
         .await?;
-        self.watchdog.step();
+        self.env.watchdog.step();
         Ok(())
     }
 
     /// Lets clients write again. `status` is that of the frozen cluster.
-    pub(super) async fn unfreeze(&self, status: &StatusResponse) -> Result<(), Stop> {
+    pub(crate) async fn unfreeze(&self, status: &StatusResponse) -> Result<(), Stop> {
         self.attempt.set(status.attempt);
         self.end(EndRequest::default()).await
     }
 
     /// The names of all keys.
-    pub(super) async fn names(&self) -> Result<Vec<Bytes>, Stop> {
+    pub(crate) async fn names(&self) -> Result<Vec<Bytes>, Stop> {
         let (mut names, mut from) = (Vec::new(), Bytes::new());
         loop {
             let request = NamesRequest {
                 delimiter: NO_DELIMITER.to_owned(),
-                limit: self.limits.names,
+                limit: self.env.limits.names,
                 allow_incomplete: true,
                 from,
                 ..NamesRequest::default()
             };
             let response = self.client.request(request, true).await?;
-            self.watchdog.step();
+            self.env.watchdog.step();
             names.extend(response.names);
             from = response.next;
             if from.is_empty() {
@@ -194,7 +191,7 @@ impl Target {
         }
     }
 
-    pub(super) async fn send<R: Unary<Response = StatusResponse>>(
+    pub(crate) async fn send<R: Call<Response = StatusResponse>>(
         &self,
         request: R,
         is_repeatable: bool,
@@ -206,9 +203,14 @@ impl Target {
     }
 }
 
+/// Whether the target has keys or directories from the v2 store of the source.
+pub(crate) fn has_v2_copy(status: &StatusResponse) -> bool {
+    status.is_v2 || status.copied_to > status.ended_at
+}
+
 /// Keeps the last write of a key in each revision. etcd lets some transactions write a key twice,
 /// and its reads see only the last write, too.
-fn last_writes(mut writes: Vec<Write>) -> Vec<Write> {
+fn last_writes(env: &Env, mut writes: Vec<Write>) -> Vec<Write> {
     // Only a revision with several writes has one with a position above 0.
     if writes.iter().all(|write| write.sub == 0) {
         return writes;
@@ -225,7 +227,7 @@ fn last_writes(mut writes: Vec<Write>) -> Vec<Write> {
     });
     writes.reverse();
     if let Some((revision, key)) = replaced {
-        note(format_args!(
+        env.note(format_args!(
             "revision {revision} of etcd writes \"{}\" twice: the copy has only the last write",
             key.escape_ascii()
         ));

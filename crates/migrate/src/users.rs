@@ -1,28 +1,26 @@
 //! Copies users, roles and the hashes of passwords. etcd's API returns the hashes only in a snapshot.
 
-use quorate_etcd_files::History;
 use quorate_proto::convert;
 use quorate_proto::etcdserverpb::{AuthRoleListRequest, AuthUserListRequest};
 use quorate_proto::mirrorpb::{Role, SetUsersRequest, User};
 use quorate_store::Auth;
 
-use super::Stop;
-use super::source::Source;
-use super::target::Target;
-use crate::output::note;
+use crate::source::Source;
+use crate::stop::Stop;
+use crate::target::Target;
 
 /// Copies the current users, because a watch does not report their changes.
-pub(super) async fn copy_again(source: &Source, target: &Target) -> Result<(), Stop> {
+pub(crate) async fn copy_again(source: &Source, target: &Target) -> Result<(), Stop> {
     let users = source.client.request(AuthUserListRequest {}, true).await?;
     let roles = source.client.request(AuthRoleListRequest {}, true).await?;
     if users.users.is_empty() && roles.roles.is_empty() {
         return copy(&Auth::default(), target).await;
     }
-    note("reading a snapshot of etcd for its users");
-    copy(History::new(&source.snapshot().await?)?.auth(), target).await
+    source.env.note("reading a snapshot of etcd for its users");
+    copy(&source.snapshot().await?.auth, target).await
 }
 
-pub(super) async fn copy(auth: &Auth, target: &Target) -> Result<(), Stop> {
+pub(crate) async fn copy(auth: &Auth, target: &Target) -> Result<(), Stop> {
     if auth.is_empty() && !target.status().await?.has_users {
         return Ok(());
     }
@@ -45,6 +43,8 @@ pub(super) async fn copy(auth: &Auth, target: &Target) -> Result<(), Stop> {
     target.send(request, true).await?;
     // The next connection logs in.
     target.client.disconnect();
-    note(format_args!("copied {users} users and {roles} roles"));
+    target
+        .env
+        .note(format_args!("copied {users} users and {roles} roles"));
     Ok(())
 }

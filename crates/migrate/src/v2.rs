@@ -4,23 +4,22 @@
 //! the v3 keys, and the v2 nodes get new ones at the cut-over.
 
 mod http;
-pub(super) mod read_only;
+pub(crate) mod read_only;
 mod tree;
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use ::http::StatusCode;
 use bytes::Bytes;
-use hyper::StatusCode;
+use quorate_planted::planted;
 use quorate_proto::mirrorpb::{EndRequest, WriteV2Request};
-use tokio::time::sleep;
 
-use super::Stop;
-use super::progress::Progress;
-use super::source::Source;
-use super::target::Target;
 use crate::command::Migrate;
-use crate::output::note;
+use crate::progress::Progress;
+use crate::source::Source;
+use crate::stop::Stop;
+use crate::target::Target;
 use http::Api;
 use tree::{Tree, hidden_prefixes};
 
@@ -31,11 +30,11 @@ const LIST_PAUSE: Duration = Duration::from_millis(500);
 const PAUSE_FACTOR: u32 = 4;
 /// A copied TTL ends later than the original, by the time that copying it took. This is the most,
 /// in seconds: a listing and a write that both almost time out.
-pub(super) const COPY_DELAY_S: u64 = 60;
+pub(crate) const COPY_DELAY_S: u64 = 60;
 /// The same for a repeated cut-over, for which a wrong difference is better than a missed one.
-pub(super) const USUAL_COPY_DELAY_S: u64 = 3;
+pub(crate) const USUAL_COPY_DELAY_S: u64 = 3;
 
-pub(super) async fn is_etcd_2(source: &Source, command: &Migrate) -> Result<bool, Stop> {
+pub(crate) async fn is_etcd_2(source: &Source, command: &Migrate) -> Result<bool, Stop> {
     let version = match Api::as_guest(&source.client).get("/version").await {
         Err(_) if command.without_v2 => return Ok(false),
         Err(Stop::Retry(why)) => {
@@ -50,7 +49,7 @@ pub(super) async fn is_etcd_2(source: &Source, command: &Migrate) -> Result<bool
 }
 
 /// Whether the v2 nodes are to be copied, and etcd has nothing else.
-pub(super) async fn is_only_api(source: &Source, command: &Migrate) -> Result<bool, Stop> {
+pub(crate) async fn is_only_api(source: &Source, command: &Migrate) -> Result<bool, Stop> {
     if source.is_etcd_2 || !command.with_v2 {
         return Ok(source.is_etcd_2);
     }
@@ -58,21 +57,21 @@ pub(super) async fn is_only_api(source: &Source, command: &Migrate) -> Result<bo
 }
 
 /// The hidden paths at or below which the target has keys.
-pub(super) async fn hidden_copies(target: &Target) -> Result<BTreeSet<String>, Stop> {
+pub(crate) async fn hidden_copies(target: &Target) -> Result<BTreeSet<String>, Stop> {
     let names = target.names().await?;
     let names = names.iter().filter_map(|name| str::from_utf8(name).ok());
     Ok(names.flat_map(hidden_prefixes).map(str::to_owned).collect())
 }
 
 /// The id of the cluster, and its v2 index.
-pub(super) async fn latest(source: &Source) -> Result<(u64, i64), Stop> {
+pub(crate) async fn latest(source: &Source) -> Result<(u64, i64), Stop> {
     let root = Api::as_guest(&source.client).get(ROOT).await?;
     let index = root.number("x-etcd-index", 10)?.cast_signed();
     Ok((root.number("x-etcd-cluster-id", 16)?, index))
 }
 
 /// Refuses a cut-over that would leave v2 keys behind without the operator's consent, or copy them without their users.
-pub(super) async fn check(source: &Source, target: &Target, command: &Migrate) -> Result<(), Stop> {
+pub(crate) async fn check(source: &Source, target: &Target, command: &Migrate) -> Result<(), Stop> {
     if command.without_v2 {
         return Ok(());
     }
@@ -91,12 +90,12 @@ pub(super) async fn check(source: &Source, target: &Target, command: &Migrate) -
     {
         "the new cluster does not serve the v2 API: start it without --enable-v2=false"
     } else {
-        if command.with_v2 && !command.without_auth && !source.client.settings.user.is_empty() {
-            note(
+        if command.with_v2 && !command.without_auth && source.client.login().is_some() {
+            source.env.note(
                 "warning: in the new cluster, v2 and v3 share their users, so v2 clients will need a login, too",
             );
         }
-        note(
+        source.env.note(
             "etcd does not list v2 keys whose names begin with `_`: they are copied only if --v2-hidden names them",
         );
         return Ok(());
@@ -104,34 +103,35 @@ pub(super) async fn check(source: &Source, target: &Target, command: &Migrate) -
     if command.cut_over || command.with_v2 {
         return Err(Stop::Fail(problem.to_owned()));
     }
-    note(problem);
+    source.env.note(problem);
     Ok(())
 }
 
 /// Repeats the changes of an etcd without v3 keys, until it has some.
-pub(super) async fn follow(
+pub(crate) async fn follow(
     source: &Source,
     target: &Target,
     command: &Migrate,
 ) -> Result<(), Stop> {
-    note(format_args!(
+    source.env.note(format_args!(
         "the copy is complete at index {}: following etcd. Use --cut-over to let clients switch",
         target.revision()
     ));
-    let mut progress = Progress::new("following", target.revision());
+    let mut progress = Progress::new(&source.env, "following", target.revision());
     while is_only_api(source, command).await? {
-        let (began, (_, index)) = (Instant::now(), latest(source).await?);
+        let (began, (_, index)) = (source.env.host.now(), latest(source).await?);
         progress.show(target.revision(), index);
         if index > target.revision() {
             synchronize(source, target, command).await?;
         }
-        sleep(LIST_PAUSE.max(PAUSE_FACTOR * began.elapsed())).await;
+        let pause = LIST_PAUSE.max(PAUSE_FACTOR * (source.env.host.now() - began));
+        source.env.host.sleep(pause).await;
     }
     Err(Stop::Retry("etcd has v3 keys or leases now".to_owned()))
 }
 
 /// Copies the differences. Listings, unlike a watch, also show refreshed TTLs, and do not depend on etcd's 1,000 kept events.
-pub(super) async fn synchronize(
+pub(crate) async fn synchronize(
     source: &Source,
     target: &Target,
     command: &Migrate,
@@ -150,13 +150,13 @@ pub(super) async fn synchronize(
             writes: tree.changes(&copy, after),
         };
         target.send(request, false).await?;
-        source.watchdog.copied(tree.index);
+        source.env.watchdog.copied(tree.index);
     }
     Ok(())
 }
 
 /// Ends the mirror if it has exactly the nodes of etcd, which has no v3 keys.
-pub(super) async fn compare_and_end(
+pub(crate) async fn compare_and_end(
     source: &Source,
     target: &Target,
     command: &Migrate,
@@ -173,12 +173,12 @@ pub(super) async fn compare_and_end(
         return Err(Stop::Fail("etcd has v3 keys or leases now".to_owned()));
     }
     target.end(EndRequest::default()).await?;
-    report_equal(&tree, command);
+    report_equal(source, &tree, command);
     Ok(())
 }
 
 /// Ends the mirror of the v3 keys with all v2 nodes.
-pub(super) async fn copy_and_end(
+pub(crate) async fn copy_and_end(
     source: &Source,
     target: &Target,
     command: &Migrate,
@@ -198,7 +198,7 @@ pub(super) async fn copy_and_end(
 
 /// Checks that the target has all v2 nodes of etcd, and that etcd has all that were copied. Only a
 /// node with at most `delay_s` left may have expired in etcd.
-pub(super) async fn compare_ended(
+pub(crate) async fn compare_ended(
     source: &Source,
     target: &Target,
     command: &Migrate,
@@ -215,27 +215,27 @@ pub(super) async fn compare_ended(
         false => status.ended_at + 1..=status.copied_to,
     };
     let extra = copy.first_extra(&tree, copied, delay_s);
+    let extra = extra.filter(|_| !planted!(RepeatMissesV2Delete));
     if let Some(path) = tree.first_missing(&copy).or(extra) {
         return Err(Stop::Fail(format!(
             "{}. The new cluster already accepts writes: unless clients have switched, correct the key there, or migrate to an empty cluster",
             differs(path)
         )));
     }
-    report_equal(&tree, command);
+    report_equal(source, &tree, command);
     Ok(())
 }
 
 async fn read(source: &Source, command: &Migrate) -> Result<Tree, Stop> {
     let tree = Tree::read(Api::as_guest(&source.client), true, &command.v2_hidden).await?;
-    source.watchdog.step();
+    source.env.watchdog.step();
     Ok(tree)
 }
 
 fn api(target: &Target) -> Api<'_> {
-    let settings = &target.client.settings;
     Api {
         client: &target.client,
-        user: Some((&*settings.user, &*settings.password)).filter(|(name, _)| !name.is_empty()),
+        user: target.client.login(),
     }
 }
 
@@ -247,13 +247,13 @@ fn differs(path: &Bytes) -> String {
     )
 }
 
-fn report_equal(tree: &Tree, command: &Migrate) {
+fn report_equal(source: &Source, tree: &Tree, command: &Migrate) {
     for path in command.v2_hidden.iter().filter(|path| !tree.contains(path)) {
-        note(format_args!(
+        source.env.note(format_args!(
             "warning: etcd has no v2 key {path:?}, which --v2-hidden names"
         ));
     }
-    note(format_args!(
+    source.env.note(format_args!(
         "compared {} keys and directories of the v2 API, as of index {}",
         tree.len(),
         tree.index

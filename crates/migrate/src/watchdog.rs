@@ -3,18 +3,22 @@
 //! A retry repeats steps that have succeeded before. So a step is progress only if its attempt has
 //! come further than all earlier attempts at the same revision.
 
-use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
 
-use tokio::time::sleep_until;
+use crate::host::Host;
 
-/// Records progress, from any thread.
-#[derive(Clone)]
-pub(super) struct Watchdog(Arc<Mutex<State>>);
+/// Records progress.
+pub(crate) struct Watchdog {
+    host: Rc<dyn Host>,
+    state: RefCell<State>,
+}
 
+#[derive(Default)]
 struct State {
     marks: Marks,
-    progress_at: Instant,
+    progress_at: Duration,
     /// The last error since then.
     error: Option<String>,
 }
@@ -29,37 +33,37 @@ struct Marks {
 }
 
 impl Watchdog {
-    pub(super) fn new() -> Self {
-        Self(Arc::new(Mutex::new(State {
-            marks: Marks::default(),
-            progress_at: Instant::now(),
-            error: None,
-        })))
+    pub(crate) fn new(host: Rc<dyn Host>) -> Self {
+        let state = RefCell::<State>::default();
+        state.borrow_mut().progress_at = host.now();
+        Self { host, state }
     }
 
     /// Records that a revision was copied.
-    pub(super) fn copied(&self, revision: i64) {
+    pub(crate) fn copied(&self, revision: i64) {
         self.record(|marks| marks.copied(revision));
     }
 
     /// Records one of a finite number of steps, such as a part of a download.
-    pub(super) fn step(&self) {
+    pub(crate) fn step(&self) {
         self.record(Marks::step);
     }
 
     /// Records that an attempt has failed, and that the next one begins.
-    pub(super) fn retry(&self, error: String) {
-        let mut state = self.state();
+    pub(crate) fn retry(&self, error: String) {
+        let mut state = self.state.borrow_mut();
         (state.marks.steps, state.error) = (0, Some(error));
     }
 
     /// Waits until there was no progress for `timeout`. Returns the text of the error.
-    pub(super) async fn stalled(&self, timeout: Duration) -> String {
-        let deadline = || self.state().progress_at + timeout;
-        while Instant::now() < deadline() {
-            sleep_until(deadline().into()).await;
+    pub(crate) async fn stalled(&self, timeout: Duration) -> String {
+        let deadline = || self.state.borrow().progress_at + timeout;
+        while self.host.now() < deadline() {
+            self.host
+                .sleep(deadline().saturating_sub(self.host.now()))
+                .await;
         }
-        let (seconds, error) = (timeout.as_secs(), self.state().error.clone());
+        let (seconds, error) = (timeout.as_secs(), self.state.borrow().error.clone());
         let cause = error.as_deref().unwrap_or(
             "a cluster does not respond, or needs a longer --stall-timeout for its checksum",
         );
@@ -67,16 +71,10 @@ impl Watchdog {
     }
 
     fn record(&self, is_progress: impl FnOnce(&mut Marks) -> bool) {
-        let mut state = self.state();
+        let mut state = self.state.borrow_mut();
         if is_progress(&mut state.marks) {
-            (state.progress_at, state.error) = (Instant::now(), None);
+            (state.progress_at, state.error) = (self.host.now(), None);
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0
-            .lock()
-            .expect("nothing panics while it holds the lock")
     }
 }
 

@@ -177,6 +177,26 @@ bugs! {
     // Backup.
 
     // Migration.
+    /// A copied lease expires after the cut-over, although its holder may still renew it in etcd.
+    CopiedLeasesExpire,
+    /// `--back` takes a stray write to etcd for a revision that it has copied.
+    BackSkipsStrayWrite,
+    /// A failed cut-over leaves etcd read-only.
+    FailedCutOverKeepsEtcdStopped,
+    /// A repeated cut-over reports equal clusters although a v2 key was deleted in etcd.
+    RepeatMissesV2Delete,
+    /// `--abort` releases etcd while the new cluster accepts writes.
+    AbortLeavesTargetWritable,
+    /// etcd is released while the request that ends the mirror may be in flight.
+    ReleasesWithoutFence,
+    /// A cut-over does not compare the clusters.
+    CutsOverWithoutComparison,
+    /// A copy counts as complete inside the gap of a compaction during the download.
+    CompleteBeforeCompaction,
+    /// A copy passes etcd's compaction before its earlier batches are accepted.
+    PipelinesAcrossCompaction,
+    /// Clients return to etcd although a lease has expired there since the comparison.
+    ReturnsWithExpiredLease,
 }
 
 /// Whether this thread's runs have the bug.

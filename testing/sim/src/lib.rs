@@ -16,6 +16,7 @@ pub mod disk;
 mod keep_alive;
 mod ledger;
 mod member;
+pub mod migration;
 mod node;
 mod oracle;
 mod plan;

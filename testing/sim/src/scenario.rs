@@ -6,6 +6,7 @@ use clap::ValueEnum;
 use quorate_planted::Bug;
 
 use crate::admission::{peer_admission, write_admission};
+use crate::migration;
 use crate::runs::{self, KINDS};
 use crate::tally::{Fault, Tally};
 use crate::trace::Trace;
@@ -23,6 +24,8 @@ pub enum Scenario {
     Watches,
     /// Keep-alive streams at a member with a slow disk.
     KeepAlives,
+    /// `quorate migrate` between the reference model and a store, with kills and late requests.
+    Migration,
 }
 
 impl Scenario {
@@ -42,6 +45,7 @@ impl Scenario {
             Self::Space => write_admission(seed, trace).tally,
             Self::Watches => crate::watch::run(seed, trace),
             Self::KeepAlives => crate::keep_alive::run(seed, trace),
+            Self::Migration => migration::run(seed, trace).0,
         };
         tally.runs = 1;
         tally
@@ -102,6 +106,16 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         // Backup.
 
         // Migration.
+        Bug::CopiedLeasesExpire => (Migration, 0),
+        Bug::BackSkipsStrayWrite => (Migration, 0),
+        Bug::FailedCutOverKeepsEtcdStopped => (Migration, 0),
+        Bug::RepeatMissesV2Delete => (Migration, 0),
+        Bug::AbortLeavesTargetWritable => (Migration, 0),
+        Bug::ReleasesWithoutFence => (Migration, 0),
+        Bug::CutsOverWithoutComparison => (Migration, 0),
+        Bug::CompleteBeforeCompaction => (Migration, 0),
+        Bug::PipelinesAcrossCompaction => (Migration, 0),
+        Bug::ReturnsWithExpiredLease => (Migration, 0),
 
         // Members.
         Bug::LyingDisk | Bug::FastClock => (Members, 0),

@@ -3,27 +3,20 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
-use quorate_client::client::{Client, RequestError};
-use quorate_client::watcher::Watcher;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-    WatchCreateRequest,
 };
 use quorate_proto::mirrorpb::Lease;
 use quorate_proto::mvccpb::KeyValue;
-use tokio::time::timeout;
 
-use super::super::Stop;
-use super::super::progress::Progress;
-use super::super::source::Source;
-use super::super::target::Target;
 use super::leases;
+use crate::progress::Progress;
+use crate::source::Source;
+use crate::stop::Stop;
+use crate::target::Target;
 
-/// Operations in one transaction. By default, etcd allows 128 for the sum of all levels of nested ones.
-const MAX_OPS: usize = 32;
 /// The TTL of a lease that has already ended in the new cluster, in seconds. It is revoked after its keys are deleted.
 const ENDED_TTL_S: i64 = 3_600;
 /// Time without events after which the watch is asked for its progress.
@@ -34,23 +27,16 @@ pub(super) async fn run(
     source: &Source,
     target: &Target,
     mut done: i64,
-    progress: &mut Progress,
+    progress: &mut Progress<'_>,
 ) -> Result<(), Stop> {
     let end = target.revision();
-    let mut watcher = Watcher::new(&target.client);
-    let all = Bytes::from_static(b"\0");
-    watcher.add(WatchCreateRequest {
-        key: all.clone(),
-        range_end: all,
-        start_revision: done + 1,
-        ..WatchCreateRequest::default()
-    });
+    let mut watch = target.client.watch(done + 1);
     while done < end {
-        let Ok(response) = timeout(IDLE_TIMEOUT, watcher.next()).await else {
-            watcher.request_progress();
+        let Some(response) = source.env.timeout(IDLE_TIMEOUT, watch.next()).await else {
+            watch.request_progress();
             continue;
         };
-        let response = response.map_err(|failure| Stop::Retry(failure.text))?;
+        let response = response.map_err(Stop::Retry)?;
         if response.canceled {
             return Err(Stop::Retry("the new cluster ended the watch".to_owned()));
         }
@@ -63,8 +49,8 @@ pub(super) async fn run(
                 continue;
             }
             done += 1;
-            repeat(&source.client, writes, done).await?;
-            source.watchdog.copied(done);
+            repeat(source, writes, done).await?;
+            source.env.watchdog.copied(done);
             progress.show(done, end);
         }
     }
@@ -84,20 +70,21 @@ fn not_repeatable(revision: i64) -> Stop {
     ))
 }
 
-async fn repeat(etcd: &Client, writes: &[KeyValue], revision: i64) -> Result<(), Stop> {
+async fn repeat(source: &Source, writes: &[KeyValue], revision: i64) -> Result<(), Stop> {
+    let etcd = &source.client;
     if writes[0].mod_revision != revision {
         return Err(not_repeatable(revision));
     }
-    let ops = match deleted_range(etcd, writes).await? {
+    let ops = match deleted_range(source, writes).await? {
         Some(range) => vec![range],
         None => writes.iter().map(operation).collect(),
     };
     let request = TxnRequest {
         compare: conditions(&writes[0]),
-        ..transaction(ops)
+        ..transaction(ops, source.env.limits.txn_ops)
     };
     let response = match etcd.request(request.clone(), false).await {
-        Err(RequestError::Status(status)) if status.message() == leases::NOT_FOUND => {
+        Err(error) if error.text == leases::NOT_FOUND => {
             let ids = writes.iter().map(|kv| kv.lease).filter(|id| *id != 0);
             for id in BTreeSet::from_iter(ids) {
                 let ttl = ENDED_TTL_S;
@@ -163,10 +150,12 @@ fn operation(kv: &KeyValue) -> Op {
 }
 
 /// Nests operations as deeply as their number requires.
-fn transaction(ops: Vec<Op>) -> TxnRequest {
-    if ops.len() > MAX_OPS {
-        let nested = ops.chunks(MAX_OPS).map(|ops| transaction(ops.to_vec()));
-        return transaction(nested.map(Op::RequestTxn).collect());
+fn transaction(ops: Vec<Op>, max_ops: usize) -> TxnRequest {
+    if ops.len() > max_ops {
+        let nested = ops
+            .chunks(max_ops)
+            .map(|ops| transaction(ops.to_vec(), max_ops));
+        return transaction(nested.map(Op::RequestTxn).collect(), max_ops);
     }
     let ops = ops.into_iter().map(|op| RequestOp { request: Some(op) });
     TxnRequest {
@@ -176,9 +165,12 @@ fn transaction(ops: Vec<Op>) -> TxnRequest {
 }
 
 /// One operation for many deletions that cover a whole range: their names may not fit a request.
-async fn deleted_range(etcd: &Client, writes: &[KeyValue]) -> Result<Option<Op>, Stop> {
+async fn deleted_range(source: &Source, writes: &[KeyValue]) -> Result<Option<Op>, Stop> {
     let are_deletions = writes.iter().all(|kv| kv.version == 0);
-    if writes.len() <= MAX_OPS || !are_deletions || !writes.is_sorted_by_key(|kv| &kv.key) {
+    if writes.len() <= source.env.limits.txn_ops
+        || !are_deletions
+        || !writes.is_sorted_by_key(|kv| &kv.key)
+    {
         return Ok(None);
     }
     let range = DeleteRangeRequest {
@@ -192,6 +184,6 @@ async fn deleted_range(etcd: &Client, writes: &[KeyValue]) -> Result<Option<Op>,
         count_only: true,
         ..RangeRequest::default()
     };
-    let count = etcd.request(request, true).await?.count;
+    let count = source.client.request(request, true).await?.count;
     Ok((usize::try_from(count) == Ok(writes.len())).then_some(Op::RequestDeleteRange(range)))
 }

@@ -3,12 +3,12 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use hyper::header::AUTHORIZATION;
-use hyper::{Method, Request, StatusCode};
-use quorate_client::client::Client;
+use http::header::AUTHORIZATION;
+use http::{Method, Request, StatusCode};
 use serde_json::Value;
 
-use super::super::Stop;
+use crate::client::Client;
+use crate::stop::Stop;
 
 /// The v2 API of a cluster.
 #[derive(Clone, Copy)]
@@ -20,7 +20,7 @@ pub(super) struct Api<'a> {
 
 pub(super) struct HttpResponse {
     url: String,
-    response: hyper::Response<Bytes>,
+    response: http::Response<Bytes>,
 }
 
 impl<'a> Api<'a> {
@@ -47,14 +47,14 @@ impl<'a> Api<'a> {
         let request = request.body(body);
         let request = request.map_err(|error| Stop::Fail(format!("{path}: {error}")))?;
         let mut problem = String::new();
-        for endpoint in &self.client.settings.endpoints {
+        for endpoint in self.client.endpoints() {
             let url = format!("{endpoint}{path}");
             match self.client.http(endpoint, request.clone()).await {
                 Ok(response) if response.status().is_server_error() => {
                     problem = HttpResponse { url, response }.refusal();
                 }
                 Ok(response) => return Ok(HttpResponse { url, response }),
-                Err(failure) => problem = failure.text,
+                Err(text) => problem = text,
             }
         }
         Err(Stop::Retry(problem))

@@ -2,13 +2,12 @@
 //!
 //! The password is public. That gives nobody new rights, because everybody could write before.
 
-use hyper::{Method, StatusCode};
+use http::{Method, StatusCode};
 use serde_json::json;
 
-use super::super::Stop;
-use super::super::source::Source;
 use super::http::Api;
-use crate::output::note;
+use crate::source::Source;
+use crate::stop::Stop;
 
 const PASSWORD: &str = "quorate-migrate";
 /// A role without permissions. It is created first and deleted last, and shows that the users and roles are ours.
@@ -25,7 +24,7 @@ fn as_root(source: &Source) -> Api<'_> {
 }
 
 /// Whether [`begin`] has changed etcd, and [`end`] has not finished since.
-pub(in super::super) async fn is_ours(source: &Source) -> Result<bool, Stop> {
+pub(crate) async fn is_ours(source: &Source) -> Result<bool, Stop> {
     Ok(as_root(source).get(MARKER).await?.status().is_success())
 }
 
@@ -35,7 +34,7 @@ pub(super) async fn has_other_auth(source: &Source) -> Result<bool, Stop> {
 }
 
 /// Whether the operator has disabled the authentication that [`begin`] has enabled.
-pub(in super::super) async fn was_undone(source: &Source) -> Result<bool, Stop> {
+pub(crate) async fn was_undone(source: &Source) -> Result<bool, Stop> {
     Ok(is_ours(source).await? && !is_enabled(source).await?)
 }
 
@@ -44,12 +43,12 @@ async fn is_enabled(source: &Source) -> Result<bool, Stop> {
 }
 
 /// Never changes users or roles of the operator.
-pub(in super::super) async fn begin(source: &Source) -> Result<(), Stop> {
+pub(crate) async fn begin(source: &Source) -> Result<(), Stop> {
     let api = as_root(source);
     if !is_ours(source).await? {
         let has_users = api.get("/v2/auth/users").await?.json()?["users"][0].is_object();
         if has_users || api.get(GUEST).await?.status().is_success() {
-            note(
+            source.env.note(
                 "warning: etcd still accepts v2 writes, because it has v2 users or roles: stop the clients that write v2 keys",
             );
             return Ok(());
@@ -71,14 +70,14 @@ pub(in super::super) async fn begin(source: &Source) -> Result<(), Stop> {
             "etcd has not enabled authentication for v2".to_owned(),
         ));
     }
-    note(format_args!(
+    source.env.note(format_args!(
         "etcd refuses v2 writes now, except from the user root:{PASSWORD} and certificates with the name root"
     ));
     Ok(())
 }
 
 /// Lets clients write again.
-pub(in super::super) async fn end(source: &Source) -> Result<(), Stop> {
+pub(crate) async fn end(source: &Source) -> Result<(), Stop> {
     if !is_ours(source).await? {
         return Ok(());
     }

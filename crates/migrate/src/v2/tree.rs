@@ -9,8 +9,8 @@ use quorate_proto::mirrorpb::{V2Node, V2Write};
 use quorate_store::tree::ancestors;
 use serde_json::Value;
 
-use super::super::Stop;
 use super::http::Api;
+use crate::stop::Stop;
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/');
 /// A node with at most this TTL, in seconds, may already have expired in the other cluster.

@@ -4,6 +4,8 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use quorate_planted::planted;
+
 use crate::mirror::{Batch, Change, Mirror, Refusal, V2Batch, V2Tree, Write};
 use crate::store::WriteBatch;
 use crate::{
@@ -88,7 +90,8 @@ impl Store {
         let pauses = attempt > 0 && !mirror.is_frozen;
         for lease in Vec::from_iter(self.lease_times()) {
             // Without a logged end, a lease starts again with its full TTL.
-            let ends = (pauses || lease.is_paused()).then_some(ClusterTime::NEVER);
+            let is_paused = pauses && !planted!(CopiedLeasesExpire) || lease.is_paused();
+            let ends = is_paused.then_some(ClusterTime::NEVER);
             self.set_lease_end(lease.id, ends);
         }
         let mut ended = Mirror {

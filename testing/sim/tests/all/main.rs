@@ -4,6 +4,7 @@ mod admission;
 mod cluster;
 mod log;
 mod member;
+mod migration;
 mod seeds;
 mod streams;
 

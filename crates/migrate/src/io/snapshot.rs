@@ -1,0 +1,88 @@
+//! Downloads a snapshot, and reads it on another thread.
+
+use std::fs::File;
+use std::sync::Arc;
+
+use futures_util::stream::{self, LocalBoxStream};
+use quorate_client::client::{self, Client};
+use quorate_client::failure::Failure;
+use quorate_etcd_files::bolt::Database;
+use quorate_etcd_files::{Download, History, ImportError, KeyVersion};
+use quorate_proto::etcdserverpb::SnapshotRequest;
+use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_proto::mirrorpb::Write;
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+
+use crate::host::{Chunk, Snapshot};
+use crate::limits::write_bytes;
+use crate::stop::{RequestError, Stop};
+
+/// Size of the versions that the reading thread passes on at once, in bytes.
+const CHUNK_BYTES: usize = 1 << 20;
+
+pub(super) fn request_error(error: client::RequestError) -> RequestError {
+    let (is_temporary, text) = (error.is_temporary(), Failure::from(error).text);
+    RequestError { text, is_temporary }
+}
+
+/// Downloads to a file without a name, which is deleted when it is closed.
+pub(super) async fn download(client: &Client, on_progress: &dyn Fn()) -> Result<Snapshot, Stop> {
+    let directory = std::env::temp_dir();
+    let failed = |error| Stop::Fail(format!("{}: {error}", directory.display()));
+    let mut download = Download::new(tempfile::tempfile_in(&directory).map_err(failed)?);
+    let rpc = async |connection| {
+        let client = MaintenanceClient::new(connection);
+        let mut client = client.max_decoding_message_size(usize::MAX);
+        client.snapshot(SnapshotRequest {}).await
+    };
+    let mut responses = client.call(rpc, true).await.map_err(request_error)?;
+    let broken = |status| request_error(client::RequestError::Status(status));
+    while let Some(response) = responses.message().await.map_err(broken)? {
+        download.append(&response.blob).map_err(failed)?;
+        on_progress();
+    }
+    let incomplete = || Stop::Retry("the snapshot has a wrong checksum".to_owned());
+    open(download.finish().ok_or_else(incomplete)?).map_err(unreadable)
+}
+
+fn open(file: File) -> Result<Snapshot, ImportError> {
+    let database = Arc::new(Database::open(file)?);
+    let history = History::new(&database)?;
+    let (compacted, auth) = (history.compacted(), history.auth().clone());
+    drop(history);
+    Ok(Snapshot {
+        compacted,
+        auth,
+        read: Box::new(move || read(database.clone())),
+    })
+}
+
+fn read(database: Arc<Database<File>>) -> LocalBoxStream<'static, Result<Chunk, Stop>> {
+    let (sender, mut receiver) = mpsc::channel(2);
+    spawn_blocking(move || {
+        // The receiver stops after a failure.
+        let send = |chunk| drop(sender.blocking_send(chunk));
+        let (mut writes, mut bytes) = (Vec::new(), 0);
+        let mut add = |KeyVersion { kv, sub }| {
+            bytes += write_bytes(&kv);
+            writes.push(Write { kv: Some(kv), sub });
+            if bytes >= CHUNK_BYTES {
+                let writes = std::mem::take(&mut writes);
+                send(Ok(Chunk { writes, latest: 0 }));
+                bytes = 0;
+            }
+        };
+        let latest = History::new(&database).and_then(|mut history| history.versions(&mut add));
+        send(
+            latest
+                .map(|latest| Chunk { writes, latest })
+                .map_err(unreadable),
+        );
+    });
+    Box::pin(stream::poll_fn(move |context| receiver.poll_recv(context)))
+}
+
+fn unreadable(error: ImportError) -> Stop {
+    Stop::Fail(format!("the snapshot of etcd: {error}"))
+}

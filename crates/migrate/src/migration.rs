@@ -1,0 +1,225 @@
+//! Selects the action of the command, and the next phase of a migration to the new cluster.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use futures_util::future::LocalBoxFuture;
+use quorate_proto::mirrorpb::{ResumeExpiryRequest, StatusRequest, StatusResponse};
+use quorate_store::mirror::Refusal;
+
+use crate::client::Client;
+use crate::command::Migrate;
+use crate::cut_over::{self, CutOver};
+use crate::env::Env;
+use crate::host::{Host, Side};
+use crate::limits::Limits;
+use crate::source::Source;
+use crate::stop::Stop;
+use crate::target::Target;
+use crate::{alarm, back, copy, follow, release, users, v2};
+
+/// Executes the command. `--back` and `--cut-over` stop when `shutdown` resolves. Dropping the
+/// future is like killing the process. Its error is one that does not pass by itself.
+pub fn migrate<'a>(
+    command: Migrate,
+    limits: Limits,
+    host: Rc<dyn Host>,
+    shutdown: LocalBoxFuture<'a, ()>,
+) -> LocalBoxFuture<'a, Result<(), String>> {
+    Box::pin(async move { execute(&command, &Env::new(host, limits), shutdown).await })
+}
+
+async fn execute(
+    command: &Migrate,
+    env: &Env,
+    mut shutdown: LocalBoxFuture<'_, ()>,
+) -> Result<(), String> {
+    let target = Target::new(Client(env.host.connect(Side::Target).await?), env);
+    if command.confirm_switch {
+        return env.retry(async || confirm_switch(&target).await).await;
+    }
+    let mut source = Source::new(Client(env.host.connect(Side::Source).await?), env);
+    // The prompts for passwords do not count as a stall.
+    env.watchdog.step();
+    let version = env.retry(async || v2::is_etcd_2(&source, command).await);
+    let version = env.supervise(command, &mut shutdown, version).await;
+    source.is_etcd_2 = version.map_err(|reason| match command.cut_over {
+        true => format!("{reason}. Nothing was changed: repeat this command when etcd responds"),
+        false => reason,
+    })?;
+    if command.abort {
+        release::abort(&source, &target, command).await
+    } else if source.is_etcd_2 && !command.with_v2 {
+        Err("etcd 2 has only v2 keys: use --with-v2. They cannot be copied back".into())
+    } else if command.back {
+        back::run(&source, &target, command, shutdown).await
+    } else {
+        forward(&source, &target, command, shutdown).await
+    }
+}
+
+/// Copies the source, and then follows it or cuts over.
+async fn forward(
+    source: &Source,
+    target: &Target,
+    command: &Migrate,
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), String> {
+    let (env, stopped_by) = (&source.env, &Cell::new(None));
+    let cut_over = CutOver {
+        source,
+        target,
+        command,
+        stopped_by,
+    };
+    let copy_again = Cell::new(false);
+    let step = async || {
+        if v2::is_only_api(source, command).await? {
+            return advance_v2(&cut_over).await;
+        }
+        let result = advance(&cut_over, copy_again.get()).await;
+        copy_again.set(matches!(result, Err(Stop::CopyAgain)));
+        result
+    };
+    let work = async {
+        if !source.is_etcd_2 {
+            env.retry(async || source.check_version().await).await?;
+        }
+        env.retry(step).await
+    };
+    match env.supervise(command, shutdown, work).await {
+        Err(reason) if command.cut_over => {
+            Err(release::after_failure(source, target, command, stopped_by.get(), reason).await)
+        }
+        result => result,
+    }
+}
+
+/// `--confirm-switch`.
+async fn confirm_switch(target: &Target) -> Result<(), Stop> {
+    target.status().await?;
+    let status = target
+        .send(StatusRequest { with_leases: true }, true)
+        .await?;
+    if status.is_mirror {
+        let reason = "the new cluster refuses writes, so no client has switched: use --cut-over";
+        return Err(Stop::Fail(reason.to_owned()));
+    }
+    target.send(ResumeExpiryRequest {}, true).await?;
+    let (leases, ttls) = (status.paused_leases.len(), status.paused_ttls);
+    target.env.report(format_args!(
+        "{leases} copied leases and {ttls} copied v2 TTLs can expire now"
+    ))
+}
+
+/// Copies what is missing, and follows the source until the cut-over.
+async fn advance(cut_over: &CutOver<'_>, copy_again: bool) -> Result<(), Stop> {
+    let CutOver {
+        source,
+        target,
+        command,
+        ..
+    } = *cut_over;
+    let status = target.status().await?;
+    let latest = source.latest().await?;
+    let compacted = source.compacted(latest.revision).await?;
+    if status.is_mirror && status.is_v2 {
+        return Err(Stop::Fail(
+            "the new cluster has followed v2 keys at their indexes, so it cannot take the revisions of v3 keys: add --with-v2 if \
+             it is missing, or migrate to a new, empty cluster".to_owned(),
+        ));
+    }
+    if has_ended(&status, latest.cluster_id, latest.revision)? {
+        return cut_over::confirm(source, target, command, &status).await;
+    }
+    v2::check(source, target, command).await?;
+    check_alarms(source, command).await?;
+    let is_complete = status.is_mirror
+        && target.revision() >= status.complete_at
+        // Old versions of etcd lose deletions at the compacted revision.
+        && target.revision() >= compacted;
+    if !is_complete || copy_again {
+        copy::run(source, target, &latest, command).await?;
+    }
+    if command.cut_over {
+        return cut_over.run().await;
+    }
+    follow::run(source, target, None).await
+}
+
+/// As [`advance`], for a source that has only v2 keys.
+async fn advance_v2(cut_over: &CutOver<'_>) -> Result<(), Stop> {
+    let CutOver {
+        source,
+        target,
+        command,
+        ..
+    } = *cut_over;
+    let status = target.status().await?;
+    v2::check(source, target, command).await?;
+    let (cluster_id, index) = v2::latest(source).await?;
+    if has_ended(&status, cluster_id, index)? {
+        return cut_over::confirm(source, target, command, &status).await;
+    }
+    let (mut command, mut complete_at) = (command.clone(), index);
+    if target.revision() > 1 {
+        // Hidden keys that were copied must stay up to date, also if they are no longer named.
+        command.v2_hidden.extend(v2::hidden_copies(target).await?);
+        complete_at = target.revision();
+    }
+    let command = &command;
+    target.begin(cluster_id, complete_at).await?;
+    if !source.is_etcd_2 {
+        check_alarms(source, command).await?;
+        if !command.without_auth {
+            users::copy_again(source, target).await?;
+        }
+    }
+    v2::synchronize(source, target, command).await?;
+    match command.cut_over {
+        true => {
+            CutOver {
+                command,
+                ..*cut_over
+            }
+            .run_v2()
+            .await
+        }
+        false => v2::follow(source, target, command).await,
+    }
+}
+
+/// Refuses an etcd that has found corruption, and reports its other alarms.
+async fn check_alarms(source: &Source, command: &Migrate) -> Result<(), Stop> {
+    if !command.cut_over && alarm::is_raised(source).await? {
+        source.env.note(
+            "warning: etcd refuses writes, because a cut-over has begun: finish it with --cut-over, or undo it with --abort",
+        );
+    }
+    alarm::check_others(source, true).await
+}
+
+/// Whether the cut-over from this source is complete. Fails if the target cannot be or become its mirror.
+fn has_ended(status: &StatusResponse, cluster_id: u64, latest: i64) -> Result<bool, Stop> {
+    let copied = status.header.unwrap_or_default().revision;
+    Err(Stop::Fail(if status.is_frozen {
+        "etcd has accepted writes again because of --abort or an interrupted return: finish a \
+         return with --back --cut-over, or migrate to a new, empty cluster"
+            .to_owned()
+    } else if status.is_mirror && status.source != cluster_id {
+        Refusal::OtherSource(status.source).to_string()
+    } else if status.is_mirror && copied > latest {
+        format!(
+            "etcd is at revision {latest}, but {copied} was copied from it before: it was restored from a backup, or is another \
+             cluster. Migrate it to a new, empty cluster"
+        )
+    } else if status.ended_at > 0 && status.source == cluster_id {
+        return Ok(true);
+    } else if !status.is_mirror && copied > 1 {
+        format!(
+            "the new cluster has data of its own, at revision {copied}: migrate to an empty cluster"
+        )
+    } else {
+        return Ok(false);
+    }))
+}

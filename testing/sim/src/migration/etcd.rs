@@ -1,0 +1,344 @@
+//! The old cluster: one reference store for each of etcd's two APIs, and etcd's peculiarities.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use http::Method;
+use quorate_migrate::{Request, RequestError, Response};
+use quorate_model::{Model, Times};
+use quorate_proto::convert;
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_proto::etcdserverpb::{self as pb, ResponseHeader};
+use quorate_store::command::RequestId;
+use quorate_store::{Body, ClusterTime, Command, Refusal, Reply, Requester, UnixMs, mirror};
+use serde_json::json;
+
+use super::history::{History, deletion, key_value};
+use super::v2::{CLUSTER_ID, Listing, V2Entry, respond};
+
+const V2_AUTH_ENABLE: &str = "/v2/auth/enable";
+
+/// A running etcd.
+#[derive(Default)]
+pub(super) struct Etcd {
+    pub(super) v3: Model,
+    pub(super) v2: Model,
+    pub(super) history: History,
+    /// The alarm CORRUPT is raised.
+    pub(super) has_alarm: bool,
+    /// When each expired lease has ended.
+    expired: BTreeMap<i64, u64>,
+    /// The paths below `/v2/auth` that were written.
+    v2_auth: BTreeSet<String>,
+}
+
+impl Etcd {
+    pub(super) fn revision(&self) -> i64 {
+        self.v3.revision.cast_signed()
+    }
+
+    pub(super) fn refuses_v2_writes(&self) -> bool {
+        self.v2_auth.contains(V2_AUTH_ENABLE)
+    }
+
+    /// When a lease ends or has expired.
+    pub(super) fn lease_end(&self, id: i64) -> Option<u64> {
+        let running = self.v3.leases.get(&id).map(|lease| lease.ends);
+        running.or(self.expired.get(&id).copied())
+    }
+
+    /// Applies a v3 command. The alarm stops all but renewals.
+    pub(super) fn apply(&mut self, body: Body, now: u64) -> Result<Reply, Refusal> {
+        match body {
+            Body::LeaseRenew { id } if self.lease_end(id) <= Some(now) => {
+                return Err(Refusal::LeaseNotFound { id });
+            }
+            Body::LeaseRenew { .. } => {}
+            _ if self.has_alarm => return Err(Refusal::Corrupt),
+            _ => {}
+        }
+        let known = self.v3.file_log.len();
+        let outcome = self.v3.apply(&command(body, now), times(now));
+        for (revision, key, file) in &self.v3.file_log[known..] {
+            self.history.append(match file {
+                Some(file) => key_value(&quorate_model::key_value(key, file)),
+                None => deletion(key, *revision),
+            });
+        }
+        outcome.result
+    }
+
+    /// Applies a v2 command, as root.
+    pub(super) fn apply_v2(&mut self, body: Body, now: u64) -> bool {
+        self.v2
+            .apply(&command(body, now), times(now))
+            .result
+            .is_ok()
+    }
+
+    /// Ends the leases and v2 TTLs that are due.
+    pub(super) fn expire(&mut self, now: u64) {
+        let due = self.v3.leases.iter().filter(|(_, lease)| lease.ends <= now);
+        for (id, ends) in Vec::from_iter(due.map(|(id, lease)| (*id, lease.ends))) {
+            if self.apply(Body::LeaseRevoke { id }, now).is_ok() {
+                self.expired.insert(id, ends);
+            }
+        }
+        self.apply_v2(Body::Expire, now);
+    }
+
+    /// Answers a keep-alive stream; `None` if it hangs at an expired lease that is not revoked.
+    pub(super) fn renew(
+        &mut self,
+        ids: &[i64],
+        now: u64,
+    ) -> Option<Vec<pb::LeaseKeepAliveResponse>> {
+        let renew = |&id: &i64| {
+            let ttl = match self.apply(Body::LeaseRenew { id }, now) {
+                Ok(Reply::LeaseRenewed { ttl_s }) => ttl_s,
+                _ if self.v3.leases.contains_key(&id) => return None,
+                _ => 0,
+            };
+            Some(pb::LeaseKeepAliveResponse {
+                header: None,
+                id,
+                ttl,
+            })
+        };
+        ids.iter().map(renew).collect()
+    }
+
+    /// Answers a gRPC request.
+    pub(super) fn respond(&mut self, request: Request, now: u64) -> Result<Response, RequestError> {
+        Ok(match request {
+            Request::Range(request) => Box::new(self.range(request)?),
+            Request::Txn(request) => {
+                let txn = convert::unchecked_txn(request).expect("a valid transaction");
+                let reply = self.apply(Body::Txn(Box::new(txn)), now).map_err(error)?;
+                let succeeded = matches!(reply, Reply::Txn(txn) if txn.succeeded);
+                let (header, responses) = (self.header(), Vec::new());
+                Box::new(pb::TxnResponse {
+                    header,
+                    succeeded,
+                    responses,
+                })
+            }
+            Request::Compact(pb::CompactionRequest { revision, .. }) => {
+                self.apply(Body::Compact { revision }, now).map_err(error)?;
+                Box::new(pb::CompactionResponse::default())
+            }
+            Request::Grant(pb::LeaseGrantRequest { id, ttl: ttl_s }) => {
+                self.apply(Body::LeaseGrant { id, ttl_s }, now)
+                    .map_err(error)?;
+                Box::new(pb::LeaseGrantResponse::default())
+            }
+            Request::Revoke(pb::LeaseRevokeRequest { id }) => {
+                self.apply(Body::LeaseRevoke { id }, now).map_err(error)?;
+                Box::new(pb::LeaseRevokeResponse::default())
+            }
+            Request::Alarm(request) => Box::new(self.alarm(&request)),
+            Request::MoveLeader(_) => {
+                // A new leader restarts all TTLs.
+                self.v3
+                    .leases
+                    .values_mut()
+                    .for_each(|lease| lease.renewed(now));
+                Box::new(pb::MoveLeaderResponse::default())
+            }
+            request => return self.describe(&request, now),
+        })
+    }
+
+    /// Answers a gRPC request that neither reads keys nor changes anything.
+    fn describe(&self, request: &Request, now: u64) -> Result<Response, RequestError> {
+        Ok(match request {
+            Request::TimeToLive(request) => {
+                let lease = self
+                    .v3
+                    .leases
+                    .get(&request.id)
+                    .filter(|lease| lease.ends > now);
+                let granted_ttl = lease.map_or(0, |lease| lease.ttl_s);
+                Box::new(pb::LeaseTimeToLiveResponse {
+                    granted_ttl,
+                    ..Default::default()
+                })
+            }
+            Request::Leases(_) => Box::new(pb::LeaseLeasesResponse {
+                header: None,
+                leases: self
+                    .v3
+                    .leases
+                    .keys()
+                    .map(|&id| pb::LeaseStatus { id })
+                    .collect(),
+            }),
+            Request::HashKv(_) => Box::new(pb::HashKvResponse {
+                header: self.header(),
+                hash: self.history.hash(self.v3.compacted, self.revision()),
+                compact_revision: self.v3.compacted,
+                hash_revision: 0,
+            }),
+            Request::Status(_) => Box::new(pb::StatusResponse::default()),
+            Request::Members(_) => Box::new(pb::MemberListResponse {
+                header: None,
+                members: vec![pb::Member {
+                    id: 2,
+                    ..Default::default()
+                }],
+            }),
+            Request::Users(_) => Box::new(pb::AuthUserListResponse::default()),
+            Request::Roles(_) => Box::new(pb::AuthRoleListResponse::default()),
+            Request::MirrorStatus(_) => return Err(permanent("unknown service")),
+            request => panic!("etcd gets {request:?}"),
+        })
+    }
+
+    fn header(&self) -> Option<ResponseHeader> {
+        Some(ResponseHeader {
+            cluster_id: CLUSTER_ID,
+            revision: self.revision(),
+            ..Default::default()
+        })
+    }
+
+    /// Returns no keys, only their number.
+    fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, RequestError> {
+        if request.revision > self.revision() {
+            return Err(permanent(FUTURE));
+        } else if (1..self.v3.compacted).contains(&request.revision) {
+            return Err(permanent(COMPACTED));
+        }
+        let range = convert::range(request).expect("a valid range").range;
+        let count = self
+            .v3
+            .files
+            .keys()
+            .filter(|key| range.contains(key))
+            .count();
+        Ok(pb::RangeResponse {
+            header: self.header(),
+            count: count as i64,
+            ..Default::default()
+        })
+    }
+
+    fn alarm(&mut self, request: &pb::AlarmRequest) -> pb::AlarmResponse {
+        if request.action() != AlarmAction::Get {
+            self.has_alarm = request.action() == AlarmAction::Activate;
+        }
+        let alarm = pb::AlarmMember {
+            member_id: request.member_id,
+            alarm: pb::AlarmType::Corrupt.into(),
+        };
+        pb::AlarmResponse {
+            header: None,
+            alarms: Vec::from_iter(self.has_alarm.then_some(alarm)),
+        }
+    }
+
+    /// Answers a request of the v2 API.
+    pub(super) fn http(
+        &mut self,
+        request: &http::Request<String>,
+        now: u64,
+    ) -> http::Response<Bytes> {
+        let (method, path) = (request.method(), request.uri().path());
+        if path.starts_with("/v2/keys") {
+            return self.listing().get(request.uri(), now);
+        }
+        if method == Method::GET {
+            let exists = self.v2_auth.contains(path);
+            let is_found = exists || [V2_AUTH_ENABLE, "/v2/auth/users"].contains(&path);
+            return respond(
+                if is_found { 200 } else { 404 },
+                &json!({"enabled": exists}),
+            );
+        }
+        let has_changed = match method == Method::PUT {
+            true => self.v2_auth.insert(path.to_owned()),
+            false => self.v2_auth.remove(path),
+        };
+        // etcd keeps its v2 users in the v2 store.
+        self.v2.revision += u64::from(has_changed);
+        respond(if has_changed { 200 } else { 409 }, &json!({}))
+    }
+
+    pub(super) fn listing(&self) -> Listing {
+        let files = self.v2.files.iter().map(|(path, file)| {
+            (
+                path,
+                Some(file.value.clone()),
+                file.create,
+                file.modified,
+                file.due,
+            )
+        });
+        let dirs = self.v2.dirs.iter();
+        let dirs = dirs.map(|(path, dir)| (path, None, dir.created, dir.modified, dir.due));
+        let entries = files
+            .chain(dirs)
+            .map(|(path, value, created, modified, due)| {
+                let expires_at = due.map(|due| due.at);
+                let entry = V2Entry {
+                    value,
+                    created,
+                    modified,
+                    expires_at,
+                };
+                (String::from_utf8_lossy(path).into_owned(), entry)
+            });
+        Listing {
+            index: self.v2.revision,
+            entries: entries.collect(),
+        }
+    }
+}
+
+pub(super) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
+pub(super) const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
+
+/// A command of a client.
+pub(super) fn command(body: Body, now: u64) -> Command {
+    Command {
+        id: RequestId {
+            counter: 1,
+            ..RequestId::default()
+        },
+        time: ClusterTime(now),
+        wall: UnixMs(now),
+        requester: Requester::Anonymous,
+        body,
+    }
+}
+
+fn times(now: u64) -> Times {
+    Times {
+        now,
+        ..Times::default()
+    }
+}
+
+pub(super) fn permanent(text: &str) -> RequestError {
+    RequestError {
+        text: text.to_owned(),
+        is_temporary: false,
+    }
+}
+
+/// The error that either cluster sends for a refusal.
+pub(super) fn error(refusal: Refusal) -> RequestError {
+    use mirror::Refusal::{Incomplete, Invalid, LeaseMissing, OtherRevision};
+    match refusal {
+        Refusal::Compacted { .. } => permanent(COMPACTED),
+        Refusal::Future { .. } => permanent(FUTURE),
+        Refusal::LeaseNotFound { .. } => permanent("etcdserver: requested lease not found"),
+        Refusal::LeaseExists { .. } => permanent("etcdserver: lease already exists"),
+        Refusal::Mirror(Invalid(part)) => panic!("migrate sends an invalid {part}"),
+        Refusal::Mirror(refusal) => RequestError {
+            is_temporary: matches!(refusal, Incomplete(_) | LeaseMissing(_) | OtherRevision(_)),
+            text: refusal.to_string(),
+        },
+        refusal => permanent(&refusal.to_string()),
+    }
+}
