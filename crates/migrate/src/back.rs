@@ -73,7 +73,7 @@ async fn check_pair(source: &Source, target: &Target) -> Result<bool, Stop> {
     let status = target.status().await?;
     let latest = source.latest().await?;
     alarm::check_others(source, false).await?;
-    let why = if status.source != latest.cluster_id {
+    let reason = if status.source != latest.cluster_id {
         "--to was not migrated from --from: with --back, keep both as they were"
     } else if status.ended_at == 0 && alarm::is_raised(source).await? {
         "the cut-over was interrupted: repeat it first, without --back, or undo it with --abort"
@@ -85,7 +85,7 @@ async fn check_pair(source: &Source, target: &Target) -> Result<bool, Stop> {
     } else {
         return Ok(status.ended_at > 0);
     };
-    Err(Stop::Fail(why.to_owned()))
+    Err(Stop::Fail(reason.to_owned()))
 }
 
 /// Keeps the leases of etcd from expiring while nothing renews them.

@@ -22,7 +22,7 @@ const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
 /// Succeeds if `revision` is the latest one of the source, and the target has the same versions up to it.
 pub(crate) async fn run(source: &Source, target: &Target, revision: i64) -> Result<(), Stop> {
     // 0 is the latest revision. Its number does not work if it is also the compacted one.
-    let asked = if source.compacted(revision).await? == revision {
+    let hash_revision = if source.compacted(revision).await? == revision {
         0
     } else {
         revision
@@ -31,7 +31,7 @@ pub(crate) async fn run(source: &Source, target: &Target, revision: i64) -> Resu
         source.client.request(HashKvRequest { revision: 0 }, true),
         target
             .client
-            .request(HashKvRequest { revision: asked }, true),
+            .request(HashKvRequest { revision: hash_revision }, true),
     )
     .await;
     let (old, new) = match new {

@@ -49,8 +49,8 @@ impl Source {
         let only_in_quorate = mirrorpb::StatusRequest::default();
         match self.client.request(only_in_quorate, true).await {
             Ok(_) => {
-                let why = "--from is a cluster of Quorate, not of etcd: add members to it instead";
-                return Err(Stop::Fail(why.to_owned()));
+                let reason = "--from is a cluster of Quorate, not of etcd: add members to it instead";
+                return Err(Stop::Fail(reason.to_owned()));
             }
             Err(error) if error.is_temporary => return Err(error.into()),
             Err(_) => {}
@@ -124,9 +124,9 @@ impl Source {
         ids: &[i64],
         again: impl Fn(Option<i64>) -> bool,
     ) -> Result<(), Stop> {
-        let is_wanted = |id: &i64| self.ttls.borrow().get(id).is_none_or(|ttl| again(*ttl));
-        let wanted = Vec::from_iter(ids.iter().copied().filter(is_wanted));
-        let requests = wanted.into_iter().map(async |id| {
+        let needs_reading = |id: &i64| self.ttls.borrow().get(id).is_none_or(|ttl| again(*ttl));
+        let unread = Vec::from_iter(ids.iter().copied().filter(needs_reading));
+        let requests = unread.into_iter().map(async |id| {
             let request = LeaseTimeToLiveRequest { id, keys: false };
             let ttl = self.client.request(request, true).await?.granted_ttl;
             Ok::<_, Stop>((id, ttl))

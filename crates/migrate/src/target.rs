@@ -61,7 +61,7 @@ impl Target {
 
     pub(crate) async fn status(&self) -> Result<StatusResponse, Stop> {
         match self.send(StatusRequest::default(), true).await {
-            Err(Stop::Fail(why)) if why.contains("unknown service") => Err(Stop::Fail(
+            Err(Stop::Fail(reason)) if reason.contains("unknown service") => Err(Stop::Fail(
                 "--to is not a cluster of Quorate: --from names etcd, also with --back".to_owned(),
             )),
             status => status,

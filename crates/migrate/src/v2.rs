@@ -37,9 +37,9 @@ pub(crate) const USUAL_COPY_DELAY_S: u64 = 3;
 pub(crate) async fn is_etcd_2(source: &Source, command: &Migrate) -> Result<bool, Stop> {
     let version = match Api::as_guest(&source.client).get("/version").await {
         Err(_) if command.without_v2 => return Ok(false),
-        Err(Stop::Retry(why)) => {
+        Err(Stop::Retry(reason)) => {
             return Err(Stop::Retry(format!(
-                "{why} (check the URL and the certificates; if etcd serves only gRPC, use --without-v2)"
+                "{reason} (check the URL and the certificates; if etcd serves only gRPC, use --without-v2)"
             )));
         }
         response => response?.json().unwrap_or_default(),
