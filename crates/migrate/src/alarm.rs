@@ -6,7 +6,8 @@ use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use crate::source::Source;
 use crate::stop::Stop;
 
-/// The member id of our alarm. No member has it, so an alarm about real corruption is never cleared.
+/// The member id of our alarm. No member has it, so an alarm about real corruption is never
+/// cleared.
 const OWNER: u64 = u64::from_be_bytes(*b"\0quorate");
 
 pub(crate) async fn raise(source: &Source) -> Result<(), Stop> {

@@ -1,6 +1,8 @@
-//! `--back`: repeats the writes of the new cluster in etcd, at the same revisions, and lets clients return to it.
+//! `--back`: repeats the writes of the new cluster in etcd, at the same revisions, and lets clients
+//! return to it.
 //!
-//! The source is still etcd, and the target the new cluster. The revision of etcd says where to continue.
+//! The source is still etcd, and the target the new cluster. The revision of etcd says where to
+//! continue.
 //!
 //! BACK-1: a revision of etcd counts as copied only if this process has written it, or has compared
 //!     both clusters afterwards.
@@ -80,8 +82,8 @@ async fn check_pair(source: &Source, target: &Target) -> Result<bool, Stop> {
     } else if has_v2_copy(&status) {
         "v2 keys, directories or TTLs were migrated, and cannot be copied back"
     } else if status.ended_at == target.revision() && latest.revision > status.ended_at {
-        "etcd has a write of its own since the cut-over, and the new cluster has none. If clients still use etcd, migrate it to a \
-         new, empty cluster"
+        "etcd has a write of its own since the cut-over, and the new cluster has none. If \
+         clients still use etcd, migrate it to a new, empty cluster"
     } else {
         return Ok(status.ended_at > 0);
     };
@@ -172,7 +174,8 @@ async fn advance(source: &Source, target: &Target, command: &Migrate) -> Result<
                 v2::read_only::end(source).await?;
             }
             return source.env.report(
-                "Switch now: clients must use etcd. It accepts writes, and the new cluster refuses them",
+                "Switch now: clients must use etcd. It accepts writes, and the new cluster refuses \
+                 them",
             );
         }
         check(&status, revision, latest)?;
@@ -233,7 +236,8 @@ async fn complete_return(
     Ok(())
 }
 
-/// Checks that the revisions after `revision` of etcd, up to `latest` of the new cluster, can be repeated.
+/// Checks that the revisions after `revision` of etcd, up to `latest` of the new cluster, can be
+/// repeated.
 fn check(status: &StatusResponse, revision: i64, latest: i64) -> Result<(), Stop> {
     let compacted = status.compacted;
     Err(Stop::Fail(if status.has_v2_nodes {
@@ -243,7 +247,8 @@ fn check(status: &StatusResponse, revision: i64, latest: i64) -> Result<(), Stop
         replay::own_write(revision)
     } else if revision < compacted {
         format!(
-            "etcd is at revision {revision}, but the new cluster has compacted its history up to {compacted}"
+            "etcd is at revision {revision}, but the new cluster has compacted its history up to \
+             {compacted}"
         )
     } else {
         return Ok(());

@@ -7,11 +7,13 @@ use clap::Parser;
 
 /// Copy a running etcd into a new cluster, and keep the copy up to date until clients switch.
 ///
-/// Start a new, empty cluster of Quorate first. The copy has all revisions, versions and leases of etcd, the history that is not
-/// compacted, and its users, roles and passwords. Members and alarms are not copied.
+/// Start a new, empty cluster of Quorate first. The copy has all revisions, versions and leases of
+/// etcd, the history that is not compacted, and its users, roles and passwords. Members and alarms
+/// are not copied.
 ///
-/// Until the end, write only to etcd: the new cluster refuses writes, and also reads until the copy is complete. Stop this command
-/// at any time, and repeat it to continue. It needs space for a snapshot of etcd in $TMPDIR.
+/// Until the end, write only to etcd: the new cluster refuses writes, and also reads until the copy
+/// is complete. Stop this command at any time, and repeat it to continue. It needs space for a
+/// snapshot of etcd in $TMPDIR.
 #[derive(Clone, Debug, Eq, Parser, PartialEq)]
 #[command(
     name = "quorate migrate",
@@ -31,13 +33,16 @@ pub struct Migrate {
     /// Then use --confirm-switch.
     #[arg(long)]
     pub cut_over: bool,
-    /// After the cut-over, repeat the writes of the new cluster in etcd, so that clients can return.
+    /// After the cut-over, repeat the writes of the new cluster in etcd, so that clients can
+    /// return.
     ///
-    /// Keep --from and --to as they were. Start this only when no client uses etcd any more, because etcd accepts writes
-    /// meanwhile. With --cut-over: make the new cluster refuse writes, compare both clusters, and let clients return to etcd.
+    /// Keep --from and --to as they were. Start this only when no client uses etcd any more,
+    /// because etcd accepts writes meanwhile. With --cut-over: make the new cluster refuse writes,
+    /// compare both clusters, and let clients return to etcd.
     #[arg(long)]
     pub back: bool,
-    /// Let etcd accept writes again after --cut-over, also if that was interrupted. No client may have switched.
+    /// Let etcd accept writes again after --cut-over, also if that was interrupted. No client may
+    /// have switched.
     ///
     /// Makes the new cluster refuse writes first, if it responds.
     #[arg(long, conflicts_with_all = ["cut_over", "back"])]
@@ -59,10 +64,12 @@ pub struct Migrate {
     /// Do not copy users and roles.
     #[arg(long)]
     pub without_auth: bool,
-    /// Copy the keys, directories and TTLs of the v2 API: at the cut-over if etcd also has v3 keys, otherwise all the time.
+    /// Copy the keys, directories and TTLs of the v2 API: at the cut-over if etcd also has v3 keys,
+    /// otherwise all the time.
     #[arg(long, conflicts_with_all = ["without_v2", "back"])]
     pub with_v2: bool,
-    /// Also copy these hidden v2 paths, separated by commas. etcd does not list names that begin with `_`.
+    /// Also copy these hidden v2 paths, separated by commas. etcd does not list names that begin
+    /// with `_`.
     #[arg(
         long,
         value_name = "PATHS",

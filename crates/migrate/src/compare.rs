@@ -19,7 +19,8 @@ use crate::target::Target;
 
 const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
 
-/// Succeeds if `revision` is the latest one of the source, and the target has the same versions up to it.
+/// Succeeds if `revision` is the latest one of the source, and the target has the same versions up
+/// to it.
 pub(crate) async fn run(source: &Source, target: &Target, revision: i64) -> Result<(), Stop> {
     // 0 is the latest revision. Its number does not work if it is also the compacted one.
     let hash_revision = if source.compacted(revision).await? == revision {
@@ -29,9 +30,12 @@ pub(crate) async fn run(source: &Source, target: &Target, revision: i64) -> Resu
     };
     let (old, new) = join(
         source.client.request(HashKvRequest { revision: 0 }, true),
-        target
-            .client
-            .request(HashKvRequest { revision: hash_revision }, true),
+        target.client.request(
+            HashKvRequest {
+                revision: hash_revision,
+            },
+            true,
+        ),
     )
     .await;
     let (old, new) = match new {
@@ -53,7 +57,8 @@ pub(crate) async fn run(source: &Source, target: &Target, revision: i64) -> Resu
         return Ok(());
     }
     Err(Stop::Fail(format!(
-        "the clusters differ at revision {revision}: etcd has the checksum {:08x}, and the new cluster {:08x}",
+        "the clusters differ at revision {revision}: etcd has the checksum {:08x}, and the new \
+         cluster {:08x}",
         old.hash, new.hash
     )))
 }

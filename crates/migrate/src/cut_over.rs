@@ -1,7 +1,9 @@
-//! Ends the migration: stops writes to the source, compares both clusters, and lets clients write to the target.
+//! Ends the migration: stops writes to the source, compares both clusters, and lets clients write
+//! to the target.
 //!
-//! CUTOVER-1: clients can write to the target only after both clusters had the same checksum of all versions at the same
-//!     revision, and while the source refuses writes. For a source with only v2 keys, all nodes are compared instead.
+//! CUTOVER-1: clients can write to the target only after both clusters had the same checksum of all
+//!     versions at the same revision, and while the source refuses writes. For a source with only
+//!     v2 keys, all nodes are compared instead.
 
 use std::cell::Cell;
 
@@ -124,8 +126,8 @@ pub(crate) async fn confirm(
         || alarm::is_raised(source).await? && source.latest().await?.revision == v3_end;
     if !has_v3_stopped || command.with_v2 && v2::read_only::was_undone(source).await? {
         return Err(Stop::Fail(format!(
-            "the migration has ended at revision {ended_at}, but etcd has accepted writes again since. If clients still use etcd, \
-             migrate it to a new, empty cluster"
+            "the migration has ended at revision {ended_at}, but etcd has accepted writes again \
+             since. If clients still use etcd, migrate it to a new, empty cluster"
         )));
     }
     if command.with_v2 {
@@ -171,7 +173,8 @@ async fn report_end(target: &Target, command: &Migrate, end: End) -> Result<(), 
     })
 }
 
-/// Copies the last changes, compares all versions, and lets clients write. Returns the compared revision.
+/// Copies the last changes, compares all versions, and lets clients write. Returns the compared
+/// revision.
 async fn finish(source: &Source, target: &Target, command: &Migrate) -> Result<i64, Stop> {
     // The source has no later revision, because it refuses writes.
     let latest = source.latest().await?.revision;

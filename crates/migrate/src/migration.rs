@@ -125,8 +125,10 @@ async fn advance(cut_over: &CutOver<'_>, copy_again: bool) -> Result<(), Stop> {
     let compacted = source.compacted(latest.revision).await?;
     if status.is_mirror && status.is_v2 {
         return Err(Stop::Fail(
-            "the new cluster has followed v2 keys at their indexes, so it cannot take the revisions of v3 keys: add --with-v2 if \
-             it is missing, or migrate to a new, empty cluster".to_owned(),
+            "the new cluster has followed v2 keys at their indexes, so it cannot take the \
+             revisions of v3 keys: add --with-v2 if it is missing, or migrate to a new, empty \
+             cluster"
+                .to_owned(),
         ));
     }
     if has_ended(&status, latest.cluster_id, latest.revision)? {
@@ -193,13 +195,15 @@ async fn advance_v2(cut_over: &CutOver<'_>) -> Result<(), Stop> {
 async fn check_alarms(source: &Source, command: &Migrate) -> Result<(), Stop> {
     if !command.cut_over && alarm::is_raised(source).await? {
         source.env.note(
-            "warning: etcd refuses writes, because a cut-over has begun: finish it with --cut-over, or undo it with --abort",
+            "warning: etcd refuses writes, because a cut-over has begun: finish it with \
+             --cut-over, or undo it with --abort",
         );
     }
     alarm::check_others(source, true).await
 }
 
-/// Whether the cut-over from this source is complete. Fails if the target cannot be or become its mirror.
+/// Whether the cut-over from this source is complete. Fails if the target cannot be or become its
+/// mirror.
 fn has_ended(status: &StatusResponse, cluster_id: u64, latest: i64) -> Result<bool, Stop> {
     let copied = status.header.unwrap_or_default().revision;
     Err(Stop::Fail(if status.is_frozen {
@@ -210,8 +214,8 @@ fn has_ended(status: &StatusResponse, cluster_id: u64, latest: i64) -> Result<bo
         Refusal::OtherSource(status.source).to_string()
     } else if status.is_mirror && copied > latest {
         format!(
-            "etcd is at revision {latest}, but {copied} was copied from it before: it was restored from a backup, or is another \
-             cluster. Migrate it to a new, empty cluster"
+            "etcd is at revision {latest}, but {copied} was copied from it before: it was \
+             restored from a backup, or is another cluster. Migrate it to a new, empty cluster"
         )
     } else if status.ended_at > 0 && status.source == cluster_id {
         return Ok(true);

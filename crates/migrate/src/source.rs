@@ -17,7 +17,8 @@ use crate::stop::Stop;
 
 /// The TTL of a lease that has expired, but is not deleted yet, in seconds.
 const EXPIRED_TTL_S: i64 = 5;
-/// The TTL of a lease that etcd does not have, in seconds: the maximum. If keys refer to it, etcd keeps them.
+/// The TTL of a lease that etcd does not have, in seconds: the maximum. If keys refer to it, etcd
+/// keeps them.
 const MISSING_TTL_S: i64 = 9_000_000_000;
 pub(crate) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
@@ -49,7 +50,8 @@ impl Source {
         let only_in_quorate = mirrorpb::StatusRequest::default();
         match self.client.request(only_in_quorate, true).await {
             Ok(_) => {
-                let reason = "--from is a cluster of Quorate, not of etcd: add members to it instead";
+                let reason =
+                    "--from is a cluster of Quorate, not of etcd: add members to it instead";
                 return Err(Stop::Fail(reason.to_owned()));
             }
             Err(error) if error.is_temporary => return Err(error.into()),
@@ -61,21 +63,23 @@ impl Source {
             .any(|old| version.starts_with(old))
         {
             true => Err(Stop::Fail(format!(
-                "etcd {version} cannot be compared with its copy: upgrade it to 3.3, or stop it and use `quorate util import`"
+                "etcd {version} cannot be compared with its copy: upgrade it to 3.3, or stop it \
+                 and use `quorate util import`"
             ))),
             false => Ok(()),
         }
     }
 
-    /// The header of a linearizable read: every write that was acknowledged before has at most its revision.
+    /// The header of a linearizable read: every write that was acknowledged before has at most its
+    /// revision.
     pub(crate) async fn latest(&self) -> Result<ResponseHeader, Stop> {
         let response = self.client.request(one_key(0), true).await?;
         let header = response.header;
         header.ok_or_else(|| Stop::Fail("etcd sends no headers: is this a proxy?".to_owned()))
     }
 
-    /// The revision of the last compaction; -1 if there was none. No request of all versions returns it, so this searches for
-    /// the oldest revision that can be read.
+    /// The revision of the last compaction; -1 if there was none. No request of all versions
+    /// returns it, so this searches for the oldest revision that can be read.
     pub(crate) async fn compacted(&self, latest: i64) -> Result<i64, Stop> {
         let (mut low, mut high) = (self.oldest.get(), latest);
         if self.is_readable(low).await? {
@@ -104,7 +108,8 @@ impl Source {
         self.client.snapshot(&|| self.env.watchdog.step()).await
     }
 
-    /// All leases. `is_last`: reads all TTLs again, because a client may have granted an id again with another one.
+    /// All leases. `is_last`: reads all TTLs again, because a client may have granted an id again
+    /// with another one.
     pub(crate) async fn leases(&self, is_last: bool) -> Result<Vec<Lease>, Stop> {
         let ids = self.client.lease_ids().await?;
         self.read_ttls(&ids, |known| is_last || known.is_none())

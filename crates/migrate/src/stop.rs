@@ -37,7 +37,8 @@ pub enum Stop {
 
 impl From<RequestError> for Stop {
     fn from(RequestError { text, is_temporary }: RequestError) -> Self {
-        // The last request of a killed cut-over can take effect late. The next attempt reads the status again.
+        // The last request of a killed cut-over can take effect late. The next attempt reads the
+        // status again.
         let has_ended = text.starts_with(&Refusal::NotMirror.to_string());
         let may_pass = TEMPORARY.iter().any(|start| text.starts_with(start));
         match is_temporary && !text.starts_with(TOO_LARGE) || has_ended || may_pass {

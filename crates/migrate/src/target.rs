@@ -113,7 +113,8 @@ impl Target {
             .await
     }
 
-    /// The same, as soon as the requests in flight have brought the cluster to the revision `after`.
+    /// The same, as soon as the requests in flight have brought the cluster to the revision
+    /// `after`.
     pub(crate) async fn write_after(
         &self,
         source: &Source,

@@ -1,4 +1,5 @@
-//! Copies users, roles and the hashes of passwords. etcd's API returns the hashes only in a snapshot.
+//! Copies users, roles and the hashes of passwords. etcd's API returns the hashes only in a
+//! snapshot.
 
 use quorate_proto::convert;
 use quorate_proto::etcdserverpb::{AuthRoleListRequest, AuthUserListRequest};

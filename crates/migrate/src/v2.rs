@@ -1,7 +1,8 @@
-//! Copies the v2 store of etcd. It is separate from the v3 keys, has its own indexes, and is not in a snapshot.
+//! Copies the v2 store of etcd. It is separate from the v3 keys, has its own indexes, and is not in
+//! a snapshot.
 //!
-//! If etcd has no v3 keys, the target takes these indexes as its revisions, and follows. Otherwise the revisions belong to
-//! the v3 keys, and the v2 nodes get new ones at the cut-over.
+//! If etcd has no v3 keys, the target takes these indexes as its revisions, and follows. Otherwise
+//! the revisions belong to the v3 keys, and the v2 nodes get new ones at the cut-over.
 
 mod http;
 pub(crate) mod read_only;
@@ -26,7 +27,8 @@ use tree::{Tree, hidden_prefixes};
 const ROOT: &str = "/v2/keys/?quorum=true";
 /// Minimum pause between two listings.
 const LIST_PAUSE: Duration = Duration::from_millis(500);
-/// The pause is at least this many times as long as a listing took, because a listing delays the writes of etcd.
+/// The pause is at least this many times as long as a listing took, because a listing delays the
+/// writes of etcd.
 const PAUSE_FACTOR: u32 = 4;
 /// A copied TTL ends later than the original, by the time that copying it took. This is the most,
 /// in seconds: a listing and a write that both almost time out.
@@ -39,7 +41,8 @@ pub(crate) async fn is_etcd_2(source: &Source, command: &Migrate) -> Result<bool
         Err(_) if command.without_v2 => return Ok(false),
         Err(Stop::Retry(reason)) => {
             return Err(Stop::Retry(format!(
-                "{reason} (check the URL and the certificates; if etcd serves only gRPC, use --without-v2)"
+                "{reason} (check the URL and the certificates; if etcd serves only gRPC, use \
+                 --without-v2)"
             )));
         }
         response => response?.json().unwrap_or_default(),
@@ -70,7 +73,8 @@ pub(crate) async fn latest(source: &Source) -> Result<(u64, i64), Stop> {
     Ok((root.number("x-etcd-cluster-id", 16)?, index))
 }
 
-/// Refuses a cut-over that would leave v2 keys behind without the operator's consent, or copy them without their users.
+/// Refuses a cut-over that would leave v2 keys behind without the operator's consent, or copy them
+/// without their users.
 pub(crate) async fn check(source: &Source, target: &Target, command: &Migrate) -> Result<(), Stop> {
     if command.without_v2 {
         return Ok(());
@@ -82,7 +86,8 @@ pub(crate) async fn check(source: &Source, target: &Target, command: &Migrate) -
             false => return Ok(()),
         }
     } else if read_only::has_other_auth(source).await? {
-        "etcd has authentication for v2, whose users cannot be copied: disable it, or use --without-v2 or `quorate util import`"
+        "etcd has authentication for v2, whose users cannot be copied: disable it, or use \
+         --without-v2 or `quorate util import`"
     } else if !command.with_v2 && root.json()?["node"]["nodes"].is_array() {
         "etcd has keys of the v2 API: --cut-over needs --with-v2 or --without-v2"
     } else if command.with_v2
@@ -92,11 +97,13 @@ pub(crate) async fn check(source: &Source, target: &Target, command: &Migrate) -
     } else {
         if command.with_v2 && !command.without_auth && source.client.login().is_some() {
             source.env.note(
-                "warning: in the new cluster, v2 and v3 share their users, so v2 clients will need a login, too",
+                "warning: in the new cluster, v2 and v3 share their users, so v2 clients will need \
+                 a login, too",
             );
         }
         source.env.note(
-            "etcd does not list v2 keys whose names begin with `_`: they are copied only if --v2-hidden names them",
+            "etcd does not list v2 keys whose names begin with `_`: they are copied only if \
+             --v2-hidden names them",
         );
         return Ok(());
     };
@@ -130,7 +137,8 @@ pub(crate) async fn follow(
     Err(Stop::Retry("etcd has v3 keys or leases now".to_owned()))
 }
 
-/// Copies the differences. Listings, unlike a watch, also show refreshed TTLs, and do not depend on etcd's 1,000 kept events.
+/// Copies the differences. Listings, unlike a watch, also show refreshed TTLs, and do not depend on
+/// etcd's 1,000 kept events.
 pub(crate) async fn synchronize(
     source: &Source,
     target: &Target,
@@ -218,7 +226,8 @@ pub(crate) async fn compare_ended(
     let extra = extra.filter(|_| !planted!(RepeatMissesV2Delete));
     if let Some(path) = tree.first_missing(&copy).or(extra) {
         return Err(Stop::Fail(format!(
-            "{}. The new cluster already accepts writes: unless clients have switched, correct the key there, or migrate to an empty cluster",
+            "{}. The new cluster already accepts writes: unless clients have switched, correct the \
+             key there, or migrate to an empty cluster",
             differs(path)
         )));
     }

@@ -59,7 +59,9 @@ pub fn run(seed: u64, trace: Trace) -> (Tally, BTreeMap<&'static str, u64>) {
     operator.finish();
     let world = &mut operator.network.borrow_mut().world;
     world.tally.ms = world.now;
-    (world.tally, std::mem::take(&mut world.events))
+    let events = std::mem::take(&mut world.events);
+    world.log(format_args!("events: {events:?}"));
+    (world.tally, events)
 }
 
 /// Runs the commands, and tells the clients which cluster to use.

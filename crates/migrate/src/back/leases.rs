@@ -1,6 +1,7 @@
 //! Keeps the leases of etcd equal to those of the new cluster.
 //!
-//! None may expire in etcd: deleting its keys would take a revision that the new cluster does not have.
+//! None may expire in etcd: deleting its keys would take a revision that the new cluster does not
+//! have.
 
 use std::collections::{HashMap, HashSet};
 use std::convert::Infallible;
@@ -38,7 +39,8 @@ pub(super) async fn grant_missing(source: &Source, old: &[i64], new: &[Lease]) -
     Ok(())
 }
 
-/// etcd must have reached the revision of `new`: then the ended leases have no keys, and revoking takes no revision.
+/// etcd must have reached the revision of `new`: then the ended leases have no keys, and revoking
+/// takes no revision.
 pub(super) async fn revoke_ended(source: &Source, old: &[i64], new: &[Lease]) -> Result<(), Stop> {
     let new: HashSet<i64> = new.iter().map(|lease| lease.id).collect();
     for &id in old.iter().filter(|id| !new.contains(id)) {
@@ -69,7 +71,8 @@ pub(super) async fn keep_alive(env: &Env, etcd: &Client) -> Infallible {
     }
 }
 
-/// Renews all leases. Those that have expired during the alarm cannot be renewed, but a new leader restarts their TTLs.
+/// Renews all leases. Those that have expired during the alarm cannot be renewed, but a new leader
+/// restarts their TTLs.
 pub(super) async fn revive(source: &Source) -> Result<(), Stop> {
     for ids in source
         .client

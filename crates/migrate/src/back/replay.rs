@@ -1,4 +1,5 @@
-//! Repeats each revision of the new cluster as one transaction of etcd, which then has the same revision.
+//! Repeats each revision of the new cluster as one transaction of etcd, which then has the same
+//! revision.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,7 +18,8 @@ use crate::source::Source;
 use crate::stop::Stop;
 use crate::target::Target;
 
-/// The TTL of a lease that has already ended in the new cluster, in seconds. It is revoked after its keys are deleted.
+/// The TTL of a lease that has already ended in the new cluster, in seconds. It is revoked after
+/// its keys are deleted.
 const ENDED_TTL_S: i64 = 3_600;
 /// Time without events after which the watch is asked for its progress.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -60,13 +62,15 @@ pub(super) async fn run(
 
 pub(super) fn own_write(revision: i64) -> String {
     format!(
-        "etcd has a write of its own at or before revision {revision}: a client still uses it, or a lease has expired"
+        "etcd has a write of its own at or before revision {revision}: a client still uses it, or \
+         a lease has expired"
     )
 }
 
 fn not_repeatable(revision: i64) -> Stop {
     Stop::Fail(format!(
-        "cannot repeat revision {revision}: it was written with the v2 API, or etcd has writes of its own"
+        "cannot repeat revision {revision}: it was written with the v2 API, or etcd has writes of \
+         its own"
     ))
 }
 
@@ -107,7 +111,8 @@ async fn repeat(source: &Source, writes: &[KeyValue], revision: i64) -> Result<(
     }
 }
 
-/// Conditions that hold before a write but not after it, so that a request that was sent twice takes one revision.
+/// Conditions that hold before a write but not after it, so that a request that was sent twice
+/// takes one revision.
 fn conditions(kv: &KeyValue) -> Vec<Compare> {
     let compare = |target: CompareTarget, result: CompareResult, operand| Compare {
         key: kv.key.clone(),

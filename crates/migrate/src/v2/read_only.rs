@@ -1,4 +1,5 @@
-//! Makes etcd refuse v2 writes, which no alarm does: enables authentication for v2, with guests that may only read.
+//! Makes etcd refuse v2 writes, which no alarm does: enables authentication for v2, with guests
+//! that may only read.
 //!
 //! The password is public. That gives nobody new rights, because everybody could write before.
 
@@ -10,7 +11,8 @@ use crate::source::Source;
 use crate::stop::Stop;
 
 const PASSWORD: &str = "quorate-migrate";
-/// A role without permissions. It is created first and deleted last, and shows that the users and roles are ours.
+/// A role without permissions. It is created first and deleted last, and shows that the users and
+/// roles are ours.
 const MARKER: &str = "/v2/auth/roles/quorate-migrate";
 const ROOT: &str = "/v2/auth/users/root";
 const GUEST: &str = "/v2/auth/roles/guest";
@@ -49,12 +51,16 @@ pub(crate) async fn begin(source: &Source) -> Result<(), Stop> {
         let has_users = api.get("/v2/auth/users").await?.json()?["users"][0].is_object();
         if has_users || api.get(GUEST).await?.status().is_success() {
             source.env.note(
-                "warning: etcd still accepts v2 writes, because it has v2 users or roles: stop the clients that write v2 keys",
+                "warning: etcd still accepts v2 writes, because it has v2 users or roles: stop the \
+                 clients that write v2 keys",
             );
             return Ok(());
         }
     }
-    let role = |name, read: &[&str]| json!({"role": name, "permissions": {"kv": {"read": read, "write": []}}});
+    let role = |name, read: &[&str]| {
+        let permissions = json!({"kv": {"read": read, "write": []}});
+        json!({"role": name, "permissions": permissions})
+    };
     for (path, body) in [
         (MARKER, role("quorate-migrate", &[])),
         (GUEST, role("guest", &["/*"])),
@@ -71,7 +77,8 @@ pub(crate) async fn begin(source: &Source) -> Result<(), Stop> {
         ));
     }
     source.env.note(format_args!(
-        "etcd refuses v2 writes now, except from the user root:{PASSWORD} and certificates with the name root"
+        "etcd refuses v2 writes now, except from the user root:{PASSWORD} and certificates with \
+         the name root"
     ));
     Ok(())
 }

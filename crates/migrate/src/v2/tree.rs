@@ -59,7 +59,8 @@ impl Tree {
         let mut paths = tree.nodes.keys().map(|path| String::from_utf8_lossy(path));
         if let Some(path) = paths.find(|path| path.contains(char::REPLACEMENT_CHARACTER)) {
             return Err(Stop::Fail(format!(
-                "the name of the v2 key {path:?} is not UTF-8: rename it, or use `quorate util import`"
+                "the name of the v2 key {path:?} is not UTF-8: rename it, or use `quorate util \
+                 import`"
             )));
         }
         Ok(tree)
@@ -118,7 +119,8 @@ impl Tree {
         nodes.into_iter().map(|listed| listed.node).collect()
     }
 
-    /// The writes that bring `copy`, which is at the lower index `after`, to the index of this tree.
+    /// The writes that bring `copy`, which is at the lower index `after`, to the index of this
+    /// tree.
     pub(super) fn changes(&self, copy: &Self, after: i64) -> Vec<V2Write> {
         // A directory replaces a key by itself, and a deletion includes all below it.
         let is_deleted = |path: &[u8]| {

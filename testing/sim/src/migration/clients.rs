@@ -203,8 +203,8 @@ impl Clients {
             success: vec![Op::Put(put(LOCK, id, id))],
             failure: Vec::new(),
         };
-        if matches!(world.apply(side, Body::Txn(Box::new(txn))), Ok(Reply::Txn(txn)) if txn.succeeded)
-        {
+        let result = world.apply(side, Body::Txn(Box::new(txn)));
+        if matches!(result, Ok(Reply::Txn(txn)) if txn.succeeded) {
             let holder = self
                 .workers
                 .iter()

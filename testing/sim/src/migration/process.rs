@@ -1,4 +1,5 @@
-//! One run of `quorate migrate`: its clock, terminal and connections, and the executor of its future.
+//! One run of `quorate migrate`: its clock, terminal and connections, and the executor of its
+//! future.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
