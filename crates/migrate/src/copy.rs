@@ -4,9 +4,9 @@
 //! no version of this key up to the compaction, and the key is deleted at the first revision after
 //! the target's.
 //!
-//! COPY-1: the target passes the source's compaction only after it has accepted all earlier
-//!     batches. A late batch of an older snapshot may have taken the turn of one, with keys that
-//!     the source has deleted since. Only a retry that starts before the compaction finds those.
+//! COPY-1: up to the source's compaction, a repeated copy sends one batch at a time. Otherwise a
+//!     late batch of an older snapshot could take the turn of one, and add keys whose deletion the
+//!     following batches lack. This way, the copy stops at once, and its retry finds these keys.
 
 use std::collections::BTreeSet;
 
@@ -29,11 +29,13 @@ use crate::target::Target;
 use crate::users;
 
 /// Copies what is missing up to a snapshot that is taken now. `latest` is of a read before.
+/// `is_repeated`: the target is a mirror already, so older batches may be in flight.
 pub(crate) async fn run(
     source: &Source,
     target: &Target,
     latest: &ResponseHeader,
     command: &Migrate,
+    is_repeated: bool,
 ) -> Result<(), Stop> {
     // First, so that the target refuses writes and stale reads during the download.
     target.begin(latest.cluster_id, latest.revision).await?;
@@ -48,7 +50,7 @@ pub(crate) async fn run(
         target.begin(latest.cluster_id, snapshot.compacted).await?;
     }
     target.compacted.set(snapshot.compacted);
-    write(source, target, &snapshot, latest.revision).await?;
+    write(source, target, &snapshot, latest.revision, is_repeated).await?;
     target.set_leases(source.leases(false).await?).await
 }
 
@@ -58,6 +60,7 @@ async fn write(
     target: &Target,
     snapshot: &Snapshot,
     goal: i64,
+    is_repeated: bool,
 ) -> Result<(), Stop> {
     let after = target.revision();
     let mut batcher = Batcher {
@@ -72,6 +75,10 @@ async fn write(
         in_flight: FuturesOrdered::new(),
         in_flight_bytes: 0,
         sent: after,
+        serial_until: match is_repeated && !planted!(PipelinesAcrossCompaction) {
+            true => snapshot.compacted,
+            false => 0,
+        },
         goal,
         progress: Progress::new(&source.env, "copied", after),
     };
@@ -120,6 +127,8 @@ struct Pipeline<'a> {
     in_flight_bytes: usize,
     /// The last revision of the last batch.
     sent: i64,
+    /// Before this revision, a batch waits for the response to the previous one.
+    serial_until: i64,
     goal: i64,
     progress: Progress<'a>,
 }
@@ -128,11 +137,10 @@ impl Pipeline<'_> {
     async fn send(&mut self, batch: Batch) -> Result<(), Stop> {
         let (source, target) = (self.source, self.target);
         let after = std::mem::replace(&mut self.sent, batch.revision);
-        // COPY-1
-        let is_barrier = (after + 1..=batch.revision).contains(&target.compacted.get())
-            && !planted!(PipelinesAcrossCompaction);
         let room = target.env.limits.in_flight_bytes.checked_sub(batch.bytes);
-        self.wait_until(room.filter(|_| !is_barrier)).await?;
+        // COPY-1
+        self.wait_until(room.filter(|_| after >= self.serial_until))
+            .await?;
         self.in_flight_bytes += batch.bytes;
         self.in_flight.push_back(Box::pin(async move {
             let response = target.write_after(source, after, batch.writes, batch.revision);

@@ -141,7 +141,7 @@ async fn advance(cut_over: &CutOver<'_>, copy_again: bool) -> Result<(), Stop> {
         // Old versions of etcd lose deletions at the compacted revision.
         && target.revision() >= compacted;
     if !is_complete || copy_again {
-        copy::run(source, target, &latest, command).await?;
+        copy::run(source, target, &latest, command, status.is_mirror).await?;
     }
     if command.cut_over {
         return cut_over.run().await;

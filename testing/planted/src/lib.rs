@@ -193,7 +193,7 @@ bugs! {
     CutsOverWithoutComparison,
     /// A copy counts as complete inside the gap of a compaction during the download.
     CompleteBeforeCompaction,
-    /// A copy passes etcd's compaction before its earlier batches are accepted.
+    /// A repeated copy sends several batches of compacted history at once, between late ones.
     PipelinesAcrossCompaction,
     /// Clients return to etcd although a lease has expired there since the comparison.
     ReturnsWithExpiredLease,

@@ -106,16 +106,16 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         // Backup.
 
         // Migration.
-        Bug::CopiedLeasesExpire => (Migration, 0),
-        Bug::BackSkipsStrayWrite => (Migration, 0),
-        Bug::FailedCutOverKeepsEtcdStopped => (Migration, 0),
-        Bug::RepeatMissesV2Delete => (Migration, 0),
-        Bug::AbortLeavesTargetWritable => (Migration, 0),
-        Bug::ReleasesWithoutFence => (Migration, 0),
-        Bug::CutsOverWithoutComparison => (Migration, 0),
-        Bug::CompleteBeforeCompaction => (Migration, 0),
-        Bug::PipelinesAcrossCompaction => (Migration, 0),
-        Bug::ReturnsWithExpiredLease => (Migration, 0),
+        Bug::CopiedLeasesExpire => (Migration, 1),
+        Bug::BackSkipsStrayWrite => (Migration, 299),
+        Bug::FailedCutOverKeepsEtcdStopped => (Migration, 20),
+        Bug::RepeatMissesV2Delete => (Migration, 5),
+        Bug::AbortLeavesTargetWritable => (Migration, 5),
+        Bug::ReleasesWithoutFence => (Migration, 82),
+        Bug::CutsOverWithoutComparison => (Migration, 36),
+        Bug::CompleteBeforeCompaction => (Migration, 62),
+        Bug::PipelinesAcrossCompaction => (Migration, 1240),
+        Bug::ReturnsWithExpiredLease => (Migration, 1642),
 
         // Members.
         Bug::LyingDisk | Bug::FastClock => (Members, 0),
