@@ -11,25 +11,21 @@ use crate::stop::Stop;
 const OWNER: u64 = u64::from_be_bytes(*b"\0quorate");
 
 pub(crate) async fn raise(source: &Source) -> Result<(), Stop> {
-    send(source, AlarmAction::Activate, AlarmType::Corrupt)
-        .await
-        .map(drop)
+    send(source, AlarmAction::Activate).await.map(drop)
 }
 
 pub(crate) async fn clear(source: &Source) -> Result<(), Stop> {
-    send(source, AlarmAction::Deactivate, AlarmType::Corrupt)
-        .await
-        .map(drop)
+    send(source, AlarmAction::Deactivate).await.map(drop)
 }
 
 pub(crate) async fn is_raised(source: &Source) -> Result<bool, Stop> {
-    let alarms = send(source, AlarmAction::Get, AlarmType::None).await?;
+    let alarms = send(source, AlarmAction::Get).await?;
     Ok(alarms.iter().any(|alarm| alarm.member_id == OWNER))
 }
 
 /// Refuses an etcd that has alarms of its own. If it `is_only_read`, NOSPACE is only reported.
 pub(crate) async fn check_others(source: &Source, is_only_read: bool) -> Result<(), Stop> {
-    let alarms = send(source, AlarmAction::Get, AlarmType::None).await?;
+    let alarms = send(source, AlarmAction::Get).await?;
     for alarm in alarms.iter().filter(|alarm| alarm.member_id != OWNER) {
         let (member, name) = (alarm.member_id, alarm.alarm().as_str_name());
         let text = format!("member {member:x} of etcd has the alarm {name}");
@@ -41,11 +37,11 @@ pub(crate) async fn check_others(source: &Source, is_only_read: bool) -> Result<
     Ok(())
 }
 
-async fn send(
-    source: &Source,
-    action: AlarmAction,
-    alarm: AlarmType,
-) -> Result<Vec<AlarmMember>, Stop> {
+async fn send(source: &Source, action: AlarmAction) -> Result<Vec<AlarmMember>, Stop> {
+    let alarm = match action {
+        AlarmAction::Get => AlarmType::None,
+        _ => AlarmType::Corrupt,
+    };
     let request = AlarmRequest {
         action: action.into(),
         member_id: OWNER,

@@ -23,21 +23,11 @@ const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
 /// to it.
 pub(crate) async fn run(source: &Source, target: &Target, revision: i64) -> Result<(), Stop> {
     // 0 is the latest revision. Its number does not work if it is also the compacted one.
-    let hash_revision = if source.compacted(revision).await? == revision {
-        0
-    } else {
-        revision
-    };
-    let (old, new) = join(
-        source.client.request(HashKvRequest { revision: 0 }, true),
-        target.client.request(
-            HashKvRequest {
-                revision: hash_revision,
-            },
-            true,
-        ),
-    )
-    .await;
+    let is_compacted = source.compacted(revision).await? == revision;
+    let request = |revision| HashKvRequest { revision };
+    let old = source.client.request(request(0), true);
+    let new = request(if is_compacted { 0 } else { revision });
+    let (old, new) = join(old, target.client.request(new, true)).await;
     let (old, new) = match new {
         Err(error) if [FUTURE, COMPACTED].contains(&&*error.text) => {
             return Err(changed());

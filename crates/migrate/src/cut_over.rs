@@ -31,14 +31,9 @@ pub(crate) struct CutOver<'a> {
 
 impl CutOver<'_> {
     pub(crate) async fn run(self) -> Result<(), Stop> {
-        let Self {
-            source,
-            target,
-            command,
-            stopped_by,
-        } = self;
+        let (source, target, command) = (self.source, self.target, self.command);
         // A retry does not keep clients waiting for another snapshot.
-        if !command.without_auth && stopped_by.get().is_none() {
+        if !command.without_auth && self.stopped_by.get().is_none() {
             users::copy_again(source, target).await?;
         }
         // Clients cannot write during the next step, so copy most of the backlog before it.
@@ -59,12 +54,7 @@ impl CutOver<'_> {
 
     /// For a source that has only v2 keys.
     pub(crate) async fn run_v2(self) -> Result<(), Stop> {
-        let Self {
-            source,
-            target,
-            command,
-            ..
-        } = self;
+        let (source, target, command) = (self.source, self.target, self.command);
         self.stop_writes().await?;
         v2::synchronize(source, target, command).await?;
         v2::compare_and_end(source, target, command).await?;
@@ -73,23 +63,19 @@ impl CutOver<'_> {
 
     /// Begins a new attempt, and makes the source refuse writes.
     async fn stop_writes(self) -> Result<(), Stop> {
-        let Self {
-            source,
-            target,
-            command,
-            stopped_by,
-        } = self;
+        let (source, target, command) = (self.source, self.target, self.command);
         let status = target.status().await?;
         if !status.is_mirror {
             return Err(Stop::Retry("an earlier cut-over has ended".to_owned()));
         }
         // From here on, no `End` of an earlier attempt or process can take effect.
         target.begin_attempt(&status, status.complete_at).await?;
-        if stopped_by.get().is_none() {
-            stopped_by.set(Some(match release::is_stopped(source, command).await? {
-                true => StoppedBy::EarlierProcess,
-                false => StoppedBy::ThisProcess,
-            }));
+        if self.stopped_by.get().is_none() {
+            self.stopped_by
+                .set(Some(match release::is_stopped(source, command).await? {
+                    true => StoppedBy::EarlierProcess,
+                    false => StoppedBy::ThisProcess,
+                }));
         }
         if command.with_v2 {
             v2::read_only::begin(source).await?;

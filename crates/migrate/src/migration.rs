@@ -114,12 +114,7 @@ async fn confirm_switch(target: &Target) -> Result<(), Stop> {
 
 /// Copies what is missing, and follows the source until the cut-over.
 async fn advance(cut_over: &CutOver<'_>, copy_again: bool) -> Result<(), Stop> {
-    let CutOver {
-        source,
-        target,
-        command,
-        ..
-    } = *cut_over;
+    let (source, target, command) = (cut_over.source, cut_over.target, cut_over.command);
     let status = target.status().await?;
     let latest = source.latest().await?;
     let compacted = source.compacted(latest.revision).await?;
@@ -151,12 +146,7 @@ async fn advance(cut_over: &CutOver<'_>, copy_again: bool) -> Result<(), Stop> {
 
 /// As [`advance`], for a source that has only v2 keys.
 async fn advance_v2(cut_over: &CutOver<'_>) -> Result<(), Stop> {
-    let CutOver {
-        source,
-        target,
-        command,
-        ..
-    } = *cut_over;
+    let (source, target, command) = (cut_over.source, cut_over.target, cut_over.command);
     let status = target.status().await?;
     v2::check(source, target, command).await?;
     let (cluster_id, index) = v2::latest(source).await?;
@@ -178,15 +168,12 @@ async fn advance_v2(cut_over: &CutOver<'_>) -> Result<(), Stop> {
         }
     }
     v2::synchronize(source, target, command).await?;
+    let cut_over = CutOver {
+        command,
+        ..*cut_over
+    };
     match command.cut_over {
-        true => {
-            CutOver {
-                command,
-                ..*cut_over
-            }
-            .run_v2()
-            .await
-        }
+        true => cut_over.run_v2().await,
         false => v2::follow(source, target, command).await,
     }
 }

@@ -85,17 +85,12 @@ impl Target {
     ) -> Result<(), Stop> {
         let (source, attempt) = (status.source, status.attempt.saturating_add(1));
         self.attempt.set(attempt);
-        match self
-            .send(
-                BeginRequest {
-                    source,
-                    complete_at,
-                    attempt,
-                },
-                true,
-            )
-            .await
-        {
+        let request = BeginRequest {
+            source,
+            complete_at,
+            attempt,
+        };
+        match self.send(request, true).await {
             // An `End` in flight may have come first. The retry reads the status again.
             Err(Stop::Fail(reason)) => Err(Stop::Retry(reason)),
             result => result.map(drop),
@@ -152,15 +147,12 @@ impl Target {
     pub(crate) async fn end(&self, v2: EndRequest) -> Result<(), Stop> {
         let (revision, attempt) = (self.revision(), self.attempt.get());
         self.has_sent_end.set(true);
-        self.send(
-            EndRequest {
-                revision,
-                attempt,
-                ..v2
-            },
-            false,
-        )
-        .await?;
+        let request = EndRequest {
+            revision,
+            attempt,
+            ..v2
+        };
+        self.send(request, false).await?;
         self.env.watchdog.step();
         Ok(())
     }
