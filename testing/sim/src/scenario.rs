@@ -115,7 +115,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::CutsOverWithoutComparison => (Migration, 36),
         Bug::CompleteBeforeCompaction => (Migration, 62),
         Bug::PipelinesAcrossCompaction => (Migration, 1240),
-        Bug::ReturnsWithExpiredLease => (Migration, 1642),
+        Bug::ReturnsWithExpiredLease => (Migration, 5510),
 
         // Members.
         Bug::LyingDisk | Bug::FastClock => (Members, 0),
