@@ -1,14 +1,12 @@
 //! The contents of a repository, as far as the names of its objects describe them.
 
-use std::collections::BTreeSet;
 use std::fmt;
 
 use quorate_member::Machine;
-use quorate_store::{ClusterTime, UnixMs};
+use quorate_store::UnixMs;
 
-use crate::repository::{FULL, LOG, PARTS, name};
+use crate::object::{FULL, LOG, PARTS, Response, name};
 use crate::target::rfc3339;
-use crate::{BackupError, Repository};
 
 /// A state in the history of a cluster.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
@@ -37,7 +35,8 @@ pub struct FullCopy {
 pub struct LogChunk {
     /// Index of the first entry.
     pub first: u64,
-    /// The state after the last entry. If the leader had more entries to upload, revision and time are lower bounds.
+    /// The state after the last entry. If the leader had more entries to upload, revision and time
+    /// are lower bounds.
     pub end: Point,
 }
 
@@ -73,6 +72,22 @@ impl fmt::Display for Point {
 }
 
 impl FullCopy {
+    /// The copies in a listing of their folder, oldest first.
+    pub(crate) fn listed(response: Response) -> Vec<Self> {
+        let copy = |[index, revision, time, parts, bytes]: [u64; 5]| Self {
+            point: Point::new(index, revision, time),
+            parts,
+            bytes,
+        };
+        response.numbers(FULL).into_iter().map(copy).collect()
+    }
+
+    /// Whether a sorted listing of parts has all of this copy.
+    pub(crate) fn is_complete(&self, parts: &[[u64; 3]]) -> bool {
+        let Point { index, time, .. } = self.point;
+        (0..self.parts).all(|number| parts.binary_search(&[index, time.0, number]).is_ok())
+    }
+
     pub(crate) fn name(&self) -> String {
         let Self {
             point,
@@ -95,6 +110,15 @@ impl FullCopy {
 }
 
 impl LogChunk {
+    /// The chunks in a listing of their folder, by their last index.
+    pub(crate) fn listed(response: Response) -> Vec<Self> {
+        let chunk = |[index, revision, time, first]: [u64; 4]| Self {
+            first,
+            end: Point::new(index, revision, time),
+        };
+        response.numbers(LOG).into_iter().map(chunk).collect()
+    }
+
     pub(crate) fn name(&self) -> String {
         let Self { first, end } = *self;
         name(LOG, &[end.index, end.revision, end.time.0, first])
@@ -145,102 +169,5 @@ impl Catalog {
         let copied = self.copies.last().map(|copy| copy.point.index);
         let logged = self.log.last().map(|chunk| chunk.end.index);
         copied.max(logged).unwrap_or(0)
-    }
-}
-
-impl Repository {
-    /// Lists everything.
-    ///
-    /// # Errors
-    /// [`BackupError::Store`].
-    pub fn catalog(&self) -> Result<Catalog, BackupError> {
-        let (copies, log) = (self.copies()?, self.log_from(0)?);
-        Ok(Catalog { copies, log })
-    }
-
-    /// Lists only the newest full copy, unless it is incomplete or has another key, and the end of
-    /// the log, at least from that copy on.
-    ///
-    /// # Errors
-    /// [`BackupError::Store`].
-    pub fn newest(&self) -> Result<Catalog, BackupError> {
-        let copy = self.copies()?.pop();
-        let index = copy.map_or(0, |copy| copy.point.index);
-        let parts = self.list::<3>(PARTS, index)?;
-        let parts = BTreeSet::from_iter(parts.iter().map(|numbers| name(PARTS, numbers)));
-        let is_whole = |copy: &FullCopy| copy.part_names().all(|part| parts.contains(&part));
-        let mut log = self.log_from(index)?;
-        if log.is_empty() {
-            // The copy was uploaded before the entries that lead to it.
-            log = self.log_from(0)?;
-        }
-        let mut copies = Vec::from_iter(copy.filter(is_whole));
-        if let Some(copy) = copies.first()
-            && if_readable(self.digest_of(copy))?.is_none()
-        {
-            copies.clear();
-        }
-        Ok(Catalog { copies, log })
-    }
-
-    /// Deletes the objects that only moments before `oldest` need (BACKUP-5), and the parts of abandoned copies.
-    ///
-    /// Ages are measured in cluster time, which never runs faster than real time (BACKUP-6).
-    ///
-    /// # Errors
-    /// [`BackupError::Store`]. The next call deletes the rest.
-    pub fn expire(&self, oldest: ClusterTime) -> Result<(), BackupError> {
-        let Catalog { copies, log } = self.catalog()?;
-        let mut base = 0;
-        for (position, copy) in copies.iter().enumerate().skip(1) {
-            match if_readable(self.cluster_time_of(copy))? {
-                Some(time) if time <= oldest => base = position,
-                Some(_) => break,
-                None => {}
-            }
-        }
-        let (expired, kept) = copies.split_at(base);
-        let (Some(first), Some(last)) = (kept.first(), kept.last()) else {
-            return Ok(());
-        };
-        // First, so that no copy is listed without its parts.
-        self.delete(expired.iter().map(FullCopy::name))?;
-        let id = |copy: &FullCopy| [copy.point.index, copy.point.time.0];
-        let mut parts = self.list(PARTS, 0)?;
-        parts.retain(|[of @ .., _]: &[u64; 3]| {
-            // A newer copy may be in progress.
-            *of < id(last) && kept.iter().all(|copy| id(copy) != *of)
-        });
-        self.delete(parts.iter().map(|numbers| name(PARTS, numbers)))?;
-        // The leader continues after the last chunk, even if a copy is newer.
-        let log = log[..log.len().saturating_sub(1)]
-            .iter()
-            .filter(|chunk| chunk.end.index < first.point.index);
-        self.delete(log.map(LogChunk::name))
-    }
-
-    pub(crate) fn copies(&self) -> Result<Vec<FullCopy>, BackupError> {
-        let copy = |[index, revision, time, parts, bytes]: [u64; 5]| FullCopy {
-            point: Point::new(index, revision, time),
-            parts,
-            bytes,
-        };
-        Ok(self.list(FULL, 0)?.into_iter().map(copy).collect())
-    }
-
-    fn log_from(&self, index: u64) -> Result<Vec<LogChunk>, BackupError> {
-        let chunk = |[index, revision, time, first]: [u64; 4]| LogChunk {
-            first,
-            end: Point::new(index, revision, time),
-        };
-        Ok(self.list(LOG, index)?.into_iter().map(chunk).collect())
-    }
-}
-
-/// `None` if the object is corrupt or has another key.
-fn if_readable<T>(result: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
-    match result {
-        Err(BackupError::Corrupt(..) | BackupError::Key(_)) => Ok(None),
-        result => result.map(Some),
     }
 }

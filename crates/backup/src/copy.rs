@@ -1,4 +1,5 @@
-//! Writes and reads full copies. Their frames are those in which a member sends its state to another one.
+//! Writes and reads full copies. Their frames are those in which a member sends its state to
+//! another one.
 
 use bytes::Bytes;
 use quorate_log::{CopiedValue, EntryAt};
@@ -7,23 +8,24 @@ use quorate_member::transfer::Receiving;
 use quorate_store::ClusterTime;
 use quorate_store::codec::{DecodeError, Read, Write as _};
 
-use crate::{BackupError, FullCopy, OBJECT_BYTES, Point, Repository};
+use crate::{BackupError, FullCopy, Point, Repository};
 
 /// Writes values somewhere, and returns their locations.
 type StoreValues<'a> = &'a mut dyn FnMut(&[CopiedValue]) -> Result<Vec<EntryAt>, BackupError>;
 
-/// A full copy that is being written. If it is dropped before [`Self::finish`], its objects are deleted.
-pub struct CopyUpload<'a> {
-    repository: &'a Repository,
+/// A full copy that is being written. If it is dropped before [`Self::finish`], its objects are
+/// deleted.
+pub struct CopyUpload {
+    repository: Repository,
     copy: FullCopy,
     digest: u64,
     part: Vec<u8>,
-    pub(crate) part_bytes: usize,
+    part_bytes: usize,
 }
 
-impl<'a> CopyUpload<'a> {
+impl CopyUpload {
     /// Begins a copy of the state at `point`, whose store has this digest.
-    pub fn new(repository: &'a Repository, point: Point, digest: u64) -> Self {
+    pub fn new(repository: Repository, point: Point, digest: u64, part_bytes: usize) -> Self {
         let (parts, bytes) = (0, 0);
         Self {
             repository,
@@ -34,7 +36,7 @@ impl<'a> CopyUpload<'a> {
             },
             digest,
             part: Vec::new(),
-            part_bytes: OBJECT_BYTES,
+            part_bytes,
         }
     }
 
@@ -50,7 +52,8 @@ impl<'a> CopyUpload<'a> {
         Ok(())
     }
 
-    /// Restores the copy from the repository as a trial, and then lists it (BACKUP-2). Calls `pause` after each frame.
+    /// Restores the copy from the repository as a trial, and then lists it (BACKUP-2). Calls
+    /// `pause` after each frame.
     ///
     /// # Errors
     /// [`BackupError::Store`], [`BackupError::Corrupt`].
@@ -74,9 +77,9 @@ impl<'a> CopyUpload<'a> {
     }
 }
 
-impl Drop for CopyUpload<'_> {
+impl Drop for CopyUpload {
     fn drop(&mut self) {
-        // If this fails, `Repository::expire` deletes them.
+        // If this fails, a later expiry deletes them.
         let _ = self.repository.delete(self.copy.part_names());
     }
 }
@@ -85,17 +88,11 @@ impl Repository {
     /// The digest of the copied store.
     pub(crate) fn digest_of(&self, copy: &FullCopy) -> Result<u64, BackupError> {
         let digest = Read::new(self.get(&copy.name())?).u64();
-        digest.map_err(|why| BackupError::corrupt(&copy.name(), why))
+        digest.map_err(|error| BackupError::corrupt(&copy.name(), error))
     }
 
-    /// The cluster time of the last entry in a copy.
-    pub(crate) fn cluster_time_of(&self, copy: &FullCopy) -> Result<ClusterTime, BackupError> {
-        let head = Read::new(self.get(&copy.part_name(0))?).bytes();
-        let time = head.and_then(|head| Receiving::begin(head)?.time());
-        time.map_err(|error| BackupError::corrupt(&copy.name(), error))
-    }
-
-    /// As [`Self::load_copy`], but discards each value after checking it, so that it needs no disk space.
+    /// As [`Self::load_copy`], but discards each value after checking it, so that it needs no disk
+    /// space.
     pub(crate) fn try_copy(
         &self,
         copy: &FullCopy,
@@ -121,7 +118,7 @@ impl Repository {
         store_values: StoreValues<'_>,
     ) -> Result<Machine, BackupError> {
         let name = copy.name();
-        let invalid = |why: DecodeError| BackupError::corrupt(&name, why);
+        let invalid = |error: DecodeError| BackupError::corrupt(&name, error);
         let mut state: Option<Receiving> = None;
         for part in self.get_all(copy.part_names()) {
             let mut part = Read::new(part?);
@@ -132,24 +129,31 @@ impl Repository {
                     state = Some(Receiving::begin(frame).map_err(invalid)?);
                     continue;
                 };
-                let places = store_values(&Receiving::values(&frame).map_err(invalid)?)?;
-                state.take(frame, &places).map_err(invalid)?;
+                let positions = store_values(&Receiving::values(&frame).map_err(invalid)?)?;
+                state.take(frame, &positions).map_err(invalid)?;
             }
         }
         let state = state.ok_or(DecodeError::Truncated).map_err(invalid)?;
         let machine = state
             .finish()
-            .map_err(|why| BackupError::corrupt(&name, why))?;
+            .map_err(|error| BackupError::corrupt(&name, error))?;
         check_digest(&machine, digest, &name)?;
         Ok(machine)
     }
 }
 
+/// The cluster time of the last entry in a copy, from its first part.
+pub(crate) fn cluster_time_of(name: &str, part: Bytes) -> Result<ClusterTime, BackupError> {
+    let head = Read::new(part).bytes();
+    let time = head.and_then(|head| Receiving::begin(head)?.time());
+    time.map_err(|error| BackupError::corrupt(name, error))
+}
+
 /// Compares a restored state with the digest that the cluster has recorded in the object `name`.
 pub(crate) fn check_digest(machine: &Machine, digest: u64, name: &str) -> Result<(), BackupError> {
     if machine.store().digest() != digest {
-        let why = "the restored state differs from that of the cluster";
-        return Err(BackupError::corrupt(name, why));
+        let reason = "the restored state differs from that of the cluster";
+        return Err(BackupError::corrupt(name, reason));
     }
     Ok(())
 }

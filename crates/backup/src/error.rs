@@ -4,16 +4,15 @@ use std::path::PathBuf;
 
 use quorate_log::LogError;
 
-use crate::RecoveryTarget;
-use crate::secrets::without_secrets;
+use crate::target::RecoveryTarget;
 
 /// Why a backup cannot be written or restored.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// The URL is invalid.
     #[error(
-        "the location of backups must be a directory, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH, \
-         without credentials or parameters"
+        "the location of backups must be a directory, s3://BUCKET/PATH, gs://BUCKET/PATH or \
+         az://CONTAINER/PATH, without credentials or parameters"
     )]
     Url,
     /// An environment variable is invalid.
@@ -22,9 +21,9 @@ pub enum BackupError {
     /// The store refuses conditional writes, with this error.
     #[error(
         "the object store refuses conditional writes: set AWS_CONDITIONAL_PUT=disabled on all \
-         members ({})", with_cause(.0)
+         members ({0})"
     )]
-    NoConditionalWrites(object_store::Error),
+    NoConditionalWrites(String),
     /// Another cluster has written this object to claim an empty location.
     #[error(
         "another cluster is claiming this location: set --backup-to to an empty location, or \
@@ -41,9 +40,9 @@ pub enum BackupError {
     /// The key file or a directory cannot be used.
     #[error("{}: {}", .0.display(), .1)]
     File(PathBuf, std::io::Error),
-    /// The object store is unreachable, or refuses a request.
-    #[error("{}", with_cause(.0))]
-    Store(#[from] object_store::Error),
+    /// The object store is unreachable, or refuses a request. The text has no credentials.
+    #[error("{0}")]
+    Store(String),
     /// The key is missing or wrong.
     #[error("{0}")]
     Key(&'static str),
@@ -68,37 +67,20 @@ pub enum BackupError {
     /// The new data directory cannot be written.
     #[error("cannot write the restored data: {0}")]
     Log(#[from] LogError),
+    /// The log of the backup gets a gap.
+    #[error("entries were removed from the log before they were uploaded")]
+    Behind,
+    /// The next leader continues.
+    #[error("this member is no longer the leader")]
+    NotLeader,
+    /// The member cannot reach its cluster, or cannot read its own state.
+    #[error(transparent)]
+    Member(Box<dyn std::error::Error + Send + Sync>),
 }
 
 impl BackupError {
-    pub(crate) fn corrupt(name: &str, why: impl ToString) -> Self {
-        Self::Corrupt(name.to_owned(), why.to_string())
+    /// The named object is missing or invalid.
+    pub fn corrupt(name: &str, reason: impl ToString) -> Self {
+        Self::Corrupt(name.to_owned(), reason.to_string())
     }
-}
-
-/// The text of an HTTP error omits its cause, such as a refused connection or an unknown certificate.
-fn with_cause(error: &dyn std::error::Error) -> String {
-    let text = error.to_string().replace('\n', " ");
-    let cause = std::iter::successors(error.source(), |error| error.source()).last();
-    let text = match cause.map(|cause| cause.to_string().replace('\n', " ")) {
-        Some(cause) if !text.contains(&cause) => format!("{text}: {cause}"),
-        _ => text,
-    };
-    let text = without_secrets(&text);
-    let hints = [
-        (
-            "certificate",
-            "; install CA certificates, or name a file with them in SSL_CERT_FILE",
-        ),
-        (
-            "x-amz-checksum",
-            "; if the store supports no checksums, set AWS_CHECKSUM_ALGORITHM=disabled",
-        ),
-        (
-            "scheme is not allowed",
-            "; without TLS, set AWS_ALLOW_HTTP=true or AZURE_ALLOW_HTTP=true",
-        ),
-    ];
-    let hint = hints.into_iter().find(|(cause, _)| text.contains(cause));
-    text + hint.map_or("", |(_, hint)| hint)
 }

@@ -1,47 +1,61 @@
-//! Continuous backups in a directory or an object store: full copies of the state, and the log entries between them.
+//! Continuous backups: full copies of the state, and the log entries between them, as objects in a
+//! directory or an object store.
 //!
-//! Defines the objects, and restores a state from them. `quorate_node::backup` decides when they are written. All calls
-//! block, and must not be made from an async task.
+//! [`BackupWriter`] is the state machine that writes a backup; start reading at `writer.rs`.
+//! [`restore`] and [`verify`] read one through the trait [`ObjectStore`], and block. This crate has
+//! no clocks, files, sockets or threads: `quorate_backup_io` has the real object stores,
+//! `quorate_node::backup` performs the writer's effects, and the simulator replaces both.
 //!
 //! BACKUP-1: an object that is incomplete, modified or renamed is refused.
-//! BACKUP-2: a full copy is listed only after a trial restore has returned the state that was copied.
-//! BACKUP-3: a restore returns the keys of exactly the requested moment, or fails. A time after the end of the backup
-//!     means its end, because an idle cluster uploads nothing.
+//! BACKUP-2: a full copy is listed only after a trial restore has returned the copied state.
+//! BACKUP-3: a restore returns the keys of exactly the requested moment, or fails. A time after the
+//!     end of the backup means its end, because an idle cluster uploads nothing.
 //! BACKUP-4: only one cluster writes to a repository.
-//! BACKUP-5: expiry keeps everything that is needed to restore a moment within the retention period.
+//! BACKUP-5: expiry keeps everything that is needed to restore a moment within the retention
+//!     period.
 //! BACKUP-6: no decision rests on a single reading of a wall clock.
 //! BACKUP-7: a process encrypts all objects with the same key.
 //!
 //! Format: docs/formats/backup.md. Source: docs/decisions/014-backups.md.
 
+mod backlog;
 mod catalog;
+mod config;
 mod copy;
-mod envelope;
+mod effect;
 mod error;
+mod expiry;
+mod key;
 mod log;
+mod object;
 mod owner;
-mod provider;
 mod repository;
 mod restore;
+mod resume;
+mod schedule;
 mod search;
-mod secrets;
+mod status;
 mod target;
 mod timeline;
+mod upload;
 mod verify;
+mod writer;
 
+pub use backlog::Backlog;
 pub use catalog::{Catalog, FullCopy, LogChunk, Point};
+pub use config::WriterConfig;
 pub use copy::CopyUpload;
-pub use envelope::KeyFile;
+pub use effect::{Effect, Input, MemberRole, MemberView};
 pub use error::BackupError;
-pub use log::LogEntries;
-pub use owner::{ConditionalWrites, Owner};
-pub use repository::{Location, Repository};
+pub use expiry::Expiry;
+pub use key::KeyFile;
+pub use object::{FOLDERS, ObjectStore, Request, Response, Step, StoreResult};
+pub use repository::Repository;
 pub use restore::{Restored, restore};
+pub use status::{Progress, WriterStatus};
 pub use target::RecoveryTarget;
 pub use verify::{Verified, verify};
-
-/// Approximate size of an object, in bytes. One with a single long value is larger.
-pub const OBJECT_BYTES: usize = 4 << 20;
+pub use writer::BackupWriter;
 
 #[cfg(test)]
 mod tests;

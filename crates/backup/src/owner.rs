@@ -1,31 +1,31 @@
 //! Records which cluster writes to a repository (BACKUP-4).
 //!
-//! Clusters with the same settings have the same cluster id, so a cluster is recognized by the random ids of its data
-//! directories instead. The cluster id must match, too: after `--force-new-cluster`, a member keeps
-//! its directory, and the old cluster may still run.
+//! Clusters with the same settings have the same cluster id, so a cluster is recognized by the
+//! random ids of its data directories instead. The cluster id must match, too: after
+//! `--force-new-cluster`, a member keeps its directory, and the old cluster may still run.
 //!
 //! The first write of the owner is conditional. In a store without conditional writes, a cluster
 //! first writes a claim and then lists all claims. Of two clusters that do so at the same time, at
 //! least one sees the other's claim, and only one that sees none may write the owner.
 
-use aws_lc_rs::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
-use object_store::Error;
+use quorate_planted::planted;
+use sha2::{Digest as _, Sha256};
 
-use crate::provider::Provider;
-use crate::repository::name;
-use crate::{BackupError, Repository};
+use crate::error::BackupError;
+use crate::object::{Request, Response, Step, StoreResult, if_readable, name};
 
 const NAME: &str = "owner";
-const CONFLICT: &str = "conflict";
 const PROBE: &str = "probe";
 const CLAIMS: &str = "claims";
+const HASH_BYTES: usize = 32;
 /// Precedes the cluster id, so that both have the length of a hash. Earlier builds wrote neither.
 const CLUSTER_TAG: &[u8; 24] = b"cluster\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
 
 /// What a store does with a write that must not replace an object.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum ConditionalWrites {
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) enum ConditionalWrites {
     /// It keeps the object.
+    #[default]
     Supported,
     /// It replaces the object.
     Ignored,
@@ -35,134 +35,189 @@ pub enum ConditionalWrites {
 
 /// A cluster's id, and hashes of the directory ids of its members, which are secret.
 #[derive(Debug, Eq, PartialEq)]
-pub struct Owner(Vec<u8>);
+pub(crate) struct Owner(Vec<u8>);
 
 impl Owner {
     /// Ignores the id 0, of members that have not started yet. Returns `None` if no other is left.
-    pub fn new(cluster_id: u64, ids: impl Iterator<Item = u128>) -> Option<Self> {
-        let hash = |id: u128| digest(&SHA256, &id.to_le_bytes()).as_ref().to_vec();
-        let hashes = Vec::from_iter(ids.filter(|id| *id != 0).flat_map(hash));
+    pub(crate) fn new(cluster_id: u64, directories: &[u128]) -> Option<Self> {
+        let ids = directories.iter().filter(|id| **id != 0);
+        let hashes = Vec::from_iter(ids.flat_map(|id| Sha256::digest(id.to_le_bytes())));
         let content = [&CLUSTER_TAG[..], &cluster_id.to_le_bytes(), &hashes].concat();
         (!hashes.is_empty()).then_some(Self(content))
     }
 
     /// Whether an owner in the repository has this cluster id, and one of these members.
     fn matches(&self, stored: &[u8]) -> bool {
-        let (cluster, members) = self.0.split_at(SHA256_OUTPUT_LEN);
-        let is_own = |hash| members.chunks(SHA256_OUTPUT_LEN).any(|own| own == hash);
+        let (cluster, members) = self.0.split_at(HASH_BYTES);
+        let is_own = |hash| members.chunks(HASH_BYTES).any(|own| own == hash);
         (stored.starts_with(cluster) || !stored.starts_with(CLUSTER_TAG))
-            && stored.chunks(SHA256_OUTPUT_LEN).any(is_own)
+            && stored.chunks(HASH_BYTES).any(is_own)
     }
 
     /// A number for the name of its claim.
     fn number(&self) -> u64 {
-        let hash = digest(&SHA256, &self.0);
-        let bytes = hash.as_ref().first_chunk().expect("a hash has 32 bytes");
+        let hash = Sha256::digest(&self.0);
+        let bytes = hash[..].first_chunk().expect("a hash has 32 bytes");
         u64::from_le_bytes(*bytes) >> 1
     }
 }
 
-impl Repository {
-    /// Finds out whether conditional writes work. Only stores that imitate S3 may lack them.
-    ///
+/// Finds out whether conditional writes work, by creating the same object twice.
+#[derive(Clone, Copy)]
+pub(crate) enum Probe {
+    Start,
+    FirstCreate,
+    Put,
+    SecondCreate,
+}
+
+impl Probe {
     /// # Errors
     /// [`BackupError::NoConditionalWrites`], [`BackupError::Store`].
-    pub fn probe(&self) -> Result<ConditionalWrites, BackupError> {
-        if self.provider != Some(Provider::S3) {
-            return Ok(ConditionalWrites::Supported);
-        }
-        match self.put_if_absent(PROBE, Vec::new()) {
-            Ok(false) => return Ok(ConditionalWrites::Supported),
-            Ok(true) => {}
-            Err(Error::NotImplemented { .. }) => return Ok(ConditionalWrites::Disabled),
-            // If this fails too, the condition was not the cause.
-            Err(_) => self.put(PROBE, Vec::new())?,
-        }
-        match self.put_if_absent(PROBE, Vec::new()) {
-            Ok(false) => Ok(ConditionalWrites::Supported),
-            Ok(true) => Ok(ConditionalWrites::Ignored),
-            Err(error) => Err(BackupError::NoConditionalWrites(error)),
-        }
-    }
-
-    /// Claims a repository without an owner, or updates the members of its owner. `writes` is the
-    /// result of [`Self::probe`].
-    ///
-    /// # Errors
-    /// [`BackupError::OtherCluster`] if the owner has another id, or no member of `own`;
-    /// [`BackupError::Contested`]; [`BackupError::Key`]; [`BackupError::Store`].
-    pub fn claim(&self, own: &Owner, writes: ConditionalWrites) -> Result<(), BackupError> {
-        let found = match self.find(NAME) {
-            Ok(Some(found)) => found,
-            Ok(None) if writes == ConditionalWrites::Supported => {
-                self.put_if_absent(NAME, own.0.clone())?;
-                self.get(NAME)?
+    pub(crate) fn step(
+        &mut self,
+        response: StoreResult,
+    ) -> Result<Step<ConditionalWrites>, BackupError> {
+        let create = Request::PutIfAbsent(PROBE.into(), Vec::new());
+        let done = |writes| Ok(Step::Done(writes));
+        let request;
+        (*self, request) = match (*self, response) {
+            (Self::Start, _) => (Self::FirstCreate, create),
+            (_, Ok(Response::AlreadyExists)) => return done(ConditionalWrites::Supported),
+            (_, Ok(Response::ConditionsDisabled)) => return done(ConditionalWrites::Disabled),
+            // If a write without the condition fails too, the condition was not the cause.
+            (Self::FirstCreate, Err(_)) => (Self::Put, Request::Put(PROBE.into(), Vec::new())),
+            (Self::Put, Err(error)) => return Err(error),
+            (Self::FirstCreate | Self::Put, Ok(_)) => (Self::SecondCreate, create),
+            (Self::SecondCreate, Ok(_)) => return done(ConditionalWrites::Ignored),
+            (Self::SecondCreate, Err(error)) => {
+                return Err(BackupError::NoConditionalWrites(error.to_string()));
             }
-            Ok(None) => self.claim_by_listing(own).and_then(|()| self.get(NAME))?,
-            Err(BackupError::Corrupt(..)) => {
-                return Err(BackupError::corrupt(
-                    NAME,
-                    "delete it if this is the backup of this cluster",
-                ));
-            }
-            Err(error) => return Err(error),
         };
-        if !own.matches(&found) {
-            return Err(BackupError::OtherCluster);
+        Ok(Step::Send(request))
+    }
+}
+
+/// Claims a repository without an owner, or updates the members of its owner.
+pub(crate) struct Claim {
+    state: ClaimState,
+    own: Owner,
+    is_conditional: bool,
+    /// The numbers of the claims that are left to read, highest first.
+    unread_claims: Vec<[u64; 1]>,
+}
+
+#[derive(Clone, Copy)]
+enum ClaimState {
+    Start,
+    GetOwner,
+    CreateOwner,
+    /// Reads the owner after this cluster has tried to write it.
+    GetWinner,
+    UpdateOwner,
+    // The other states replace `CreateOwner` in a store without conditional writes.
+    PutClaim,
+    ListClaims,
+    GetClaim(u64),
+    /// Deletes the own claim in favour of the one with this number.
+    Yield(u64),
+    GetOwnerAgain,
+    PutOwner,
+    DeleteClaim,
+}
+
+impl Claim {
+    pub(crate) fn new(own: Owner, writes: ConditionalWrites) -> Self {
+        Self {
+            state: ClaimState::Start,
+            own,
+            is_conditional: writes == ConditionalWrites::Supported
+                || (planted!(TrustsIgnoredConditions) && writes == ConditionalWrites::Ignored),
+            unread_claims: Vec::new(),
         }
-        if found != own.0 {
-            self.put(NAME, own.0.clone())?;
-        }
-        Ok(())
     }
 
-    /// Writes the owner unless there is one, without a conditional write.
-    fn claim_by_listing(&self, own: &Owner) -> Result<(), BackupError> {
-        let claim = name(CLAIMS, &[own.number()]);
-        self.put(&claim, own.0.clone())?;
-        let withdraw = || self.delete(std::iter::once(claim.clone()));
-        for [number] in self.list(CLAIMS, 0)? {
-            let other = name(CLAIMS, &[number]);
-            match self.find(&other) {
-                Ok(None) => continue,
-                Ok(Some(hashes)) if own.matches(&hashes) => continue,
-                Ok(Some(_)) | Err(BackupError::Key(_) | BackupError::Corrupt(..)) => {}
-                Err(error) => return Err(error),
-            }
-            // The cluster with the lowest number keeps its claim, so a later attempt of it wins.
-            if number < own.number() {
-                // If this fails, the next attempt repeats it.
-                let _ = withdraw();
-            }
-            return Err(BackupError::Contested(other));
-        }
-        // Another cluster may have finished, and withdrawn its claim.
-        if self.find(NAME)?.is_none() {
-            self.put(NAME, own.0.clone())?;
-        }
-        // Claims no longer matter once there is an owner.
-        let _ = withdraw();
-        Ok(())
-    }
-
-    /// Records that the history of the owner differs from the log, which ends at `index`. Later, it may no longer have the
-    /// entries to detect that.
-    ///
     /// # Errors
-    /// [`BackupError::Store`].
-    pub fn note_conflict(&self, index: u64) -> Result<(), BackupError> {
-        self.check_conflict(index)?;
-        self.put(CONFLICT, index.to_le_bytes().to_vec())
+    /// [`BackupError::OtherCluster`] if the owner has another id, or no member of this cluster;
+    /// [`BackupError::Contested`]; [`BackupError::Key`]; [`BackupError::Store`].
+    pub(crate) fn step(&mut self, response: StoreResult) -> Result<Step<()>, BackupError> {
+        use ClaimState::*;
+        let (content, get_owner) = (self.own.0.clone(), Request::Get(NAME.into()));
+        let request;
+        (self.state, request) = match (self.state, response) {
+            (GetOwner, Err(BackupError::Corrupt(..))) => {
+                let remedy = "delete it if this is the backup of this cluster";
+                return Err(BackupError::corrupt(NAME, remedy));
+            }
+            (GetClaim(number), response) => self.examine_claim(number, response)?,
+            // A claim that could not be deleted is harmless: either the next attempt deletes it, or
+            // there is an owner, and claims no longer matter.
+            (Yield(number), _) => return Err(BackupError::Contested(claim_name(number))),
+            (DeleteClaim, _) => (GetWinner, get_owner),
+            (_, Err(error)) => return Err(error),
+            (Start, _) => (GetOwner, get_owner),
+            (GetOwner, Ok(Response::Object(None))) => match self.is_conditional {
+                true => (CreateOwner, Request::PutIfAbsent(NAME.into(), content)),
+                false => (PutClaim, Request::Put(self.claim_name(), content)),
+            },
+            (CreateOwner, _) => (GetWinner, get_owner),
+            (GetOwner | GetWinner, Ok(response)) => match response.content(NAME)? {
+                owner if !self.own.matches(&owner) => return Err(BackupError::OtherCluster),
+                owner if owner == content => return Ok(Step::Done(())),
+                // The members have changed.
+                _ => (UpdateOwner, Request::Put(NAME.into(), content)),
+            },
+            (UpdateOwner, _) => return Ok(Step::Done(())),
+            (PutClaim, _) => (ListClaims, Request::list(CLAIMS, 0)),
+            (ListClaims, Ok(response)) => {
+                self.unread_claims = response.numbers(CLAIMS).into_iter().rev().collect();
+                self.get_next_claim()
+            }
+            (GetOwnerAgain, Ok(Response::Object(None))) => {
+                (PutOwner, Request::Put(NAME.into(), content))
+            }
+            (GetOwnerAgain | PutOwner, _) => (DeleteClaim, self.delete_claim()),
+        };
+        Ok(Step::Send(request))
     }
 
-    /// Checks that no conflict was noted for a log that ends at `index`.
-    ///
-    /// # Errors
-    /// [`BackupError::OtherCluster`], [`BackupError::Store`].
-    pub fn check_conflict(&self, index: u64) -> Result<(), BackupError> {
-        match self.find(CONFLICT)? {
-            Some(noted) if noted[..] == index.to_le_bytes() => Err(BackupError::OtherCluster),
-            Some(_) | None => Ok(()),
+    fn get_next_claim(&mut self) -> (ClaimState, Request) {
+        match self.unread_claims.pop() {
+            Some([number]) => (
+                ClaimState::GetClaim(number),
+                Request::Get(claim_name(number)),
+            ),
+            // Another cluster may have finished, and deleted its claim.
+            None => (ClaimState::GetOwnerAgain, Request::Get(NAME.into())),
         }
     }
+
+    fn examine_claim(
+        &mut self,
+        number: u64,
+        response: StoreResult,
+    ) -> Result<(ClaimState, Request), BackupError> {
+        // An unreadable claim counts as that of another cluster, and a deleted one does not count.
+        let claim = if_readable(response)?.map(Response::object);
+        if claim.is_some_and(|claim| claim.is_none_or(|owner| self.own.matches(&owner))) {
+            return Ok(self.get_next_claim());
+        }
+        // The cluster with the lowest number keeps its claim, so a later attempt of it wins.
+        match number < self.own.number() {
+            true => Ok((ClaimState::Yield(number), self.delete_claim())),
+            false => Err(BackupError::Contested(claim_name(number))),
+        }
+    }
+
+    fn claim_name(&self) -> String {
+        claim_name(self.own.number())
+    }
+
+    fn delete_claim(&self) -> Request {
+        Request::Delete(vec![self.claim_name()])
+    }
+}
+
+fn claim_name(number: u64) -> String {
+    name(CLAIMS, &[number])
 }

@@ -1,6 +1,8 @@
-//! Rebuilds the state of a past moment: loads the full copy before it, and replays the log up to it (BACKUP-3).
+//! Rebuilds the state of a past moment: loads the full copy before it, and replays the log up to it
+//! (BACKUP-3).
 //!
-//! If the log has a gap, the keys of that moment are taken from the history in the next full copy, unless it was compacted.
+//! If the log has a gap, the keys of that moment are taken from the history in the next full copy,
+//! unless it was compacted.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,9 +13,10 @@ use quorate_member::{Committed, DiskValues, Machine, Purged};
 use quorate_store::{Command, Head, LeaseTime, Revision, Store, UnixMs};
 
 use crate::copy::check_digest;
+use crate::log::LogEntries;
 use crate::search::{self, Boundary};
 use crate::timeline::{TOLERANCE_MS, majority_cut};
-use crate::{BackupError, Catalog, FullCopy, LogChunk, LogEntries, RecoveryTarget, Repository};
+use crate::{BackupError, Catalog, FullCopy, LogChunk, RecoveryTarget, Repository};
 
 /// TTL of a lease that is known only from the keys that were attached to it, in seconds.
 const UNKNOWN_TTL_S: i64 = 60;
@@ -31,7 +34,8 @@ pub struct Restored {
     pub notes: Vec<String>,
 }
 
-/// Restores a moment, and writes its values to `journal`. Tries other full copies if an object is corrupt.
+/// Restores a moment, and writes its values to `journal`. Tries other full copies if an object is
+/// corrupt.
 ///
 /// # Errors
 /// The [`BackupError`] of the first attempt.
@@ -69,14 +73,8 @@ pub fn restore<D: Disk>(
         journal,
     };
     let mut errors = Vec::new();
-    let mut loaded = before.iter().rev();
-    let loaded = loaded.find_map(|copy| match recovery.load(copy) {
-        Err(error @ BackupError::Corrupt(..)) => {
-            errors.push(error);
-            None
-        }
-        loaded => Some(loaded),
-    });
+    let loaded = before.iter().rev().map(|copy| recovery.load(copy));
+    let loaded = first_intact(loaded, &mut errors);
     let mut restored = loaded.map(|machine| recovery.roll_forward(machine?));
     let is_gap = |result: &mut Result<_, _>| {
         matches!(
@@ -85,7 +83,8 @@ pub fn restore<D: Disk>(
         )
     };
     errors.extend(restored.take_if(is_gap).and_then(Result::err));
-    let restored = restored.or_else(|| after.first().map(|copy| recovery.roll_back(copy)));
+    let rolled_back = after.iter().map(|copy| recovery.roll_back(copy));
+    let restored = restored.or_else(|| first_intact(rolled_back, &mut errors));
     match restored.unwrap_or(Err(BackupError::NoCopy)) {
         Ok(mut restored) => {
             errors.retain(|error| matches!(error, BackupError::Corrupt(..)));
@@ -101,6 +100,20 @@ pub fn restore<D: Disk>(
         }
         Err(last) => Err(errors.into_iter().next().unwrap_or(last)),
     }
+}
+
+/// The first result that is not about a corrupt object. Adds those before it to `errors`.
+fn first_intact<T>(
+    mut results: impl Iterator<Item = Result<T, BackupError>>,
+    errors: &mut Vec<BackupError>,
+) -> Option<Result<T, BackupError>> {
+    results.find_map(|result| match result {
+        Err(error @ BackupError::Corrupt(..)) => {
+            errors.push(error);
+            None
+        }
+        result => Some(result),
+    })
 }
 
 fn clock_warning(jump: Duration, revision: Revision) -> String {
@@ -135,9 +148,9 @@ impl<D: Disk> Recovery<'_, D> {
         if let Some(bytes) = lengths.find(|bytes| *bytes > limit) {
             return Err(LogError::TooLarge { bytes, limit });
         }
-        let mut places = Vec::with_capacity(values.len());
-        self.journal.append_copies(values, &mut places)?;
-        Ok(places)
+        let mut positions = Vec::with_capacity(values.len());
+        self.journal.append_copies(values, &mut positions)?;
+        Ok(positions)
     }
 
     /// Replays the log after an earlier state.
@@ -193,7 +206,7 @@ impl<D: Disk> Recovery<'_, D> {
                 return Err(BackupError::corrupt(&name, "its cluster time decreases"));
             }
             let applied = machine.apply(&[entry], &values);
-            applied.map_err(|why| BackupError::corrupt(&name, why))?;
+            applied.map_err(|error| BackupError::corrupt(&name, error))?;
             if let RecoveryTarget::Revision(revision) = self.target
                 && revision <= machine.store().revision().get()
             {
@@ -215,9 +228,9 @@ impl<D: Disk> Recovery<'_, D> {
             revision: 0,
             data: data.clone(),
         });
-        let places = self.append(&Vec::from_iter(records))?;
+        let positions = self.append(&Vec::from_iter(records))?;
         self.journal.sync()?;
-        let entries = (first..).zip(entries).zip(places);
+        let entries = (first..).zip(entries).zip(positions);
         let committed = |((index, (term, data)), place)| Committed {
             index,
             term,
@@ -251,8 +264,8 @@ impl<D: Disk> Recovery<'_, D> {
             RecoveryTarget::Revision(revision) => Some(Revision::new(revision)),
             RecoveryTarget::Time(time) => self.revision_at(store, time),
         };
-        let kept = store.oldest().max(Revision::FIRST)..=store.revision();
-        let revision = revision.filter(|revision| kept.contains(revision));
+        let retained = store.oldest().max(Revision::FIRST)..=store.revision();
+        let revision = revision.filter(|revision| retained.contains(revision));
         revision.ok_or(BackupError::NotCovered(self.target))
     }
 

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use quorate_store::{Command, UnixMs};
 
+use crate::log::LogEntries;
 use crate::timeline::{self, Reading};
-use crate::{BackupError, Catalog, LogChunk, LogEntries, Repository};
+use crate::{BackupError, Catalog, LogChunk, Repository};
 
 /// Number of chunks that are read on each side of a candidate.
 pub(crate) const SEARCH_CHUNKS: usize = 16;

@@ -1,5 +1,7 @@
 use std::borrow::Cow;
-use std::fs;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use bytes::Bytes;
 use quorate_log::{Config, EntryAt, Identity, Journal, MemoryDisk};
@@ -7,17 +9,20 @@ use quorate_member::transfer::Sending;
 use quorate_member::{Committed, DiskValues, Machine};
 use quorate_store::command::{Blob, Draft, Put, RequestId};
 use quorate_store::{Body, BytesError, ClusterTime, UnixMs, ValueAt, Values};
-use tempfile::TempDir;
 
 use super::RecoveryTarget::{Latest, Revision, Time};
 use super::*;
+use crate::log::LogEntries;
+use crate::owner::{Claim, ConditionalWrites, Owner};
+use crate::resume::{Comparison, TailListing};
 
 mod clocks;
 mod limits;
 
-/// A member that writes backups. Revision `n` writes `value(n)` to the key `k`, at the time `10 * n`.
+/// A member that writes backups. Revision `n` writes `value(n)` to the key `k`, at the time `10 *
+/// n`.
 struct Source {
-    directory: TempDir,
+    store: Rc<MemoryStore>,
     repository: Repository,
     machine: Machine,
     log: Commands,
@@ -39,16 +44,35 @@ fn value(revision: u64) -> String {
     format!("too long to be inline {revision}")
 }
 
-fn open(directory: &TempDir, key: Option<&str>) -> Repository {
-    let path = directory.path().join("key");
-    fs::write(&path, key.unwrap_or_default().repeat(32)).unwrap();
-    let url = directory.path().display().to_string();
-    Location {
-        url,
-        key_file: key.map(|_| KeyFile::new(path)),
+/// Objects, or the error that reading them causes.
+#[derive(Default)]
+struct MemoryStore(RefCell<BTreeMap<String, Result<Bytes, ReadError>>>);
+
+type ReadError = fn(&str) -> BackupError;
+
+impl ObjectStore for MemoryStore {
+    fn execute(&self, request: Request) -> StoreResult {
+        let mut objects = self.0.borrow_mut();
+        match request {
+            Request::PutIfAbsent(name, _) if objects.contains_key(&name) => {
+                return Ok(Response::AlreadyExists);
+            }
+            Request::Put(name, content) | Request::PutIfAbsent(name, content) => {
+                objects.insert(name, Ok(content.into()));
+            }
+            Request::Get(name) => {
+                let object = objects.get(&name).cloned().transpose();
+                return object.map(Response::Object).map_err(|error| error(&name));
+            }
+            Request::List(folder, after) => {
+                let names = objects.range(after..).map(|(name, _)| name.clone());
+                let names = names.filter(|name| name.starts_with(folder));
+                return Ok(Response::Names(names.collect()));
+            }
+            Request::Delete(names) => objects.retain(|name, _| !names.contains(name)),
+        }
+        Ok(Response::Done)
     }
-    .create()
-    .unwrap()
 }
 
 fn journal() -> Journal<MemoryDisk> {
@@ -66,10 +90,10 @@ fn journal() -> Journal<MemoryDisk> {
 
 impl Source {
     fn new() -> Self {
-        let directory = TempDir::new().unwrap();
+        let store = Rc::new(MemoryStore::default());
         Self {
-            repository: open(&directory, Some("a")),
-            directory,
+            repository: Repository(store.clone()),
+            store,
             machine: Machine::genesis([]),
             log: Commands(vec![Bytes::new(); 2]),
             uploaded: 1,
@@ -145,16 +169,15 @@ impl Source {
             LogEntries::encode(1, command, &mut content);
         }
         let digest = Some(self.machine.store().digest());
-        self.repository
-            .put_log(&LogChunk { first, end }, content, digest)
-            .unwrap();
+        let request = LogEntries::put(&LogChunk { first, end }, content, digest);
+        self.store.execute(request).unwrap();
         self.uploaded = end.index;
     }
 
-    fn copy(&mut self, digest_error: u64) -> CopyUpload<'_> {
+    fn copy(&mut self, digest_error: u64) -> CopyUpload {
         let mut sending = Sending::begin(&mut self.machine);
         let digest = self.machine.store().digest() ^ digest_error;
-        let mut upload = CopyUpload::new(&self.repository, self.now(), digest);
+        let mut upload = CopyUpload::new(self.repository.clone(), self.now(), digest, 1 << 16);
         let mut frames = Vec::new();
         while sending
             .frame(&self.machine, &self.log, (2, 100), &mut frames)
@@ -179,14 +202,53 @@ impl Source {
     }
 
     fn truncate(&self, name: &str) {
-        let path = self.directory.path().join(name);
-        fs::write(&path, &fs::read(&path).unwrap()[..30]).unwrap();
+        self.break_object(name, |name| BackupError::corrupt(name, "it is incomplete"));
+    }
+
+    fn break_object(&self, name: &str, error: ReadError) {
+        self.store.0.borrow_mut().insert(name.into(), Err(error));
     }
 
     fn count(&self, folder: &str) -> usize {
-        fs::read_dir(self.directory.path().join(folder))
-            .unwrap()
+        let objects = self.store.0.borrow();
+        objects
+            .keys()
+            .filter(|name| name.starts_with(folder))
             .count()
+    }
+
+    fn expire(&self, oldest: u64) {
+        let mut expiry = Expiry::new(ClusterTime(oldest));
+        self.repository
+            .run(|response| expiry.step(response))
+            .unwrap();
+    }
+
+    fn newest(&self) -> Catalog {
+        let mut listing = TailListing::default();
+        self.repository
+            .run(|response| listing.step(response))
+            .unwrap()
+    }
+
+    fn claims(&self, cluster_id: u64, directories: &[u128]) -> bool {
+        let owner = Owner::new(cluster_id, directories).unwrap();
+        let mut claim = Claim::new(owner, ConditionalWrites::Supported);
+        self.repository.run(|response| claim.step(response)).is_ok()
+    }
+
+    /// Whether a member that has applied this index, and has an empty backlog, may continue.
+    fn may_continue(&self, index: u64) -> bool {
+        let (applied, backlog) = (
+            Point {
+                index,
+                ..self.now()
+            },
+            Backlog::new(1),
+        );
+        let mut comparison = Comparison::new(self.newest(), None, applied);
+        let step = |response| comparison.step(response, &backlog);
+        self.repository.run(step).is_ok()
     }
 }
 
@@ -205,35 +267,6 @@ fn restore_checked(
         value(revision.get()).as_bytes()
     );
     Ok(restored)
-}
-
-#[test]
-fn backup_1_a_changed_object_is_refused() {
-    for key in [None, Some("a")] {
-        let directory = TempDir::new().unwrap();
-        let (repository, path) = (open(&directory, key), directory.path().join("a"));
-        repository.put("a", b"secret".to_vec()).unwrap();
-        assert_eq!(repository.get("a").unwrap(), "secret");
-        let stored = fs::read(&path).unwrap();
-        assert_eq!(
-            stored.windows(6).any(|bytes| bytes == b"secret"),
-            key.is_none()
-        );
-        for other in [None, Some("a"), Some("b")] {
-            let read = open(&directory, other).get("a");
-            assert_eq!(matches!(read, Err(BackupError::Key(_))), other != key);
-        }
-        fs::rename(&path, directory.path().join("b")).unwrap();
-        assert!(matches!(repository.get("b"), Err(BackupError::Corrupt(..))));
-        for at in 0..stored.len() {
-            let mut flipped = stored.clone();
-            flipped[at] ^= 1;
-            for changed in [&flipped[..], &stored[..at]] {
-                fs::write(&path, changed).unwrap();
-                assert!(matches!(repository.get("a"), Err(BackupError::Corrupt(..))));
-            }
-        }
-    }
 }
 
 #[test]
@@ -303,18 +336,29 @@ fn corrupt_objects_are_reported_and_avoided() {
 }
 
 #[test]
+fn a_revision_is_restored_from_a_later_copy_if_its_own_is_corrupt() {
+    let mut source = Source::new();
+    source.write_up_to(3, 0);
+    let copy = source.copy(0).finish(&|| {}).unwrap();
+    source.truncate(&copy.part_name(0));
+    source.apply(&Body::Tick, 30);
+    source.copy(0).finish(&|| {}).unwrap();
+    assert_eq!(source.revision_at(Revision(3)), Some(3));
+}
+
+#[test]
 fn backup_5_expiry_keeps_the_copy_before_the_period() {
     let source = Source::filled();
-    // Parts of an abandoned copy, and of one in progress.
-    for index in [20, 99] {
-        let name = repository::name(repository::PARTS, &[index, 0, 0]);
+    // Parts of copies that are not listed: before the base, after it, and after the newest copy.
+    for index in [10, 20, 99] {
+        let name = object::name(object::PARTS, &[index, 0, 0]);
         source.repository.put(&name, Vec::new()).unwrap();
     }
-    let counts = || ["full", "parts", "log"].map(|folder| source.count(folder));
-    source.repository.expire(ClusterTime(249)).unwrap();
-    assert_eq!(counts(), [2, 3, 4]);
+    let counts = || FOLDERS.map(|folder| source.count(folder));
+    source.expire(249);
+    assert_eq!(counts(), [2, 4, 4]);
     assert_eq!(source.revision_at(Time(UnixMs(249))), Some(24));
-    source.repository.expire(ClusterTime(u64::MAX)).unwrap();
+    source.expire(u64::MAX);
     assert_eq!(counts(), [1, 2, 2]);
     assert_eq!(source.revision_at(Latest), Some(30));
 }
@@ -322,33 +366,19 @@ fn backup_5_expiry_keeps_the_copy_before_the_period() {
 #[test]
 fn backup_4_the_owner_must_have_a_member_in_common() {
     let source = Source::new();
-    let claim = |ids: &[u128]| {
-        source
-            .repository
-            .claim(
-                &Owner::new(7, ids.iter().copied()).unwrap(),
-                ConditionalWrites::Supported,
-            )
-            .ok()
-    };
-    assert_eq!(claim(&[0, 1, 2]), Some(()));
-    assert_eq!(claim(&[0, 3]), None);
-    assert_eq!(claim(&[2, 3]), Some(()));
-    assert_eq!((claim(&[1]), claim(&[3])), (None, Some(())));
+    let attempts: [&[u128]; 5] = [&[0, 1, 2], &[0, 3], &[2, 3], &[1], &[3]];
+    let results = attempts.map(|directories| source.claims(7, directories));
+    assert_eq!(results, [true, false, true, false, true]);
 }
 
 #[test]
 fn backup_4_a_forced_cluster_does_not_take_over_the_location() {
-    let Source { repository, .. } = &Source::new();
-    let claim = |cluster_id| {
-        let owner = Owner::new(cluster_id, [1].into_iter()).unwrap();
-        let claimed = repository.claim(&owner, ConditionalWrites::Supported);
-        claimed.is_ok()
-    };
+    let source = Source::new();
+    let claim = |cluster_id| source.claims(cluster_id, &[1]);
     assert_eq!([7, 8, 7].map(claim), [true, false, true]);
     // An owner from an earlier build has no cluster id, and gets one.
-    let hashes = repository.get("owner").unwrap()[32..].to_vec();
-    repository.put("owner", hashes).unwrap();
+    let hashes = source.repository.get("owner").unwrap()[32..].to_vec();
+    source.repository.put("owner", hashes).unwrap();
     assert_eq!([8, 7].map(claim), [true, false]);
 }
 
@@ -357,64 +387,25 @@ fn the_newest_objects_include_the_end_of_a_log_that_lags() {
     let mut source = Source::filled();
     source.write_up_to(32, 0);
     let copy = source.copy(0).finish(&|| {}).unwrap();
-    let newest = source.repository.newest().unwrap();
+    let newest = source.newest();
     assert_eq!(
         (newest.copies, newest.log.last().unwrap().end.revision),
         (vec![copy], 30)
     );
     source.repository.delete(copy.part_names()).unwrap();
-    assert_eq!(source.repository.newest().unwrap().copies, []);
+    assert_eq!(source.newest().copies, []);
 }
 
 #[test]
 fn a_conflict_holds_until_the_log_grows() {
-    let source = Source::new();
-    source.repository.note_conflict(7).unwrap();
+    let mut source = Source::filled();
     assert_eq!(
-        [7, 8].map(|index| source.repository.check_conflict(index).is_ok()),
-        [false, true]
+        [99, 7, 99].map(|index| source.may_continue(index)),
+        [true, false, false]
     );
-}
-
-#[test]
-fn a_url_has_a_known_scheme_and_no_credentials() {
-    let is_valid = |url: &str| {
-        Location {
-            url: url.into(),
-            key_file: None,
-        }
-        .check()
-        .is_ok()
-    };
-    assert!(
-        ["b", "file:///b", "s3://b", "gs://b/", "az://b/c/d"]
-            .into_iter()
-            .all(is_valid)
-    );
-    let invalid = [
-        "file://b",
-        "s3://",
-        "s3:/b",
-        "s3://u:p@b",
-        "s3://b/c?region=r",
-        "https://b",
-    ];
-    assert!(!invalid.into_iter().any(is_valid));
-}
-
-#[test]
-fn a_backup_of_format_1_is_restored() {
-    let url = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/format-1").to_owned();
-    let key_file = Some(KeyFile::new(format!("{url}/key").into()));
-    let repository = Location { url, key_file }.open().unwrap();
-    assert_eq!(
-        restore_checked(&repository, Latest)
-            .unwrap()
-            .head
-            .revision
-            .get(),
-        30
-    );
+    source.write_up_to(31, 0);
+    source.upload();
+    assert!(source.may_continue(99));
 }
 
 #[test]
@@ -424,61 +415,14 @@ fn expiry_keeps_the_end_of_a_log_that_is_behind_the_copy() {
     source.upload();
     source.write_up_to(5, 0);
     source.copy(0).finish(&|| {}).unwrap();
-    source.repository.expire(ClusterTime(0)).unwrap();
-    assert_eq!(source.repository.newest().unwrap().log.len(), 1);
-}
-
-#[test]
-fn backup_7_a_replaced_key_file_is_reported_and_not_used() {
-    let source = Source::filled();
-    let path = source.directory.path().join("key");
-    let location = Location {
-        url: source.directory.path().display().to_string(),
-        key_file: Some(KeyFile::new(path.clone())),
-    };
-    location.check().unwrap();
-    fs::write(&path, "b".repeat(32)).unwrap();
-    let error = location.clone().check_key().unwrap_err();
-    assert!(error.to_string().contains("has changed"), "{error}");
-    restore_checked(&location.open().unwrap(), Latest).unwrap();
-    fs::remove_file(&path).unwrap();
-    location.check_key().unwrap_err();
-    fs::write(&path, "a".repeat(32) + "\n").unwrap();
-    location.check_key().unwrap();
+    source.expire(u64::MAX);
+    assert_eq!(source.newest().log.len(), 1);
 }
 
 #[test]
 fn a_copy_with_another_key_does_not_count() {
     let source = Source::filled();
-    let other = open(&source.directory, Some("b"));
-    assert_eq!(other.newest().unwrap().copies, []);
-}
-
-#[test]
-fn backup_4_one_of_several_racing_clusters_wins_without_conditional_writes() {
-    for round in 0..20 {
-        let (directory, start) = (TempDir::new().unwrap(), std::sync::Barrier::new(3));
-        let url = directory.path().display().to_string();
-        let wins = |id: u128| {
-            let (url, key_file) = (url.clone(), None);
-            let repository = Location { url, key_file }.create().unwrap();
-            let owner = Owner::new(7, [3 * round + id].into_iter()).unwrap();
-            start.wait();
-            loop {
-                match repository.claim(&owner, ConditionalWrites::Disabled) {
-                    Ok(()) => return true,
-                    Err(BackupError::OtherCluster) => return false,
-                    Err(BackupError::Contested(_)) => {
-                        std::thread::sleep(std::time::Duration::from_millis(10));
-                    }
-                    Err(error) => panic!("{error}"),
-                }
-            }
-        };
-        let results = std::thread::scope(|scope| {
-            let threads = [1, 2, 3].map(|id| scope.spawn(move || wins(id)));
-            threads.map(|thread| thread.join().unwrap())
-        });
-        assert_eq!(results.iter().filter(|wins| **wins).count(), 1);
-    }
+    let copy = source.newest().copies[0];
+    source.break_object(&copy.name(), |_| BackupError::Key("another key"));
+    assert_eq!(source.newest().copies, []);
 }

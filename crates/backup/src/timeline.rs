@@ -11,6 +11,7 @@
 
 use std::time::Duration;
 
+use quorate_planted::planted;
 use quorate_store::{ClusterTime, UnixMs};
 
 /// Clock differences up to this are normal: commands wait, and members' clocks differ.
@@ -48,6 +49,10 @@ impl Reading {
 
 /// The position of `target` among readings in the order of the log.
 pub(crate) fn cut(readings: &[Reading], target: UnixMs) -> Cut {
+    if planted!(RestoresByOneTimestamp) {
+        let earlier = readings.iter().take_while(|reading| reading.wall <= target);
+        return Cut::new(earlier.count(), 0);
+    }
     let (offsets, target) = (trusted_offsets(readings), i128::from(target.0));
     let date = |position: usize| i128::from(readings[position].time.0) + offsets[position];
     let position = (0..readings.len()).find(|position| date(*position) > target);

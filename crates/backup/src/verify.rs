@@ -15,7 +15,8 @@ pub struct Verified {
     pub problems: Vec<String>,
 }
 
-/// Rebuilds the state of each full copy, checks each log chunk, and restores the last moment into `journal`.
+/// Rebuilds the state of each full copy, checks each log chunk, and restores the last moment into
+/// `journal`.
 ///
 /// # Errors
 /// [`BackupError::Store`], [`BackupError::Key`]. Corrupt objects are [`Verified::problems`].

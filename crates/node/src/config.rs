@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use jsonwebtoken::Algorithm;
-use quorate_backup::Location;
+use quorate_backup_io::Location;
 use quorate_member::AutoCompaction;
 use quorate_net::Url;
 use quorate_proto::inspect::Listener;

@@ -6,7 +6,8 @@ use std::sync::{Arc, RwLockReadGuard};
 use std::task::Context;
 use std::time::Duration;
 
-use quorate_backup::{BackupError, Location, Verified};
+use quorate_backup::{BackupError, Verified};
+use quorate_backup_io::Location;
 use quorate_log::ReserveState;
 use quorate_member::{LeaseAnswer, Machine, Quarantine, Status};
 use quorate_net::Url;

@@ -2,13 +2,14 @@
 
 use std::sync::{Arc, Mutex};
 
+use quorate_backup::Backlog;
 use quorate_member::Engine;
 use quorate_member::handshake::Handshake;
 use quorate_net::tls::Tls;
 use quorate_stream::Hubs;
 
 use crate::auth::Identities;
-use crate::backup::{Backlog, Backups};
+use crate::backup::Backups;
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::engine::SharedEngine;
@@ -129,9 +130,10 @@ impl Node {
             cluster: cluster.clone(),
             reader: reader.clone(),
             proposer: proposer.clone(),
-            backlog: Mutex::new(backlog),
+            backlog,
             progress: Mutex::default(),
-            store_warning: Default::default(),
+            inputs: Default::default(),
+            started: std::time::Instant::now(),
         });
         let inspector = Arc::new(Inspector {
             process: process.clone(),

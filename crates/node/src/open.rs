@@ -7,6 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
+use quorate_backup::Backlog;
 use quorate_log::{Disk as _, Identity, LogError};
 use quorate_member::handshake::{Force, ForceFlag, Handshake, Startup};
 use quorate_member::{Engine, Halt, Opened, Settings, Sizes, StateLimits, Upkeep};
@@ -15,7 +16,8 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::auth::{Identities, KeyError};
-use crate::backup::{Backlog, BackupThread};
+use crate::backup::BACKLOG_ENTRIES;
+use crate::backup::thread::BackupThread;
 use crate::config::Config;
 use crate::data_dir::{NotDataDir, WipeAdvice};
 use crate::disk::{DirLock, FsDisk, LockError, LogQueue, LogThread, ReserveOptions, Segments};
@@ -159,7 +161,7 @@ impl Running {
         let directory = identity.directory;
         let (log_disk, log_times) = disk.timed();
         let (checkpoint_disk, checkpoint_times) = disk.timed();
-        let mut backlog = Backlog::default();
+        let backlog = Backlog::new(BACKLOG_ENTRIES);
         let opened = unlocked(|unlocked| {
             let mut seen = |applied: &[_]| {
                 if config.backup.is_some() {

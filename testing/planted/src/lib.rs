@@ -175,6 +175,25 @@ bugs! {
     QueueExceedsReserve,
 
     // Backup.
+    /// A new log in the backup starts after the current entry, so the first full copy is followed
+    /// by a gap.
+    GapAfterFirstCopy,
+    /// A restore by time stops at the first entry with a later wall-clock time.
+    RestoresByOneTimestamp,
+    /// One reading of the wall clock decides whether a full copy is due.
+    CopiesByOneClockReading,
+    /// A running member encrypts with the new content of its key file.
+    UsesReplacedKey,
+    /// A conditional write claims the location, although the store ignores conditions.
+    TrustsIgnoredConditions,
+    /// A leader compares the backup with its log before it has applied all committed entries.
+    ComparesBackupWhileBehind,
+    /// The status counts on a full copy although the log after it has a gap.
+    IgnoresGapInBackup,
+    /// Expiry deletes the last full copy before the retention period.
+    ExpiresBaseCopy,
+    /// Expiry deletes the parts of a copy whose last write is still in flight.
+    DeletesPartsOfLateCopy,
 
     // Migration.
     /// A copied lease expires after the cut-over, although its holder may still renew it in etcd.

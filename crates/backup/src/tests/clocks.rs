@@ -87,7 +87,7 @@ fn a_restore_from_history_outvotes_a_wrong_clock() {
 fn retention_ignores_the_wall_clock() {
     for clock in [0, 2 * HOUR] {
         let source = with_wrong_clock(&(15..45), clock);
-        source.repository.expire(ClusterTime(399)).unwrap();
+        source.expire(399);
         let copies = source.catalog().copies;
         let revisions = copies.iter().map(|copy| copy.point.revision);
         assert_eq!(Vec::from_iter(revisions), [20, 40]);

@@ -1,7 +1,6 @@
 //! Backups that are a hundred times larger than the constants that split them (docs/limits.md).
 
 use super::*;
-use crate::repository::DOWNLOADS;
 use crate::search::SEARCH_CHUNKS;
 
 #[test]
@@ -10,9 +9,8 @@ fn a_copy_of_a_thousand_parts_is_restored() {
     source.write_up_to(1_000, 0);
     let mut sending = Sending::begin(&mut source.machine);
     let digest = source.machine.store().digest();
-    let mut upload = CopyUpload::new(&source.repository, source.now(), digest);
     // Each frame is longer than a part.
-    upload.part_bytes = 20;
+    let mut upload = CopyUpload::new(source.repository.clone(), source.now(), digest, 20);
     upload.add(&sending.head()).unwrap();
     let mut more = true;
     while more {
@@ -22,7 +20,7 @@ fn a_copy_of_a_thousand_parts_is_restored() {
         upload.add(&frame).unwrap();
     }
     upload.add(&sending.end()).unwrap();
-    assert!(upload.finish(&|| {}).unwrap().parts > 100 * DOWNLOADS as u64);
+    assert!(upload.finish(&|| {}).unwrap().parts > 900);
     assert_eq!(source.revision_at(Latest), Some(1_000));
 }
 
@@ -44,7 +42,7 @@ fn a_time_is_found_among_thousands_of_misdated_chunks() {
     assert_eq!(source.revision_at(Time(UnixMs(12_345))), Some(1_234));
     assert_eq!(source.revision_at(Latest), Some(last));
     source.copy(0).finish(&|| {}).unwrap();
-    source.repository.expire(ClusterTime(u64::MAX)).unwrap();
+    source.expire(u64::MAX);
     assert_eq!((source.count("full"), source.count("log")), (1, 1));
 }
 

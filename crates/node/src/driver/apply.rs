@@ -74,7 +74,7 @@ impl Applier for Applying<'_> {
         let applied = machine.apply(self.batch, values);
         self.timing.1 = self.timing.0.elapsed();
         if self.driver.process.config().backup.is_some() {
-            self.driver.backups.backlog().add(self.batch);
+            self.driver.backups.backlog.add(self.batch);
         }
         applied
     }

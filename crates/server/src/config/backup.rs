@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use chrono::DateTime;
 use clap::Parser;
-use quorate_backup::{KeyFile, Location, RecoveryTarget};
+use quorate_backup::{KeyFile, RecoveryTarget};
+use quorate_backup_io::Location;
 use quorate_node::config::BackupConfig;
 use quorate_proto::duration;
 use quorate_store::UnixMs;

@@ -307,7 +307,7 @@ fn no_error_about_a_flag_has_the_secrets_of_its_url() {
     }
 }
 
-/// Crosses the number of entries that are read at once, and that of versions in a frame.
+/// Crosses the size of a chunk of the log, and the number of versions in a frame.
 #[test]
 fn a_backup_catches_up_with_3_200_entries_and_copies_51_200_versions() {
     let ([mut member], store) = (Member::group(), S3::start(Bucket::default()));

@@ -1,6 +1,7 @@
 //! Lists and verifies the backups for clients, which need neither the credentials of the repository nor its key.
 
-use quorate_backup::{BackupError, Location, Point};
+use quorate_backup::{BackupError, Point};
+use quorate_backup_io::Location;
 use quorate_net::redact;
 use quorate_node::Node;
 use quorate_proto::inspect::{BackupCopy, BackupPeriod, BackupsRequest, BackupsResponse};

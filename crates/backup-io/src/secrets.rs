@@ -1,4 +1,8 @@
-//! Keeps the credentials of object stores out of error messages.
+//! Turns the errors of object stores into messages without credentials.
+
+use std::error::Error as _;
+
+use quorate_backup::BackupError;
 
 /// Shorter secrets are not searched for in messages, because they would match ordinary words.
 const MIN_SECRET_BYTES: usize = 8;
@@ -8,6 +12,33 @@ pub(crate) fn environment() -> Vec<(String, String)> {
     let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
     let variables = std::env::vars_os();
     Vec::from_iter(variables.map(|(name, value)| (text(name), text(value))))
+}
+
+/// Adds the cause, which the text of an HTTP error omits: a refused connection, for example.
+pub(crate) fn store_error(error: object_store::Error) -> BackupError {
+    let text = error.to_string().replace('\n', " ");
+    let cause = std::iter::successors(error.source(), |&error| error.source()).last();
+    let text = match cause.map(|cause| cause.to_string().replace('\n', " ")) {
+        Some(cause) if !text.contains(&cause) => format!("{text}: {cause}"),
+        _ => text,
+    };
+    let text = without_secrets(&text);
+    let hints = [
+        (
+            "certificate",
+            "; install CA certificates, or name a file with them in SSL_CERT_FILE",
+        ),
+        (
+            "x-amz-checksum",
+            "; if the store supports no checksums, set AWS_CHECKSUM_ALGORITHM=disabled",
+        ),
+        (
+            "scheme is not allowed",
+            "; without TLS, set AWS_ALLOW_HTTP=true or AZURE_ALLOW_HTTP=true",
+        ),
+    ];
+    let hint = hints.into_iter().find(|(cause, _)| text.contains(cause));
+    BackupError::Store(text + hint.map_or("", |(_, hint)| hint))
 }
 
 /// Removes credentials from a message of the library, which may include the store's response.

@@ -1,94 +1,23 @@
 //! The header, encryption and checksum that all objects have (BACKUP-1).
 
-use std::fmt;
-use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
-
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use aws_lc_rs::hmac;
 use bytes::Bytes;
-
-use crate::BackupError;
+use quorate_backup::BackupError;
 
 const MAGIC: &[u8] = b"QRTBACK\0";
 const FORMAT: u8 = 1;
 const HEADER_BYTES: usize = MAGIC.len() + 2;
-/// A key is not stretched like a password, so it must be long.
-const MIN_KEY_BYTES: usize = 32;
 
 /// Converts between the content of an object and its stored bytes. Encrypts if it has a key.
 #[derive(Default)]
 pub(crate) struct Envelope(Option<RandomizedNonceKey>);
 
-/// A file with a secret of at least 32 bytes. It is read once: clones share the key (BACKUP-7).
-#[derive(Clone)]
-pub struct KeyFile {
-    path: PathBuf,
-    key: Arc<OnceLock<Vec<u8>>>,
-}
-
-impl KeyFile {
-    /// Does not read the file yet.
-    pub fn new(path: PathBuf) -> Self {
-        let key = Arc::default();
-        Self { path, key }
-    }
-
-    /// Checks that the file still has the key that is in use, which a restore will need.
-    ///
-    /// # Errors
-    /// [`BackupError::KeyChanged`].
-    pub fn check_unchanged(&self) -> Result<(), BackupError> {
-        let key = self.key()?;
-        let change = match self.read() {
-            Ok(current) if current == key => return Ok(()),
-            Err(BackupError::File(_, error)) => format!("cannot be read ({error})"),
-            Ok(_) | Err(_) => "has changed".to_owned(),
-        };
-        Err(BackupError::KeyChanged(self.path.clone(), change))
-    }
-
-    fn key(&self) -> Result<&[u8], BackupError> {
-        if let Some(key) = self.key.get() {
-            return Ok(key);
-        }
-        let key = self.read()?;
-        Ok(self.key.get_or_init(|| key))
-    }
-
-    fn read(&self) -> Result<Vec<u8>, BackupError> {
-        let secret = std::fs::read(&self.path);
-        let secret = secret.map_err(|error| BackupError::File(self.path.clone(), error))?;
-        // An editor may add a newline to a key in text form.
-        let secret = str::from_utf8(&secret).map_or(&secret[..], |text| text.trim().as_bytes());
-        if secret.len() < MIN_KEY_BYTES {
-            return Err(BackupError::Key(
-                "the key file has fewer than 32 bytes: create one with `head -c 32 /dev/urandom | base64`",
-            ));
-        }
-        let key = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), MAGIC);
-        Ok(key.as_ref().to_vec())
-    }
-}
-
-impl fmt::Debug for KeyFile {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.path.fmt(out)
-    }
-}
-
-impl PartialEq for KeyFile {
-    fn eq(&self, other: &Self) -> bool {
-        self.path == other.path
-    }
-}
-
-impl Eq for KeyFile {}
-
 impl Envelope {
-    pub(crate) fn with_key_file(file: &KeyFile) -> Result<Self, BackupError> {
-        let key = RandomizedNonceKey::new(&AES_256_GCM, file.key()?);
-        Ok(Self(Some(key.expect("SHA-256 has the length of the key"))))
+    pub(crate) fn with_secret(secret: &[u8]) -> Self {
+        let key = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), MAGIC);
+        let key = RandomizedNonceKey::new(&AES_256_GCM, key.as_ref());
+        Self(Some(key.expect("SHA-256 has the length of the key")))
     }
 
     /// Returns the stored bytes in pieces, so that the content is not copied.

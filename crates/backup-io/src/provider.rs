@@ -6,9 +6,9 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::{ClientOptions, Error, ObjectStore, RetryConfig};
+use quorate_backup::BackupError;
 
-use crate::BackupError;
-use crate::secrets::{environment, without_secrets};
+use crate::secrets::{environment, store_error, without_secrets};
 
 /// Time limit of a request. The library's 30 s are too short for parallel downloads on a slow link.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
@@ -72,7 +72,7 @@ impl Provider {
             });
             match causes.min() {
                 Some((_, name)) => BackupError::Variable(name.clone(), without_secrets(&text)),
-                None => error.into(),
+                None => store_error(error),
             }
         })
     }

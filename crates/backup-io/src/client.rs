@@ -1,0 +1,85 @@
+//! Executes the requests of a backup. No other module sends any.
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use object_store::path::Path;
+use object_store::{Error, ObjectStore, ObjectStoreExt as _, PutMode, PutPayload};
+use quorate_backup::{Request, Response, StoreResult};
+use tokio::runtime::Runtime;
+
+use crate::envelope::Envelope;
+use crate::secrets::store_error;
+
+/// Number of objects that are downloaded at the same time.
+pub(crate) const DOWNLOADS: usize = 8;
+
+/// A blocking client of one location.
+pub(crate) struct StoreClient {
+    pub(crate) store: Box<dyn ObjectStore>,
+    pub(crate) envelope: Envelope,
+    pub(crate) runtime: Runtime,
+}
+
+impl quorate_backup::ObjectStore for StoreClient {
+    fn execute(&self, request: Request) -> StoreResult {
+        self.runtime.block_on(async {
+            match request {
+                Request::Put(name, content) => self.put(name, content, PutMode::Overwrite).await,
+                Request::PutIfAbsent(name, content) => {
+                    self.put(name, content, PutMode::Create).await
+                }
+                Request::Get(name) => self.get(name).await,
+                Request::List(folder, after) => self.list(folder, after).await,
+                Request::Delete(names) => self.delete(names).await,
+            }
+        })
+    }
+
+    fn get_all(&self, names: Vec<String>) -> Box<dyn Iterator<Item = StoreResult> + '_> {
+        let downloads = stream::iter(names).map(|name| self.get(name));
+        let mut downloads = downloads.buffered(DOWNLOADS);
+        let next = move || self.runtime.block_on(downloads.next());
+        Box::new(std::iter::from_fn(next))
+    }
+}
+
+impl StoreClient {
+    async fn put(&self, name: String, content: Vec<u8>, mode: PutMode) -> StoreResult {
+        let payload = PutPayload::from_iter(self.envelope.seal(&name, content));
+        let (path, is_conditional) = (Path::from(name), mode == PutMode::Create);
+        match self.store.put_opts(&path, payload, mode.into()).await {
+            Ok(_) => Ok(Response::Done),
+            Err(Error::AlreadyExists { .. }) if is_conditional => Ok(Response::AlreadyExists),
+            Err(Error::NotImplemented { .. }) if is_conditional => Ok(Response::ConditionsDisabled),
+            Err(error) => Err(store_error(error)),
+        }
+    }
+
+    async fn get(&self, name: String) -> StoreResult {
+        let object = match self.store.get(&name.as_str().into()).await {
+            Err(Error::NotFound { .. }) => return Ok(Response::Object(None)),
+            object => object.map_err(store_error)?,
+        };
+        let stored = object.bytes().await.map_err(store_error)?;
+        Ok(Response::Object(Some(self.envelope.open(&name, &stored)?)))
+    }
+
+    async fn list(&self, folder: &str, after: String) -> StoreResult {
+        let (prefix, offset) = (folder.into(), after.into());
+        let objects = self.store.list_with_offset(Some(&prefix), &offset);
+        let names = objects.map_ok(|object| String::from(object.location));
+        Ok(Response::Names(
+            names.try_collect().await.map_err(store_error)?,
+        ))
+    }
+
+    async fn delete(&self, names: Vec<String>) -> StoreResult {
+        let paths = stream::iter(names).map(|name| Ok(Path::from(name)));
+        let mut results = self.store.delete_stream(paths.boxed());
+        while let Some(result) = results.next().await {
+            if !matches!(result, Err(Error::NotFound { .. })) {
+                result.map_err(store_error)?;
+            }
+        }
+        Ok(Response::Done)
+    }
+}

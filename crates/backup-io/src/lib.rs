@@ -1,0 +1,15 @@
+//! The real object stores of a backup: a directory, S3, Google Cloud Storage and Azure.
+//!
+//! [`Location`] opens one as a [`quorate_backup::Repository`]. This crate sends the requests, and
+//! adds checksums and encryption (BACKUP-1). It decides nothing about what is written.
+
+mod client;
+mod envelope;
+mod location;
+mod provider;
+mod secrets;
+
+pub use location::Location;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,174 @@
+use std::fs;
+
+use bytes::Bytes;
+use quorate_backup::{
+    BackupError, KeyFile, RecoveryTarget, Repository, Request, Response, restore,
+};
+use quorate_log::{Config, Identity, Journal, MemoryDisk};
+use quorate_member::DiskValues;
+use tempfile::TempDir;
+
+use crate::Location;
+use crate::client::DOWNLOADS;
+
+fn location(directory: &TempDir, key: Option<&str>) -> Location {
+    let path = directory.path().join("key");
+    fs::write(&path, key.unwrap_or_default().repeat(32)).unwrap();
+    Location {
+        url: directory.path().display().to_string(),
+        key_file: key.map(|_| KeyFile::new(path)),
+    }
+}
+
+fn open(directory: &TempDir, key: Option<&str>) -> Repository {
+    location(directory, key).create().unwrap()
+}
+
+fn put(repository: &Repository, name: &str, content: &[u8]) {
+    let request = Request::Put(name.into(), content.into());
+    repository.0.execute(request).unwrap();
+}
+
+fn get(repository: &Repository, name: &str) -> Result<Bytes, BackupError> {
+    match repository.0.execute(Request::Get(name.into()))? {
+        Response::Object(Some(content)) => Ok(content),
+        response => panic!("{response:?}"),
+    }
+}
+
+#[test]
+fn backup_1_a_changed_object_is_refused() {
+    for key in [None, Some("a")] {
+        let directory = TempDir::new().unwrap();
+        let (repository, path) = (open(&directory, key), directory.path().join("a"));
+        put(&repository, "a", b"secret");
+        assert_eq!(get(&repository, "a").unwrap(), "secret");
+        let stored = fs::read(&path).unwrap();
+        assert_eq!(
+            stored.windows(6).any(|bytes| bytes == b"secret"),
+            key.is_none()
+        );
+        for other in [None, Some("a"), Some("b")] {
+            let read = get(&open(&directory, other), "a");
+            assert_eq!(matches!(read, Err(BackupError::Key(_))), other != key);
+        }
+        fs::rename(&path, directory.path().join("b")).unwrap();
+        assert!(matches!(
+            get(&repository, "b"),
+            Err(BackupError::Corrupt(..))
+        ));
+        for at in 0..stored.len() {
+            let mut flipped = stored.clone();
+            flipped[at] ^= 1;
+            for changed in [&flipped[..], &stored[..at]] {
+                fs::write(&path, changed).unwrap();
+                assert!(matches!(
+                    get(&repository, "a"),
+                    Err(BackupError::Corrupt(..))
+                ));
+            }
+        }
+    }
+}
+
+#[test]
+fn backup_7_a_replaced_key_file_is_reported_and_not_used() {
+    let directory = TempDir::new().unwrap();
+    let (location, path) = (
+        location(&directory, Some("a")),
+        directory.path().join("key"),
+    );
+    put(&location.open().unwrap(), "a", b"secret");
+    fs::write(&path, "b".repeat(32)).unwrap();
+    let error = location.clone().check_key().unwrap_err();
+    assert!(error.to_string().contains("has changed"), "{error}");
+    assert_eq!(get(&location.open().unwrap(), "a").unwrap(), "secret");
+    fs::remove_file(&path).unwrap();
+    location.check_key().unwrap_err();
+    fs::write(&path, "a".repeat(32) + "\n").unwrap();
+    location.check_key().unwrap();
+}
+
+#[test]
+fn a_directory_supports_conditions_listing_and_deleting() {
+    let directory = TempDir::new().unwrap();
+    let repository = open(&directory, None);
+    let execute = |request| repository.0.execute(request).unwrap();
+    let create = |name: &str| execute(Request::PutIfAbsent(name.into(), Vec::new()));
+    assert_eq!(
+        ["log/1", "log/3", "log/4"].map(create),
+        [const { Response::Done }; 3]
+    );
+    assert_eq!(create("log/1"), Response::AlreadyExists);
+    execute(Request::Delete(vec!["log/0".into(), "log/4".into()]));
+    assert_eq!(
+        execute(Request::Get("log/4".into())),
+        Response::Object(None)
+    );
+    let names = execute(Request::List("log", "log/2".into()));
+    assert_eq!(names, Response::Names(vec!["log/3".into()]));
+}
+
+#[test]
+fn parallel_downloads_keep_their_order() {
+    let directory = TempDir::new().unwrap();
+    let repository = open(&directory, None);
+    let names = Vec::from_iter((0..7).map(|number| number.to_string()));
+    for name in &names {
+        put(&repository, name, name.as_bytes());
+    }
+    let names = Vec::from_iter(names.into_iter().cycle().take(100 * DOWNLOADS));
+    let responses = repository.0.get_all(names.clone()).map(Result::unwrap);
+    assert!(
+        responses.eq(names
+            .into_iter()
+            .map(|name| Response::Object(Some(name.into()))))
+    );
+}
+
+#[test]
+fn a_url_has_a_known_scheme_and_no_credentials() {
+    let is_valid = |url: &str| {
+        Location {
+            url: url.into(),
+            key_file: None,
+        }
+        .check()
+        .is_ok()
+    };
+    assert!(
+        ["b", "file:///b", "s3://b", "gs://b/", "az://b/c/d"]
+            .into_iter()
+            .all(is_valid)
+    );
+    let invalid = [
+        "file://b",
+        "s3://",
+        "s3:/b",
+        "s3://u:p@b",
+        "s3://b/c?region=r",
+        "https://b",
+    ];
+    assert!(!invalid.into_iter().any(is_valid));
+}
+
+#[test]
+fn a_backup_of_format_1_is_restored() {
+    let url = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/format-1").to_owned();
+    let key_file = Some(KeyFile::new(format!("{url}/key").into()));
+    let repository = Location { url, key_file }.open().unwrap();
+    let segment_bytes = 1 << 16;
+    let (disk, config) = (MemoryDisk::default(), Config { segment_bytes });
+    let identity = Identity::create(&disk, config, [1; 16], 1, 1).unwrap();
+    let (mut journal, _) = Journal::open(disk.clone(), identity.directory, config, None).unwrap();
+    let catalog = repository.catalog().unwrap();
+    let restored = restore(&repository, &catalog, RecoveryTarget::Latest, &mut journal).unwrap();
+    journal.sync().unwrap();
+    let version = restored
+        .machine
+        .store()
+        .file_at(b"k", restored.head.revision);
+    let values = DiskValues(disk);
+    let value = version.unwrap().read(b"k", &values).unwrap();
+    assert_eq!(value, &b"too long to be inline 30"[..]);
+}

@@ -1,0 +1,39 @@
+//! The periods and sizes of a backup. The simulator draws all of them from its seed.
+
+use std::time::Duration;
+
+/// The settings of a [`crate::BackupWriter`]. [`Default`] has the values of the server.
+#[derive(Clone, Copy, Debug)]
+pub struct WriterConfig {
+    /// Time between full copies.
+    pub copy_interval: Duration,
+    /// How far back a restore must be possible, in cluster time. `None`: nothing expires.
+    pub retention: Option<Duration>,
+    /// Whether the store may lack conditional writes. Only stores that imitate S3 do.
+    pub needs_probe: bool,
+    /// Pause between two uploads of the log, and before a retry.
+    pub upload_interval: Duration,
+    /// A follower checks at this interval whether it has become the leader.
+    pub follower_interval: Duration,
+    /// Minimum and maximum time between two checks of the repository.
+    pub check_interval: (Duration, Duration),
+    /// For how long the wall clock must show that an inherited copy is too old (BACKUP-6).
+    pub clock_confirmation: Duration,
+    /// Approximate size of an object. One with a single long value is larger.
+    pub object_bytes: usize,
+}
+
+impl Default for WriterConfig {
+    fn default() -> Self {
+        Self {
+            copy_interval: Duration::MAX,
+            retention: None,
+            needs_probe: false,
+            upload_interval: Duration::from_secs(1),
+            follower_interval: Duration::from_millis(100),
+            check_interval: (Duration::from_secs(5), Duration::from_secs(600)),
+            clock_confirmation: Duration::from_secs(10),
+            object_bytes: 4 << 20,
+        }
+    }
+}

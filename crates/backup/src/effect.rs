@@ -1,0 +1,81 @@
+//! The inputs and outputs of a [`crate::BackupWriter`].
+
+use std::time::Duration;
+
+use quorate_store::{ClusterTime, Values};
+
+use crate::backlog::Backlog;
+use crate::catalog::Point;
+use crate::error::BackupError;
+use crate::expiry::Expiry;
+use crate::object::{Request, StoreResult};
+
+/// What the driver must do next. Each variant names the [`Input`] that follows it.
+#[derive(Debug)]
+pub enum Effect {
+    /// Execute a request. Then `Response`.
+    Store(Request),
+    /// Wait until the member has applied all entries that are committed now. Then `Response`.
+    ReadIndex,
+    /// Call [`crate::KeyFile::check_unchanged`], if there is a key. Then `Response`.
+    CheckKey,
+    /// In the background, commit an empty command, and pass the state after it to a
+    /// [`crate::CopyUpload`]. Then `Tick` at once, and `CopyEnded` during a later `Wait`.
+    TakeFullCopy,
+    /// Run this in the background. Then `Tick` at once, and `ExpiryEnded` during a later `Wait`.
+    Expire(Expiry),
+    /// Wait for any input other than `Response`. After this time, `Tick`.
+    Wait(Duration),
+    /// The writer has stopped.
+    Exit,
+}
+
+/// An event that the driver reports.
+#[derive(Debug)]
+pub enum Input {
+    /// The outcome of the previous effect.
+    Response(StoreResult),
+    /// Time has passed. Also the first input.
+    Tick,
+    /// The log index of a full copy, or its error; and the time that it took.
+    CopyEnded(Result<u64, BackupError>, Duration),
+    /// The outcome of an expiry.
+    ExpiryEnded(Result<(), BackupError>),
+    /// A verification has found corrupt objects.
+    Damaged,
+    /// The member shuts down.
+    Stop,
+}
+
+/// Whether a member may write the backup, as far as it knows.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum MemberRole {
+    /// It leads, and its data directory is in the list of members.
+    Leader,
+    /// Its state is valid, but it does not lead.
+    Follower,
+    /// Its state may be wrong, so nothing of it may be uploaded.
+    Quarantined,
+}
+
+/// The state of the member at the moment of an [`Input`].
+pub struct MemberView<'a> {
+    /// The monotonic clock, from any origin.
+    pub now: Duration,
+    /// Its role.
+    pub role: MemberRole,
+    /// The applied state, with the wall clock.
+    pub applied: Point,
+    /// The digest of its store.
+    pub digest: u64,
+    /// The cluster time of the last applied command.
+    pub cluster_time: ClusterTime,
+    /// The id of its cluster.
+    pub cluster_id: u64,
+    /// The ids of all members' data directories; 0 for a member that has not started yet.
+    pub directories: Vec<u128>,
+    /// The positions of the applied entries in `log`.
+    pub backlog: &'a Backlog,
+    /// Its write-ahead log.
+    pub log: &'a dyn Values,
+}

@@ -1,0 +1,139 @@
+//! Deletes the objects that no moment within the retention period needs (BACKUP-5).
+//!
+//! The *base* is the newest intact full copy from before that period. Every moment of the period is
+//! restored from the base or a later copy, so only objects that are older than the base are
+//! deleted. This needs no coordination with other leaders: whatever they are still uploading is
+//! either newer than the base and stays, or is not needed. That includes parts without a listed
+//! copy. They look abandoned, but the write that lists their copy may still be in flight.
+
+use quorate_planted::planted;
+use quorate_store::ClusterTime;
+
+use crate::catalog::{FullCopy, LogChunk};
+use crate::copy::cluster_time_of;
+use crate::error::BackupError;
+use crate::object::{FULL, LOG, PARTS, Request, Step, StoreResult, if_readable, name};
+
+/// One pass over the repository. If it fails, the next one deletes the rest.
+#[derive(Debug, Default)]
+pub struct Expiry {
+    state: ExpiryState,
+    /// The start of the retention period.
+    oldest: ClusterTime,
+    copies: Vec<FullCopy>,
+    /// Index, time and number of each part.
+    parts: Vec<[u64; 3]>,
+    /// Position of the base in `copies`.
+    base: Option<usize>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+enum ExpiryState {
+    #[default]
+    Start,
+    ListCopies,
+    ListParts,
+    /// Reads the cluster time of the copy at this position.
+    GetFirstPart(usize),
+    /// These three have the log index of the base.
+    DeleteCopies(u64),
+    DeleteParts(u64),
+    ListLog(u64),
+    DeleteLog,
+}
+
+impl Expiry {
+    pub(crate) fn new(oldest: ClusterTime) -> Self {
+        Self {
+            oldest,
+            ..Self::default()
+        }
+    }
+
+    /// Takes the outcome of the previous request; see [`Step`].
+    ///
+    /// # Errors
+    /// [`BackupError::Store`].
+    pub fn step(&mut self, response: StoreResult) -> Result<Step<()>, BackupError> {
+        let request;
+        (self.state, request) = match (self.state, response) {
+            (ExpiryState::GetFirstPart(position), response) => {
+                return self.examine_copy(position, response);
+            }
+            (_, Err(error)) => return Err(error),
+            (ExpiryState::Start, _) => (ExpiryState::ListCopies, Request::list(FULL, 0)),
+            (ExpiryState::ListCopies, Ok(response)) => {
+                self.copies = FullCopy::listed(response);
+                (ExpiryState::ListParts, Request::list(PARTS, 0))
+            }
+            (ExpiryState::ListParts, Ok(response)) => {
+                self.parts = response.numbers(PARTS);
+                return Ok(self.get_copy(0));
+            }
+            (ExpiryState::DeleteCopies(base), _) => {
+                let is_abandoned = |index| {
+                    let is_listed = self.copies.iter().any(|copy| copy.point.index == index);
+                    !is_listed && self.copies.iter().any(|copy| copy.point.index > index)
+                };
+                let parts = self.parts.iter().filter(|[index, ..]| {
+                    *index < base || (planted!(DeletesPartsOfLateCopy) && is_abandoned(*index))
+                });
+                let names = parts.map(|numbers| name(PARTS, numbers)).collect();
+                (ExpiryState::DeleteParts(base), Request::Delete(names))
+            }
+            (ExpiryState::DeleteParts(base), _) => {
+                (ExpiryState::ListLog(base), Request::list(LOG, 0))
+            }
+            (ExpiryState::ListLog(base), Ok(response)) => {
+                let mut log = LogChunk::listed(response);
+                // The leader continues after the last chunk, even if a copy is newer.
+                log.pop();
+                log.retain(|chunk| chunk.end.index < base);
+                let names = log.iter().map(LogChunk::name).collect();
+                (ExpiryState::DeleteLog, Request::Delete(names))
+            }
+            (ExpiryState::DeleteLog, _) => return Ok(Step::Done(())),
+        };
+        Ok(Step::Send(request))
+    }
+
+    /// Reads the age of the first complete copy from a position on.
+    fn get_copy(&mut self, from: usize) -> Step<()> {
+        let is_complete = |position: &usize| self.copies[*position].is_complete(&self.parts);
+        let Some(position) = (from..self.copies.len()).find(is_complete) else {
+            return self.delete_copies();
+        };
+        self.state = ExpiryState::GetFirstPart(position);
+        Step::Send(Request::Get(self.copies[position].part_name(0)))
+    }
+
+    fn examine_copy(
+        &mut self,
+        position: usize,
+        response: StoreResult,
+    ) -> Result<Step<()>, BackupError> {
+        // BACKUP-6: the time in the name of the copy is from a wall clock, so it is not used.
+        let name = self.copies[position].part_name(0);
+        let time = response.and_then(|response| cluster_time_of(&name, response.content(&name)?));
+        match if_readable(time)? {
+            Some(time) if time <= self.oldest => self.base = Some(position),
+            Some(_) if planted!(ExpiresBaseCopy) => {
+                self.base = Some(position);
+                return Ok(self.delete_copies());
+            }
+            Some(_) => return Ok(self.delete_copies()),
+            None => {}
+        }
+        Ok(self.get_copy(position + 1))
+    }
+
+    /// The copies go first, so that none is listed without its parts.
+    fn delete_copies(&mut self) -> Step<()> {
+        let Some(base) = self.base else {
+            return Step::Done(());
+        };
+        self.state = ExpiryState::DeleteCopies(self.copies[base].point.index);
+        let names = self.copies[..base].iter().map(FullCopy::name);
+        Step::Send(Request::Delete(names.collect()))
+    }
+}

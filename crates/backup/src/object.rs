@@ -1,0 +1,126 @@
+//! The requests that an object store understands, and the names of objects.
+
+use bytes::Bytes;
+
+use crate::error::BackupError;
+
+pub(crate) const FULL: &str = "full";
+pub(crate) const LOG: &str = "log";
+pub(crate) const PARTS: &str = "parts";
+/// The folders that hold the data of a backup.
+pub const FOLDERS: [&str; 3] = [FULL, LOG, PARTS];
+
+/// A request to an object store. A write that fails may still take effect, also much later.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Request {
+    /// Writes the named object atomically and durably.
+    Put(String, Vec<u8>),
+    /// As `Put`, on the condition that the object does not exist.
+    PutIfAbsent(String, Vec<u8>),
+    /// Reads an object.
+    Get(String),
+    /// Lists the objects of a folder whose names sort after the given one.
+    List(&'static str, String),
+    /// Deletes objects, if they exist. Not atomic.
+    Delete(Vec<String>),
+}
+
+/// The response to a [`Request`].
+#[derive(Debug, Eq, PartialEq)]
+pub enum Response {
+    /// The request has succeeded, and has no result.
+    Done,
+    /// `PutIfAbsent` has found the object.
+    AlreadyExists,
+    /// `PutIfAbsent` was not sent, because the operator has turned conditions off.
+    ConditionsDisabled,
+    /// The result of `Get`; `None` if the object does not exist.
+    Object(Option<Bytes>),
+    /// The result of `List`, in any order.
+    Names(Vec<String>),
+}
+
+/// The outcome of a [`Request`].
+pub type StoreResult = Result<Response, BackupError>;
+
+/// Executes requests, and blocks meanwhile. Adds and checks checksums and encryption (BACKUP-1).
+pub trait ObjectStore {
+    /// Executes one request.
+    ///
+    /// # Errors
+    /// [`BackupError::Store`]. For `Get` also [`BackupError::Corrupt`], [`BackupError::Key`] and
+    /// [`BackupError::Newer`].
+    fn execute(&self, request: Request) -> StoreResult;
+
+    /// Executes a `Get` for each name, and returns the results in order. May download ahead.
+    fn get_all(&self, names: Vec<String>) -> Box<dyn Iterator<Item = StoreResult> + '_> {
+        let requests = names.into_iter().map(Request::Get);
+        Box::new(requests.map(|request| self.execute(request)))
+    }
+}
+
+/// The output of a state machine that has one request in flight at a time.
+///
+/// Its method `step` takes the outcome of the previous request, at first [`Response::Done`]. Each
+/// of its states is named after the request that is in flight.
+#[derive(Debug)]
+pub enum Step<T, R = Request> {
+    /// Execute this, and pass the outcome to the next step.
+    Send(R),
+    /// The state machine has finished, with this result.
+    Done(T),
+}
+
+impl Request {
+    /// Lists the objects whose first number is at least `from`.
+    pub(crate) fn list(folder: &'static str, from: u64) -> Self {
+        Self::List(folder, name(folder, &[from]))
+    }
+}
+
+impl Response {
+    /// The result of a `Get`.
+    pub(crate) fn object(self) -> Option<Bytes> {
+        match self {
+            Self::Object(content) => content,
+            other => unreachable!("{other:?} is not the response to a get"),
+        }
+    }
+
+    /// The result of a `Get` of an object that must exist.
+    pub(crate) fn content(self, name: &str) -> Result<Bytes, BackupError> {
+        let content = self.object();
+        content.ok_or_else(|| BackupError::corrupt(name, "it is missing"))
+    }
+
+    /// The numbers in the names of a `List`, sorted. Ignores objects with other names.
+    pub(crate) fn numbers<const N: usize>(self, folder: &str) -> Vec<[u64; N]> {
+        let Self::Names(names) = self else {
+            unreachable!("{self:?} is not the response to a list")
+        };
+        let mut numbers = Vec::from_iter(names.iter().filter_map(|text| parse_name(folder, text)));
+        numbers.sort_unstable();
+        numbers
+    }
+}
+
+/// The name of an object. Names sort by their first number.
+pub(crate) fn name(folder: &str, numbers: &[u64]) -> String {
+    let rest = String::from_iter(numbers[1..].iter().map(|number| format!("-{number}")));
+    format!("{folder}/{:020}{rest}", numbers[0])
+}
+
+fn parse_name<const N: usize>(folder: &str, text: &str) -> Option<[u64; N]> {
+    let numbers = text.rsplit_once('/')?.1.split('-');
+    let numbers = numbers.map(|text| u64::try_from(text.parse::<i64>().ok()?).ok());
+    let numbers: [u64; N] = numbers.collect::<Option<Vec<_>>>()?.try_into().ok()?;
+    (name(folder, &numbers) == text).then_some(numbers)
+}
+
+/// `None` if the object is corrupt or has another key.
+pub(crate) fn if_readable<T>(result: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
+    match result {
+        Err(BackupError::Corrupt(..) | BackupError::Key(_)) => Ok(None),
+        result => result.map(Some),
+    }
+}

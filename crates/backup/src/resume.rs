@@ -1,0 +1,214 @@
+//! Finds out where a leader continues the log in a repository.
+//!
+//! [`TailListing`] lists the newest full copy and the log after it. [`Comparison`] then compares
+//! the last uploaded entry with the member's own, which has three outcomes:
+//!
+//! - They are equal: the log continues after it.
+//! - The member no longer has that entry: the log starts anew, after a gap, with a new full copy.
+//! - They differ: the cluster has lost writes, or a clone of it is running. It must not mix its
+//!   history with the one in the repository (BACKUP-4). It records the conflict there, because
+//!   later it may no longer have the entry that proves it.
+
+use std::collections::BTreeSet;
+use std::mem;
+
+use quorate_planted::planted;
+use quorate_store::Value;
+
+use crate::backlog::Backlog;
+use crate::catalog::{Catalog, FullCopy, LogChunk, Point};
+use crate::error::BackupError;
+use crate::log::LogEntries;
+use crate::object::{FULL, LOG, PARTS, Request, Step, StoreResult, if_readable};
+
+const CONFLICT: &str = "conflict";
+
+/// Lists only the newest full copy, unless it is incomplete or has another key, and the end of the
+/// log, at least from that copy on.
+#[derive(Default)]
+pub(crate) struct TailListing {
+    state: ListingState,
+    catalog: Catalog,
+    /// The log index at which the listing of the log starts.
+    from: u64,
+}
+
+#[derive(Clone, Copy, Default)]
+enum ListingState {
+    #[default]
+    Start,
+    ListCopies,
+    ListParts,
+    ListLog,
+    GetCopy,
+}
+
+impl TailListing {
+    pub(crate) fn step(&mut self, response: StoreResult) -> Result<Step<Catalog>, BackupError> {
+        let Catalog { copies, log } = &mut self.catalog;
+        let request;
+        (self.state, request) = match self.state {
+            ListingState::Start => (ListingState::ListCopies, Request::list(FULL, 0)),
+            ListingState::ListCopies => {
+                copies.extend(FullCopy::listed(response?).pop());
+                self.from = copies.first().map_or(0, |copy| copy.point.index);
+                (ListingState::ListParts, Request::list(PARTS, self.from))
+            }
+            ListingState::ListParts => {
+                let parts = response?.numbers(PARTS);
+                copies.retain(|copy| copy.is_complete(&parts));
+                (ListingState::ListLog, Request::list(LOG, self.from))
+            }
+            ListingState::ListLog => {
+                *log = LogChunk::listed(response?);
+                if log.is_empty() && mem::take(&mut self.from) > 0 {
+                    // The copy was uploaded before the entries that lead to it.
+                    (ListingState::ListLog, Request::list(LOG, 0))
+                } else if let Some(copy) = copies.first() {
+                    (ListingState::GetCopy, Request::Get(copy.name()))
+                } else {
+                    return Ok(Step::Done(mem::take(&mut self.catalog)));
+                }
+            }
+            ListingState::GetCopy => {
+                let content = if_readable(response)?.and_then(|response| response.object());
+                copies.retain(|_| content.is_some());
+                return Ok(Step::Done(mem::take(&mut self.catalog)));
+            }
+        };
+        Ok(Step::Send(request))
+    }
+}
+
+/// Compares the log in a repository with that of the member.
+pub(crate) struct Comparison {
+    state: ComparisonState,
+    catalog: Catalog,
+    /// The member's state after it has caught up.
+    applied: Point,
+    /// The chunks that are left to compare, newest first.
+    pending: Vec<LogChunk>,
+    /// Whether the member cannot vouch for the uploaded log, so that it needs a new full copy.
+    pub(crate) distrusts_log: bool,
+}
+
+#[derive(Clone, Copy)]
+enum ComparisonState {
+    Start,
+    GetChunk(LogChunk),
+    /// `is_proven`: this comparison has found a conflict itself.
+    GetConflict {
+        is_proven: bool,
+    },
+    PutConflict,
+}
+
+/// The catalog, and the state after which the log continues.
+type ComparisonStep = Result<Step<(Catalog, Point)>, BackupError>;
+
+impl Comparison {
+    /// `known` has the chunks that this member has already seen or written.
+    pub(crate) fn new(
+        catalog: Catalog,
+        known: Option<&BTreeSet<LogChunk>>,
+        applied: Point,
+    ) -> Self {
+        // Chunks that have appeared since the last check are from a former leader, or from a clone.
+        let is_new = |chunk: &&LogChunk| {
+            known.is_some_and(|known| {
+                known.first().is_some_and(|first| first <= chunk) && !known.contains(chunk)
+            })
+        };
+        let mut chunks = catalog.log.iter().rev();
+        let last = chunks.next().into_iter();
+        Self {
+            state: ComparisonState::Start,
+            pending: last.chain(chunks.filter(is_new)).copied().collect(),
+            catalog,
+            applied,
+            distrusts_log: false,
+        }
+    }
+
+    /// # Errors
+    /// [`BackupError::OtherCluster`] if the repository has entries that this cluster has not.
+    pub(crate) fn step(&mut self, response: StoreResult, backlog: &Backlog) -> ComparisonStep {
+        let last_index = self.catalog.last_index();
+        match self.state {
+            ComparisonState::Start if last_index > self.applied.index => self.get_conflict(true),
+            ComparisonState::Start if self.pending.is_empty() => self.start_new_log(),
+            ComparisonState::Start => self.get_next_chunk(backlog),
+            ComparisonState::GetChunk(chunk) => match is_own(&chunk, response, backlog)? {
+                Some(false) => self.get_conflict(true),
+                Some(true) if self.pending.is_empty() => self.continue_after(chunk.end),
+                Some(true) | None => self.get_next_chunk(backlog),
+            },
+            ComparisonState::GetConflict { is_proven } => {
+                // A recorded conflict holds until the log grows.
+                let content = last_index.to_le_bytes().to_vec();
+                if response?.object().is_some_and(|found| found == content) {
+                    self.distrusts_log = true;
+                    return Err(BackupError::OtherCluster);
+                }
+                if is_proven {
+                    self.state = ComparisonState::PutConflict;
+                    return Ok(Step::Send(Request::Put(CONFLICT.into(), content)));
+                }
+                let after_revision = self.catalog.log.last().map(|chunk| chunk.end.revision);
+                tracing::warn!(
+                    after_revision,
+                    "cannot continue the log of the backup: taking a full copy"
+                );
+                self.distrusts_log = true;
+                self.start_new_log()
+            }
+            ComparisonState::PutConflict => response.and(Err(BackupError::OtherCluster)),
+        }
+    }
+
+    fn get_next_chunk(&mut self, backlog: &Backlog) -> ComparisonStep {
+        while let Some(chunk) = self.pending.pop() {
+            if backlog.get(chunk.end.index).is_some() {
+                self.state = ComparisonState::GetChunk(chunk);
+                return Ok(Step::Send(Request::Get(chunk.name())));
+            }
+        }
+        // The last chunk could not be compared.
+        self.get_conflict(false)
+    }
+
+    fn get_conflict(&mut self, is_proven: bool) -> ComparisonStep {
+        self.distrusts_log = is_proven;
+        self.state = ComparisonState::GetConflict { is_proven };
+        Ok(Step::Send(Request::Get(CONFLICT.into())))
+    }
+
+    fn start_new_log(&mut self) -> ComparisonStep {
+        // BACKUP-10: a new log includes the current entry. Otherwise it could stay empty, and the
+        // next check would start it anew, after the first full copy.
+        let mut end = self.applied;
+        end.index -= u64::from(!planted!(GapAfterFirstCopy));
+        self.continue_after(end)
+    }
+
+    fn continue_after(&mut self, end: Point) -> ComparisonStep {
+        Ok(Step::Done((mem::take(&mut self.catalog), end)))
+    }
+}
+
+/// Whether the last entry of a chunk is the member's. `None` if either of them is lost.
+fn is_own(
+    chunk: &LogChunk,
+    response: StoreResult,
+    backlog: &Backlog,
+) -> Result<Option<bool>, BackupError> {
+    let content = response.and_then(|response| response.content(&chunk.name()));
+    let entries = match content.and_then(|content| LogEntries::decode(chunk, content)) {
+        Err(BackupError::Corrupt(..)) => return Ok(None),
+        decoded => decoded?.entries,
+    };
+    Ok(backlog.get(chunk.end.index).map(|(own_term, at)| {
+        let last = entries.last();
+        last.is_some_and(|(term, command)| *term == own_term && Value::verifies(&at, command))
+    }))
+}

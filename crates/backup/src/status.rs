@@ -1,0 +1,56 @@
+//! What a member reports about its backup.
+
+use std::time::Duration;
+
+use quorate_store::UnixMs;
+
+use crate::catalog::Point;
+use crate::upload::Upload;
+
+/// A round that takes longer is reported as a failure.
+const STALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// The time of the last upload is corrected if the wall clock has since jumped by more than this.
+const CLOCK_TOLERANCE_MS: u64 = 1_000;
+
+/// The part of a writer's state that its status needs. Other threads read a clone of it, so they
+/// never wait for the writer.
+#[derive(Clone, Debug, Default)]
+pub struct Progress {
+    /// A full copy, and the last upload of the log that continues it.
+    pub(crate) restorable: Option<(Point, Upload)>,
+    /// When the round in progress began.
+    pub(crate) busy_since: Option<Duration>,
+    /// Why the last round has failed; empty if it has succeeded.
+    pub error: String,
+}
+
+/// The state of the backup when this member last wrote it (BACKUP-8). All numbers are 0 if it knows
+/// of nothing that can be restored.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct WriterStatus {
+    /// The newest full copy.
+    pub copy: Point,
+    /// All writes up to this revision and time can be restored.
+    pub end: Point,
+    /// Why uploads fail; empty if they succeed.
+    pub error: String,
+}
+
+impl Progress {
+    /// The status at a reading of the monotonic clock and the wall clock.
+    pub fn status(&self, now: Duration, wall: UnixMs) -> WriterStatus {
+        let (copy, upload) = self.restorable.unwrap_or_default();
+        let (mut end, mut error) = (upload.end, self.error.clone());
+        // BACKUP-6: the age stays correct if the wall clock was wrong at the last upload.
+        let age_ms = now.saturating_sub(upload.began).as_millis() as u64;
+        let time = wall.0.saturating_sub(age_ms);
+        if self.restorable.is_some() && time.abs_diff(end.time.0) > CLOCK_TOLERANCE_MS {
+            end.time = UnixMs(time);
+        }
+        let busy = now.saturating_sub(self.busy_since.unwrap_or(now));
+        if error.is_empty() && busy > STALL_TIMEOUT {
+            error = format!("no upload has finished for {} s", busy.as_secs());
+        }
+        WriterStatus { copy, end, error }
+    }
+}

@@ -1,0 +1,246 @@
+//! Steps 1 and 2 of a round: checks the repository if that is due, and uploads the new entries.
+//!
+//! ```text
+//! after a failure     when a check is due                             otherwise
+//!       |                    |                                            |
+//!    Probing  -->  Claiming  -->  Listing  -->  CatchingUp  -->  Comparing  -->  Uploading
+//! ```
+
+use std::collections::BTreeSet;
+use std::mem;
+use std::time::Duration;
+
+use quorate_planted::planted;
+
+use crate::catalog::{Catalog, LogChunk, Point};
+use crate::config::WriterConfig;
+use crate::effect::{Effect, MemberRole, MemberView};
+use crate::error::BackupError;
+use crate::log::LogEntries;
+use crate::object::{Response, Step, StoreResult};
+use crate::owner::{Claim, ConditionalWrites, Owner, Probe};
+use crate::resume::{Comparison, TailListing};
+
+/// The next check is due after this multiple of the time that the last one took.
+const CHECK_FACTOR: u32 = 200;
+
+/// Uploads the log.
+#[derive(Default)]
+pub(crate) struct Uploader {
+    config: WriterConfig,
+    phase: Phase,
+    /// `None` until a check has succeeded.
+    position: Option<UploadPosition>,
+    conditional_writes: ConditionalWrites,
+    check_began: Duration,
+    next_check: Duration,
+    /// Later writes may not be restorable from full copies up to this log index.
+    damaged_index: u64,
+}
+
+/// What the uploader knows about the repository.
+struct UploadPosition {
+    /// The end of the uploaded log, including the chunk in flight.
+    end: Point,
+    /// The chunks of the last check, and those uploaded since.
+    chunks: BTreeSet<LogChunk>,
+    /// The newest full copy, if the log leads from it to `end`.
+    copy: Option<Point>,
+}
+
+/// An upload of all entries that were applied when it began.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Upload {
+    pub(crate) end: Point,
+    digest: u64,
+    /// `end.time` by the monotonic clock.
+    pub(crate) began: Duration,
+}
+
+#[derive(Default)]
+enum Phase {
+    #[default]
+    Idle,
+    Probing(Probe),
+    Claiming(Claim),
+    Listing(TailListing),
+    CatchingUp(Catalog),
+    Comparing(Comparison),
+    Uploading(Upload),
+}
+
+impl Uploader {
+    pub(crate) fn new(config: WriterConfig) -> Self {
+        Self {
+            config,
+            ..Self::default()
+        }
+    }
+
+    /// The full copy from which the uploaded log can be restored.
+    pub(crate) fn base_copy(&self) -> Option<Point> {
+        let copy = self.position.as_ref()?.copy;
+        copy.filter(|copy| copy.index > self.damaged_index)
+    }
+
+    /// Stops counting on the full copies up to a log index, so that a new one is taken.
+    pub(crate) fn distrust_copies(&mut self, index: u64) {
+        self.damaged_index = index;
+    }
+
+    /// Makes the next round check the repository.
+    pub(crate) fn check_soon(&mut self) {
+        self.next_check = Duration::ZERO;
+    }
+
+    /// Makes the next round only upload. Returns whether it can, because the position is known.
+    pub(crate) fn skip_check(&mut self) -> bool {
+        self.next_check = Duration::MAX;
+        self.position.is_some()
+    }
+
+    /// Makes the next round start from scratch. Must be called after an error.
+    pub(crate) fn forget_position(&mut self) {
+        (self.phase, self.position) = (Phase::Idle, None);
+    }
+
+    /// Advances the current round, or begins one.
+    pub(crate) fn step(
+        &mut self,
+        response: StoreResult,
+        member: &MemberView<'_>,
+    ) -> Result<Step<Upload, Effect>, BackupError> {
+        let send = |request| Ok(Step::Send(Effect::Store(request)));
+        self.phase = match &mut self.phase {
+            Phase::Idle => self.first_phase(member)?,
+            Phase::Probing(probe) => match probe.step(response)? {
+                Step::Send(request) => return send(request),
+                Step::Done(writes) => self.end_probe(writes, member)?,
+            },
+            Phase::Claiming(claim) => match claim.step(response)? {
+                Step::Send(request) => return send(request),
+                Step::Done(()) => Phase::Listing(TailListing::default()),
+            },
+            Phase::Listing(listing) => match listing.step(response)? {
+                Step::Send(request) => return send(request),
+                Step::Done(catalog) if planted!(ComparesBackupWhileBehind) => {
+                    Phase::CatchingUp(catalog)
+                }
+                // Afterwards, this member has applied all that other leaders had uploaded.
+                Step::Done(catalog) => {
+                    self.phase = Phase::CatchingUp(catalog);
+                    return Ok(Step::Send(Effect::ReadIndex));
+                }
+            },
+            Phase::CatchingUp(catalog) => {
+                response?;
+                let known = self.position.as_ref().map(|position| &position.chunks);
+                Phase::Comparing(Comparison::new(mem::take(catalog), known, member.applied))
+            }
+            Phase::Comparing(comparison) => {
+                let step = comparison.step(response, member.backlog);
+                if comparison.distrusts_log {
+                    self.damaged_index = member.applied.index;
+                }
+                match step? {
+                    Step::Send(request) => return send(request),
+                    Step::Done((catalog, end)) => self.end_check(catalog, end, member)?,
+                }
+            }
+            &mut Phase::Uploading(upload) => {
+                return response.and_then(|_| self.put(upload, member));
+            }
+        };
+        // The new phase has no request in flight yet.
+        self.step(Ok(Response::Done), member)
+    }
+
+    fn first_phase(&mut self, member: &MemberView<'_>) -> Result<Phase, BackupError> {
+        self.check_began = member.now;
+        match self.position {
+            None if self.config.needs_probe => Ok(Phase::Probing(Probe::Start)),
+            Some(_) if member.now < self.next_check => begin_upload(member),
+            None | Some(_) => self.begin_claim(member),
+        }
+    }
+
+    fn end_probe(
+        &mut self,
+        writes: ConditionalWrites,
+        member: &MemberView<'_>,
+    ) -> Result<Phase, BackupError> {
+        let previous = mem::replace(&mut self.conditional_writes, writes);
+        if writes == ConditionalWrites::Ignored && previous != writes {
+            tracing::warn!(
+                "the object store ignores conditional writes, so the backup does without them: \
+                 set AWS_CONDITIONAL_PUT=disabled on all members"
+            );
+        }
+        self.begin_claim(member)
+    }
+
+    fn begin_claim(&self, member: &MemberView<'_>) -> Result<Phase, BackupError> {
+        let owner = Owner::new(member.cluster_id, &member.directories);
+        let owner = owner.ok_or(BackupError::NotLeader)?;
+        Ok(Phase::Claiming(Claim::new(owner, self.conditional_writes)))
+    }
+
+    /// Continues the log after `end`.
+    fn end_check(
+        &mut self,
+        catalog: Catalog,
+        end: Point,
+        member: &MemberView<'_>,
+    ) -> Result<Phase, BackupError> {
+        // BACKUP-8: after a gap, the copy no longer leads to the entries that are uploaded next.
+        let reaches_end = |last: Point| end.index <= last.index || planted!(IgnoresGapInBackup);
+        let period = catalog.periods().pop();
+        let copy = period.and_then(|(copy, last)| reaches_end(last).then_some(copy));
+        let chunks = BTreeSet::from_iter(catalog.log);
+        self.position = Some(UploadPosition { end, chunks, copy });
+        let (min, max) = self.config.check_interval;
+        let pause = (member.now - self.check_began) * CHECK_FACTOR;
+        self.next_check = member.now + pause.clamp(min, max);
+        begin_upload(member)
+    }
+
+    /// Sends the next chunk of an upload, if there is one.
+    fn put(
+        &mut self,
+        upload: Upload,
+        member: &MemberView<'_>,
+    ) -> Result<Step<Upload, Effect>, BackupError> {
+        let position = self.position.as_mut().expect("a check has succeeded");
+        let (first, mut end, mut content) = (position.end.index + 1, position.end, Vec::new());
+        if end.index >= upload.end.index {
+            self.phase = Phase::Idle;
+            return Ok(Step::Done(upload));
+        }
+        while end.index < upload.end.index && content.len() < self.config.object_bytes {
+            end.index += 1;
+            // If the entry is gone, the next check finds that it cannot continue the log.
+            let entry = member.backlog.read(end.index, member.log);
+            let (term, command) = entry.ok_or(BackupError::Behind)?;
+            LogEntries::encode(term, &command, &mut content);
+        }
+        // Only the state after the last chunk is known. The others keep the previous revision.
+        let is_last = end.index == upload.end.index;
+        let end = if is_last { upload.end } else { end };
+        let chunk = LogChunk { first, end };
+        position.end = end;
+        position.chunks.insert(chunk);
+        let request = LogEntries::put(&chunk, content, is_last.then_some(upload.digest));
+        Ok(Step::Send(Effect::Store(request)))
+    }
+}
+
+fn begin_upload(member: &MemberView<'_>) -> Result<Phase, BackupError> {
+    if member.role == MemberRole::Quarantined {
+        return Err(BackupError::NotLeader);
+    }
+    Ok(Phase::Uploading(Upload {
+        end: member.applied,
+        digest: member.digest,
+        began: member.now,
+    }))
+}

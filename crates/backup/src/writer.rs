@@ -1,0 +1,200 @@
+//! The state machine that writes a backup. The server and the simulator both run it.
+//!
+//! Every member has a [`BackupWriter`]. Its driver calls [`BackupWriter::step`] with an [`Input`],
+//! performs the [`Effect`] that it returns, and calls it again. A follower's writer only waits.
+//! The leader's runs one *round* per second:
+//!
+//! 1. If it has just become the leader, after a failure, and from time to time, it checks the
+//!    repository: that this cluster owns it (`owner`), and where the log in it ends (`resume`).
+//! 2. It uploads the entries that the member has applied since then (`upload`).
+//! 3. It checks that the key file is unchanged (`key`), and updates its status (`status`).
+//! 4. It starts a full copy if one is due (`schedule`). The copy runs beside the next rounds, and
+//!    is followed by the deletion of expired objects (`expiry`).
+//!
+//! A retry is simply the next round. The repository is the only record of progress: after a
+//! failure, the writer forgets its position and looks it up again, exactly as a new leader does. So
+//! it never matters whether a failed write took effect. Nor does the writer need a lock against a
+//! former leader that still uploads: committed entries are the same on all members, so their
+//! chunks may overlap.
+//!
+//! BACKUP-8: every revision from the full copy that the status names up to the status's revision
+//!     can be restored, until it leaves the retention period.
+//! BACKUP-9: once faults have ended, the backup catches up without an operator.
+//! BACKUP-10: unless entries or objects are lost, the log has no gap, and full copies start only at
+//!     their interval.
+
+use std::time::Duration;
+
+use quorate_store::ClusterTime;
+
+use crate::config::WriterConfig;
+use crate::effect::{Effect, Input, MemberRole, MemberView};
+use crate::error::BackupError;
+use crate::expiry::Expiry;
+use crate::object::{Response, Step, StoreResult};
+use crate::schedule::CopySchedule;
+use crate::status::Progress;
+use crate::upload::Uploader;
+
+/// A lasting failure is logged at this interval.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Decides what a member writes to its backup, and when.
+pub struct BackupWriter {
+    config: WriterConfig,
+    state: WriterState,
+    uploader: Uploader,
+    schedule: CopySchedule,
+    progress: Progress,
+    next_round: Duration,
+    /// When the current failure was last logged.
+    logged_at: Option<Duration>,
+    is_stopping: bool,
+}
+
+enum WriterState {
+    Idle,
+    /// Steps 1 and 2 of a round.
+    Uploading,
+    /// Step 3, with the error of the steps before.
+    CheckingKey(Option<BackupError>),
+    /// The last upload of a member that has stopped, or no longer leads.
+    Leaving,
+}
+
+impl BackupWriter {
+    /// Creates the writer of a process that has just started.
+    pub fn new(config: WriterConfig) -> Self {
+        Self {
+            config,
+            state: WriterState::Idle,
+            uploader: Uploader::new(config),
+            schedule: CopySchedule::new(config),
+            progress: Progress::default(),
+            next_round: Duration::ZERO,
+            logged_at: None,
+            is_stopping: false,
+        }
+    }
+
+    /// The source of the member's status. Each step may change it.
+    pub fn progress(&self) -> &Progress {
+        &self.progress
+    }
+
+    /// Processes an input.
+    ///
+    /// # Panics
+    /// If the input does not match the previous [`Effect`].
+    pub fn step(&mut self, input: Input, member: &MemberView<'_>) -> Effect {
+        match input {
+            Input::Response(response) => return self.continue_round(response, member),
+            Input::Tick => {}
+            Input::Stop => self.is_stopping = true,
+            Input::Damaged => self.uploader.distrust_copies(member.applied.index),
+            Input::CopyEnded(result, duration) => {
+                // Even a failed copy may be listed now. It counts once a check has seen it.
+                self.uploader.check_soon();
+                if let Some(retention) = self.schedule.copy_ended(result, duration) {
+                    // BACKUP-6: cluster time never runs faster than real time.
+                    let retention_ms = retention.as_millis() as u64;
+                    let oldest = member.cluster_time.0.saturating_sub(retention_ms);
+                    return Effect::Expire(Expiry::new(ClusterTime(oldest)));
+                }
+            }
+            Input::ExpiryEnded(result) => {
+                self.schedule.expiry_ended();
+                if let Err(error) = result {
+                    tracing::warn!(%error, "could not delete expired backups");
+                }
+            }
+        }
+        self.maybe_start_round(member)
+    }
+
+    fn maybe_start_round(&mut self, member: &MemberView<'_>) -> Effect {
+        assert!(matches!(self.state, WriterState::Idle), "a response is due");
+        if member.now < self.next_round && !self.is_stopping {
+            return Effect::Wait(self.next_round - member.now);
+        }
+        if member.role == MemberRole::Leader && !self.is_stopping {
+            self.state = WriterState::Uploading;
+            self.progress.busy_since = Some(member.now);
+        } else if self.uploader.skip_check() {
+            // The next leader may stop before its first upload, so upload the rest.
+            self.state = WriterState::Leaving;
+        } else if self.is_stopping {
+            return Effect::Exit;
+        } else {
+            // Only the leader reports failures.
+            self.progress.error.clear();
+            return Effect::Wait(self.config.follower_interval);
+        }
+        self.continue_round(Ok(Response::Done), member)
+    }
+
+    fn continue_round(&mut self, response: StoreResult, member: &MemberView<'_>) -> Effect {
+        if let WriterState::CheckingKey(upload_error) = &mut self.state {
+            let upload_error = upload_error.take();
+            return self.end_round(upload_error, response.err(), member);
+        }
+        let error = match self.uploader.step(response, member) {
+            Ok(Step::Send(effect)) => return effect,
+            Ok(Step::Done(upload)) => {
+                // BACKUP-8: a log is worth nothing without a full copy that it continues.
+                self.progress.restorable = self.uploader.base_copy().map(|copy| (copy, upload));
+                None
+            }
+            Err(error) => {
+                self.uploader.forget_position();
+                Some(error)
+            }
+        };
+        if matches!(self.state, WriterState::Uploading) {
+            self.state = WriterState::CheckingKey(error);
+            return Effect::CheckKey;
+        }
+        if let Some(error) = error {
+            tracing::warn!(%error, "could not back up the last writes");
+        }
+        // Other leaders write to the repository from now on.
+        self.uploader.forget_position();
+        self.state = WriterState::Idle;
+        self.maybe_start_round(member)
+    }
+
+    fn end_round(
+        &mut self,
+        upload_error: Option<BackupError>,
+        key_error: Option<BackupError>,
+        member: &MemberView<'_>,
+    ) -> Effect {
+        self.state = WriterState::Idle;
+        self.next_round = member.now + self.config.upload_interval;
+        // Only a round without an error shows that this cluster owns the repository (BACKUP-4). A
+        // changed key file stops nothing, so that putting the old key back is enough.
+        let (base_copy, wall) = (self.uploader.base_copy(), member.applied.time);
+        let starts_copy =
+            upload_error.is_none() && self.schedule.maybe_start_copy(base_copy, member.now, wall);
+        let error = upload_error.or(key_error);
+        let error = error.as_ref().or(self.schedule.error());
+        self.report(error.map(BackupError::to_string), member.now);
+        match starts_copy {
+            true => Effect::TakeFullCopy,
+            false => Effect::Wait(self.config.upload_interval),
+        }
+    }
+
+    fn report(&mut self, error: Option<String>, now: Duration) {
+        match &error {
+            Some(error) if self.logged_at.is_none_or(|at| now - at > LOG_INTERVAL) => {
+                tracing::error!(%error, "cannot write the backup");
+                self.logged_at = Some(now);
+            }
+            None if self.logged_at.take().is_some() => tracing::info!("backups have resumed"),
+            Some(_) | None => {}
+        }
+        self.progress.error = error.unwrap_or_default();
+        self.progress.busy_since = None;
+    }
+}

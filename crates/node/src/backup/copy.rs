@@ -1,0 +1,98 @@
+//! Takes a full copy: reads the member's state frame by frame, and passes it to a [`CopyUpload`].
+
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use quorate_backup::{BackupError, CopyUpload, MemberRole, Point, Repository};
+use quorate_member::transfer::Sending;
+use quorate_store::{Body, Requester};
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+
+use super::Backups;
+use crate::process::wall_clock;
+use crate::spool::Spool;
+use crate::state::StateReadGuard;
+use crate::throttle::RequestThrottle;
+use crate::unlocked::{Unlocked, spawn_thread};
+
+/// Maximum number of versions and bytes that are read under one lock of the state machine.
+const FRAME_LIMITS: (usize, usize) = (512, 512 << 10);
+/// Number of frames that wait in memory for their upload.
+const QUEUED_FRAMES: usize = 4;
+
+pub(super) fn member_error(error: impl Into<Box<dyn Error + Send + Sync>>) -> BackupError {
+    BackupError::Member(error.into())
+}
+
+/// Returns the log index of the copy. Blocks.
+pub(super) fn take_full_copy(
+    backups: &Arc<Backups>,
+    repository: Repository,
+    part_bytes: usize,
+    runtime: &Handle,
+    unlocked: &mut Unlocked,
+) -> Result<u64, BackupError> {
+    let began = Instant::now();
+    // Even in an idle cluster, each copy gets an index of its own, and the current cluster time.
+    let tick = backups.proposer.propose(&Requester::Member, Body::Tick);
+    runtime.block_on(tick).map_err(member_error)?;
+    let ((sending, point, digest), guard) = backups.state.begin_walk(unlocked, |machine| {
+        let (point, digest) = (Point::of(machine, wall_clock()), machine.store().digest());
+        (Sending::begin(machine), point, digest)
+    });
+    let mut upload = CopyUpload::new(repository, point, digest, part_bytes);
+    let (sender, mut frames) = mpsc::channel(QUEUED_FRAMES);
+    // Another thread reads the state, so that a slow store does not block purging.
+    let (source, runtime) = (backups.clone(), runtime.clone());
+    let reader = spawn_thread("backup-read", move |unlocked| {
+        let _runtime = runtime.enter();
+        read_state(&source, guard, sending, sender, unlocked)
+    });
+    let reader = reader.map_err(member_error)?;
+    let added = std::iter::from_fn(|| frames.blocking_recv()).try_for_each(|it| upload.add(&it));
+    // After an error, this stops the reader.
+    drop(frames);
+    added.and(reader.join().expect("reading the state does not panic"))?;
+    let throttle = RequestThrottle::new(backups.process.metrics());
+    let copy = upload.finish(&|| throttle.pause())?;
+    tracing::info!(
+        revision = copy.point.revision,
+        bytes = copy.bytes,
+        took_ms = began.elapsed().as_millis() as u64,
+        "backed up a full copy, and verified it by a trial restore"
+    );
+    Ok(copy.point.index)
+}
+
+fn read_state(
+    backups: &Backups,
+    guard: StateReadGuard,
+    mut sending: Sending,
+    sender: mpsc::Sender<Bytes>,
+    unlocked: &mut Unlocked,
+) -> Result<(), BackupError> {
+    let mut spool = Spool::new(&backups.reader, sender);
+    let spool_error = |error| member_error(format!("cannot take a full copy: {error}"));
+    let throttle = RequestThrottle::new(backups.process.metrics());
+    spool.send(sending.head().into()).map_err(spool_error)?;
+    let mut has_more = true;
+    while has_more {
+        let mut frame = Vec::new();
+        let read = backups.reader.read_blocking(unlocked, |machine, values| {
+            // This runs again if a value was not in memory.
+            frame.clear();
+            sending.frame(machine, values, FRAME_LIMITS, &mut frame)
+        });
+        has_more = read.map_err(member_error)?;
+        if guard.is_over() || backups.role(unlocked) != MemberRole::Leader {
+            return Err(BackupError::NotLeader);
+        }
+        spool.send(frame.into()).map_err(spool_error)?;
+        throttle.pause();
+    }
+    drop(guard);
+    spool.finish(sending.end().into()).map_err(spool_error)
+}

@@ -1,0 +1,188 @@
+//! Runs a [`BackupWriter`] on a thread, and performs its effects.
+
+use std::borrow::Cow;
+use std::cell::RefCell;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver};
+use std::time::{Duration, Instant};
+
+use quorate_backup::{
+    BackupError, BackupWriter, Effect, Expiry, Input, MemberView, Point, Repository, Request,
+    Response, StoreResult, WriterConfig,
+};
+use quorate_backup_io::Location;
+use quorate_store::{BytesError, ValueAt, Values};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use super::Backups;
+use super::copy::{member_error, take_full_copy};
+use crate::process::wall_clock;
+use crate::state::State;
+use crate::unlocked::{Unlocked, spawn_thread};
+
+/// Time for the last upload when the member stops.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The thread that writes the backup.
+pub(crate) struct BackupThread {
+    backups: Arc<Backups>,
+    ended: oneshot::Receiver<()>,
+}
+
+#[derive(Clone)]
+struct BackupDriver {
+    backups: Arc<Backups>,
+    location: Location,
+    config: WriterConfig,
+    runtime: Handle,
+}
+
+impl BackupThread {
+    /// Returns `None` if backups are disabled.
+    pub(crate) fn start(backups: &Arc<Backups>) -> Option<Self> {
+        let config = backups.process.config().backup.clone()?;
+        let ((sender, inputs), (end, ended)) = (mpsc::channel(), oneshot::channel());
+        backups.inputs.get_or_init(|| sender);
+        let driver = BackupDriver {
+            backups: backups.clone(),
+            config: WriterConfig {
+                copy_interval: config.interval,
+                retention: config.retention,
+                needs_probe: config.location.needs_probe(),
+                follower_interval: backups.process.config().heartbeat_interval,
+                ..WriterConfig::default()
+            },
+            location: config.location,
+            runtime: Handle::current(),
+        };
+        let thread = spawn_thread("backup", move |unlocked| {
+            if catch_unwind(AssertUnwindSafe(|| driver.run(&inputs, unlocked))).is_err() {
+                let error = "backups have stopped until the next start: see the panic in the log";
+                driver.backups.progress().error = error.to_owned();
+            }
+            drop(end);
+        });
+        thread.expect("a thread can be started");
+        let backups = backups.clone();
+        Some(Self { backups, ended })
+    }
+
+    /// Uploads the remaining entries.
+    pub(crate) async fn stop(mut self) {
+        self.backups.notify(Input::Stop);
+        let ended = tokio::time::timeout(STOP_TIMEOUT, &mut self.ended).await;
+        if ended.is_err() {
+            tracing::warn!("stopping before the last writes are backed up");
+        }
+    }
+}
+
+impl Drop for BackupThread {
+    fn drop(&mut self) {
+        self.backups.notify(Input::Stop);
+    }
+}
+
+impl BackupDriver {
+    fn run(&self, inputs: &Receiver<Input>, unlocked: &mut Unlocked) {
+        let (mut writer, mut repository) = (BackupWriter::new(self.config), None);
+        let respond = |result: Result<(), _>| Input::Response(result.map(|()| Response::Done));
+        let mut input = Input::Tick;
+        loop {
+            let effect = self.step(&mut writer, input, unlocked);
+            self.backups.progress().clone_from(writer.progress());
+            input = match effect {
+                Effect::Store(request) => Input::Response(self.execute(&mut repository, request)),
+                Effect::ReadIndex => {
+                    let confirmed = self.runtime.block_on(self.backups.reader.read_index());
+                    respond(confirmed.map_err(member_error))
+                }
+                Effect::CheckKey => respond(self.location.check_key()),
+                Effect::TakeFullCopy => self.spawn(Self::copy),
+                Effect::Expire(expiry) => self.spawn(|driver, _| driver.expire(expiry)),
+                Effect::Wait(time) => inputs.recv_timeout(time).unwrap_or(Input::Tick),
+                Effect::Exit => return,
+            };
+        }
+    }
+
+    fn step(&self, writer: &mut BackupWriter, input: Input, unlocked: &mut Unlocked) -> Effect {
+        let (backups, machine) = (&*self.backups, self.backups.state.read(unlocked));
+        let (applied, digest) = (Point::of(&machine, wall_clock()), machine.store().digest());
+        let members = machine.store().members().values();
+        let directories = members.map(|member| member.storage.directory).collect();
+        let (now, cluster_time) = (backups.started.elapsed(), machine.time());
+        drop(machine);
+        let member = MemberView {
+            now,
+            // Read after the state, so that a quarantine of that state is not missed.
+            role: backups.role(unlocked),
+            applied,
+            digest,
+            cluster_time,
+            cluster_id: backups.process.cluster_id(),
+            directories,
+            backlog: &backups.backlog,
+            log: &LogReader(&backups.state, RefCell::new(unlocked)),
+        };
+        writer.step(input, &member)
+    }
+
+    /// Opens the repository again after an error, because its directory may have been deleted.
+    fn execute(&self, open: &mut Option<Repository>, request: Request) -> StoreResult {
+        let repository = open.take().map_or_else(|| self.location.create(), Ok)?;
+        let response = repository.0.execute(request)?;
+        *open = Some(repository);
+        Ok(response)
+    }
+
+    /// Runs a job on a thread of its own, and passes its result to the writer.
+    fn spawn(&self, job: impl FnOnce(&Self, &mut Unlocked) -> Input + Send + 'static) -> Input {
+        let driver = self.clone();
+        let run = move |unlocked: &mut Unlocked| driver.backups.notify(job(&driver, unlocked));
+        spawn_thread("backup-job", run).expect("a thread can be started");
+        Input::Tick
+    }
+
+    fn copy(&self, unlocked: &mut Unlocked) -> Input {
+        let (began, part_bytes) = (Instant::now(), self.config.object_bytes);
+        let index = self.with_repository(|repository| {
+            take_full_copy(
+                &self.backups,
+                repository,
+                part_bytes,
+                &self.runtime,
+                unlocked,
+            )
+        });
+        Input::CopyEnded(index, began.elapsed())
+    }
+
+    fn expire(&self, mut expiry: Expiry) -> Input {
+        let run = |repository: Repository| repository.run(|response| expiry.step(response));
+        Input::ExpiryEnded(self.with_repository(run))
+    }
+
+    /// Turns a panic into an error, because the writer waits for the end of each job.
+    fn with_repository<T>(
+        &self,
+        job: impl FnOnce(Repository) -> Result<T, BackupError>,
+    ) -> Result<T, BackupError> {
+        let result = catch_unwind(AssertUnwindSafe(|| job(self.location.create()?)));
+        result.unwrap_or_else(|_| Err(member_error("see the panic in the log")))
+    }
+}
+
+/// Copies each entry, so that the segments are locked only briefly.
+struct LogReader<'a>(&'a State, RefCell<&'a mut Unlocked>);
+
+impl Values for LogReader<'_> {
+    fn read<'a>(&'a self, at: &ValueAt) -> Result<Cow<'a, [u8]>, BytesError> {
+        let mut unlocked = self.1.borrow_mut();
+        let reader = self.0.segments.reader(&mut unlocked);
+        let bytes = reader.bytes(*at)?.to_vec();
+        Ok(bytes.into())
+    }
+}
