@@ -10,6 +10,7 @@
 //! See docs/simulation.md.
 
 mod admission;
+mod backup;
 pub mod cluster;
 mod compare;
 pub mod disk;
@@ -32,6 +33,7 @@ mod workload;
 mod world;
 
 pub use admission::{AdmissionStats, peer_admission, write_admission};
+pub use backup::{BackupStats, backup};
 pub use cluster::{ClusterPlan, ClusterStats, cluster};
 pub use keep_alive::{KeepAliveStats, keep_alive_streams};
 pub use plan::Plan;

@@ -6,6 +6,7 @@ use clap::ValueEnum;
 use quorate_planted::Bug;
 
 use crate::admission::{peer_admission, write_admission};
+use crate::backup::backup;
 use crate::migration;
 use crate::runs::{self, KINDS};
 use crate::tally::{Fault, Tally};
@@ -26,6 +27,8 @@ pub enum Scenario {
     KeepAlives,
     /// `quorate migrate` between the reference model and a store, with kills and late requests.
     Migration,
+    /// Continuous backups to a faulty object store.
+    Backup,
 }
 
 impl Scenario {
@@ -46,6 +49,7 @@ impl Scenario {
             Self::Watches => crate::watch::run(seed, trace),
             Self::KeepAlives => crate::keep_alive::run(seed, trace),
             Self::Migration => migration::run(seed, trace).0,
+            Self::Backup => backup(seed, trace).tally,
         };
         tally.runs = 1;
         tally
@@ -104,6 +108,15 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::QueueExceedsReserve => (Space, 793),
 
         // Backup.
+        Bug::GapAfterFirstCopy => (Backup, 16),
+        Bug::RestoresByOneTimestamp => (Backup, 51224),
+        Bug::CopiesByOneClockReading => (Backup, 295),
+        Bug::UsesReplacedKey => (Backup, 27),
+        Bug::TrustsIgnoredConditions => (Backup, 26),
+        Bug::ComparesBackupWhileBehind => (Backup, 79),
+        Bug::IgnoresGapInBackup => (Backup, 79),
+        Bug::ExpiresBaseCopy => (Backup, 40),
+        Bug::DeletesPartsOfLateCopy => (Backup, 18),
 
         // Migration.
         Bug::CopiedLeasesExpire => (Migration, 1),

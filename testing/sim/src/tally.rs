@@ -28,6 +28,8 @@ pub enum Fault {
     Membership,
     /// The leadership is transferred.
     Transfer,
+    /// The object store of a backup is slow, fails, loses a reply or applies a write late.
+    ObjectStore,
     /// A member does not apply a write, so its state diverges.
     MissedWrite,
 }

@@ -1,6 +1,7 @@
 //! Tests the log, a single member and clusters in the simulator.
 
 mod admission;
+mod backup;
 mod cluster;
 mod log;
 mod member;

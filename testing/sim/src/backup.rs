@@ -1,0 +1,21 @@
+//! Simulates continuous backups: the production [`BackupWriter`](quorate_backup::BackupWriter) of
+//! each member, full copies, expiry and restores, against an object store with faults.
+//!
+//! Raft is not run here. A cluster is one committed log (`history`), which its members apply with
+//! any delay, and any of them may believe that it leads (`member`). `driver` performs the effects
+//! of their writers, as `quorate_node::backup` does, on the store in `bucket`. `audit` restores the
+//! moments that a status has called restorable, and compares them with the model.
+
+mod audit;
+mod bucket;
+mod driver;
+mod faults;
+mod history;
+mod member;
+mod plan;
+mod run;
+mod stats;
+mod world;
+
+pub use run::backup;
+pub use stats::BackupStats;

@@ -1,0 +1,213 @@
+//! An object store that is slow, fails, loses replies, applies writes after they have timed out,
+//! and refuses or ignores conditions. It also checks that only one cluster writes data (BACKUP-4).
+//!
+//! Objects are not encrypted: each records its key, and a client with another key cannot read it.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
+use std::rc::Rc;
+
+use bytes::Bytes;
+use quorate_backup::{BackupError, FOLDERS, ObjectStore, Request, Response, StoreResult};
+
+use super::plan::{BackupPlan, Conditions, StoreFaults};
+use crate::rng::Rng;
+
+/// Maximum delay of a write that has timed out.
+pub(super) const MAX_LATE_ROUNDS: u64 = 15;
+
+/// Who sends a request.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) struct Sender {
+    pub(super) cluster: usize,
+    /// The first byte of its secret.
+    pub(super) key: u8,
+}
+
+pub(super) struct StoredObject {
+    pub(super) sender: Sender,
+    /// `None`: it is corrupt.
+    pub(super) content: Option<Bytes>,
+}
+
+pub(super) struct Bucket {
+    pub(super) objects: BTreeMap<String, StoredObject>,
+    pub(super) conditions: Conditions,
+    pub(super) faults: StoreFaults,
+    /// All requests fail until this time.
+    pub(super) down_until: u64,
+    /// The cluster that has written data.
+    pub(super) data_cluster: Option<usize>,
+    pub(super) injected_faults: u64,
+    pub(super) late_writes: u64,
+    /// Writes that have timed out, and when they take effect.
+    delayed: Vec<(u64, Request, Sender)>,
+    has_rival: bool,
+    round_ms: u64,
+    now: u64,
+    rng: Rng,
+}
+
+/// A blocking client, whose requests take no time.
+pub(super) struct BucketClient {
+    pub(super) bucket: Rc<RefCell<Bucket>>,
+    pub(super) sender: Sender,
+    pub(super) has_faults: bool,
+    /// A killed process cannot clean up.
+    pub(super) is_killed: Cell<bool>,
+}
+
+impl ObjectStore for BucketClient {
+    fn execute(&self, request: Request) -> StoreResult {
+        match (self.is_killed.get(), self.has_faults) {
+            (true, _) => Err(store_error("killed")),
+            (false, true) => self.bucket.borrow_mut().execute(request, self.sender),
+            (false, false) => self.bucket.borrow_mut().apply(request, self.sender),
+        }
+    }
+}
+
+impl Bucket {
+    pub(super) fn new(plan: &BackupPlan, rng: Rng) -> Self {
+        Self {
+            objects: BTreeMap::new(),
+            conditions: plan.conditions,
+            faults: plan.store_faults,
+            down_until: 0,
+            data_cluster: None,
+            injected_faults: 0,
+            late_writes: 0,
+            delayed: Vec::new(),
+            has_rival: plan.has_rival,
+            round_ms: plan.round_ms,
+            now: 0,
+            rng,
+        }
+    }
+
+    /// Applies the delayed writes that are due.
+    pub(super) fn advance(&mut self, now: u64) {
+        self.now = now;
+        let due = Vec::from_iter(self.delayed.extract_if(.., |(at, ..)| *at <= now));
+        for (_, request, sender) in due {
+            self.late_writes += 1;
+            // Nobody waits for the response.
+            let _ = self.apply(request, sender);
+        }
+    }
+
+    pub(super) fn has_delayed_writes(&self) -> bool {
+        !self.delayed.is_empty()
+    }
+
+    /// Who has written the object `owner`.
+    pub(super) fn owner(&self) -> Option<Sender> {
+        self.objects.get("owner").map(|object| object.sender)
+    }
+
+    /// Whether two clusters race for a store without conditional writes. The protocol for that
+    /// assumes that no write outlives the attempt that sent it (docs/decisions/014-backups.md).
+    pub(super) fn is_racing(&self) -> bool {
+        self.has_rival && self.conditions != Conditions::Supported && self.data_cluster.is_none()
+    }
+
+    /// The time that a request or a response is in transit, in milliseconds.
+    pub(super) fn latency_ms(&mut self) -> u64 {
+        match self.draw(self.faults.slow) {
+            true => self.rng.below(2 * self.round_ms),
+            false => 1 + self.rng.below(self.round_ms / 100),
+        }
+    }
+
+    /// Executes a request, perhaps with a fault.
+    pub(super) fn execute(&mut self, request: Request, sender: Sender) -> StoreResult {
+        if self.now < self.down_until || self.draw(self.faults.failed) {
+            // A delete of several objects may fail in the middle.
+            if let Request::Delete(mut names) = request {
+                names.retain(|_| self.rng.one_in(2));
+                self.apply(Request::Delete(names), sender)?;
+            }
+            return Err(store_error("unavailable"));
+        }
+        // The write that lists a full copy is rare, and matters most.
+        let lists_copy = matches!(&request, Request::Put(name, _) if name.starts_with("full/"));
+        let late = self.faults.late.min(if lists_copy { 3 } else { u64::MAX });
+        if self.draw(late) {
+            self.abandon(request, sender);
+            return Err(store_error("timed out"));
+        }
+        let response = self.apply(request, sender);
+        match self.draw(self.faults.lost_reply) {
+            true => Err(store_error("connection reset")),
+            false => response,
+        }
+    }
+
+    /// Executes a request later, although its sender no longer waits for it.
+    pub(super) fn abandon(&mut self, request: Request, sender: Sender) {
+        if !self.is_racing() && !matches!(request, Request::Get(_) | Request::List(..)) {
+            let at = self.now + self.rng.below(MAX_LATE_ROUNDS * self.round_ms);
+            self.delayed.push((at, request, sender));
+        }
+    }
+
+    fn draw(&mut self, one_in: u64) -> bool {
+        let is_fault = one_in > 0 && self.rng.one_in(one_in);
+        self.injected_faults += u64::from(is_fault);
+        is_fault
+    }
+
+    fn apply(&mut self, request: Request, sender: Sender) -> StoreResult {
+        match request {
+            Request::Put(name, content) => self.put(name, content, sender),
+            Request::PutIfAbsent(name, content) => match self.conditions {
+                Conditions::Refused => return Err(store_error("501 Not Implemented")),
+                Conditions::Disabled => return Ok(Response::ConditionsDisabled),
+                Conditions::Supported if self.objects.contains_key(&name) => {
+                    return Ok(Response::AlreadyExists);
+                }
+                Conditions::Supported | Conditions::Ignored => self.put(name, content, sender),
+            },
+            Request::Get(name) => return self.get(&name, sender),
+            Request::List(folder, after) => {
+                let names = self.objects.range((Excluded(after), Unbounded));
+                let names = names.map(|(name, _)| name.clone());
+                let names = names.take_while(|name| name.starts_with(folder));
+                return Ok(Response::Names(names.collect()));
+            }
+            Request::Delete(names) => {
+                for name in names {
+                    self.objects.remove(&name);
+                }
+            }
+        }
+        Ok(Response::Done)
+    }
+
+    fn put(&mut self, name: String, content: Vec<u8>, sender: Sender) {
+        if FOLDERS.iter().any(|folder| name.starts_with(folder)) {
+            let first = *self.data_cluster.get_or_insert(sender.cluster);
+            assert_eq!(first, sender.cluster, "BACKUP-4: two clusters write data");
+        }
+        if let ("owner", Some(owner)) = (&name[..], self.owner()) {
+            let cluster = sender.cluster;
+            assert_eq!(owner.cluster, cluster, "BACKUP-4: the owner is replaced");
+        }
+        let content = Some(content.into());
+        self.objects.insert(name, StoredObject { sender, content });
+    }
+
+    fn get(&self, name: &str, sender: Sender) -> StoreResult {
+        match self.objects.get(name) {
+            None => Ok(Response::Object(None)),
+            Some(StoredObject { content: None, .. }) => Err(BackupError::corrupt(name, "checksum")),
+            Some(object) if object.sender.key != sender.key => Err(BackupError::Key("another key")),
+            Some(object) => Ok(Response::Object(object.content.clone())),
+        }
+    }
+}
+
+fn store_error(text: &str) -> BackupError {
+    BackupError::Store(text.to_owned())
+}

@@ -1,0 +1,203 @@
+//! Performs the effects of the writers, as `quorate_node::backup` does with threads.
+
+use std::mem;
+use std::time::Duration;
+
+use quorate_backup::{
+    BackupError, CopyUpload, Effect, Expiry, Input, MemberRole, Point, Repository, Request,
+    Response, Step, StoreResult,
+};
+use quorate_member::transfer::Sending;
+use quorate_store::command::Body;
+
+use super::member::{Call, CopyJob, Job, WriterEvent};
+use super::world::BackupWorld;
+
+impl BackupWorld {
+    /// Continues the writer's thread of a member.
+    pub(super) fn continue_writer(&mut self, id: usize) {
+        let (now, member) = (self.now, &mut self.members[id]);
+        let (_, event) = mem::replace(&mut member.process.next, (now, WriterEvent::Wake));
+        let input = match event {
+            WriterEvent::Wake => member.process.inbox.pop_front().unwrap_or(Input::Tick),
+            WriterEvent::Call(Call::Sent(request)) => {
+                let (at, call) = self.execute(id, request);
+                self.members[id].process.next = (at, WriterEvent::Call(call));
+                return;
+            }
+            WriterEvent::Call(Call::Returning(response)) => Input::Response(response),
+            WriterEvent::ReadIndex => match member.catch_up(&self.histories[member.cluster], now) {
+                true => Input::Response(Ok(Response::Done)),
+                false => Input::Response(Err(no_quorum())),
+            },
+        };
+        self.step_writer(id, input);
+    }
+
+    fn step_writer(&mut self, id: usize, input: Input) {
+        let (now, member) = (self.now, &mut self.members[id]);
+        let effect = member.step_writer(input, &self.histories[member.cluster], now);
+        self.record_status(id);
+        self.members[id].process.next = match effect {
+            Effect::Store(request) => (self.arrival(), WriterEvent::Call(Call::Sent(request))),
+            Effect::ReadIndex => (self.arrival(), WriterEvent::ReadIndex),
+            Effect::CheckKey => {
+                let result = self.members[id].check_key().map(|()| Response::Done);
+                self.step_writer(id, Input::Response(result));
+                return self.check_round(id);
+            }
+            Effect::TakeFullCopy => {
+                self.check_copy_is_due(id);
+                return self.start_job(id, Job::Propose(now));
+            }
+            Effect::Expire(expiry) => {
+                let start = Call::Returning(Ok(Response::Done));
+                return self.start_job(id, Job::Expire(expiry, start));
+            }
+            Effect::Wait(time) if self.members[id].process.inbox.is_empty() => {
+                (now + time.as_millis() as u64, WriterEvent::Wake)
+            }
+            Effect::Wait(_) => (now, WriterEvent::Wake),
+            Effect::Exit => return self.restart(id),
+        };
+    }
+
+    fn start_job(&mut self, id: usize, job: Job) {
+        let at = self.arrival();
+        let previous = self.members[id].process.job.replace((at, job));
+        assert!(previous.is_none(), "a member runs one job at a time");
+        self.step_writer(id, Input::Tick);
+    }
+
+    /// When a message that is sent now arrives.
+    fn arrival(&self) -> u64 {
+        self.now + self.bucket.borrow_mut().latency_ms()
+    }
+
+    fn execute(&mut self, id: usize, request: Request) -> (u64, Call) {
+        let sender = self.members[id].sender();
+        match &request {
+            Request::Put(name, _) | Request::PutIfAbsent(name, _) => {
+                let is_stale = self.histories[sender.cluster].leader != id;
+                self.stats.stale_uploads += u64::from(is_stale && name.starts_with("log/"));
+                self.note(format_args!("member {id}: put {name}"));
+            }
+            Request::Delete(names) => {
+                let copies = names.iter().filter(|name| name.starts_with("full/"));
+                self.stats.expired_copies += copies.count() as u64;
+                self.note(format_args!("member {id}: delete {names:?}"));
+            }
+            Request::Get(_) | Request::List(..) => {
+                self.note(format_args!("member {id}: {request:?}"));
+            }
+        }
+        let response = self.bucket.borrow_mut().execute(request, sender);
+        if let Err(error) = &response {
+            self.note(format_args!("member {id}: {error}"));
+        }
+        (self.arrival(), Call::Returning(response))
+    }
+
+    /// Continues the background thread of a member.
+    pub(super) fn continue_job(&mut self, id: usize) {
+        let (_, job) = self.members[id].process.job.take().expect("a job is due");
+        self.members[id].process.job = match job {
+            Job::Propose(began_ms) => self.begin_copy(id, began_ms),
+            Job::Copy(copy) => self.copy_frame(id, copy),
+            Job::Expire(expiry, Call::Sent(request)) => {
+                let (at, call) = self.execute(id, request);
+                Some((at, Job::Expire(expiry, call)))
+            }
+            Job::Expire(expiry, Call::Returning(response)) => self.expire(id, expiry, response),
+        };
+    }
+
+    fn begin_copy(&mut self, id: usize, began_ms: u64) -> Option<(u64, Job)> {
+        let client = self.client(self.members[id].sender(), true);
+        let (now, member) = (self.now, &mut self.members[id]);
+        let (history, wall) = (&mut self.histories[member.cluster], member.wall(now));
+        if now < member.isolated_until {
+            return self.end_copy(id, began_ms, Err(no_quorum()));
+        }
+        history.commit(&Body::Tick, now, wall);
+        member.catch_up(history, now);
+        let (point, digest) = (
+            Point::of(&member.machine, wall),
+            member.machine.store().digest(),
+        );
+        let (repository, part_bytes) = (Repository(client.clone()), self.plan.writer.object_bytes);
+        let mut copy = CopyJob {
+            began_ms,
+            sending: Sending::begin(&mut member.machine),
+            upload: CopyUpload::new(repository, point, digest, part_bytes),
+            client,
+        };
+        let added = copy.upload.add(&copy.sending.head());
+        added.expect("the first frame is only buffered");
+        self.note(format_args!("member {id}: copies {point:?}"));
+        Some((self.arrival(), Job::Copy(Box::new(copy))))
+    }
+
+    /// Adds one frame. After the last one, finishes the copy.
+    fn copy_frame(&mut self, id: usize, mut copy: Box<CopyJob>) -> Option<(u64, Job)> {
+        let (member, mut frame) = (&self.members[id], Vec::new());
+        let (history, limits) = (&self.histories[member.cluster], self.plan.frame_limits);
+        let has_more = copy
+            .sending
+            .frame(&member.machine, history, limits, &mut frame);
+        let has_more = has_more.expect("all values are readable");
+        let added = match member.role(self.now) {
+            MemberRole::Leader => copy.upload.add(&frame),
+            MemberRole::Follower | MemberRole::Quarantined => Err(BackupError::NotLeader),
+        };
+        if added.is_ok() && has_more {
+            return Some((self.arrival(), Job::Copy(copy)));
+        }
+        self.members[id].machine.end_walk();
+        let added = added.and_then(|()| copy.upload.add(&copy.sending.end()));
+        let began_ms = copy.began_ms;
+        let finished = added.and_then(|()| copy.upload.finish(&|| {}));
+        self.stats.split_copies += u64::from(finished.as_ref().is_ok_and(|copy| copy.parts > 1));
+        self.end_copy(id, began_ms, finished.map(|copy| copy.point.index))
+    }
+
+    fn end_copy(
+        &mut self,
+        id: usize,
+        began_ms: u64,
+        result: Result<u64, BackupError>,
+    ) -> Option<(u64, Job)> {
+        self.note(format_args!("member {id}: copy has ended: {result:?}"));
+        let process = &mut self.members[id].process;
+        match result {
+            Ok(_) => process.last_copy_ms = Some(began_ms),
+            Err(_) => self.stats.failed_copies += 1,
+        }
+        let duration = Duration::from_millis(self.now - began_ms);
+        process.notify(Input::CopyEnded(result, duration), self.now);
+        None
+    }
+
+    fn expire(
+        &mut self,
+        id: usize,
+        mut expiry: Expiry,
+        response: StoreResult,
+    ) -> Option<(u64, Job)> {
+        let result = match expiry.step(response) {
+            Ok(Step::Send(request)) => {
+                return Some((self.arrival(), Job::Expire(expiry, Call::Sent(request))));
+            }
+            Ok(Step::Done(())) => Ok(()),
+            Err(error) => Err(error),
+        };
+        let process = &mut self.members[id].process;
+        process.notify(Input::ExpiryEnded(result), self.now);
+        self.audit_oldest();
+        None
+    }
+}
+
+fn no_quorum() -> BackupError {
+    BackupError::Member("no quorum".into())
+}

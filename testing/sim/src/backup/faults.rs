@@ -1,0 +1,129 @@
+//! The faults of members, clocks and operators. Those of single requests are in `bucket`.
+
+use std::mem;
+
+use quorate_backup::{FOLDERS, Input};
+
+use super::member::{Call, Job, ORIGINAL_KEY, Process, WriterEvent};
+use super::plan::{BackupFault, StoreFaults};
+use super::world::BackupWorld;
+use crate::tally::Fault;
+
+impl BackupWorld {
+    pub(super) fn inject_fault(&mut self) {
+        if self.plan.faults.is_empty() {
+            return;
+        }
+        let fault = *self.rng.pick(&self.plan.faults);
+        // Most faults hit a leader.
+        let id = match self.rng.one_in(3) {
+            true => self.rng.below(self.members.len() as u64) as usize,
+            false => self.rng.pick(&self.histories).leader,
+        };
+        let until = self.within_rounds(8);
+        self.note(format_args!("{fault:?} at member {id}, until {until}"));
+        let (cluster, is_racing) = (self.members[id].cluster, self.bucket.borrow().is_racing());
+        match fault {
+            BackupFault::ClockJump => self.move_clock(id, until),
+            BackupFault::StoreOutage => self.bucket.borrow_mut().down_until = until,
+            // Before there is an owner, any key is as good as the original one.
+            BackupFault::ReplacedKey if self.owner().is_none() => {}
+            BackupFault::ReplacedKey => self.members[id].key_on_disk ^= 3,
+            BackupFault::LeaderChange | BackupFault::Quarantine if is_racing => {}
+            BackupFault::LeaderChange => self.change_leader(cluster),
+            BackupFault::Quarantine => {
+                let member = &mut self.members[id];
+                (member.quarantined_until, member.isolated_until) = (until, until);
+                self.change_leader(cluster);
+            }
+            BackupFault::Kill => self.restart(id),
+            BackupFault::Shutdown => self.members[id].process.notify(Input::Stop, self.now),
+            BackupFault::ReclaimedLog => {
+                // The segment with the last entry is never reclaimed.
+                let member = &mut self.members[id];
+                let index = member
+                    .machine
+                    .applied()
+                    .0
+                    .saturating_sub(1 + self.rng.below(3));
+                member.reclaimed_index = member.reclaimed_index.max(index);
+            }
+            BackupFault::DeletedObjects => self.delete_objects(),
+        }
+    }
+
+    fn move_clock(&mut self, id: usize, until: u64) {
+        let error_ms = *self.rng.pick(&[10_000, 60_000, 3_600_000]) * *self.rng.pick(&[-1, 1]);
+        let until = *self.rng.pick(&[until, until, until, u64::MAX]);
+        self.members[id].clock_error = (error_ms, until);
+        self.stats.tally.add(Fault::Clock, 1);
+    }
+
+    /// Elects any member. The former leader may not learn of that for some rounds.
+    fn change_leader(&mut self, cluster: usize) {
+        let candidates = (0..self.members.len()).filter(|id| self.members[*id].cluster == cluster);
+        let leader = *self.rng.pick(&Vec::from_iter(candidates));
+        let (isolated_until, now) = (self.within_rounds(6), self.now);
+        let former = &mut self.members[self.histories[cluster].leader];
+        former.leads_until = *self.rng.pick(&[now, isolated_until]);
+        former.isolated_until = former.isolated_until.max(former.leads_until);
+        self.members[leader].leads_until = u64::MAX;
+        self.histories[cluster].elect(leader, now);
+        self.stats.tally.add(Fault::Transfer, 1);
+        self.note(format_args!("member {leader} leads"));
+    }
+
+    /// Ends the process of a member, and starts another one.
+    pub(super) fn restart(&mut self, id: usize) {
+        let member = &mut self.members[id];
+        let (sender, cluster) = (member.sender(), member.cluster);
+        let new = Process::new(&self.plan, self.now, member.key_on_disk);
+        let Process { next, job, .. } = mem::replace(&mut member.process, new);
+        // Requests that were already sent may still take effect.
+        if let (_, WriterEvent::Call(Call::Sent(request))) = next {
+            self.bucket.borrow_mut().abandon(request, sender);
+        }
+        match job.map(|(_, job)| job) {
+            Some(Job::Expire(_, Call::Sent(request))) => {
+                self.bucket.borrow_mut().abandon(request, sender);
+            }
+            Some(Job::Copy(copy)) => {
+                copy.client.is_killed.set(true);
+                member.machine.end_walk();
+            }
+            Some(Job::Expire(_, Call::Returning(_)) | Job::Propose(_)) | None => {}
+        }
+        let replayed_entries = *self.rng.pick(&[0, 3, 30, u64::MAX]);
+        let checkpoint_index = member.machine.applied().0.saturating_sub(replayed_entries);
+        member.replay_log(&self.histories[cluster], checkpoint_index);
+        member.leads_until = 0;
+        self.stats.tally.add(Fault::Crash, 1);
+        self.note(format_args!("member {id} restarts"));
+        if self.histories[cluster].leader == id {
+            self.change_leader(cluster);
+        }
+    }
+
+    /// Deletes some or all objects of one folder.
+    fn delete_objects(&mut self) {
+        let (folder, one_in) = (*self.rng.pick(&FOLDERS), *self.rng.pick(&[1, 5]));
+        let objects = &mut self.bucket.borrow_mut().objects;
+        objects.retain(|name, _| !(name.starts_with(folder) && self.rng.one_in(one_in)));
+        (self.is_damaged, self.is_damage_recent) = (true, true);
+        self.promises.clear();
+        self.stats.tally.add(Fault::Corruption, 1);
+    }
+
+    /// Ends all faults. The operator puts the original key back.
+    pub(super) fn heal(&mut self) {
+        self.note(format_args!("the faults end"));
+        self.bucket.borrow_mut().faults = StoreFaults::default();
+        for id in 0..self.members.len() {
+            let member = &mut self.members[id];
+            (member.clock_error, member.key_on_disk) = ((0, 0), ORIGINAL_KEY);
+            if member.sender().key != ORIGINAL_KEY {
+                self.restart(id);
+            }
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! The committed log of one cluster, and the model's state after it.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use quorate_log::EntryAt;
+use quorate_member::Committed;
+use quorate_model::{Model, Times};
+use quorate_store::command::{Body, Draft, RequestId};
+use quorate_store::{BytesError, ClusterTime, Command, UnixMs, ValueAt, Values};
+
+/// Index of the first entry: a new cluster starts at index 1.
+pub(super) const FIRST_INDEX: u64 = 2;
+/// What a correct wall clock shows when a run begins.
+pub(super) const EPOCH_MS: u64 = 1_800_000_000_000;
+
+/// Cluster time equals the time of the simulator.
+#[derive(Clone)]
+pub(super) struct History {
+    pub(super) cluster_id: u64,
+    pub(super) directories: Vec<u128>,
+    pub(super) model: Model,
+    pub(super) entries: Vec<HistoryEntry>,
+    /// The position of the leader among the members of the run, and its term.
+    pub(super) leader: usize,
+    term: u64,
+}
+
+#[derive(Clone)]
+pub(super) struct HistoryEntry {
+    /// Each entry is in a segment of its own, whose number is its index.
+    pub(super) committed: Committed,
+    /// When it was committed.
+    pub(super) time_ms: u64,
+    /// The revision after it.
+    pub(super) revision: u64,
+    pub(super) has_wrong_clock: bool,
+}
+
+/// A member's log, without the segments that it has reclaimed.
+pub(super) struct MemberLog<'a> {
+    pub(super) history: &'a History,
+    pub(super) reclaimed_index: u64,
+}
+
+impl History {
+    pub(super) fn new(cluster_id: u64, directories: Vec<u128>, leader: usize) -> Self {
+        let mut history = Self {
+            cluster_id,
+            directories,
+            model: Model::default(),
+            entries: Vec::new(),
+            leader,
+            term: 1,
+        };
+        history.elect(leader, 0);
+        history
+    }
+
+    pub(super) fn last_index(&self) -> u64 {
+        FIRST_INDEX - 1 + self.entries.len() as u64
+    }
+
+    pub(super) fn entry(&self, index: u64) -> &HistoryEntry {
+        &self.entries[(index - FIRST_INDEX) as usize]
+    }
+
+    /// The index of the last entry at a time.
+    pub(super) fn index_at(&self, time_ms: u64) -> u64 {
+        let count = self
+            .entries
+            .partition_point(|entry| entry.time_ms <= time_ms);
+        FIRST_INDEX - 1 + count as u64
+    }
+
+    /// Begins a term, with an empty entry.
+    pub(super) fn elect(&mut self, leader: usize, now: u64) {
+        (self.leader, self.term) = (leader, self.term + 1);
+        self.push(Bytes::new(), now, false);
+    }
+
+    /// Commits a command that a member has received when its wall clock showed `wall`.
+    pub(super) fn commit(&mut self, body: &Body, now: u64, wall: UnixMs) {
+        // With the counter 0, the model would take a revocation for an expiry.
+        let id = RequestId {
+            counter: 1,
+            ..RequestId::default()
+        };
+        let data = Draft::new(id, wall, body).stamp(ClusterTime(now));
+        let command = Command::decode(&data).expect("the workload is valid");
+        self.model.apply(&command, Times::default());
+        self.push(data, now, wall.0 != EPOCH_MS + now);
+    }
+
+    fn push(&mut self, data: Bytes, time_ms: u64, has_wrong_clock: bool) {
+        let index = self.last_index() + 1;
+        let committed = Committed {
+            index,
+            term: self.term,
+            data,
+            place: EntryAt {
+                segment: index as u32,
+                offset: 0,
+            },
+        };
+        self.entries.push(HistoryEntry {
+            committed,
+            time_ms,
+            revision: self.model.revision,
+            has_wrong_clock,
+        });
+    }
+}
+
+impl Values for History {
+    fn read<'a>(&'a self, at: &ValueAt) -> Result<Cow<'a, [u8]>, BytesError> {
+        let data = &self.entry(at.segment.into()).committed.data;
+        Ok(data[at.offset as usize..][..at.len as usize].into())
+    }
+}
+
+impl Values for MemberLog<'_> {
+    fn read<'a>(&'a self, at: &ValueAt) -> Result<Cow<'a, [u8]>, BytesError> {
+        match u64::from(at.segment) <= self.reclaimed_index {
+            true => Err(BytesError::Missing),
+            false => self.history.read(at),
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! The phases of a run: writes with faults, catching up without them, and then one more incident.
+
+use quorate_backup::{Input, MemberRole, RecoveryTarget, verify};
+use quorate_store::command::Body;
+
+use super::audit::empty_journal;
+use super::bucket::MAX_LATE_ROUNDS;
+use super::history::FIRST_INDEX;
+use super::member::{BackupMember, ORIGINAL_KEY, Process};
+use super::stats::BackupStats;
+use super::world::BackupWorld;
+use crate::tally::Fault;
+use crate::trace::Trace;
+use crate::workload;
+
+/// The backup must catch up within this number of rounds. It includes the backoff of a slow copy.
+const MAX_CATCH_UP_ROUNDS: u64 = 1_000;
+
+/// Simulates the backup of one cluster, or two that have the same location.
+///
+/// # Panics
+/// If an invariant is broken; the message names it.
+pub fn backup(seed: u64, trace: Trace) -> BackupStats {
+    let mut world = BackupWorld::new(seed, trace);
+    world.write_with_faults();
+    world.audit(3);
+    world.heal();
+    world.catch_up();
+    // Some runs restore every promised revision.
+    let count = *world.rng.pick(&[4, 4, 4, 4, 4, 4, 4, usize::MAX]);
+    world.audit(count);
+    match world.rng.below(4) {
+        0 => world.corrupt_copies(),
+        1 => world.roll_back_cluster(),
+        _ => {}
+    }
+    let (mut stats, bucket) = (world.stats, world.bucket.borrow());
+    (stats.tally.ms, stats.late_writes) = (world.now, bucket.late_writes);
+    stats.tally.add(Fault::ObjectStore, bucket.injected_faults);
+    stats
+}
+
+impl BackupWorld {
+    /// Runs the threads of all members until a time.
+    fn run_until(&mut self, end: u64) {
+        loop {
+            let threads = self.members.iter().enumerate().flat_map(|(id, member)| {
+                let job = member.process.job.as_ref().map(|(at, _)| (*at, id, true));
+                job.into_iter().chain([(member.process.next.0, id, false)])
+            });
+            let (at, id, is_job) = threads.min().expect("there are members");
+            self.now = at.min(end);
+            self.bucket.borrow_mut().advance(self.now);
+            match (at <= end, is_job) {
+                (false, _) => return,
+                (true, true) => self.continue_job(id),
+                (true, false) => self.continue_writer(id),
+            }
+        }
+    }
+
+    fn write_with_faults(&mut self) {
+        let round_ms = self.plan.round_ms;
+        while self.now < self.plan.rounds * round_ms {
+            // Bursts alternate with idle periods.
+            let max_pause_ms = match self.rng.below(40) {
+                0 => 8 * round_ms,
+                1..=15 => round_ms / 10,
+                _ => round_ms,
+            };
+            let pause_ms = 1 + self.rng.below(max_pause_ms);
+            self.run_until(self.now + pause_ms);
+            match self.rng.below(50) {
+                0 => self.audit(1),
+                1..=4 => self.inject_fault(),
+                _ => self.write(),
+            }
+        }
+    }
+
+    /// Commits a request that a random member has received. Some members apply it at once.
+    fn write(&mut self) {
+        // The other cluster needs only a few.
+        let cluster = match self.owner() {
+            Some(owner) if !self.rng.one_in(10) => owner,
+            Some(_) | None => self.rng.below(self.histories.len() as u64) as usize,
+        };
+        let members = self.members.iter_mut();
+        let members = Vec::from_iter(members.filter(|member| member.cluster == cluster));
+        let (history, wall) = (
+            &mut self.histories[cluster],
+            self.rng.pick(&members).wall(self.now),
+        );
+        let body = workload::request(&mut self.rng, &history.model, &self.plan.workload);
+        history.commit(&body, self.now, wall);
+        for member in members {
+            if !self.rng.one_in(4) {
+                member.catch_up(history, self.now);
+            }
+        }
+        let (index, revision) = (history.last_index(), history.model.revision);
+        self.stats.tally.operations += 1;
+        self.note(format_args!(
+            "cluster {cluster}: entry {index}, revision {revision}, {wall:?}"
+        ));
+    }
+
+    /// Runs for some rounds, in which the members apply everything.
+    fn run_rounds(&mut self, rounds: u64) {
+        for _ in 0..rounds {
+            for member in &mut self.members {
+                member.catch_up(&self.histories[member.cluster], self.now);
+            }
+            self.run_until(self.now + self.plan.round_ms);
+        }
+    }
+
+    /// BACKUP-9.
+    fn catch_up(&mut self) {
+        if self.is_damage_recent {
+            // Deleted objects are noticed by the first check that begins after the last late write.
+            let check_ms = self.plan.writer.check_interval.1.as_millis() as u64;
+            self.run_rounds(MAX_LATE_ROUNDS + 5 + check_ms / self.plan.round_ms);
+        }
+        for round in 0.. {
+            if round < 3 {
+                self.write();
+            }
+            self.run_rounds(1);
+            if round >= 3 && self.has_caught_up() {
+                break;
+            }
+            let statuses = || Vec::from_iter(self.members.iter().map(|it| it.status(self.now)));
+            assert!(round < MAX_CATCH_UP_ROUNDS, "BACKUP-9: {:?}", statuses());
+        }
+        self.is_damage_recent = false;
+        let history = &self.histories[self.owner().expect("it has caught up")];
+        let revision = history.model.revision;
+        self.record_status(history.leader);
+        let catalog = self.repository().catalog().expect("no faults");
+        let latest = self.restore(&catalog, RecoveryTarget::Latest);
+        let is_complete = latest.as_ref().is_ok_and(|(found, _)| *found == revision);
+        assert!(is_complete, "BACKUP-9: {latest:?} instead of {revision}");
+    }
+
+    /// Whether the owner has backed up all writes and has a recent copy, and the other cluster
+    /// reports an error.
+    fn has_caught_up(&self) -> bool {
+        let max_age_ms = self.plan.writer.copy_interval.as_millis() as u64 + 3 * self.plan.round_ms;
+        let is_settled = |member: &BackupMember| {
+            let (status, history) = (member.status(self.now), &self.histories[member.cluster]);
+            match (
+                member.leads_until == u64::MAX,
+                self.owner() == Some(member.cluster),
+            ) {
+                (true, true) => {
+                    status.error.is_empty()
+                        && status.end.index == history.last_index()
+                        && self.now - history.entry(status.copy.index).time_ms <= max_age_ms
+                }
+                (true, false) => status.error.contains("backups of another cluster"),
+                (false, _) => member.role(self.now) == MemberRole::Follower,
+            }
+        };
+        self.members.iter().all(is_settled) && !self.bucket.borrow().has_delayed_writes()
+    }
+
+    /// Corrupts all full copies. Once a verification has found that, the leader takes a new one.
+    fn corrupt_copies(&mut self) {
+        // Otherwise the copy in progress would fail its trial, or be the only intact one.
+        while self.members.iter().any(|it| it.process.job.is_some()) {
+            self.run_until(self.now + self.plan.round_ms / 10);
+        }
+        for (name, object) in &mut self.bucket.borrow_mut().objects {
+            object.content.take_if(|_| name.starts_with("parts/"));
+        }
+        (self.is_damaged, self.is_damage_recent) = (true, true);
+        self.promises.clear();
+        self.stats.tally.add(Fault::Corruption, 1);
+        let verified = verify(&self.repository(), &mut empty_journal()).expect("no faults");
+        assert!(!verified.problems.is_empty(), "BACKUP-1: not noticed");
+        let leader = self.histories[self.owner().expect("it has caught up")].leader;
+        self.members[leader]
+            .process
+            .notify(Input::Damaged, self.now);
+        self.catch_up();
+        self.audit(1);
+    }
+
+    /// Restarts the owner as one member that has lost its last writes. It must never continue the
+    /// backup, even when it has more entries than that, and no longer has those that differ.
+    fn roll_back_cluster(&mut self) {
+        let cluster = self.owner().expect("it has caught up");
+        let catalog = self.repository().catalog().expect("no faults");
+        self.stats.refused_rollbacks += 1;
+        let history = &mut self.histories[cluster];
+        // With the entry of the new term, it has as many entries as the backup's log, or one fewer.
+        let log_end = catalog.log.last().expect("it has caught up").end.index;
+        let count = log_end - FIRST_INDEX - self.rng.below(2);
+        history.entries.truncate(count as usize);
+        let mut member = BackupMember::new(cluster, &self.plan, self.now);
+        member.leads_until = u64::MAX;
+        history.elect(0, self.now);
+        self.members = vec![member];
+        for _ in 0..2 {
+            self.run_rounds(3);
+            let status = self.members[0].status(self.now);
+            assert!(
+                status.error.contains("a loss of writes"),
+                "BACKUP-4: {status:?}"
+            );
+            for _ in 0..3 {
+                let wall = self.members[0].wall(self.now);
+                self.histories[cluster].commit(&Body::Tick, self.now, wall);
+            }
+            self.members[0].catch_up(&self.histories[cluster], self.now);
+            self.members[0].process = Process::new(&self.plan, self.now, ORIGINAL_KEY);
+        }
+    }
+}

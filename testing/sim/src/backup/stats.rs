@@ -1,0 +1,34 @@
+//! Counts the rare events of a run, so that tests can show that they are reached.
+
+use crate::tally::Tally;
+
+/// Statistics of one run.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BackupStats {
+    /// Time, operations and faults.
+    pub tally: Tally,
+    /// Restores of a revision.
+    pub revision_restores: u64,
+    /// Restores of a time that had to be exact.
+    pub time_restores: u64,
+    /// Restores of a time that warned of a wrong clock.
+    pub clock_warnings: u64,
+    /// Full copies of several parts.
+    pub split_copies: u64,
+    /// Full copies that have failed.
+    pub failed_copies: u64,
+    /// Full copies that expiry has deleted.
+    pub expired_copies: u64,
+    /// Rounds that failed because entries were no longer in the member's log.
+    pub lost_entries: u64,
+    /// Chunks that a member uploaded while another one was the leader.
+    pub stale_uploads: u64,
+    /// Writes that took effect after their client had given up.
+    pub late_writes: u64,
+    /// Rounds that found the claim of another cluster.
+    pub contested_claims: u64,
+    /// Rounds that reported a changed key file.
+    pub key_reports: u64,
+    /// Clusters that were refused because they had lost writes.
+    pub refused_rollbacks: u64,
+}

@@ -1,0 +1,92 @@
+//! The state of one run.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::fmt::Arguments;
+use std::rc::Rc;
+
+use super::bucket::{Bucket, BucketClient, Sender};
+use super::history::History;
+use super::member::BackupMember;
+use super::plan::BackupPlan;
+use super::stats::BackupStats;
+use crate::rng::Rng;
+use crate::trace::Trace;
+
+pub(super) struct BackupWorld {
+    pub(super) plan: BackupPlan,
+    pub(super) rng: Rng,
+    /// Virtual time, in milliseconds.
+    pub(super) now: u64,
+    pub(super) bucket: Rc<RefCell<Bucket>>,
+    /// One for each cluster.
+    pub(super) histories: Vec<History>,
+    /// The members of all clusters.
+    pub(super) members: Vec<BackupMember>,
+    /// The periods that were called restorable: from the index of a full copy to the last index,
+    /// and the last time.
+    pub(super) promises: BTreeMap<u64, (u64, u64)>,
+    /// Whether the operator has deleted or corrupted objects, which breaks earlier promises.
+    pub(super) is_damaged: bool,
+    /// Whether a status may not yet know of that.
+    pub(super) is_damage_recent: bool,
+    pub(super) stats: BackupStats,
+    trace: Trace,
+}
+
+impl BackupWorld {
+    pub(super) fn new(seed: u64, trace: Trace) -> Self {
+        let mut rng = Rng::new(seed);
+        let plan = BackupPlan::draw(&mut rng);
+        let directories = Vec::from_iter((0..plan.members).map(|_| u128::from(rng.next())));
+        let mut members = Vec::from_iter((0..plan.members).map(|_| BackupMember::new(0, &plan, 0)));
+        let mut histories = vec![History::new(1, directories.clone(), 0)];
+        if plan.has_rival {
+            // It has the same settings, or was forced from a member of the first cluster.
+            let (id, directory) = *rng.pick(&[(1, u128::MAX), (2, directories[0])]);
+            histories.push(History::new(id, vec![directory], members.len()));
+            members.push(BackupMember::new(1, &plan, 0));
+        }
+        for history in &histories {
+            members[history.leader].leads_until = u64::MAX;
+        }
+        let mut world = Self {
+            bucket: Rc::new(RefCell::new(Bucket::new(&plan, Rng::new(rng.next())))),
+            plan: plan.clone(),
+            rng,
+            now: 0,
+            histories,
+            members,
+            promises: BTreeMap::new(),
+            is_damaged: false,
+            is_damage_recent: false,
+            stats: BackupStats::default(),
+            trace,
+        };
+        world.note(format_args!("{plan:?}"));
+        world
+    }
+
+    pub(super) fn note(&mut self, line: Arguments<'_>) {
+        self.trace.note(format_args!("{:7} {line}", self.now));
+    }
+
+    /// A random time within the next rounds.
+    pub(super) fn within_rounds(&mut self, rounds: u64) -> u64 {
+        self.now + 1 + self.rng.below(rounds * self.plan.round_ms)
+    }
+
+    /// The cluster that owns the location.
+    pub(super) fn owner(&self) -> Option<usize> {
+        self.bucket.borrow().owner().map(|owner| owner.cluster)
+    }
+
+    pub(super) fn client(&self, sender: Sender, has_faults: bool) -> Rc<BucketClient> {
+        Rc::new(BucketClient {
+            bucket: self.bucket.clone(),
+            sender,
+            has_faults,
+            is_killed: Cell::new(false),
+        })
+    }
+}

@@ -1,0 +1,26 @@
+//! Backups against a simulated object store.
+
+use quorate_sim::{BackupStats, Trace, backup};
+
+/// BACKUP-4, BACKUP-5, BACKUP-6, BACKUP-7, BACKUP-8, BACKUP-9, BACKUP-10
+#[test]
+fn every_promised_moment_is_restored_despite_faults() {
+    let runs = Vec::from_iter((0..40).map(|seed| backup(seed, Trace::Silent)));
+    let check = |event: &str, count: fn(&BackupStats) -> u64| {
+        assert!(runs.iter().any(|run| count(run) > 0), "no run has {event}");
+    };
+    check("restores by revision", |run| run.revision_restores);
+    check("restores by time", |run| run.time_restores);
+    check("warnings of a clock", |run| run.clock_warnings);
+    check("copies of several parts", |run| run.split_copies);
+    check("failed copies", |run| run.failed_copies);
+    check("expired copies", |run| run.expired_copies);
+    check("lost entries", |run| run.lost_entries);
+    check("uploads of a former leader", |run| run.stale_uploads);
+    check("late writes", |run| run.late_writes);
+    check("contested claims", |run| run.contested_claims);
+    check("a replaced key", |run| run.key_reports);
+    check("a cluster that has lost writes", |run| {
+        run.refused_rollbacks
+    });
+}
