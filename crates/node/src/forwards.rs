@@ -2,14 +2,14 @@
 
 #![allow(missing_docs, reason = "the parts document them")]
 
-use std::sync::{Arc, RwLockReadGuard};
+use std::sync::Arc;
 use std::task::Context;
 use std::time::Duration;
 
 use quorate_backup::{BackupError, Verified};
 use quorate_backup_io::Location;
 use quorate_log::ReserveState;
-use quorate_member::{LeaseAnswer, Machine, Quarantine, Status};
+use quorate_member::{LeaseAnswer, Quarantine, Status};
 use quorate_net::Url;
 use quorate_net::tls::Tls;
 use quorate_proto::inspect::{BackupStatus, MemberStatus};
@@ -135,11 +135,6 @@ impl Node {
     }
     pub fn report_if_slow(&self, request: &str, took: Duration) {
         self.slow_requests().report_if_slow(request, took)
-    }
-    #[deprecated = "use `Reader::view` or `Reader::view_with`"]
-    #[allow(deprecated)]
-    pub fn machine(&self) -> RwLockReadGuard<'_, Machine> {
-        self.reader().state.machine()
     }
     pub fn quarantine(&self) -> Option<Quarantine> {
         self.reader().state.quarantine()

@@ -114,11 +114,6 @@ impl State {
         self.machine.write().expect(NEVER_POISONED)
     }
 
-    #[deprecated = "use `view(..).await`, or `read` with an `Unlocked`"]
-    pub(crate) fn machine(&self) -> RwLockReadGuard<'_, Machine> {
-        self.lock_shared()
-    }
-
     pub(crate) fn revision(&self) -> Revision {
         Revision::new(self.revision.load(Ordering::Acquire))
     }

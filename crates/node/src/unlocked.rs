@@ -36,11 +36,6 @@ impl Unlocked {
         Box::leak(Box::new(Self(PhantomData)))
     }
 
-    #[deprecated = "pass on the `Unlocked` of `spawn_blocking` or `spawn_thread`"]
-    pub(crate) fn unchecked() -> &'static mut Self {
-        Box::leak(Box::new(Self(PhantomData)))
-    }
-
     /// The proof for a test, which runs on its own thread.
     #[cfg(test)]
     pub(crate) fn for_test() -> &'static mut Self {
