@@ -50,6 +50,7 @@ impl BatchChecksum {
     /// The magic number of batches is derived from the directory's random id, so that clients cannot put it
     /// into values to slow down the search for batches.
     pub(crate) fn new(directory: DirectoryId, segment: u32) -> Self {
+        // The set bit keeps the magic number from being zero, which unwritten space would match.
         let magic = (crc32c(&directory.0) | 1).to_le_bytes();
         Self {
             directory,
@@ -59,6 +60,8 @@ impl BatchChecksum {
     }
 
     fn checksum(&self, offset: u32, checked: &[u8]) -> u32 {
+        // The seed is not stored. A batch that an earlier use of a recycled file left behind, or
+        // that the disk wrote to a wrong offset, therefore fails the check.
         let mut seed = [0; 24];
         seed[..16].copy_from_slice(&self.directory.0);
         if !planted!(AcceptsOldBatches) {
@@ -86,6 +89,7 @@ impl BatchChecksum {
             "batches are only searched for at aligned offsets"
         );
         let length = u32::try_from(batch.len() - BATCH_HEAD).expect("a batch fits its segment");
+        // `length` excludes the padding, but the checksum covers it: every byte is checked.
         batch.resize(batch.len().next_multiple_of(BATCH_ALIGN), 0);
         batch[..CRC_AT].copy_from_slice(&self.magic);
         batch[8..12].copy_from_slice(&previous.to_le_bytes());
@@ -93,6 +97,7 @@ impl BatchChecksum {
         batch[16..24].copy_from_slice(&commit.to_le_bytes());
         batch[24..28].copy_from_slice(&synced.segment.to_le_bytes());
         batch[28..BATCH_HEAD].copy_from_slice(&synced.offset.to_le_bytes());
+        // The checksum comes last, because it covers the other fields of the header.
         let crc = self.checksum(offset, &batch[CHECKED_FROM..]);
         batch[CRC_AT..CHECKED_FROM].copy_from_slice(&crc.to_le_bytes());
         crc

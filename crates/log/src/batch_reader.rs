@@ -109,6 +109,8 @@ impl<'a, D: Disk> BatchReader<'a, D> {
         let Some(batch) = self.batch_at(self.link.at.offset)? else {
             return self.tail();
         };
+        // The batch was written at this offset, but it may belong to another history, for example
+        // if the file is from an older copy of the directory.
         let follows =
             batch.head.previous == self.link.chain && batch.head.synced == self.link.synced;
         if !follows && !planted!(AcceptsOldBatches) {
@@ -142,6 +144,7 @@ impl<'a, D: Disk> BatchReader<'a, D> {
         let Some(head) = self.checksum.parse(&start) else {
             return Ok(None);
         };
+        // The length is not verified yet. Check it before it decides how much is read.
         if head.length > room as usize || batch_bytes(head.length) > room as usize {
             return Ok(None);
         }
@@ -158,6 +161,8 @@ impl<'a, D: Disk> BatchReader<'a, D> {
 
     /// Decides whether the journal ends here, has a torn batch, or is corrupt.
     fn tail(&mut self) -> Result<Step, LogError> {
+        // A batch is written only after the previous one is durable. So a valid batch further on
+        // proves that this one was complete once, and may have been acknowledged (LOG-3).
         let found = self.scan(self.link.at.offset)?;
         if let Some(good) = found.batch
             && !planted!(CorruptTreatedAsTorn)
@@ -188,10 +193,12 @@ impl<'a, D: Disk> BatchReader<'a, D> {
             if block.is_empty() {
                 break;
             }
+            // Most of a segment's tail is zeros, which one comparison skips.
             if block != ZEROS[..block.len()] {
                 if let Some(last) = block.iter().rposition(|byte| *byte != 0) {
                     scan.nonzero_end = Some(at + u32::try_from(last + 1).expect("4,096 at most"));
                 }
+                // The length in a bad header is useless, so every aligned offset is a candidate.
                 for start in (0..block.len()).step_by(BATCH_ALIGN) {
                     let offset = at + u32::try_from(start).expect("4,096 at most");
                     if self.checksum.starts(&block[start..]) && self.batch_at(offset)?.is_some() {

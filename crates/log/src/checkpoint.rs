@@ -69,6 +69,7 @@ pub(crate) fn checkpoint_name(index: u64) -> String {
 
 pub(crate) fn checkpoint_index(name: &str) -> Option<u64> {
     let index = name.strip_suffix(SUFFIX)?.parse().ok()?;
+    // `parse` also accepts a sign and other widths. Only the name that we would write counts.
     (checkpoint_name(index) == name).then_some(index)
 }
 
@@ -151,6 +152,7 @@ impl<D: Disk> CheckpointWriter<D> {
             "replay from the position would leave out entries after {index}"
         );
         disk.create(UNFINISHED)?;
+        // One spare segment is left: without it, the journal could not continue.
         with_reserve(&disk, 1, || {
             disk.write_at(UNFINISHED, 0, &file_head(directory, index))
         })?;
@@ -209,6 +211,8 @@ impl<D: Disk> CheckpointWriter<D> {
     /// # Errors
     /// Those of the disk; the checkpoint may then exist or not, and older ones may be left.
     pub fn finish_received_state(self) -> Result<(), LogError> {
+        // The marker is durable before the checkpoint is, so a start never finds this checkpoint
+        // without it.
         self.disk.create(&alone_name(self.index))?;
         self.disk.sync_dir()?;
         self.finish_keeping(1)
@@ -218,8 +222,10 @@ impl<D: Disk> CheckpointWriter<D> {
         if self.block.len() > BLOCK_HEAD {
             self.write_block(BlockKind::Rows)?;
         }
+        // The footer counts the rows, so that a file that was cut at a block boundary is detected.
         self.block.extend_from_slice(&self.rows.to_le_bytes());
         self.write_block(BlockKind::Foot)?;
+        // LOG-5: first the bytes, then the name. Old checkpoints are removed only after both.
         self.disk.sync(UNFINISHED)?;
         self.disk.rename(UNFINISHED, &checkpoint_name(self.index))?;
         self.disk.sync_dir()?;
@@ -274,6 +280,7 @@ impl<D: Disk> CheckpointWriter<D> {
         self.written += self.block.len() as u64;
         self.blocks += 1;
         self.block.truncate(BLOCK_HEAD);
+        // Small syncs keep the disk's queue short for the journal, whose syncs clients wait for.
         if self.written - self.synced >= SYNC_EVERY {
             self.disk.sync(UNFINISHED)?;
             self.synced = self.written;

@@ -81,6 +81,8 @@ pub struct DiskError {
 pub fn replace_file<D: Disk>(disk: &D, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
     let mut temporary = String::from(name);
     temporary.push_str(TEMPORARY);
+    // The contents are durable before the rename, so a crash cannot leave the name on a partial
+    // file.
     disk.create(&temporary)?;
     disk.write_at(&temporary, 0, bytes)?;
     disk.sync(&temporary)?;

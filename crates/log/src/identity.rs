@@ -49,6 +49,7 @@ impl Identity {
                 return Err(Corrupt::new(NAME, length.min(FILE_BYTES as u64), what).into());
             }
             Err(error) if error.kind == DiskErrorKind::NotFound => {
+                // Treating a used directory as new would let the member vote twice in one term.
                 check_unused(disk)?;
                 return Ok(None);
             }
@@ -76,6 +77,7 @@ impl Identity {
             member,
             incarnation: 1,
         };
+        // IDENTITY-1: after a crash between these steps, `load` accepts the empty segment.
         prepare_segment(disk, identity.directory, 1, config.segment_bytes)?;
         replace_file(disk, NAME, &identity.encode())?;
         Ok(identity)
@@ -95,6 +97,7 @@ impl Identity {
         let bytes = raised.encode();
         // A member must start on a full disk, even if it was killed while a checkpoint used the reserve.
         remove_unfinished(disk)?;
+        // Unlike a checkpoint, this may use up the last spare segment.
         let replaced = with_reserve(disk, 0, || replace_file(disk, NAME, &bytes));
         replaced.map_err(LogError::of_reserve)?;
         *self = raised;
@@ -133,6 +136,8 @@ impl Identity {
         if crc32c(&bytes[..CRC_AT]).to_le_bytes() != bytes[CRC_AT..] {
             return Err(corrupt("the checksum is wrong"));
         }
+        // The version is read after the checksum, so that a flipped bit is reported as corruption
+        // and not as a newer format.
         let found = fields.u32().unwrap_or_default();
         if found > FORMAT_VERSION {
             let (file, known) = (NAME.into(), FORMAT_VERSION);

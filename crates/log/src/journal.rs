@@ -114,6 +114,7 @@ impl<D: Disk> Journal<D> {
             config.segment_bytes >= 1024,
             "a segment holds at least a header and a batch"
         );
+        // Replay only reads. Nothing on disk changes until the whole journal has been accepted.
         let (from, applied) = start(checkpoint);
         let replayed = replay(&disk, directory, &from, applied, committed)?;
         Self::behind(disk, directory, config, replayed)
@@ -153,6 +154,7 @@ impl<D: Disk> Journal<D> {
             "a committed entry is in the log"
         );
         repair(&disk, &replayed)?;
+        // A previous run may have prepared the next segment. Reusing it saves writing its zeros.
         let next = replayed.link.at.segment + 1;
         let next_prepared = adopt_next(&disk, directory, next, config)?;
         let Replayed {
@@ -204,6 +206,7 @@ impl<D: Disk> Journal<D> {
     ) -> Result<(), LogError> {
         self.check_alive()?;
         let limit = self.config.longest_entry();
+        // Check all entries first, so that a refused call leaves the batch unchanged.
         if let Some(entry) = entries.iter().find(|entry| entry.data.len() > limit) {
             let bytes = entry.data.len() as u64;
             return Err(LogError::TooLarge {
@@ -211,6 +214,8 @@ impl<D: Disk> Journal<D> {
                 limit: limit as u64,
             });
         }
+        // The hard state comes first: if the entries are split over several batches, none becomes
+        // durable before its term.
         if let Some(mut hard) = hard {
             let promised = self.gathered.1;
             assert!(hard.keeps(promised), "{hard:?} after {promised:?}");
@@ -222,6 +227,7 @@ impl<D: Disk> Journal<D> {
         }
         for entry in entries {
             let last = self.gathered.0;
+            // An index below `last + 1` is valid: it replaces entries of an earlier leader (LOG-2).
             assert!(entry.index > 0, "replay refuses an entry 0");
             assert!(
                 last == 0 || entry.index <= last + 1,
@@ -268,6 +274,7 @@ impl<D: Disk> Journal<D> {
     fn place_of_last(&self, bytes: usize) -> EntryAt {
         let before = u32::try_from(self.batch.len() - bytes);
         let before = before.expect("make_room keeps batches in a segment");
+        // The batch will be written at `link`, so the location is known before the write.
         let EntryAt { segment, offset } = self.link.at;
         EntryAt {
             segment,
@@ -281,6 +288,7 @@ impl<D: Disk> Journal<D> {
     /// Any error poisons the journal.
     pub fn sync(&mut self) -> Result<(), LogError> {
         self.check_alive()?;
+        // Each batch is synced when it is written, so only the buffered one can be missing.
         if self.batch.len() > BATCH_HEAD {
             self.write_batch(false)
         } else {
@@ -303,8 +311,10 @@ impl<D: Disk> Journal<D> {
         if self.last_empty {
             Ok(())
         } else if self.fits(0) {
+            // The header alone is the mark: replay needs only a valid batch after the records.
             self.write_batch(true)
         } else {
+            // The batch that seals the segment serves as the mark.
             self.roll()
         }
     }
@@ -339,6 +349,7 @@ impl<D: Disk> Journal<D> {
     pub fn set_prepared(&mut self, number: u32) {
         let next = self.link.at.segment + 1;
         assert!(number <= next, "segment {next} would be missing");
+        // A late report of an older segment is ignored: the journal has prepared that one itself.
         self.next_prepared |= number == next;
     }
 
@@ -367,6 +378,8 @@ impl<D: Disk> Journal<D> {
             last_index,
             hard,
         };
+        // Replay can start at the end only if the state has every entry and no peer needs older
+        // ones.
         let point = if recent_bytes == 0 && last_index <= applied {
             end
         } else {
@@ -378,6 +391,7 @@ impl<D: Disk> Journal<D> {
             point.last_index <= applied,
             "LOG-1: replay would leave out entries after {applied}"
         );
+        // Earlier segments may hold values. The caller removes the others: see `Position::retain`.
         let start = point.link.at.segment;
         let segments = self
             .segments
@@ -404,6 +418,8 @@ impl<D: Disk> Journal<D> {
         );
         let promised = self.durable.1;
         assert!(hard.keeps(promised), "{hard:?} after {promised:?}");
+        // The log jumps to `index` without a record. Only the returned position, which the
+        // checkpoint stores, says so.
         self.durable = (index, hard);
         self.gathered = self.durable;
         self.commit = self.commit.max(hard.commit);
@@ -412,6 +428,7 @@ impl<D: Disk> Journal<D> {
             last_index: index,
             hard,
         };
+        // Replay from an earlier point would lead to the old state.
         self.points = ReplayPoints::new(point);
         let segments = self.segments.clone();
         Ok(Position { point, segments })
@@ -423,6 +440,7 @@ impl<D: Disk> Journal<D> {
     /// `kept` are the positions of the kept checkpoints. With fewer than two, nothing is freed: if the only
     /// checkpoint is corrupt, the whole journal is replayed.
     pub fn free(&mut self, kept: &[Position]) -> Vec<u32> {
+        // Replay must also work from the older checkpoint, in case the newer one is corrupt.
         let oldest = kept.iter().min_by_key(|position| position.point.link.at);
         let Some(oldest) = oldest.filter(|_| kept.len() > 1) else {
             return Vec::new();
@@ -459,6 +477,8 @@ impl<D: Disk> Journal<D> {
 
     /// Makes space for a record of `bytes` bytes in the batch.
     fn make_room(&mut self, bytes: usize) -> Result<(), LogError> {
+        // A record never spans batches or segments. Write what is buffered, and if the record still
+        // does not fit, continue in the next segment.
         if self.batch.len() + bytes > BATCH_TARGET || !self.fits(bytes) {
             self.sync()?;
         }
@@ -483,6 +503,7 @@ impl<D: Disk> Journal<D> {
             "segments are used in order"
         );
         let next = self.link.at.segment + 1;
+        // Normally another thread has prepared it. The seal must not refer to a missing segment.
         if !self.next_prepared {
             self.poisoned = true;
             prepare_segment(&self.disk, self.directory, next, self.config.segment_bytes)
@@ -505,6 +526,7 @@ impl<D: Disk> Journal<D> {
             !self.poisoned,
             "JOURNAL-2: nothing is written after a failure"
         );
+        // A replay point describes the journal before this batch, hence `durable`.
         let (last_index, hard) = self.durable;
         self.points.offer(ReplayPoint {
             link: self.link,
@@ -520,6 +542,8 @@ impl<D: Disk> Journal<D> {
             at.offset as usize + self.batch.len() <= self.segment_bytes as usize,
             "JOURNAL-3: a longer segment would be refused at the next start"
         );
+        // JOURNAL-2: an early return leaves the flag set. A failed sync is never retried, because
+        // the kernel may have dropped the pages and would then report success.
         self.poisoned = true;
         self.disk
             .write_at(&self.name, u64::from(at.offset), &self.batch)?;
@@ -529,6 +553,7 @@ impl<D: Disk> Journal<D> {
         self.durable = self.gathered;
         self.last_empty = empty;
         self.batch.truncate(BATCH_HEAD);
+        // Release the memory of an unusually long record.
         self.batch.shrink_to(BATCH_TARGET);
         Ok(())
     }
@@ -546,6 +571,8 @@ fn start(checkpoint: Option<&CheckpointHead>) -> (Position, u64) {
 fn repair<D: Disk>(disk: &D, replayed: &Replayed) -> Result<(), DiskError> {
     let EntryAt { segment, offset } = replayed.link.at;
     if let Some(end) = replayed.torn_end {
+        // A shorter batch written over the remains would be followed by bytes that are not zero,
+        // and the next start would report another torn batch.
         zero(disk, &segment_name(segment), offset, end)?;
     } else if let Some((at, bytes)) = &replayed.last {
         let name = segment_name(at.segment);
@@ -580,6 +607,7 @@ fn adopt_next<D: Disk>(
     // Replay found no batch in it. An unfinished segment is created again.
     match check_segment(disk, directory, next) {
         Ok(bytes) if bytes == config.segment_bytes => {
+            // The previous run may have stopped before the file and its name were durable (LOG-4).
             disk.sync(&segment_name(next))?;
             disk.sync_dir()?;
             Ok(true)

@@ -52,6 +52,7 @@ impl Link {
     /// Moves from a sealed segment to the next.
     pub(crate) fn next_segment(&mut self) {
         self.at = EntryAt {
+            // `chain` and `synced` stay: the first batch of a segment links to the seal before it.
             segment: self.at.segment + 1,
             offset: SEGMENT_HEAD,
         };
@@ -180,6 +181,7 @@ impl Position {
             commit: fields.u64()?,
         };
         let count = fields.u32()?;
+        // `count` is not trusted: nothing is allocated in advance, and reading stops at the end.
         let segments = (0..count)
             .map(|_| fields.u32())
             .collect::<Option<Vec<_>>>()?;
@@ -188,6 +190,7 @@ impl Position {
             last_index,
             hard,
         };
+        // Replay asserts the alignment, and adds to these numbers without further checks.
         let is_good = is_batch_start(link.at)
             && link.at.segment < MAX_SEGMENT
             && hard.term.max(hard.commit).max(last_index) < MAX_NUMBER;
@@ -221,6 +224,7 @@ impl ReplayPoints {
     pub(crate) fn offer(&mut self, point: ReplayPoint) {
         let (at, last) = (point.link.at, self.last().link.at);
         assert!(last <= at, "points are in the order of the journal");
+        // Each segment has a point, so that replay can start after the segments that are freed.
         if at.segment != last.segment || at.offset - last.offset >= Self::SPACING {
             self.0.push(point);
         }
@@ -234,6 +238,7 @@ impl ReplayPoints {
         old_enough: impl Fn(&ReplayPoint) -> bool,
     ) -> ReplayPoint {
         let fits = |point: &ReplayPoint| point.last_index <= applied && old_enough(point);
+        // If no point is old enough, the oldest one yields as much of the log as there is.
         let newest = self.0.iter().rposition(fits).unwrap_or(0);
         self.0.drain(..newest);
         self.0[0]

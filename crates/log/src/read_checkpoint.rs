@@ -42,8 +42,11 @@ pub fn newest_checkpoint<D: Disk>(
     // Whether a corrupt checkpoint had a received state, which replay of the whole journal does not rebuild.
     let mut was_alone = false;
     for index in list_checkpoints(disk)? {
+        // Verify the whole file before any row is used: a half-loaded state could not fall back to
+        // the older checkpoint.
         match verify_checkpoint(disk, directory, index) {
             Ok(_) => {
+                // A crash may have interrupted the removal of the older checkpoints.
                 if is_alone(disk, index)? {
                     remove_older(disk, index)?;
                 }
@@ -57,12 +60,15 @@ pub fn newest_checkpoint<D: Disk>(
             Err(other) => return Err(other),
         }
     }
+    // Without a checkpoint, the state can be rebuilt only by replaying the journal from its first
+    // segment. If that is impossible, fail before any file is renamed.
     if reader.is_none()
         && let Some(corrupt) = rejected.first()
         && (list_segments(disk)?.first() != Some(&1) || was_alone)
     {
         return Err(corrupt.clone().into());
     }
+    // A corrupt file must not count as one of the two checkpoints that are kept.
     set_aside(disk, &rejected)?;
     Ok(NewestCheckpoint { reader, rejected })
 }
@@ -165,6 +171,7 @@ impl<D: Disk> CheckpointReader<D> {
     /// # Errors
     /// [`LogError::Corrupt`] if the file is corrupt or incomplete.
     pub fn row(&mut self) -> Result<Option<Bytes>, LogError> {
+        // A loop, because the footer yields no row.
         while self.block.is_empty() {
             if self.finished {
                 return Ok(None);
@@ -180,6 +187,7 @@ impl<D: Disk> CheckpointReader<D> {
         let Some(length) = row.map(<[u8]>::len) else {
             return Err(self.corrupt("a row is malformed"));
         };
+        // Skip the length prefix. The row shares the memory of the block.
         self.block
             .advance(self.block.len() - fields.0.len() - length);
         self.rows += 1;
@@ -205,6 +213,7 @@ impl<D: Disk> CheckpointReader<D> {
             return Err(self.corrupt("the file ends before its footer"));
         };
         let bytes = BLOCK_HEAD + length as usize;
+        // The length is not verified yet. Check it before it decides how much is read.
         if self.offset + bytes as u64 > self.length {
             return Err(self.corrupt("a block is longer than the file"));
         }
@@ -249,6 +258,7 @@ fn check_file_head<D: Disk>(
             known: FORMAT_VERSION,
         });
     }
+    // Everything else in the header follows from the directory and the index.
     if found != file_head(directory, index) {
         return Err(corrupt(
             "the checkpoint belongs to another directory or index",

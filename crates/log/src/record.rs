@@ -55,6 +55,7 @@ pub struct HardState {
 impl HardState {
     /// Whether a member may continue with this state: its term never goes back, and it votes once in each term.
     pub(crate) fn keeps(self, promised: Self) -> bool {
+        // A vote of 0 means that the member has not voted in this term yet.
         self.term > promised.term
             || self.term == promised.term && (promised.vote == 0 || promised.vote == self.vote)
     }
@@ -179,6 +180,7 @@ impl<'a> Records<'a> {
     fn read(&mut self) -> Result<Record<'a>, BadRecord> {
         let mut fields = Fields(self.all.get(self.next..).ok_or(BadRecord::Malformed)?);
         let length = fields.u32().ok_or(BadRecord::Malformed)? as usize;
+        // The checksum of the batch was right, so from here on an error is not a torn write.
         let body = fields.take(length).ok_or(BadRecord::Malformed)?;
         self.next += 4 + length;
         match body.first() {
@@ -215,6 +217,7 @@ fn decode_body(kind: u8, body: &[u8], end: usize) -> Option<Record<'_>> {
                 1 => EntryKind::Conf,
                 _ => return None,
             };
+            // The data has no length of its own: it is the rest of the record.
             let data = fields.0;
             let data_offset = end - data.len();
             // `index + 1` must not overflow.

@@ -99,6 +99,8 @@ pub(crate) fn replay<D: Disk>(
     mut committed: Option<&mut Committed<'_>>,
 ) -> Result<Replayed, LogError> {
     let mut segments = list_segments(disk)?;
+    // Segments before the position are not replayed, but the state refers to values in them. Check
+    // now that they exist and are ours, not when a client reads a value.
     for needed in &from.segments {
         if segments.binary_search(needed).is_err() {
             return Err(missing(*needed));
@@ -109,6 +111,7 @@ pub(crate) fn replay<D: Disk>(
     }
     let mut state = State::new(from.point, applied);
     let mut link = from.point.link;
+    // Only a seal leads to the next segment. The first segment without one is the last.
     loop {
         let segment_bytes = match check_segment(disk, directory, link.at.segment) {
             Err(LogError::Disk(error)) if error.kind == DiskErrorKind::NotFound => {
@@ -126,7 +129,10 @@ pub(crate) fn replay<D: Disk>(
             SegmentEnd::Open => None,
             SegmentEnd::Torn { nonzero_end } => Some(nonzero_end),
         };
+        // A lost or corrupt seal looks like the end of the journal. The later files tell which it
+        // is.
         check_behind(disk, directory, link, &segments)?;
+        // A prepared segment after the end is not in use yet.
         segments.retain(|segment| *segment <= link.at.segment);
         if committed.is_none() {
             state.entries.retain(|(entry, _)| entry.index > applied);
@@ -151,6 +157,7 @@ fn check_behind<D: Disk>(
         .copied()
         .filter(|segment| *segment > link.at.segment)
     {
+        // Only the very next segment is ever prepared in advance.
         if behind > link.at.segment + 1 {
             let what = format!(
                 "the log ends in segment {}, before this one",
@@ -159,6 +166,7 @@ fn check_behind<D: Disk>(
             return Err(Corrupt::new(segment_name(behind), 0, what).into());
         }
         let name = segment_name(behind);
+        // Its header is not checked: the file may be unfinished.
         let length = u32::try_from(disk.len(&name)?).unwrap_or(u32::MAX);
         let mut next = link;
         next.next_segment();
@@ -238,6 +246,7 @@ impl State {
         let name = segment_name(segment);
         let mut batches = BatchReader::new(disk, &name, directory, segment_bytes, *link);
         loop {
+            // Capture the state before the batch: a later replay may start here.
             let point = ReplayPoint {
                 link: batches.link,
                 last_index: self.last_index,
@@ -264,7 +273,9 @@ impl State {
     /// Returns whether the batch seals its segment.
     fn read_batch(&mut self, batch: &Batch, segment: u32, file: &str) -> Result<bool, LogError> {
         self.commit = self.commit.max(batch.head.commit);
+        // True until a record shows otherwise.
         self.last_empty = true;
+        // The journal writes the last batch again, in case it was only in the page cache.
         self.last = Some((
             EntryAt {
                 segment,
@@ -287,6 +298,8 @@ impl State {
                         let offset = u64::from(batch.place(data_offset));
                         return Err(Corrupt::new(file, offset, what).into());
                     }
+                    // Raft never replaces a committed entry, and the caller has applied this one
+                    // already.
                     if index <= self.handed {
                         let what = format!("committed entry {index} is overwritten");
                         let offset = u64::from(batch.place(data_offset));
@@ -325,6 +338,8 @@ impl State {
                         revision,
                         at: EntryAt { segment, offset },
                         len: u32::try_from(data.len()).expect("it lies within its segment"),
+                        // The record has no checksum of its own, but reads of the value will need
+                        // one.
                         crc: crc_fast::crc32_iscsi(data),
                     });
                     self.last_empty = false;
@@ -336,6 +351,7 @@ impl State {
     }
 
     fn hand_over(&mut self, committed: &mut Committed<'_>) {
+        // Entries above the commit index stay here: a later record may still replace them.
         let is_final = |(entry, _): &(Entry, EntryAt)| entry.index <= self.commit;
         let count = self.entries.partition_point(is_final);
         if count > 0 {
@@ -375,6 +391,7 @@ impl State {
     ) -> Result<Replayed, LogError> {
         let file = segment_name(link.at.segment);
         let offset = u64::from(link.at.offset);
+        // A checkpoint has only durable entries, so a shorter journal has lost its end.
         if self.last_index < self.applied {
             let what = format!(
                 "the journal ends at entry {}, before its checkpoint at entry {}",
@@ -382,6 +399,7 @@ impl State {
             );
             return Err(Corrupt::new(file, offset, what).into());
         }
+        // JOURNAL-3 would not hold, and the journal could never leave this segment.
         if link.at.offset > segment_bytes.saturating_sub(seal_bytes()) {
             let what = "the segment has no space for its seal";
             return Err(Corrupt::new(file, offset, what).into());

@@ -93,6 +93,7 @@ impl<D: Disk> Reserve<D> {
         let least = if self.is_short { 0 } else { RESERVE_SEGMENTS };
         let (disk, directory) = (&self.disk, self.directory);
         let prepared = prepare(disk, directory, number, self.segment_bytes, least);
+        // The flag is only set here. `fill` clears it once there is space again.
         self.is_short |= match &prepared {
             Ok(had_room) => !had_room,
             Err(error) => error.kind == DiskErrorKind::Full,
@@ -108,6 +109,8 @@ impl<D: Disk> Reserve<D> {
     pub fn recycle(&mut self, freed: &[u32]) -> Result<(), DiskError> {
         let mut kept = spares(&self.disk, self.segment_bytes)?.len();
         for number in freed {
+            // A segment of another length was written with another configuration, and cannot be
+            // reused.
             let segment = segment_name(*number);
             let fits = self.disk.len(&segment)? == u64::from(self.segment_bytes);
             if fits && kept <= RESERVE_SEGMENTS {
@@ -137,11 +140,13 @@ impl<D: Disk> Reserve<D> {
 
     fn try_fill(&self) -> Result<(), DiskError> {
         self.remove_others()?;
+        // Allocating one more segment proves that the disk has space again.
         let wanted = RESERVE_SEGMENTS + usize::from(self.is_short);
         let mut kept = spares(&self.disk, self.segment_bytes)?;
         // The checkpoint's space comes first, because no segment is freed without a checkpoint.
         match self.fill_checkpoint() {
             Err(error) if error.kind == DiskErrorKind::Full && kept.len() > RESERVE_SEGMENTS => {
+                // Trade the extra spare segment for the checkpoint's space.
                 let beyond = kept.pop().expect("more than none");
                 self.disk.remove(&beyond)?;
                 self.fill_checkpoint()?;
@@ -160,6 +165,7 @@ impl<D: Disk> Reserve<D> {
             return Ok(());
         }
         if kept == 0 {
+            // `create` replaces an existing file, which would release the space that it has.
             self.disk.create(CHECKPOINT_SPARE)?;
         }
         self.disk
@@ -204,6 +210,7 @@ fn prepare<D: Disk>(
     least: usize,
 ) -> Result<bool, DiskError> {
     let mut kept = spares(disk, segment_bytes)?;
+    // In this order: a spare beyond the minimum, free space, and only then the reserve (RESERVE-2).
     let beyond = (kept.len() > least).then(|| kept.pop()).flatten();
     let (spare, had_room) = match beyond {
         Some(spare) => (spare, true),
@@ -215,6 +222,7 @@ fn prepare<D: Disk>(
             },
         },
     };
+    // The file gets a segment's name only when it is complete and durable (LOG-4).
     fill_segment(disk, &spare, directory, number, segment_bytes)?;
     disk.rename(&spare, &segment_name(number))?;
     disk.sync_dir()?;
@@ -237,6 +245,7 @@ pub(crate) fn with_reserve<D: Disk, T>(
     given_up.retain(|name| is_spare(name));
     given_up.drain(..leave_segments.min(given_up.len()));
     given_up.insert(0, String::from(CHECKPOINT_SPARE));
+    // Release one file at a time, so that no more of the reserve is lost than necessary.
     for name in given_up {
         if is_full(&done) && disk.remove(&name).is_ok() {
             done = act();
@@ -271,6 +280,7 @@ fn spares<D: Disk>(disk: &D, segment_bytes: u32) -> Result<Vec<String>, DiskErro
     spares.sort_unstable();
     let mut whole = Vec::new();
     for name in spares {
+        // A crash during the allocation leaves a shorter file.
         if disk.len(&name)? == u64::from(segment_bytes) {
             whole.push(name);
         }

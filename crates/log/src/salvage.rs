@@ -27,13 +27,16 @@ pub(crate) fn salvage<D: Disk>(
     mut from: Position,
     applied: u64,
 ) -> Result<Option<Replayed>, LogError> {
+    // Each round replays up to the next corruption, and the following one starts after it.
     loop {
+        // The entries cannot be applied, so only the last one is kept in memory.
         let mut last = None;
         let mut committed = |entries: Vec<_>| last = entries.into_iter().last();
         let corrupt = match replay(disk, directory, &from, applied, Some(&mut committed)) {
             Ok(mut replayed) => {
                 let found = &mut replayed.recovered;
                 found.entries = found.entries.pop().or(last).into_iter().collect();
+                // Term 0 means that no hard state follows the corruption: the vote is unknown.
                 let is_known = !found.entries.is_empty() && found.hard.term > 0;
                 return Ok(is_known.then_some(replayed));
             }
@@ -41,9 +44,11 @@ pub(crate) fn salvage<D: Disk>(
             Err(other) => return Err(other),
         };
         let next = next_good(disk, directory, &corrupt)?;
+        // If the next valid batch is where this round began, another round would fail again.
         let Some(link) = next.filter(|link| *link != from.point.link) else {
             return Ok(None);
         };
+        // SALVAGE-1: forget what was read so far. The corrupt part may have a newer term or vote.
         from.point = ReplayPoint {
             link,
             last_index: 0,
@@ -81,6 +86,7 @@ fn next_good<D: Disk>(
         };
         if let Some(offset) = reader(from).scan(from)?.batch {
             let at = EntryAt { segment, offset };
+            // The previous batch is unreadable, so trust what this batch says about it.
             let follows = reader(offset).first_follows()?;
             return Ok(follows.map(|(chain, synced)| Link { at, chain, synced }));
         }

@@ -35,6 +35,7 @@ pub(crate) fn seal_bytes() -> u32 {
 
 /// Maximum length of the records in a batch of an empty segment, in bytes.
 pub(crate) fn longest_batch(segment_bytes: u32) -> usize {
+    // The 8 bytes are for the padding of the batch.
     (segment_bytes as usize)
         .saturating_sub(SEGMENT_HEAD as usize + BATCH_HEAD + 8)
         .saturating_sub(seal_bytes() as usize)
@@ -48,6 +49,7 @@ pub fn segment_name(number: u32) -> String {
 /// The number of the segment with that file name; `None` if the name is not a segment's.
 pub fn segment_number(name: &str) -> Option<u32> {
     let number = name.strip_suffix(SUFFIX)?.parse().ok()?;
+    // `parse` also accepts a sign and other widths. Only the name that we would write counts.
     (number > 0 && segment_name(number) == name).then_some(number)
 }
 
@@ -78,16 +80,20 @@ pub(crate) fn fill_segment<D: Disk>(
         longest_batch(segment_bytes) > 0,
         "a segment has space for a batch"
     );
+    // Replay relies on zeros after the last batch, and a recycled file still has old batches.
+    // Writing all blocks now also means that later syncs need not update the file's metadata.
     let mut zeros = vec![0; ZEROS.min(segment_bytes) as usize];
     let mut offset = 0;
     while offset < segment_bytes && !planted!(AcceptsOldBatches) {
         let count = zeros.len().min((segment_bytes - offset) as usize);
         disk.write_at(name, u64::from(offset), &zeros[..count])?;
         offset += u32::try_from(count).expect("no longer than the segment");
+        // Flush in pieces, so that a sync of the journal never waits behind a whole segment.
         if offset.is_multiple_of(PIECE) {
             disk.sync(name)?;
         }
     }
+    // The header comes last, when the old batches are gone.
     zeros.truncate(SEGMENT_HEAD as usize);
     encode_header(&mut zeros, directory, number, segment_bytes);
     disk.write_at(name, 0, &zeros)?;
@@ -146,6 +152,7 @@ pub(crate) fn check_segment<D: Disk>(
     if fields.array() != Some(directory.0) {
         return Err(bad(16, "the segment belongs to another data directory"));
     }
+    // Without this check, a truncated file could look like a journal that ends earlier.
     let expected = fields.u32().unwrap_or_default();
     if length != u64::from(expected) {
         let what = format!("the file has {length} bytes, its header says {expected}");

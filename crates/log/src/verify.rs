@@ -71,6 +71,7 @@ pub struct CheckpointReport {
 pub fn verify<D: Disk>(disk: &D) -> Result<Report, LogError> {
     let mut report = Report::default();
     report.identity = report.keep(Identity::load(disk))?.flatten();
+    // All checksums are seeded with the directory's id: without it, nothing can be verified.
     let Some(directory) = report.identity.as_ref().map(|identity| identity.directory) else {
         return Ok(report);
     };
@@ -95,6 +96,7 @@ pub fn verify<D: Disk>(disk: &D) -> Result<Report, LogError> {
         report.last_index = replayed.recovered.last_index;
         let entries = &replayed.recovered.entries;
         let first = entries.first().map_or(0, |(entry, _)| entry.index);
+        // A start from an empty state would lack the entries before the first one.
         if first > FIRST_INDEX && !has_checkpoint {
             let what = format!(
                 "the log begins at entry {first}, and there is no checkpoint with \
@@ -127,6 +129,7 @@ fn verify_segment<D: Disk>(
     report: &mut Report,
 ) -> Result<Option<Link>, LogError> {
     let file = segment_name(segment);
+    // Set if the previous segment has no seal: a seal would have moved the link to this one.
     let unsealed_before = previous.filter(|link| segment == link.at.segment + 1);
     let segment_bytes = match check_segment(disk, directory, segment) {
         Ok(bytes) => bytes,
@@ -154,6 +157,7 @@ fn verify_segment<D: Disk>(
             match (batches.first_follows()?, unsealed_before) {
                 (None, _) => unknown,
                 (Some((chain, synced)), None) => Link { at, chain, synced },
+                // This segment has batches, so the previous one has lost its seal.
                 (Some((chain, synced)), Some(end)) => {
                     report.keep(Err::<(), _>(unsealed(end, segment, SEGMENT_HEAD)))?;
                     Link { at, chain, synced }
@@ -215,6 +219,7 @@ impl Report {
         match result {
             Ok(value) => Ok(Some(value)),
             Err(error @ (LogError::Corrupt(_) | LogError::Newer { .. })) => {
+                // Replay and the check of single segments may find the same corruption.
                 if !self.corrupt.contains(&error) {
                     self.corrupt.push(error);
                 }

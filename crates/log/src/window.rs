@@ -37,6 +37,7 @@ impl<D: Disk> Window<D> {
         let from = match within {
             Some(from) => from,
             None => {
+                // Read ahead, but allocate no more than the file has, whatever `count` is.
                 let left =
                     usize::try_from(self.length.saturating_sub(offset)).unwrap_or(usize::MAX);
                 let mut chunk = vec![0; count.max(CHUNK_BYTES).min(left)];

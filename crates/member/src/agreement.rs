@@ -63,6 +63,7 @@ impl Agreement {
 
     /// The digest at an index; `None` if it is no longer kept, or the index is not applied yet.
     fn digest_at(&self, index: u64) -> Option<u64> {
+        // The last digest belongs to `applied`, so count from the back.
         let back = usize::try_from(self.applied.checked_sub(index)?).ok()?;
         let at = self.digests.len().checked_sub(back + 1)?;
         self.digests.get(at).copied()
@@ -76,6 +77,7 @@ impl Agreement {
     /// The answer to send, once its index is applied: leader, index, digest.
     pub(crate) fn answer(&mut self) -> Option<(u64, u64, u64)> {
         let (leader, index) = self.asked.filter(|(_, index)| *index <= self.applied)?;
+        // Respond at most once. If the digest is gone, the leader counts this member as silent.
         self.asked = None;
         let digest = self.digest_at(index)?;
         self.answered = Some((index, digest));
@@ -98,6 +100,7 @@ impl Agreement {
 
     /// Notes a member's answer.
     pub(crate) fn add_digest(&mut self, member: u64, index: u64, digest: u64) {
+        // A late response to an earlier comparison is ignored.
         if let Some((_, answers)) = self.poll.as_mut().filter(|(asked, _)| *asked == index) {
             answers.insert(member, digest);
         }
@@ -121,6 +124,7 @@ impl Agreement {
 }
 
 fn compare(answers: &BTreeMap<u64, u64>, own: u64, voters: &[u64], lagging: &[u64]) -> Comparison {
+    // Group the voters by digest. Learners can be found to differ, but do not count for a majority.
     let mut groups: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
     for voter in voters {
         if let Some(digest) = answers.get(voter) {
@@ -129,6 +133,8 @@ fn compare(answers: &BTreeMap<u64, u64>, own: u64, voters: &[u64], lagging: &[u6
     }
     let own = answers.get(&own);
     let with = own.and_then(|own| groups.get(own)).map_or(0, Vec::len);
+    // The rival is the largest group that disagrees with this member. A smaller one than this
+    // member's own is no reason to doubt its state.
     let others = groups.iter().filter(|(digest, _)| Some(*digest) != own);
     let rival_group = others
         .map(|(_, members)| members)
@@ -139,6 +145,7 @@ fn compare(answers: &BTreeMap<u64, u64>, own: u64, voters: &[u64], lagging: &[u6
         .unwrap_or_default();
     let is_most = |(_, members): &(&u64, &Vec<u64>)| members.len() >= quorum(voters.len());
     let majority = groups.iter().find(is_most).map(|(digest, _)| *digest);
+    // Without a majority, nobody is declared wrong.
     let differing = answers
         .iter()
         .filter(|(_, digest)| majority.is_some_and(|majority| majority != **digest));

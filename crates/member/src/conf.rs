@@ -37,14 +37,18 @@ impl ClusterView<'_> {
         if !self.is_strict {
             return Ok(());
         }
+        // The new member will raise the quorum, so the members that have started must be a quorum
+        // of the larger cluster.
         if role != Role::Learner {
             let started = self.voting().filter(|member| member.has_started()).count();
             let members = self.voting().count();
+            // A cluster of one could never grow otherwise.
             let is_first_growth = started == 1 && members == 1;
             if started < quorum(members + 1) && !is_first_growth {
                 return Err(NotDone::NotEnoughStarted);
             }
         }
+        // The change itself needs a quorum of the present voters.
         let voters = self.voters().count();
         let active = self
             .voters()
@@ -57,12 +61,15 @@ impl ClusterView<'_> {
     }
 
     fn check_remove(&self, id: u64) -> Result<(), NotDone> {
+        // The store refuses an unknown id, with the right error.
         let Some(leaving) = self.members.iter().find(|member| member.id == id) else {
             return Ok(());
         };
         if !self.is_strict || leaving.role == Role::Learner {
             return Ok(());
         }
+        // The remaining members must be a quorum: first by those that have ever started, then by
+        // those that are reachable now.
         let rest = self.voting().filter(|member| member.id != id);
         let (started, count) = rest.fold((0, 0), |(started, count), member| {
             (started + usize::from(member.has_started()), count + 1)
@@ -87,6 +94,7 @@ impl ClusterView<'_> {
     /// A learner must have nine tenths of the log, as in etcd.
     fn check_promote(&self, id: u64) -> Result<(), NotDone> {
         let member = self.members.iter().find(|member| member.id == id);
+        // The store refuses these, with the right error.
         if member.is_none_or(|member| member.role == Role::Voter) {
             return Ok(());
         }

@@ -76,8 +76,11 @@ impl Core {
             applied: boot.applied,
             max_size_per_msg: MESSAGE_BYTES,
             max_inflight_msgs: 32,
+            // A leader that does not hear from a quorum steps down. Leases rely on that.
             check_quorum: true,
+            // A member that was partitioned does not depose a working leader when it returns.
             pre_vote: true,
+            // Beyond this, the library drops proposals, and they wait in the queue of commands.
             max_uncommitted_size: 64 << 20,
             max_committed_size_per_ready: 4 << 20,
             ..Config::default()
@@ -92,6 +95,7 @@ impl Core {
         let mut node =
             RawNode::new(&config, storage, &Logger::root(Discard, o!())).map_err(refused)?;
         if boot.settings.early_election {
+            // Only the random part of the first timeout is left to wait.
             node.raft.election_elapsed = boot.settings.election_ticks - 1;
         }
         let role = (node.raft.term, node.raft.state);
@@ -134,6 +138,7 @@ impl Core {
     /// Newest stamp of the entries in memory, which include all unapplied ones.
     pub(crate) fn last_stamp(&self) -> Option<ClusterTime> {
         let entries = self.node.store().newest_first();
+        // A leader's first entry is empty and has no stamp.
         entries.filter_map(|data| Command::stamp_of(data)).next()
     }
 
@@ -184,6 +189,7 @@ impl Core {
     }
 
     pub(crate) fn tick(&mut self) -> Result<(), Halt> {
+        // ENGINE-1: an election could make this member append an entry.
         if self.installing {
             return Ok(());
         }
@@ -218,6 +224,8 @@ impl Core {
     /// with all committed entries: then it campaigns, and leads until another member has caught up.
     fn skip_election(&mut self) {
         if self.is_leader() {
+            // This member leads only because no other could win. It hands over as soon as a voter
+            // has its whole log.
             let last = self.last_index();
             let transfer_candidates = self.progress().into_iter();
             let transfer_candidates = transfer_candidates.filter(|peer| peer.matched == last);
@@ -230,6 +238,7 @@ impl Core {
             return;
         }
         let raft = &self.node.raft;
+        // Act one tick before the library would campaign.
         if raft.election_elapsed + 1 < raft.randomized_election_timeout() {
             return;
         }
@@ -257,6 +266,7 @@ impl Core {
     /// Appends entries to the log, all or none.
     pub(crate) fn propose(&mut self, entries: Vec<Bytes>) -> Result<Result<(), Dropped>, Halt> {
         assert!(self.is_leader() && !entries.is_empty());
+        // One message for the whole batch, so that the library accepts all entries or none.
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgPropose);
         message.from = self.node.raft.id;
@@ -305,6 +315,7 @@ impl Core {
             // Peers are not trusted: a malformed message is dropped.
             return Ok(None);
         };
+        // The library would adopt any term, and terms never go back.
         if message.term.saturating_sub(self.term()) > MAX_TERM_STEP {
             return Ok(None);
         }
@@ -336,6 +347,7 @@ impl Core {
             // Only a member can have seen this one acknowledge entries that it no longer has.
             return if is_unknown { Ok(None) } else { Err(halt) };
         }
+        // The caller sets its clock by this stamp. Read it now: `step` consumes the message.
         let stamps = message.entries.iter().rev();
         let newest = stamps
             .filter_map(|entry| Command::stamp_of(&entry.data))
@@ -345,6 +357,7 @@ impl Core {
             && message.commit > self.committed();
         let (commit, queued) = (message.commit, self.node.raft.msgs.len());
         match self.node.step(message) {
+            // A response from a member that was just removed is no error.
             Ok(()) | Err(raft::Error::StepPeerNotFound) => {}
             Err(error) => return Err(refused(error)),
         }
@@ -371,6 +384,7 @@ impl Core {
             // The library appends nothing, and answers where the logs diverge.
             return true;
         }
+        // The stamps must continue from the entry that the message's entries follow.
         let behind = usize::try_from(log.last_index().saturating_sub(message.index));
         let known = self.node.store().newest_first();
         let known = known.skip(behind.unwrap_or(usize::MAX));
@@ -391,21 +405,25 @@ impl Core {
     /// Checks for what would make the library panic: the leader has committed entries that this member
     /// acknowledged but does not have, or has other ones where this member has committed entries.
     fn check(&self, message: &Message) -> Result<(), Halt> {
+        // The library ignores messages of an old leader.
         if message.term < self.term() {
             return Ok(());
         }
         let log = &self.node.raft.raft_log;
         let kind = message.get_msg_type();
+        // A heartbeat's commit index never exceeds what its receiver has acknowledged.
         if kind == MessageType::MsgHeartbeat && message.commit > log.last_index() {
             return Err(Halt::LostEntries {
                 commit: message.commit,
                 last: log.last_index(),
             });
         }
+        // All entries of this message come after the committed ones.
         if kind == MessageType::MsgAppend && message.index >= log.committed {
             return Ok(());
         }
         let differs = message.entries.iter().find(|entry| {
+            // The term of an entry that is no longer available cannot be compared.
             let is_kept = entry.index > self.node.store().start();
             is_kept && entry.index <= log.committed && log.term(entry.index) != Ok(entry.term)
         });
@@ -430,6 +448,7 @@ impl Core {
         let status = if ok {
             SnapshotStatus::Finish
         } else {
+            // The next attempt sends a newer state, and pins the log again.
             self.node.mut_store().unpin(member);
             SnapshotStatus::Failure
         };
@@ -445,6 +464,7 @@ impl Core {
     /// Takes the entries requested from `first` on; `None` if they cannot be read.
     pub(crate) fn fetched(&mut self, first: u64, entries: Option<Vec<Bytes>>) {
         if let Some(context) = self.node.mut_store().logged.fetched(first, entries) {
+            // The library now reads the entries from the storage, and sends them.
             self.node.on_entries_fetched(context);
             self.node.mut_store().logged.forget_fetched();
         }
@@ -477,6 +497,7 @@ impl Core {
             let progress = self.node.raft.prs().get(member);
             match progress.filter(|_| self.is_leader()) {
                 Some(progress) if progress.state == ProgressState::Replicate => {
+                    // Close enough to the end: the pin is no longer needed.
                     if progress.matched + 1000 >= last {
                         self.node.mut_store().unpin(member);
                     } else {
@@ -484,7 +505,9 @@ impl Core {
                         self.node.mut_store().pin(member, matched);
                     }
                 }
+                // It is still receiving the state, or the leader is looking for the end of its log.
                 Some(progress) if progress.recent_active => {}
+                // It is silent or removed, or this member no longer leads.
                 _ => self.node.mut_store().unpin(member),
             }
         }
@@ -509,6 +532,7 @@ impl Core {
         voters: &BTreeSet<u64>,
         learners: &BTreeSet<u64>,
     ) -> Result<(), Halt> {
+        // The store decides who is a member. Give the library the difference, one change at a time.
         let conf = self.node.raft.prs().conf().to_conf_state();
         let old_voters: BTreeSet<u64> = conf.voters.iter().copied().collect();
         let old_learners: BTreeSet<u64> = conf.learners.iter().copied().collect();
@@ -541,6 +565,7 @@ impl Core {
     fn step_down(&mut self, voters: &BTreeSet<u64>) {
         let progress = self.progress().into_iter();
         let able = progress.filter(|peer| voters.contains(&peer.member) && peer.is_active);
+        // The most up-to-date voter campaigns at once, so that clients need not wait for a timeout.
         if let Some(next) = able.max_by_key(|peer| peer.matched) {
             self.node.raft.send_timeout_now(next.member);
         }
@@ -566,6 +591,8 @@ impl Core {
 
     fn note_role(&mut self) {
         let role = (self.node.raft.term, self.node.raft.state);
+        // The library draws a timeout of its own in a new term or role. Replace it, so that a run
+        // of the simulator depends only on its seed.
         if role != self.role {
             self.role = role;
             self.draw_election_timeout();

@@ -173,8 +173,11 @@ impl Engine {
         let is_removed = self.note(now, &input);
         self.replica.step(now, input, out)?;
         if is_removed {
+            // A removed leader hands over at once, so that clients need not wait for an election.
             self.replica.step(now, Input::HandOver, out)?;
         }
+        // Count the writes that this step has requested. A state is replaced only if none is in
+        // flight.
         for effect in &out[first..] {
             if let Effect::Persist(persist) = effect {
                 let is_between = matches!(self.install, Install::Saves | Install::Saved(_));
@@ -185,6 +188,8 @@ impl Engine {
         }
         if self.quarantine != self.replica.quarantine() {
             self.quarantine = self.replica.quarantine();
+            // Before the step's other effects, so that none of them exposes a wrong state to
+            // clients.
             out.insert(first, Effect::Quarantine(self.quarantine));
         }
         if self.stops.is_some_and(|stops| stops <= now.monotonic) {
@@ -201,6 +206,7 @@ impl Engine {
     pub fn failed(&self, halt: Halt) -> Result<Input, Halt> {
         let voters = self.replica.voters();
         match halt {
+            // The fault is local: the others can apply the entry, and then replace this state.
             Halt::Value { .. } if others_are_quorum(voters, self.settings.member) => {
                 Ok(Input::Stuck)
             }
@@ -228,6 +234,8 @@ impl Engine {
                 let own = self.settings.member;
                 let is_in = |members: &[Member]| members.iter().any(|member| member.id == own);
                 let members = notice.members.as_ref();
+                // The consensus layer has not seen this input yet, so it still has the previous
+                // members. A member that is joining, and was never among them, is not removed.
                 is_removed =
                     members.is_some_and(|now| !is_in(now) && is_in(self.replica.members()));
                 if is_removed {
@@ -286,6 +294,7 @@ impl Engine {
                 // Another compaction may have been applied since the purge ran.
                 self.is_purged = purged == Purged::All && self.purge_target == self.compacted;
                 if self.is_purged && self.is_short {
+                    // The purged versions may have been the last ones in some segments.
                     self.free_early();
                 }
             }
@@ -308,6 +317,7 @@ impl Engine {
         out: &mut Vec<Effect>,
     ) -> Result<(), Halt> {
         self.advance_install(now, out)?;
+        // The disk has just filled up. Only checkpoints allow segments to be freed.
         let was_short = std::mem::replace(&mut self.is_short, around.kept.is_short);
         if self.is_short && !was_short {
             self.free_early();
@@ -315,11 +325,13 @@ impl Engine {
         let changes = std::mem::take(&mut self.changes);
         // Nothing is purged while a checkpoint reads the state.
         if !self.is_purged && !self.is_checkpointing {
+            // Purge faster than changes are added, or history would grow under a steady load.
             let most = self.sizes.purge_changes.max(2 * changes);
             self.purge_target = self.compacted;
             out.push(Effect::Start(Task::Purge(most)));
         }
         let has_ticked = std::mem::take(&mut self.has_ticked);
+        // ENGINE-2.
         if self.install.is_none() && !around.is_receiving {
             if has_ticked {
                 self.maybe_reclaim(around, out);
@@ -354,6 +366,8 @@ impl Engine {
             return;
         }
         if !self.schedule.begin(self.applied) {
+            // The newest checkpoint is at this index already. An idle cluster needs another entry
+            // before it can take the next one and free segments.
             if self.early > 0 && has_ticked {
                 out.push(Effect::ProposeTick);
             }
@@ -362,6 +376,7 @@ impl Engine {
         assert!(self.install.is_none(), "ENGINE-2");
         self.early = self.early.saturating_sub(1);
         self.is_checkpointing = true;
+        // Older entries are useful only to other members, and cost disk space.
         let recent_bytes = match self.replica.members().len() > 1 && !self.is_short {
             true => self.settings.replay_bytes,
             false => 0,
@@ -371,6 +386,7 @@ impl Engine {
 
     fn maybe_reclaim(&mut self, around: Conditions, out: &mut Vec<Effect>) {
         let is_busy = self.is_checkpointing || self.early > 0 || self.is_reclaiming;
+        // Until the purge has finished, compacted values still count as live.
         if is_busy || !self.is_purged {
             return;
         }
@@ -384,6 +400,8 @@ impl Engine {
             (false, _) => self.schedule.threshold().max(self.sizes.reclaim_bytes),
         };
         let held = self.schedule.held();
+        // A segment with an unreadable value cannot be emptied, and would be chosen again and
+        // again.
         let held = held.filter(|segment| !self.unreadable.contains(segment));
         let held: Vec<u32> = held.collect();
         if !held.is_empty() {
@@ -409,6 +427,7 @@ impl Engine {
         };
         self.replica.install(machine, settings)?;
         self.applied = machine.applied().0;
+        // The received state has its own compaction point, and its values are at new locations.
         (self.compacted, self.is_purged) = (Revision::ZERO, false);
         self.unreadable.clear();
         match std::mem::take(&mut self.install) {

@@ -107,6 +107,7 @@ impl LeaseClocks {
         let Some(lease) = self.leases.get_mut(&id) else {
             return;
         };
+        // The queues are ordered by time, so the lease leaves its queue before the time changes.
         if let Some((queue, at)) = self.queues.of(lease) {
             let was_queued = queue.remove(&(at, id));
             assert!(was_queued, "a lease is in the queue of its stage");
@@ -119,6 +120,7 @@ impl LeaseClocks {
 
     /// Processes the lease events of applied entries up to `index`.
     pub(crate) fn applied(&mut self, index: u64, events: &[LeaseEvent], now: ClusterTime) {
+        // Leases whose last entry in flight is among the applied ones.
         let mut decided = Vec::new();
         while let Some((at, id)) = self.entries.pop_front_if(|(at, _)| *at <= index) {
             // Even if further entries of this lease follow: a client could add them forever.
@@ -133,6 +135,7 @@ impl LeaseClocks {
                 LeaseEvent::Granted { id, ttl_s } => self.grant(id, ttl_s, now),
                 LeaseEvent::Noted { id, ends, keys } => self.note(id, ends, keys),
                 LeaseEvent::Renewed { id } => {
+                    // Another entry for this lease may follow, and then LEASECLOCK-2 still applies.
                     let is_going = self.in_flight.contains_key(&id);
                     self.change(id, |lease| {
                         lease.logged = None;
@@ -143,6 +146,7 @@ impl LeaseClocks {
                     });
                 }
                 LeaseEvent::Ended { id } => {
+                    // This stage has no queue, so the change removes the lease from its queue.
                     self.change(id, |lease| lease.stage = Stage::InFlight);
                     self.leases.remove(&id);
                 }
@@ -163,6 +167,7 @@ impl LeaseClocks {
             ttl_s,
             ends: end_of(ttl_s, now),
             logged: None,
+            // This stage has no queue. The `change` below puts the lease into its first one.
             stage: Stage::InFlight,
             keys: 0,
         };
@@ -171,6 +176,7 @@ impl LeaseClocks {
             replaced.is_none(),
             "the store refuses to grant a lease twice"
         );
+        // An entry in flight may already renew or revoke the lease that is granted here.
         if !self.in_flight.contains_key(&id) {
             self.change(id, |lease| lease.stage = Stage::Unlogged);
         }
@@ -199,6 +205,7 @@ impl LeaseClocks {
     /// This member leads, and has applied all entries of earlier leaders. A lease without a logged expiration
     /// time gets its full TTL again, and `grace_ms` more: the previous leader may renew it until it steps down.
     pub(crate) fn take_over(&mut self, now: ClusterTime, grace_ms: u64) {
+        // A follower does not see renewals, so its times are stale. Rebuild them from the log.
         self.queues = Queues::default();
         for (id, lease) in &mut self.leases {
             match lease.logged {
@@ -217,8 +224,11 @@ impl LeaseClocks {
     /// Renews a lease, if that needs no log entry.
     pub(crate) fn renew(&mut self, id: i64, now: ClusterTime) -> Renewal {
         match self.leases.get(&id) {
+            // The entry in flight decides whether the lease still exists. This renewal follows it.
             Some(lease) if lease.stage == Stage::InFlight => Renewal::ByLog,
+            // It has expired, and its revocation is about to be proposed.
             Some(lease) if lease.ends <= now => Renewal::Unknown,
+            // LEASECLOCK-1: the next leader would use the logged time, and end the lease too early.
             Some(lease) if lease.stage == Stage::Logged => Renewal::ByLog,
             Some(lease) => {
                 let ttl_s = lease.ttl_s;
@@ -239,6 +249,7 @@ impl LeaseClocks {
     pub(crate) fn left(&self, id: i64, now: ClusterTime) -> Option<(u64, i64)> {
         let lease = self.leases.get(&id)?;
         let left_ms = lease.ends.0.saturating_sub(now.0);
+        // A grace period is not reported: clients expect at most the TTL.
         Some((left_ms.min(ttl_ms(lease.ttl_s)), lease.ttl_s))
     }
 
@@ -259,6 +270,8 @@ impl LeaseClocks {
         let due = due.take_while(|(at, _)| *at <= now).take(max);
         let due: Vec<i64> = due.map(|(_, id)| *id).collect();
         let noted = due.into_iter().map(|id| {
+            // The stage changes before the entry is proposed, so no unlogged renewal can come
+            // between.
             self.change(id, |lease| lease.stage = stage);
             (id, self.leases[&id].ends)
         });
@@ -274,6 +287,7 @@ impl LeaseClocks {
                 break;
             }
             due.push(*id);
+            // The cost of a revocation is that of deleting its keys.
             work += 1 + self.leases[id].keys;
             self.round_end = (work >= max).then_some(*id);
         }
@@ -299,6 +313,7 @@ impl LeaseClocks {
     /// Whether an entry up to `index` that is not applied yet ends or renews the lease.
     pub(crate) fn is_changed_up_to(&self, id: i64, index: u64) -> bool {
         let entries = self.entries.iter().take_while(|(at, _)| *at <= index);
+        // The lookup avoids the scan for almost all leases.
         self.in_flight.contains_key(&id)
             && entries.map(|(_, lease)| *lease).any(|lease| lease == id)
     }

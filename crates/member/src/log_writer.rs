@@ -101,6 +101,8 @@ impl FileJob {
                 Ok(None)
             }
         };
+        // Fill the reserve even after a failure: that also updates whether the disk is low on
+        // space.
         reserve.fill().and(done)
     }
 }
@@ -142,6 +144,8 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
         mut next: impl FnMut() -> Option<LogRequest>,
     ) -> Result<Vec<Persisted>, LogError> {
         let (mut persisted, mut copied) = (Vec::new(), Vec::new());
+        // Requests that arrived during the previous sync are all waiting now, so batches grow with
+        // the load and nothing waits for a timer.
         let mut request = Some(first);
         while let Some(taken) = request {
             match taken {
@@ -156,7 +160,9 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
             self.journal.sync()?;
             assert_eq!(self.journal.gathered_bytes(), 0, "LOGWRITER-1");
         }
+        // New records follow the idle mark, if there was one.
         self.is_marked &= persisted.is_empty() && copied.is_empty();
+        // Announce the segments before any response reveals a location in them.
         let entries = persisted.iter().flat_map(|done| &done.at).map(|(_, at)| at);
         for at in entries.chain(copied.iter().flat_map(|(_, places)| places)) {
             self.files.written(at.segment);
@@ -271,6 +277,7 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
         let ready = self.files.ready();
         self.use_prepared(ready);
         let wanted = self.journal.wants_prepared();
+        // The journal keeps asking until the segment is ready. Request it only once.
         if let Some(number) = wanted.filter(|number| *number > self.requested) {
             self.requested = number;
             self.files.send(FileJob::Prepare(number));

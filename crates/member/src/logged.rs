@@ -71,6 +71,7 @@ impl LoggedEntries {
             segment: place.segment,
             offset: place.offset,
             len: u32::try_from(entry.data.len()).expect("it lies within its segment"),
+            // The entry is read back without its batch, so it needs a checksum of its own.
             crc: Blob::new(entry.data.clone()).crc,
         };
         self.bytes += EACH_BYTES + entry.data.len();
@@ -110,9 +111,11 @@ impl LoggedEntries {
         first: u64,
         context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
+        // `Compacted` makes the library send the state instead.
         if first <= self.start.0 || !context.can_async() {
             return Err(StorageError::Compacted.into());
         }
+        // This is the library's second call, from within `on_entries_fetched`.
         if self
             .fetched
             .first()
@@ -137,6 +140,7 @@ impl LoggedEntries {
         let from = self.place(*first).unwrap_or(self.entries.len());
         let places = self.entries.range(from..).map(|(_, at)| *at);
         let places = places.take_while(|at| {
+            // The first entry is always taken, however long it is.
             let is_first = bytes == 0;
             bytes += u64::from(at.len) + 16;
             is_first || bytes <= MESSAGE_BYTES
@@ -163,10 +167,13 @@ impl LoggedEntries {
                     data,
                     ..Entry::default()
                 };
+                // Send only the intact entries before the first corrupt one: corruption must not
+                // spread.
                 Value::verifies(at, &entry.data).then_some(entry)
             });
         self.fetched = entries.collect();
         if self.fetched.is_empty() {
+            // The library then finds these entries compacted, and sends the state.
             while self.start.0 < first && self.pop().is_some() {}
         }
         Some(request.context)

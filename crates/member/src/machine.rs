@@ -182,6 +182,7 @@ impl Machine {
     /// [`Halt`]: this member cannot apply an entry that others can. No more entries can be applied to this
     /// state.
     pub fn apply(&mut self, batch: &[Committed], values: &dyn Values) -> Result<Applied, Halt> {
+        // A failed entry may have changed the store in part, so every later call fails, too.
         let applied = match self.failed.take() {
             Some(halt) => Err(halt),
             None => self.apply_all(batch, values),
@@ -196,6 +197,8 @@ impl Machine {
         let mut outcomes = Vec::with_capacity(batch.len());
         let mut notice = Notice::default();
         for entry in batch {
+            // The digest after the previous entry of this batch. It is taken here because empty
+            // entries skip the end of the loop.
             if self.applied.0 >= batch[0].index {
                 notice.digests.push(self.store.digest());
             }
@@ -218,8 +221,10 @@ impl Machine {
                 "CONSENSUS-2: cluster time never steps back"
             );
             self.time = command.time;
+            // The first byte of a command is its format.
             self.format = self.format.max(entry.data[0]);
             let id = command.id;
+            // The store consumes the command, so collect everything that depends on it first.
             let mut lease_events = LeaseEvent::of(&command.body, &self.store);
             let was_mirror = self.store.mirror().is_some();
             match &command.body {
@@ -253,9 +258,12 @@ impl Machine {
                     true => LeaseEvent::Granted { id, ttl_s },
                     false => LeaseEvent::Ended { id },
                 }));
+                // MIRROR-3: copied leases start paused, because their holders may still renew them
+                // in the source.
                 let (paused, ends) = (self.store.paused_leases(), ClusterTime::NEVER);
                 lease_events.extend(paused.map(|id| LeaseEvent::Noted { id, ends, keys: 0 }));
             }
+            // A refused command has changed no lease (STORE-5).
             if outcome.result.is_ok() {
                 notice.leases.extend(lease_events);
             }
@@ -281,6 +289,7 @@ impl Machine {
     /// Records the new locations of values, once the copies are durable (RECLAIM-1).
     pub fn moved(&mut self, moved: impl IntoIterator<Item = (Wanted, EntryAt)>) {
         for (wanted, to) in moved {
+            // The copy has the same length and checksum.
             let to = ValueAt {
                 segment: to.segment,
                 offset: to.offset,
@@ -309,6 +318,7 @@ impl Machine {
     /// Purges up to `max` compacted changes.
     pub fn purge(&mut self, max: usize) -> Purged {
         match self.walks {
+            // A walk reads old versions, which a purge would remove.
             0 if self.store.purge(max) => Purged::Part,
             0 => Purged::All,
             _ => Purged::Blocked,

@@ -188,8 +188,12 @@ impl<D: Disk> Opened<D> {
         let checkpoint = machine.applied().0;
         let mut storage = RaftStorage::after(machine.applied(), recent_bytes);
         let mut replayed_bytes = 0;
+        // The callback cannot fail the replay. It keeps its first error here, and then applies
+        // nothing.
         let mut applied = Ok(());
         let mut rejected = newest.rejected;
+        // Entries are applied while the journal is read, so that a long log is never in memory at
+        // once.
         let mut take = |entries: Vec<(Entry, EntryAt)>| {
             // The checkpoint already contains some: those are kept for other members only.
             let (applied_index, _) = machine.applied();
@@ -205,6 +209,7 @@ impl<D: Disk> Opened<D> {
                 for (entry, at) in entries {
                     storage.recover(entry, at);
                 }
+                // Keep only the newest entries in memory, as a running member does.
                 storage.trim(machine.applied().0, machine.store().members().len() <= 1);
             }
         };
@@ -225,6 +230,8 @@ impl<D: Disk> Opened<D> {
             (journal, recovered)
         });
         let mut quarantine = None;
+        // Corruption need not be fatal: the member can start in quarantine, and get another's
+        // state.
         let (journal, recovered) = match corruption(&replayed, &applied) {
             None => {
                 let replayed = replayed?;
@@ -246,6 +253,7 @@ impl<D: Disk> Opened<D> {
         check_no_gap(&machine, &recovered.entries, &rejected)?;
         // A value is copied after its entry was applied.
         machine.replay_moved(&recovered.moved);
+        // Nothing is served yet, so the purge need not be spread over turns.
         while machine.purge(100_000) == Purged::Part {}
         let behind = recovered.entries.iter().map(|(entry, _)| log_bytes(entry));
         Ok(Self {
@@ -281,6 +289,7 @@ impl<D> Opened<D> {
             !command.is_ok_and(|command| matches!(command.body, Body::Member { .. }))
         };
         let entries = &mut self.recovered.entries;
+        // `boot` then sees only these entries. The next append replaces the others on disk (LOG-2).
         let kept = entries.iter().take_while(|entry| is_kept(entry)).count();
         entries.truncate(kept);
         let mut boot = self.boot(settings);
@@ -292,7 +301,9 @@ impl<D> Opened<D> {
     pub fn boot(&mut self, settings: Settings) -> Boot {
         let mut boot = Boot::after(&self.machine, self.recovered.hard, settings);
         boot.quarantine = self.quarantine;
+        // Use the storage that has the replayed entries, for members that are behind.
         std::mem::swap(&mut boot.storage, &mut self.storage);
+        // These entries are not known to be committed. A leader will commit or replace them.
         for (entry, at) in std::mem::take(&mut self.recovered.entries) {
             boot.storage.recover(entry, at);
         }
@@ -304,6 +315,7 @@ impl Boot {
     /// The start from a state without log entries after it, for example a received one.
     pub fn after(machine: &Machine, mut hard: HardState, settings: Settings) -> Self {
         let (applied, term) = machine.applied();
+        // A received state may be of a later term, in which this member has not voted.
         if hard.term < term {
             hard = HardState {
                 term,
@@ -371,12 +383,15 @@ fn open_lost<D: Disk>(
     machine: &Machine,
 ) -> Result<Option<(Journal<D>, Recovered, Quarantine)>, LogError> {
     let identity = Identity::load(&disk)?;
+    // If the others have no quorum without this member, no leader could send it a state.
     if !identity.is_some_and(|own| others_are_quorum(machine.store().voters(), own.member)) {
         return Ok(None);
     }
     let opened = Journal::open_corrupt(disk, directory, config, head)?;
     Ok(opened.and_then(|(journal, mut recovered)| {
+        // The member may have acknowledged everything up to its last entry (REPAIR-2).
         let (Entry { term, index, .. }, _) = recovered.entries.pop()?;
+        // The entries after the state are not used, so none of them counts as committed here.
         recovered.hard.commit = machine.applied().0;
         Some((journal, recovered, Quarantine::Lost { term, index }))
     }))

@@ -41,6 +41,7 @@ impl Wanted {
         let name = segment_name(self.at.segment);
         let read = disk.read_at(&name, self.at.offset.into(), &mut data);
         let is_whole = read.is_ok_and(|count| count == data.len());
+        // A copy gets a new checksum when it is replayed, so corruption must be detected before.
         (is_whole && Value::verifies(&self.at, &data)).then(|| self.with(data.into()))
     }
 
@@ -66,7 +67,9 @@ impl Reclaim {
     ) -> Option<Self> {
         let size = u64::from(segment_bytes);
         let live = held.map(|segment| (store.bytes_in_segment(segment), segment));
+        // Copying half a segment or more would free less than it writes.
         let mut sparse: Vec<_> = live.filter(|(live, _)| *live < size / 2).collect();
+        // The emptiest segments free the most space per copied byte.
         sparse.sort_unstable();
         let (mut left, mut freed) = (0, 0);
         let mut segments = BTreeSet::new();
@@ -78,6 +81,7 @@ impl Reclaim {
             freed += size - live;
             segments.insert(segment);
         }
+        // Segments are freed only after two more checkpoints, which a small gain does not justify.
         (freed >= least).then_some(Self {
             segments,
             after: None,
@@ -102,6 +106,7 @@ impl Reclaim {
         if self.left == 0 {
             return false;
         }
+        // There is no index from segments to keys, so all versions are scanned.
         let more =
             store.logged_versions(&mut self.after, max_versions, &mut |key, revision, at| {
                 if self.segments.contains(&at.segment) {
@@ -115,6 +120,7 @@ impl Reclaim {
                 bytes < max_bytes
             });
         self.left = self.left.saturating_sub(bytes);
+        // Stop early once all live bytes of the segments were found.
         more && self.left > 0
     }
 }

@@ -160,6 +160,7 @@ impl Replica {
             core: Core::new(boot)?,
         };
         if replica.core.is_lone_voter() {
+            // No other member can lead, so there is no reason to wait for an election timeout.
             replica.core.campaign()?;
             replica.note_role(now, &mut Vec::new());
         }
@@ -205,6 +206,7 @@ impl Replica {
     }
 
     fn hears_majority(&self, now: Now) -> bool {
+        // This member is part of the majority, although it gets no frames from itself.
         let is_heard = |id: &u64| *id == self.member || self.heard_from(now, *id);
         self.voters().filter(is_heard).count() >= quorum(self.voters().count())
     }
@@ -305,17 +307,21 @@ impl Replica {
     /// # Errors
     /// [`Halt`]: this member must stop.
     pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Effect>) -> Result<(), Halt> {
+        // REPAIR-2: such a member neither votes nor acknowledges.
         if let Some(Quarantine::Lost { .. }) = self.quarantine {
             self.step_lost(now, &input, out);
             return Ok(());
         }
         match input {
             Input::Tick => self.tick(now, out)?,
+            // `process_ready` below sends the appends that are due.
             Input::Flush => {}
             Input::Propose(drafts) => self.hold(drafts, out),
+            // Read ids ascend, so the last one stands for all reads that wait.
             Input::Read(id) => self.reads.own = Some(id),
             Input::Persisted(Persisted { ready, at }) => {
                 self.reset_stall();
+                // Votes and acknowledgements that waited for this write may leave now (RAFT-3).
                 let released = self.core.persisted(ready, &at);
                 self.send(now, released, out);
             }
@@ -323,6 +329,7 @@ impl Replica {
             Input::Peer { from, frame } => self.receive(now, from, frame, out)?,
             Input::Unreachable { member } => {
                 self.down.insert(member);
+                // It may return with another version of the program.
                 self.formats.remove(&member);
                 self.core.unreachable(member);
             }
@@ -344,6 +351,8 @@ impl Replica {
             Input::Stuck => self.apply_failed(),
             Input::Forget { counter } => self.forget(counter),
         }
+        // Any input may unblock any of these, so all run after each step. The role comes first,
+        // because it decides whether commands are proposed or forwarded.
         self.note_role(now, out);
         self.propose_held(now, out)?;
         self.process_ready(now, out)?;
@@ -369,6 +378,8 @@ impl Replica {
         self.answer_digest(out);
         let time = self.clock.at(now.monotonic);
         self.follow_expirations(now, notice);
+        // Once its own first entry is applied, a new leader knows all leases and their logged
+        // times.
         if self
             .led_from
             .take_if(|first| *first <= notice.index)
@@ -376,6 +387,7 @@ impl Replica {
         {
             self.take_leases_over(time);
         }
+        // RAFT-4: a membership change takes effect when it is applied, not when it is appended.
         if let Some(members) = &notice.members {
             let ids = |votes: bool| {
                 let members = members.iter();
@@ -393,6 +405,8 @@ impl Replica {
             self.members.clone_from(members);
         }
         // REPLICA-1.
+        // Terms never fall along the log. So a command of an earlier term that is not applied by
+        // now never will be, and its client can safely retry.
         let mut lost = None;
         while let Some((_, counter)) = self.sent.pop_front_if(|(term, _)| *term < notice.term) {
             lost = Some(counter);
@@ -410,8 +424,11 @@ impl Replica {
         let leader = self.core.leader().unwrap_or(0);
         if leads != self.led {
             self.led = leads;
+            // The library has just appended the empty entry with which a term begins.
             self.led_from = leads.then(|| self.core.last_index());
             self.unconfirmed = None;
+            // `Expire` commands of an earlier term may never be applied, and must not block new
+            // ones.
             self.expiring = 0;
             if leads {
                 assert!(
@@ -434,6 +451,7 @@ impl Replica {
             self.reads.own = self.reads.own.or(round.own);
         }
         if !leads {
+            // The followers repeat their requests to the next leader.
             self.reads.foreign.clear();
         }
     }
@@ -454,6 +472,7 @@ impl Replica {
         let (is_member, has_started) = (member.is_some(), member.is_some_and(Member::has_started));
         match frame {
             Frame::Raft(time, message) => {
+                // A forged time would be adopted below, and end every lease.
                 let latest = ClusterTime(
                     self.clock
                         .at(now.monotonic)
@@ -483,6 +502,8 @@ impl Replica {
                 out.push(Effect::NotDone { first, last, why });
             }
             Frame::NotDone(..) => {}
+            // The read index must be confirmed after this request arrived, so it joins the next
+            // round.
             Frame::AskRead(round) if self.core.is_leader() => {
                 self.reads.foreign.push((from, round));
                 // The follower can sync these entries during the round.
@@ -490,6 +511,7 @@ impl Replica {
                 self.core.batching.await_commit(from, committed);
             }
             Frame::ReadAt(number, index) => {
+                // A response to an abandoned round, or from another leader, is ignored.
                 let asked = |round: &mut Round| round.number == number && round.leader == from;
                 if let Some(round) = self.reads.out.take_if(asked) {
                     self.reads.confirm(round.own, index);
@@ -501,6 +523,7 @@ impl Replica {
                 self.answer_digest(out);
             }
             Frame::Digest(index, digest) => self.agreement.add_digest(from, index, digest),
+            // Only the leader has compared the digests of a majority.
             Frame::Differs(index, most) if self.core.leader() == Some(from) => {
                 self.accept_difference(index, most);
             }
@@ -511,6 +534,7 @@ impl Replica {
     }
 
     fn send(&mut self, now: Now, outgoing: Vec<Outgoing>, out: &mut Vec<Effect>) {
+        // Every Raft frame carries the cluster time, by which followers set their clocks.
         let time = self.clock.at(now.monotonic);
         for outgoing in outgoing {
             match outgoing {
@@ -519,6 +543,8 @@ impl Replica {
                     frame: finish_raft(frame, time),
                 }),
                 Outgoing::State(member) if self.withholds_state() => {
+                    // REPAIR-4. The library counts this as a failed transfer, and tries again
+                    // later.
                     self.refused.insert(member);
                     self.core.state_sent(member, false);
                 }
@@ -529,15 +555,19 @@ impl Replica {
 
     /// Starts a read round if one is due, then processes every Ready of the Raft library.
     fn process_ready(&mut self, now: Now, out: &mut Vec<Effect>) -> Result<(), Halt> {
+        // A loop, because one Ready may cause another: a confirmed round lets the next one start.
         loop {
             self.start_round(out);
             let Some(ready) = self.core.ready() else {
+                // Only now is it known which of the delayed appends a request waits for.
                 let delayed = self.core.release_delayed(now.monotonic);
                 self.send(now, delayed, out);
                 let wanted = std::iter::from_fn(|| self.core.wanted());
                 out.extend(wanted.map(|(first, places)| Effect::Fetch { first, places }));
                 return Ok(());
             };
+            // The write is requested first, so that it runs while frames are sent and entries
+            // applied.
             if let Some(persist) = ready.persist {
                 out.push(Effect::Persist(persist));
             }

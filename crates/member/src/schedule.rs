@@ -67,6 +67,8 @@ impl CheckpointSchedule {
     pub fn begin(&mut self, index: u64) -> bool {
         let is_new = index > self.newest;
         if is_new {
+            // Reset now, not when it is durable: a failed checkpoint is not retried before the log
+            // has grown again.
             self.grown = 0;
             self.newest = index;
         }
@@ -86,6 +88,7 @@ impl CheckpointSchedule {
     /// Notes that the checkpoint is durable and has `bytes` bytes. Returns the positions for
     /// [`quorate_log::Journal::free`].
     pub fn taken(&mut self, position: Position, bytes: u64) -> Vec<Position> {
+        // A larger state takes checkpoints less often.
         self.threshold = self.least_growth.max(bytes);
         self.kept.push(position);
         if self.kept.len() > 2 {

@@ -69,6 +69,8 @@ impl RaftStorage {
 
     /// Adds an entry that was recovered at the start. It may precede the state.
     pub(crate) fn recover(&mut self, entry: quorate_log::Entry, place: EntryAt) {
+        // Replay began before the checkpoint. Move the start back, so that this entry's successors
+        // can be sent to members that are behind.
         if entry.index <= self.start() {
             assert!(self.slots.is_empty(), "entries are recovered in order");
             self.logged = LoggedEntries::after((entry.index, entry.term));
@@ -98,6 +100,7 @@ impl RaftStorage {
 
     /// Whether the log that is kept for a member is still available.
     pub(crate) fn is_pinned(&self) -> bool {
+        // A pin does not stop old entries from being dropped. It only keeps segments on disk.
         self.pins.values().any(|index| *index >= self.start())
     }
 
@@ -112,6 +115,7 @@ impl RaftStorage {
             .slot(entry.index)
             .expect("only entries in memory are replaced");
         assert!(at <= self.slots.len(), "no gap in the log");
+        // A new leader's entry replaces the conflicting ones.
         for gone in self.slots.drain(at..) {
             self.bytes -= gone.entry.data.len();
         }
@@ -121,6 +125,8 @@ impl RaftStorage {
 
     /// Notes the location of an entry.
     pub(crate) fn placed(&mut self, index: u64, place: EntryAt) {
+        // The entry may have been replaced while it was written. The write of its replacement then
+        // follows, and sets the location again.
         let slot = self.slot(index).and_then(|at| self.slots.get_mut(at));
         if let Some(slot) = slot {
             slot.place = Some(place);
@@ -163,6 +169,7 @@ impl RaftStorage {
         self.applied = applied;
         let most = if is_alone { 0 } else { self.recent_bytes };
         while let Some(slot) = self.slots.front() {
+            // Unapplied entries always stay, whatever their size.
             if self.bytes <= most || slot.entry.index > applied {
                 break;
             }
@@ -173,6 +180,7 @@ impl RaftStorage {
                 "CONSENSUS-1: an applied entry is durable here"
             );
             match place.filter(|_| !is_alone) {
+                // From now on, the entry is read back from the disk if a member needs it.
                 Some(place) => self.logged.push(&entry, place),
                 None => self.logged = LoggedEntries::after((entry.index, entry.term)),
             }
@@ -208,6 +216,7 @@ impl Storage for RaftStorage {
         max_size: impl Into<Option<u64>>,
         context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
+        // The range starts before the entries in memory.
         if low <= self.logged.end() {
             return self.logged.entries(low, context);
         }
@@ -219,6 +228,7 @@ impl Storage for RaftStorage {
         let max = max_size.into().unwrap_or(u64::MAX);
         let mut size = 0;
         let fitting = self.slots.range(from..to).take_while(|slot| {
+            // The library requires at least one entry, however long it is.
             let first = size == 0;
             size += slot.entry.data.len() as u64 + 16;
             first || size <= max

@@ -70,15 +70,19 @@ impl Sending {
         out: &mut Vec<u8>,
     ) -> Result<bool, ValueError> {
         loop {
+            // Walk a copy of the cursor, so that a frame that is too large or fails can be tried
+            // again.
             let (mut cursor, mut rows) = (self.walk.cursor.clone(), Vec::new());
             let mut take = |row: &[u8]| rows.push(Item::of(Bytes::copy_from_slice(row)));
             let more = machine.store().walk(&mut cursor, most, &mut take);
             let bytes: usize = rows.iter().map(Item::value_bytes).sum();
+            // The size is known only after the walk. Try again with half as many versions.
             if most > 1 && bytes > most_bytes {
                 most /= 2;
                 continue;
             }
             rows.iter().try_for_each(|row| row.write(values, out))?;
+            // All values were readable: only now does the transfer advance.
             self.rows += rows.len() as u64;
             self.walk.cursor = cursor;
             return Ok(more);
@@ -122,6 +126,7 @@ impl Item {
     }
 
     fn write(&self, values: &dyn Values, out: &mut Vec<u8>) -> Result<(), ValueError> {
+        // The values come before their row, so that the receiver knows their new locations by then.
         for (key, version, at) in self.logged() {
             out.u8(VALUE);
             out.u64(version.revision.get());
@@ -160,6 +165,7 @@ impl Receiving {
             return Err(DecodeError::Newer(format));
         }
         let (index, term) = (read.u64()?, read.u64()?);
+        // The log would refuse such numbers at the next start.
         if index.max(term) >= MAX_NUMBER {
             return Err(DecodeError::Bad("index or term of a state"));
         }
@@ -254,6 +260,7 @@ impl Receiving {
                     let row = read.bytes()?;
                     self.row(row)?;
                 }
+                // The count reveals a lost frame.
                 END if read.u64()? == self.rows => self.is_whole = true,
                 _ => return Err(DecodeError::Bad("end of a state")),
             }
@@ -265,10 +272,13 @@ impl Receiving {
     fn row(&mut self, row: Bytes) -> Result<(), DecodeError> {
         self.rows += 1;
         let Some((key, mut versions)) = file_versions(&row)? else {
+            // Only rows of keys refer to values.
             return self.loader.row(row);
         };
         for version in &mut versions {
             if let Value::Logged(at) = &mut version.value {
+                // Replace the sender's locations by ours. Values arrive in the order of the
+                // versions.
                 let placed = self.placed.pop_front();
                 let placed = placed.filter(|placed| (placed.len, placed.crc) == (at.len, at.crc));
                 *at = placed.ok_or(DecodeError::Bad("value of a row"))?;
@@ -285,6 +295,7 @@ impl Receiving {
     /// # Errors
     /// [`Halt::State`] if it is incomplete or invalid.
     pub fn finish(self) -> Result<Machine, Halt> {
+        // A value that no row has used means that a row is missing.
         let is_whole = self.is_whole && self.placed.is_empty();
         if !is_whole && !planted!(InstallsIncomplete) {
             return Err(Halt::State(DecodeError::Bad("end of a state")));

@@ -74,6 +74,7 @@ impl StateLimits {
     /// Whether the quota has space again: a tenth of it, and enough for the refused write.
     fn has_space(&self, store: &Store, refused_bytes: u64) -> bool {
         self.quota_bytes.is_none_or(|quota| {
+            // The margin keeps the alarm from being raised and cleared in quick succession.
             store.live_bytes() < quota - quota / 10 && !self.is_over_quota(store, refused_bytes)
         })
     }
@@ -162,6 +163,7 @@ impl Upkeep {
         let now = now.monotonic;
         let orphaned = self.clear_orphaned_alarms(now, store, is_silent);
         let alarm = self.alarm(now, store, space);
+        // Followers take samples, too, so that a new leader can continue the schedule.
         let scheduled = self.scheduled_compaction(now, store.revision().get());
         let scheduled =
             scheduled.filter(|revision| leads && *revision > store.oldest().get().max(1));
@@ -173,6 +175,7 @@ impl Upkeep {
             None
         };
         // A mirror repeats the compactions of its source.
+        // The higher revision serves both purposes.
         let due = scheduled.max(history).filter(|_| store.mirror().is_none());
         let compaction = due.map(|revision| Body::Compact {
             revision: revision as i64,
@@ -192,6 +195,7 @@ impl Upkeep {
         is_silent: impl Fn(u64) -> bool,
     ) -> Vec<Body> {
         let (raise, by) = (false, AlarmBy::Member);
+        // Alarms that are not inserted again below, because their member is back, lose their timer.
         let mut previous = std::mem::take(&mut self.orphaned_alarms);
         let mut commands = Vec::new();
         for (&alarm, raised_by) in store.alarms() {
@@ -211,13 +215,16 @@ impl Upkeep {
 
     fn alarm(&mut self, now: Monotonic, store: &Store, space: Space) -> Option<Body> {
         let refused = space.refused_for_quota;
+        // A write that would not even fit into an empty store is its client's problem.
         let is_over = refused > 0 && self.limits.fits_quota(refused);
         // Other members may have accepted more than this member's quota or disk has space for.
         let before = std::mem::replace(&mut self.checked, store.revision());
+        // Zero means that this is the first check, which has nothing to compare with.
         let has_grown = ![Revision::ZERO, store.revision()].contains(&before);
         let is_full = space.is_short || self.limits.is_over_quota(store, 0);
         let is_overrun = has_grown && store.members().len() > 1 && is_full;
         let was_short = std::mem::replace(&mut self.was_short, space.is_short);
+        // A full disk raises the alarm once, and again only after another refused write (UPKEEP-1).
         let is_short = space.is_short && (space.refused_for_disk || !was_short);
         let raised = store.alarms().get(&self.own);
         if raised.is_none() && (is_over || is_overrun || is_short) {
@@ -232,6 +239,7 @@ impl Upkeep {
         // UPKEEP-1.
         self.wanted
             .take_if(|wanted| *wanted == raised.is_some() || raised == Some(&AlarmBy::Client));
+        // The decision is proposed again at intervals until the store shows it.
         let raise = self.wanted.filter(|_| now >= self.next_alarm)?;
         self.next_alarm = after(now, INTERVAL_MS);
         let (alarm, by) = (self.own, AlarmBy::Member);
@@ -263,6 +271,7 @@ impl Upkeep {
         if now < self.next_compaction {
             return None;
         }
+        // Use the newest sample that is older than the retention.
         let mut old_enough = None;
         while let Some((_, revision)) = self
             .samples
@@ -280,6 +289,7 @@ impl Upkeep {
         let (bytes, changes) = (store.history_bytes(), store.history_len() as u64);
         let limit = self.limits.history_bytes;
         let revision = (bytes > limit).then(|| {
+            // Estimate from the average size how many changes fit into three quarters of the limit.
             let kept = (limit / 4 * 3 / (bytes / changes.max(1))).max(1);
             store.revision_at(changes.saturating_sub(kept) as usize)
         });
@@ -287,6 +297,7 @@ impl Upkeep {
             .flatten()
             .filter(|revision| *revision > store.oldest());
         self.history_checks = revision.map_or(0, |_| self.history_checks + 1);
+        // Members may have different limits. A follower first gives the leader time to compact.
         let is_due = leads || self.history_checks >= FOLLOWER_CHECKS;
         revision.filter(|_| is_due).map(|revision| {
             self.history_checks = 0;

@@ -43,22 +43,26 @@ impl Store {
                     Op::Txn(inner) => self.branch_bytes(inner, puts, max),
                     Op::Put(_) => 0,
                 };
+                // The exact size above the limit does not matter, and counting it costs time.
                 if bytes > max {
                     break;
                 }
             }
             bytes
         };
+        // The comparisons may have another result when the txn is applied.
         branch(&txn.success).max(branch(&txn.failure))
     }
 
     fn range_bytes(&self, asked: &Range, puts: &Puts<'_>, max: u64) -> u64 {
+        // A refused range and a count return no keys.
         let (Ok(revision), false) = (self.revision_asked(asked.revision), asked.count_only) else {
             return 0;
         };
         let limit = usize::try_from(asked.limit).ok().filter(|limit| *limit > 0);
         let limit = limit.unwrap_or(usize::MAX);
         let stored = self.bytes_at(&asked.range, revision, limit, asked.keys_only, max);
+        // The range also sees the keys that the txn itself puts.
         stored + puts.bytes_in(&asked.range)
     }
 
@@ -66,6 +70,7 @@ impl Store {
         if !delete.prev_kv {
             return 0;
         }
+        // A delete has no limit, and returns the values of all its keys.
         self.bytes_at(&delete.range, self.revision(), usize::MAX, false, max)
     }
 

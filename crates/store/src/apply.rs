@@ -110,12 +110,16 @@ impl Store {
         values: &dyn Values,
     ) -> Result<Outcome, ValueError> {
         let before = self.summary();
+        // The batch has the next revision, but the store advances only if something is written.
         let mut batch = self.begin(command.wall, command.time, place);
+        // Permissions may have changed since the command was proposed.
         let result = match self.permit(&command.requester, &command.body) {
             Err(refusal) if !planted!(SkipsPermissionCheck) => Err(refusal.into()),
             _ => self.perform(command.body, &mut batch, values)?,
         };
         self.finish(&batch);
+        // A refusal that left a trace would have to be undone, and the store has no rollback. The
+        // summary is cheap enough to compare for every command.
         let is_unchanged = self.summary() == before;
         assert!(result.is_ok() || is_unchanged, "STORE-5: {result:?}");
         Ok(Outcome {
@@ -136,6 +140,8 @@ impl Store {
         batch: &mut WriteBatch,
         values: &dyn Values,
     ) -> Result<Result<Reply, Refusal>, ValueError> {
+        // In this function, the outer error stops the member, and the inner one is the client's
+        // response.
         if let Err(refusal) = self.check_alarms(&body) {
             return Ok(Err(refusal));
         }
@@ -174,6 +180,8 @@ impl Store {
             Body::Auth(change) => {
                 let done = self.auth.change(change);
                 done.map_err(Refusal::Auth).map(|(reply, revisions)| {
+                    // etcd stores v2's users as nodes, so changing them advances the index. v3's
+                    // changes do not.
                     if revisions > 0 {
                         batch.take_revisions(revisions);
                     }
@@ -189,6 +197,7 @@ impl Store {
 
     /// Checks a put against the state.
     pub(crate) fn check_put(&self, put: &Put) -> Result<(), Refusal> {
+        // STORE-4: a key never refers to a lease that does not exist.
         if put.lease != 0 && !self.leases.contains_key(&put.lease) {
             return Err(Refusal::LeaseNotFound { id: put.lease });
         }
@@ -204,9 +213,11 @@ impl Store {
         batch: &mut WriteBatch,
         values: &dyn Values,
     ) -> Result<Reply, ValueError> {
+        // Share the stored key's allocation, if there is one.
         let found = self.files.get_key_value(&put.key[..]);
         let key: Key = found.map_or_else(|| Key::from(&put.key[..]), |(key, _)| key.clone());
         let previous = found.and_then(|(_, chain)| chain.live());
+        // Read the previous value before anything is written: this is the only step that can fail.
         let prev = match previous {
             Some(version) if put.prev_kv => Some(Self::key_value(&key, version, values)?),
             _ => None,
@@ -218,11 +229,13 @@ impl Store {
         };
         let keep = "a put that keeps something was checked";
         let value = if put.ignore_value {
+            // The new version refers to the same bytes in the log. Nothing is read or copied.
             previous.expect(keep).value.clone()
         } else {
             batch.value(&put.value)
         };
         let expiry = if put.ignore_lease {
+            // This also keeps a v2 deadline, which any other put removes.
             previous.expect(keep).expiry.clone()
         } else {
             Expiry::from_lease(put.lease)
@@ -243,6 +256,8 @@ impl Store {
         batch: &mut WriteBatch,
         values: &dyn Values,
     ) -> Result<Reply, ValueError> {
+        // Collect first: the map cannot change while it is scanned, and an unreadable value must be
+        // found before the first deletion.
         let mut prev = Vec::new();
         let mut keys = Vec::new();
         for (key, version) in self.live_in(&delete.range) {
@@ -252,6 +267,8 @@ impl Store {
             }
         }
         for key in &keys {
+            // All tombstones get the batch's revision. If the range is empty, no revision is used
+            // (STORE-2).
             self.delete_file(batch, key, V2Event::shown(Action::Delete));
         }
         Ok(Reply::Deleted {
@@ -273,6 +290,7 @@ impl Store {
     }
 
     fn compact(&mut self, asked: i64) -> Result<Reply, Refusal> {
+        // `compacted` starts at -1, so that a compaction at 0 succeeds once, as in etcd.
         if asked <= self.compacted {
             return Err(Refusal::Compacted {
                 asked,
@@ -285,11 +303,14 @@ impl Store {
                 latest: self.revision,
             });
         }
+        // Only the boundary moves, so a compaction takes constant time. `purge` removes the
+        // versions later, in steps.
         self.compacted = asked;
         Ok(Reply::Compacted)
     }
 
     fn grant(&mut self, id: i64, ttl_s: i64) -> Result<Reply, Refusal> {
+        // The lease's time runs on the leader. The store learns of its end only if that is logged.
         let ends = None;
         if !self.add_lease(LeaseTime { id, ttl_s, ends }) {
             return Err(Refusal::LeaseExists { id });
@@ -299,6 +320,7 @@ impl Store {
 
     /// Removes a lease and deletes its keys, in order, at one revision.
     fn revoke(&mut self, id: i64, batch: &mut WriteBatch) -> Result<Reply, Refusal> {
+        // The lease is removed first, so that its keys can be iterated while they are deleted.
         let lease = self.take_lease(id);
         let lease = lease.ok_or(Refusal::LeaseNotFound { id })?;
         for key in &lease.keys {
@@ -313,12 +335,14 @@ impl Store {
     }
 
     pub(crate) fn renew_lease(&mut self, id: i64) -> Result<Reply, Refusal> {
+        // The logged end is obsolete. The leader restarts the TTL when it applies this command.
         let ttl_s = self.set_lease_end(id, None);
         let ttl_s = ttl_s.ok_or(Refusal::LeaseNotFound { id })?;
         Ok(Reply::LeaseRenewed { ttl_s })
     }
 
     fn renew_leases(&mut self, ids: &[i64]) -> Reply {
+        // One expired lease must not fail the renewals of the other clients in the batch.
         let ttls = ids.iter().map(|id| match self.renew_lease(*id) {
             Ok(Reply::LeaseRenewed { ttl_s }) => Some(ttl_s),
             Ok(_) | Err(_) => None,

@@ -131,6 +131,7 @@ impl Auth {
         roles: impl IntoIterator<Item = (String, Role)>,
         users: impl IntoIterator<Item = (String, User)>,
     ) -> Self {
+        // The revision is increased later, and a loaded state must not exceed the limit.
         let revision = revision.min(crate::Revision::MAX_ASSIGNED.get());
         let mut auth = Self {
             enabled,
@@ -138,6 +139,7 @@ impl Auth {
             since: revision,
             ..Self::default()
         };
+        // Roles first: a user's rights are computed from them.
         for (name, role) in roles {
             auth.set_role(&name, Some(role));
         }
@@ -156,6 +158,7 @@ impl Auth {
 
     /// Takes the users and roles of another store, and ends all logins.
     pub(crate) fn replace(&mut self, other: Self) {
+        // A new auth revision, so that no login of the replaced users stays valid.
         *self = Self::imported(other.enabled, self.revision + 1, other.roles, other.users);
     }
 
@@ -215,6 +218,7 @@ impl Auth {
     /// Whether a login of this auth revision is still valid.
     pub fn is_logged_in(&self, name: &str, revision: u64) -> bool {
         let user = self.users.get(name);
+        // Disabling auth ends all logins, and a new password those of one user (USER-1).
         revision >= self.since && user.is_some_and(|user| revision >= user.since)
     }
 
@@ -236,6 +240,7 @@ impl Auth {
             self.remove_row(&wire::user_row(name, &old));
         }
         if let Some(mut user) = user {
+            // Rights are computed at each change, so that a request needs only a lookup (USER-2).
             user.rights = Rights::of(&self.roles, user.roles.iter().map(String::as_str));
             self.add_row(&wire::user_row(name, &user));
             self.users.insert(name.into(), user);
@@ -252,6 +257,7 @@ impl Auth {
             self.add_row(&wire::role_row(name, &role));
             self.roles.insert(name.into(), role);
         }
+        // USER-2: the users of this role get its new permissions at once.
         for user in self.users.values_mut() {
             if user.roles.contains(name) {
                 user.rights = Rights::of(&self.roles, user.roles.iter().map(String::as_str));
@@ -264,6 +270,7 @@ impl Auth {
     }
 
     fn add_row(&mut self, row: &[u8]) {
+        // A sum does not depend on the order of changes, and a row can be subtracted again.
         self.digest = self.digest.wrapping_add(digest_of(row));
         self.bytes += row.len() as u64;
     }
@@ -280,6 +287,7 @@ impl Auth {
 
     /// Removes a role from all users.
     fn strip_role(&mut self, role: &str) {
+        // Collect first: `set_user` changes the map.
         let having = self
             .users
             .iter()

@@ -165,15 +165,20 @@ impl FileVersion {
         values: &'a dyn Values,
     ) -> Result<Cow<'a, [u8]>, ValueError> {
         let at = match &self.value {
+            // An inline value needs no disk, and has no checksum of its own.
             Value::Inline(bytes) => return Ok(Cow::Borrowed(bytes)),
             Value::Logged(at) => *at,
         };
         match values.read(&at) {
+            // The checksum is verified at every read: the disk may have changed the bytes since the
+            // last.
             Ok(bytes) if Value::verifies(&at, &bytes) => Ok(bytes),
             Err(BytesError::NotResident) => Err(ValueError::NotResident(at)),
             Ok(_) | Err(BytesError::Missing) => {
                 let (key, revision) = (Key::from(key), self.revision);
                 let corrupt = CorruptValue { key, revision, at };
+                // Report it, so that the owner can fetch an intact copy from another member
+                // (promise P6).
                 values.corrupt(&corrupt);
                 Err(ValueError::Corrupt(Box::new(corrupt)))
             }
@@ -278,10 +283,12 @@ impl<V: Versioned> Chain<V> {
 
     /// The version at `revision`; may be a tombstone.
     pub(crate) fn at(&self, revision: Revision) -> Option<&V> {
+        // Most reads are of the latest revision, and never touch the older versions.
         if self.newest.revision() <= revision {
             return Some(&self.newest);
         }
         let older = self.older()?;
+        // The last version at or before `revision`. If there is none, the key did not exist yet.
         let count = older.partition_point(|version| version.revision() <= revision);
         older.get(count.checked_sub(1)?)
     }
@@ -302,6 +309,7 @@ impl<V: Versioned> Chain<V> {
             return Some(&mut self.newest);
         }
         let older = self.older.as_deref_mut()?;
+        // CHAIN-1: the versions are sorted by revision.
         let at = older.binary_search_by_key(&revision, V::revision).ok()?;
         older.get_mut(at)
     }
@@ -329,7 +337,9 @@ impl<V: Versioned> Chain<V> {
     pub(crate) fn removed_up_to(&self, compacted: Revision) -> Revision {
         match self.at(compacted) {
             None => Revision::ZERO,
+            // A tombstone before the compaction is removed, too: the key just does not exist.
             Some(last) if last.is_tombstone() && last.revision() < compacted => last.revision(),
+            // This version stays, because reads at `compacted` see it.
             Some(last) => Revision::new(last.revision().get().saturating_sub(1)),
         }
     }
@@ -340,6 +350,8 @@ impl<V: Versioned> Chain<V> {
     /// may still start there.
     pub(crate) fn compact(&mut self, compacted: Revision, mut dropped: impl FnMut(&V)) -> bool {
         if let Some(older) = self.older.as_deref_mut() {
+            // If the newest version is at or before `compacted`, it is the one that stays, and all
+            // older ones go.
             let newest_counts = usize::from(self.newest.revision() <= compacted);
             let visible = older.partition_point(|version| version.revision() <= compacted);
             // The last version at or before `compacted` stays, in `older` or as the newest.
@@ -347,6 +359,7 @@ impl<V: Versioned> Chain<V> {
             let stays = older
                 .get(gone)
                 .filter(|_| newest_counts == 0 && gone < visible);
+            // Unless it is an old tombstone: reads find nothing with or without it.
             gone += usize::from(
                 stays.is_some_and(|last| last.is_tombstone() && last.revision() < compacted),
             );
@@ -355,9 +368,11 @@ impl<V: Versioned> Chain<V> {
             if older.is_empty() {
                 self.older = None;
             } else if older.capacity() > 4 * older.len() {
+                // Release the memory of a key that once had many versions.
                 older.shrink_to_fit();
             }
         }
+        // The newest version cannot be taken out of the chain, so the caller removes the whole key.
         let gone = self.older.is_none()
             && self.newest.is_tombstone()
             && self.newest.revision() < compacted;

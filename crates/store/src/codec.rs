@@ -190,6 +190,8 @@ impl Read {
         for shift in (0..64).step_by(7) {
             let byte = self.u8()?;
             let bits = u64::from(byte & 0x7f);
+            // Refuse bits beyond 64, and a trailing zero byte: each number has exactly one
+            // encoding.
             if (bits << shift) >> shift != bits || (byte == 0 && shift > 0) {
                 break;
             }
@@ -216,6 +218,7 @@ impl Read {
     pub fn short_bytes<T>(&mut self, take: impl FnOnce(&[u8]) -> T) -> Result<T, DecodeError> {
         let len = self.varint32()? as usize;
         self.need(len)?;
+        // `take` borrows the bytes, so no reference count is touched for each key of a checkpoint.
         let taken = take(&self.rest[..len]);
         self.rest.advance(len);
         Ok(taken)

@@ -3,6 +3,8 @@
 use crate::{DirVersion, ExpiresBy, FileVersion, Key, Value};
 
 pub(crate) fn of_file(key: &Key, version: &FileVersion) -> u64 {
+    // Only length and checksum of a value count. Its location differs between members, and reading
+    // its bytes would need the disk.
     let (len, value) = match &version.value {
         Value::Inline(bytes) => (bytes.len() as u64, crc(bytes)),
         Value::Logged(at) => (at.len.into(), at.crc.into()),
@@ -25,6 +27,7 @@ pub(crate) fn of_file(key: &Key, version: &FileVersion) -> u64 {
 pub(crate) fn of_dir(path: &Key, version: &DirVersion) -> u64 {
     let due = version.deadline.as_ref().map_or(0, |due| due.at.0);
     parts([
+        // Inverted, so that a directory and a key of the same name differ.
         !(crc(path) << 32 | path.len() as u64),
         version.revision.get(),
         version.created.get(),
@@ -38,6 +41,7 @@ fn crc(bytes: &[u8]) -> u64 {
 }
 
 pub(crate) fn parts<const N: usize>(parts: [u64; N]) -> u64 {
+    // Mixing after each part makes the result depend on their order.
     parts.into_iter().fold(0, |digest, part| mix(digest ^ part))
 }
 

@@ -83,6 +83,7 @@ impl History {
         match last {
             Some(last) => last.push(change),
             None => {
+                // The full capacity at once: a piece is never reallocated.
                 let mut piece = Vec::with_capacity(PIECE);
                 piece.push(change);
                 self.pieces.push_back(piece);
@@ -115,6 +116,7 @@ impl History {
 
     /// The index of the first change for which `before` is false.
     pub(crate) fn partition_point(&self, before: impl Fn(&Change) -> bool) -> usize {
+        // Two binary searches: for the piece, then within it. Dropped changes are still in order.
         let piece = self
             .pieces
             .partition_point(|piece| piece.last().is_some_and(&before));
@@ -131,6 +133,7 @@ impl History {
     /// The changes from index `place` on.
     pub(crate) fn range(&self, place: usize) -> impl Iterator<Item = &Change> {
         assert!(place <= self.len, "no change has index {place}");
+        // All pieces but the last are full, so the index alone gives the piece.
         let place = place + self.gone;
         let (piece, within) = (place / PIECE, place % PIECE);
         let first = self.pieces.get(piece).and_then(|piece| piece.get(within..));

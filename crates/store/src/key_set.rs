@@ -22,6 +22,7 @@ impl KeySet {
             return;
         }
         let end = match &range.end {
+            // A single key is the interval up to its successor, so adjacent keys and ranges merge.
             KeyEnd::Point => Some(next(&range.start)),
             KeyEnd::Before(end) => Some(end.clone()),
             KeyEnd::Open => None,
@@ -30,6 +31,7 @@ impl KeySet {
     }
 
     pub(crate) fn join(&mut self, mut other: Self) {
+        // Add the smaller set to the larger one.
         if self.0.len() < other.0.len() {
             core::mem::swap(self, &mut other);
         }
@@ -41,6 +43,7 @@ impl KeySet {
     fn add_interval(&mut self, mut start: Bytes, mut end: Option<Bytes>) {
         let has_keys = end.as_ref().is_none_or(|end| start < *end);
         assert!(has_keys, "an interval is not empty");
+        // If the previous interval reaches the new one, start there. The loop then merges it, too.
         let before = self.0.range(..=start.clone()).next_back();
         if let Some((first, its_end)) = before
             && reaches(its_end.as_ref(), &start)
@@ -56,6 +59,7 @@ impl KeySet {
         {
             let first = first.clone();
             let its_end = self.0.remove(&first).expect("it was just found");
+            // `None` is an open end, which wins.
             end = end.zip(its_end).map(|(one, other)| one.max(other));
         }
         self.0.insert(start, end);
@@ -68,6 +72,7 @@ impl KeySet {
 
     /// Whether it contains all of `range`. For an empty range, whether it contains the start key.
     pub fn covers(&self, range: &KeyRange) -> bool {
+        // Touching intervals are merged, so a covered range lies within the one that has its start.
         let covered = |end: &Option<Bytes>| match &range.end {
             KeyEnd::Point => true,
             KeyEnd::Before(asked) => end.as_ref().is_none_or(|end| asked <= end),
@@ -84,6 +89,7 @@ impl KeySet {
                 None => return false,
                 Some(None) => return true,
                 Some(Some(end)) => {
+                    // All keys up to the end of this interval are covered. Continue after it.
                     let behind = (Bound::Included(&end[..]), Bound::Unbounded);
                     next = keys.range::<[u8], _>(behind).next();
                 }
@@ -94,6 +100,7 @@ impl KeySet {
 
     /// Whether it contains any of `keys`.
     pub(crate) fn meets(&self, keys: &BTreeSet<Bytes>) -> bool {
+        // Iterate over the smaller side, and search in the larger one.
         if keys.len() < self.0.len() {
             return keys.iter().any(|key| self.contains(key));
         }
@@ -107,6 +114,7 @@ impl KeySet {
     /// The end of the interval that contains `key`.
     fn end_of(&self, key: &[u8]) -> Option<&Option<Bytes>> {
         let bounds = (Bound::Unbounded, Bound::Included(key));
+        // Only the last interval that starts at or before the key can contain it.
         let (_, end) = self.0.range::<[u8], _>(bounds).next_back()?;
         end.as_ref().is_none_or(|end| key < &end[..]).then_some(end)
     }

@@ -39,6 +39,7 @@ impl LeaseTime {
 
     /// Its contribution to [`crate::Store::digest`].
     pub(crate) fn digest(&self) -> u64 {
+        // The low bit distinguishes an end at time 0 from none.
         let ends = self.ends.map_or(0, |ends| ends.0 << 1 | 1);
         let parts = [self.id as u64, self.ttl_s as u64, ends];
         // The initial value differs from that for keys.

@@ -63,6 +63,7 @@ impl Changes {
 
     fn sort_newest(&mut self) {
         for change in self.newest.drain(..) {
+            // Grouping now means that only small groups need sorting at the end.
             let lot = change.revision.get() / PIECE as u64;
             self.lots.entry(lot).or_default().push(change);
         }
@@ -86,6 +87,7 @@ impl Loader {
     pub fn row(&mut self, row: Bytes) -> Result<(), DecodeError> {
         let mut read = Read::new(row);
         let kind = read.u8()?;
+        // Exactly one head, and first: the other rows are checked against its revision.
         if (kind == HEAD) == self.has_head {
             return Err(DecodeError::Bad("place of the head"));
         }
@@ -109,6 +111,7 @@ impl Loader {
             FILE => {
                 let (last, history) = (&mut self.file, &mut self.history);
                 let store = &self.store;
+                // A key may have several rows. It is added to the store when the next key begins.
                 let done = versions(store, last, history, &mut read, KeyKind::File, decode_file)?;
                 self.take_file(done)?;
             }
@@ -131,9 +134,12 @@ impl Loader {
         if !self.has_head {
             return Err(DecodeError::Bad("checkpoint without a head"));
         }
+        // No further row will complete the last key and the last directory.
         let (file, dir) = (self.file.take(), self.dir.take());
         self.take_file(file)?;
         self.take_dir(dir);
+        // The history is not stored: it is rebuilt from the versions. Changes and wall-clock times
+        // are both ordered by revision, so one pass joins them.
         let mut clock_times = self
             .clock_times
             .into_iter()
@@ -145,10 +151,12 @@ impl Loader {
                 .is_some()
             {}
             let wall = clock_times.peek().filter(|(at, _)| *at == change.revision);
+            // A revision without a stored time, such as one of an imported state, gets zero.
             change.wall = wall.map_or(UnixMs(0), |(_, wall)| *wall);
             change
         });
         self.store.history = timed.collect();
+        // All deadlines were loaded as running. The mirror's row says which are paused (MIRROR-3).
         self.store.pause_copied_ttls();
         let last = self.store.history.last().map(|last| last.revision);
         assert!(last <= Some(self.store.revision), "versions were checked");
@@ -170,14 +178,18 @@ impl Loader {
             return Ok(());
         };
         let store = &mut self.store;
+        // The loaded store is as if it had been purged. A key with only an old tombstone is
+        // dropped.
         if chain.compact(store.oldest(), |_| {}) {
             return Ok(());
         }
+        // Byte counts, the keys of leases, deadlines and the digest are not stored either.
         for version in chain.iter() {
             store.count(&key, version);
         }
         if let Some(live) = chain.live() {
             let lease = live.expiry.lease();
+            // STORE-4: leases come before keys, and `add_expiry` would panic without this one.
             if lease != 0 && !store.leases.contains_key(&lease) {
                 return Err(DecodeError::Bad("lease of a key"));
             }
@@ -185,6 +197,7 @@ impl Loader {
             store.digest = store.digest.wrapping_add(digest::of_file(&key, live));
         }
         let written = chain.newest().revision();
+        // Keys arrive in order, so they are appended without a search.
         store.files.push(key, chain, written);
         Ok(())
     }
@@ -218,7 +231,9 @@ impl Loader {
             return Err(DecodeError::Bad("compacted revision"));
         }
         (self.store.revision, self.store.compacted) = (revision, compacted);
+        // The loader drops compacted versions, so nothing older can be read.
         self.store.unpurged = self.store.oldest();
+        // Checkpoints of older clusters lack this field.
         self.store.written = match read.is_empty() {
             true => None,
             false => Some(read.u64()?),
@@ -232,6 +247,7 @@ impl Loader {
     fn clock_times(&mut self, read: Read) -> Result<(), DecodeError> {
         let row = read.rest();
         let mut times = ClockTimes::of(row.clone());
+        // Decode it once now, so that `finish` cannot fail on it.
         while let Some((at, _)) = times.step()? {
             if at <= self.timed || at > self.store.revision {
                 return Err(DecodeError::Bad("order of clock times"));
@@ -301,6 +317,7 @@ fn versions<V: Versioned>(
     kind: KeyKind,
     decode: fn(&mut Read, Revision) -> Result<V, DecodeError>,
 ) -> Result<Option<(Key, Chain<V>)>, DecodeError> {
+    // Compare before allocating: a further row of the same key shares the stored key.
     let (before, key) = read.short_bytes(|bytes| match last {
         Some((last, _)) if last[..] > *bytes => Err(DecodeError::Bad("order of keys")),
         Some((last, _)) if last[..] == *bytes => Ok((None, last.clone())),
@@ -310,6 +327,7 @@ fn versions<V: Versioned>(
     if count == 0 {
         return Err(DecodeError::Bad("key without versions"));
     }
+    // The revisions in a row are differences, starting from zero in each row.
     let mut revision = Revision::ZERO;
     for _ in 0..count {
         let version = decode(read, revision)?;
@@ -318,17 +336,20 @@ fn versions<V: Versioned>(
         if revision > head.revision {
             return Err(DecodeError::Bad("revision of a version"));
         }
+        // CHANGE-2. A version from before the compaction can be read, but not watched.
         if revision >= head.oldest() {
             history.push(Change {
                 revision,
                 sub,
                 kind,
                 key: key.clone(),
+                // `finish` sets the time.
                 wall: UnixMs(0),
             });
         }
         match last {
             None => *last = Some((key.clone(), Chain::new(version))),
+            // CHAIN-1: `push` would panic on a version that is not newer.
             Some((_, chain)) if chain.newest().revision() < revision => chain.push(version),
             Some(_) => return Err(DecodeError::Bad("order of versions")),
         }
@@ -359,13 +380,16 @@ pub fn file_versions(row: &Bytes) -> Result<Option<(Key, Vec<FileVersion>)>, Dec
 fn decode_file(read: &mut Read, before: Revision) -> Result<FileVersion, DecodeError> {
     let (revision, sub, v2_event) = decode_stamp(read, before)?;
     let flags = read.u8()?;
+    // The creation is stored as its distance from this version, which is usually small.
     let age = read.varint()?;
     let create = revision.get().checked_sub(age);
     let create = Revision::new(create.ok_or(DecodeError::Bad("revision"))?);
     let count = read.varint()?;
+    // A key has at most one version per revision, and later writes assert that.
     if count > revision.get() {
         return Err(DecodeError::Bad("version"));
     }
+    // Bit 0 of the flags: the value is in the log. The higher bits: the kind of expiry.
     let value = if flags & 1 == 0 {
         Value::Inline(
             read.short_bytes(InlineValue::new)?
@@ -379,6 +403,7 @@ fn decode_file(read: &mut Read, before: Revision) -> Result<FileVersion, DecodeE
             crc: read.u32()?,
         })
     };
+    // Segments are counted by their live bytes, so a value in the log must have some.
     if matches!(value, Value::Logged(at) if at.len == 0) {
         return Err(DecodeError::Bad("value"));
     }
@@ -428,6 +453,7 @@ fn decode_stamp(read: &mut Read, before: Revision) -> Result<Stamp, DecodeError>
     if sub == u32::MAX {
         return Err(DecodeError::Bad("position of a version"));
     }
+    // Three bits for the action, then one each for `covered` and `refresh`.
     let bits = read.u8()?;
     let action = Action::from_number(bits & 7).ok_or(DecodeError::Bad("action"))?;
     let v2_event = match bits >> 3 {

@@ -97,6 +97,7 @@ impl<V> KeyMap<V> {
 
     /// The value of `key`, for a change that adds no version.
     pub(crate) fn get_mut(&mut self, key: &[u8]) -> Option<&mut V> {
+        // Revision zero leaves the block's revision as it is.
         self.written(key, Revision::ZERO).ok()
     }
 
@@ -113,6 +114,7 @@ impl<V> KeyMap<V> {
 
     /// Inserts a key where [`Self::written`] did not find it.
     pub(crate) fn insert(&mut self, place: Slot, key: Key, value: V, revision: Revision) {
+        // An empty map has no block that the slot could refer to.
         if self.groups.entries.is_empty() {
             return self.push(key, value, revision);
         }
@@ -127,6 +129,7 @@ impl<V> KeyMap<V> {
         block.written = block.written.max(revision);
         let written = block.written;
         if let Some(keys) = block.keys.insert(place.at, key, value) {
+            // The block was split. Both parts keep its revision, which is an upper bound (MAP-2).
             self.insert_block(place.group, place.block + 1, Block { keys, written });
         }
     }
@@ -135,6 +138,7 @@ impl<V> KeyMap<V> {
         let fence = block.keys.entries[0].0.clone();
         let (_, blocks) = &mut self.groups.entries[group];
         if let Some(behind) = blocks.insert(at, fence, block) {
+            // The group was split, too. The row of groups has no limit, so it ends here.
             let fence = behind.entries[0].0.clone();
             self.groups.add(group + 1, fence, behind);
         }
@@ -152,6 +156,7 @@ impl<V> KeyMap<V> {
             "keys come in order"
         );
         let next = end.block + usize::from(!is_first);
+        // Fill the last block only up to its planned length, then start the next one.
         let blocks = end.group * FULL + next;
         if !is_first && end.at < mixed_length(blocks) {
             return self.insert(end, key, value, revision);
@@ -176,6 +181,8 @@ impl<V> KeyMap<V> {
         let keys = &mut group.entries[place.block].1.keys;
         let value = keys.remove(place.at);
         self.len -= 1;
+        // MAP-1: remove empty blocks and groups. Fences stay as they are: a lower bound remains
+        // one.
         if keys.entries.is_empty() {
             group.remove(place.block);
             if group.entries.is_empty() {
@@ -184,6 +191,7 @@ impl<V> KeyMap<V> {
         } else if keys.entries.len() < SMALL {
             join(group, place.block);
         } else if keys.entries.capacity() > 2 * keys.entries.len() {
+            // Release memory after many keys of the block were purged.
             shrink(&mut keys.entries);
         }
         let is_empty = self.groups.entries.is_empty();
@@ -201,6 +209,7 @@ impl<V> KeyMap<V> {
 
     /// As [`Self::range`], but block by block, each with its revision (MAP-2).
     pub(crate) fn blocks(&self, (start, end): Bounds<'_>) -> Blocks<'_, V> {
+        // `find` returns where a missing key would be, which is a valid bound, too.
         let before = |key| self.find(key).unwrap_or_else(|place| place);
         let behind = |key| self.find(key).map_or_else(|place| place, Slot::behind);
         let from = match start {
@@ -224,6 +233,7 @@ impl<V> KeyMap<V> {
     }
 
     fn find(&self, key: &[u8]) -> Result<Slot, Slot> {
+        // One search per level: for the group, the block, and the key.
         let group = self.groups.under(key);
         let Some((_, blocks)) = self.groups.entries.get(group) else {
             return Err(Slot::default());
@@ -259,7 +269,9 @@ impl<V> KeyMap<V> {
 /// Merges the next block into this one if both together fill at most half a block.
 fn join<V>(group: &mut Group<V>, block: usize) {
     let next = group.entries.get(block + 1);
+    // The last block of a group has no neighbour here. Treating that as a full one skips the merge.
     let count = next.map_or(FULL, |(_, next)| next.keys.entries.len());
+    // The margin to a full block keeps the next inserts from splitting it again.
     if SMALL + count > FULL / 2 {
         return;
     }
@@ -288,6 +300,7 @@ impl<T> Row<T> {
         let ends = self.entries.first().zip(self.entries.last());
         let is_sorted = ends.is_none_or(|((first, _), (last, _))| first <= last);
         assert!(is_sorted, "MAP-3: keys are sorted");
+        // The keys are sorted, so all keys in between have this prefix, too.
         let start = ends.map(|((first, _), (last, _))| &first[..shared(first, last)]);
         self.start = start.unwrap_or_default().into();
         let keys = self.entries.iter().map(|(key, _)| key);
@@ -295,10 +308,12 @@ impl<T> Row<T> {
     }
 
     fn place(&self, key: &[u8]) -> Result<usize, usize> {
+        // A key without the common prefix is before or after all entries.
         if !key.starts_with(&self.start) {
             let is_before = *key < *self.start;
             return Err(if is_before { 0 } else { self.entries.len() });
         }
+        // MAP-3: search the array of numbers, and load only the keys whose four bytes are equal.
         let wanted = next_four(key, self.start.len());
         let from = self.next.partition_point(|next| *next < wanted);
         let behind = self.next[from..].iter();
@@ -309,6 +324,8 @@ impl<T> Row<T> {
 
     /// The last entry whose fence is at or before `key`.
     fn under(&self, key: &[u8]) -> usize {
+        // A key before all fences belongs to the first entry, whose fence is lowered if it is
+        // inserted.
         self.place(key).unwrap_or_else(|at| at.saturating_sub(1))
     }
 
@@ -323,6 +340,7 @@ impl<T> Row<T> {
         let split = if at == FULL { FULL } else { FULL / 2 };
         let mut behind = self.entries.split_off(split);
         if split < FULL {
+            // The first part would otherwise keep the capacity of a full one.
             shrink(&mut self.entries);
         }
         if at > split || split == FULL {
@@ -338,6 +356,7 @@ impl<T> Row<T> {
         let is_alike = !self.entries.is_empty() && key.starts_with(&self.start);
         push(&mut self.entries, at, (key, value));
         if !is_alike {
+            // The common prefix becomes shorter, so the four bytes of every key change.
             return self.compare();
         }
         let next = next_four(&self.entries[at].0, self.start.len());
@@ -345,6 +364,7 @@ impl<T> Row<T> {
         assert!(is_after, "MAP-3: keys are sorted");
         let is_before = self.next.get(at).is_none_or(|behind| next <= *behind);
         assert!(is_before, "MAP-3: keys are sorted");
+        // Grow in step with `entries`, and not by doubling.
         let room = self.entries.capacity() - self.next.len();
         self.next.reserve_exact(room);
         self.next.insert(at, next);
@@ -391,6 +411,7 @@ impl<'a, V> Iterator for Blocks<'a, V> {
         let Slot { group, block, at } = self.from;
         let (_, blocks) = self.groups.get(group)?;
         let (_, Block { keys, written }) = &blocks.entries[block];
+        // Only the first and the last block of the range are cut.
         let entries = match (group, block).cmp(&(self.to.group, self.to.block)) {
             Ordering::Less => &keys.entries[at..],
             Ordering::Equal => &keys.entries[at..self.to.at],
@@ -435,6 +456,7 @@ impl<'a, V> Iterator for Range<'a, V> {
             if let Some((key, value)) = self.front.next() {
                 return Some((key, value));
             }
+            // A block may be cut to nothing at either end of the range, hence the loop.
             self.front = self.blocks.next()?.0.iter();
         }
     }
@@ -449,6 +471,7 @@ fn shared(one: &[u8], other: &[u8]) -> usize {
 /// The four bytes of a key after the first `behind` bytes, as a number. A greater key never has a smaller number.
 fn next_four(key: &[u8], behind: usize) -> u32 {
     let rest = &key[behind..];
+    // Big-endian and padded with zeros, so that numbers are ordered like the keys.
     let mut next = [0; 4];
     let count = rest.len().min(next.len());
     next[..count].copy_from_slice(&rest[..count]);
@@ -457,6 +480,7 @@ fn next_four(key: &[u8], behind: usize) -> u32 {
 
 fn push<V>(block: &mut Vec<(Key, V)>, at: usize, entry: (Key, V)) {
     if block.len() == block.capacity() && block.len() < FULL {
+        // `Vec` would double its capacity, and leave up to half of each block unused.
         block.reserve_exact(room::<V>(block.len() + 1) - block.len());
     }
     block.insert(at, entry);
@@ -469,6 +493,7 @@ fn mixed_length(number: usize) -> usize {
     /// The fractional part of the golden ratio, times 2^32. Its multiples modulo 2^32 are spread evenly.
     const GOLDEN: u32 = 2_654_435_769;
     let part = u64::from(GOLDEN.wrapping_mul(number as u32));
+    // Between half full and full, with shorter blocks more frequent.
     let length = (((FULL as u64) << 32) / ((2 << 32) - part)) as usize;
     assert!((FULL / 2..FULL).contains(&length), "at least half full");
     length

@@ -103,9 +103,11 @@ impl StorageId {
     /// # Errors
     /// [`Refusal::MemberOtherDirectory`], [`Refusal::MemberOutdated`].
     pub fn check(&self, next: &Self) -> Result<(), Refusal> {
+        // A member that has never started may bring any directory.
         if self.directory != 0 && self.directory != next.directory {
             return Err(Refusal::MemberOtherDirectory);
         }
+        // The same number is accepted, so that a start can be published twice.
         if next.incarnation < self.incarnation {
             return Err(Refusal::MemberOutdated);
         }
@@ -208,6 +210,7 @@ impl MemberChange {
             ADD => {
                 let peer_urls = decode_urls(read)?;
                 let role = Role::decode(read)?;
+                // Applying it would hit an assertion on every member.
                 if role == Role::Voter {
                     return Err(DecodeError::Bad("role of a new member"));
                 }

@@ -50,6 +50,7 @@ impl Mirror {
         out.u64(self.ended_at.get());
         out.bool(self.is_frozen);
         out.u8(u8::from(self.has_users) | u8::from(self.is_v2) << 1);
+        // Without an attempt, the row is the same as in older versions.
         if self.attempt > 0 {
             out.u64(self.attempt);
             out.u64(self.copied_to.get());
@@ -63,6 +64,7 @@ impl Mirror {
         let (is_frozen, flags @ 0..4) = (read.bool()?, read.u8()?) else {
             return Err(DecodeError::Bad("mirror"));
         };
+        // Rows without an attempt end here.
         let (attempt, copied_to, has_paused_ttls) = match read.is_empty() {
             true => (0, Revision::ZERO, false),
             false => (read.u64()?, decode_revision(read)?, read.bool()?),

@@ -72,6 +72,7 @@ fn check(bytes: &[u8]) -> Result<(), PathError> {
     if elements.any(|element| matches!(element, b"" | b"." | b"..")) {
         return Err(PathError::Unclean);
     }
+    // Each element follows one slash.
     let count = bytes.iter().filter(|&&byte| byte == b'/').count();
     if bytes.len() > MAX_BYTES || count > MAX_ELEMENTS {
         return Err(PathError::TooLong);
@@ -86,6 +87,7 @@ pub fn is_path(key: &[u8]) -> bool {
 
 /// The ancestors of `path`, topmost first, without the root.
 pub fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    // The first slash is skipped: the ancestor before it is the root.
     let slashes = path
         .iter()
         .enumerate()

@@ -15,6 +15,7 @@ use crate::{KeyRange, Store, auth};
 impl Rights {
     /// A txn requires the rights for both branches.
     fn may_txn(&self, txn: &Txn, may_lease: &impl Fn(i64) -> bool) -> bool {
+        // Both branches, so that the result does not depend on what the comparisons find.
         let mut ops = txn.success.iter().chain(&txn.failure);
         txn.compare.iter().all(|c| self.may_read(&c.range))
             && ops.all(|op| match op {
@@ -28,6 +29,7 @@ impl Rights {
     fn may_put(&self, put: &Put, may_lease: &impl Fn(i64) -> bool) -> bool {
         let key = KeyRange::point(put.key.clone());
         self.may_write(&key)
+            // The previous value is returned, so it must be readable.
             && (!put.prev_kv || self.may_read(&key))
             && (put.lease == 0 || may_lease(put.lease))
     }
@@ -56,6 +58,7 @@ impl Store {
     /// # Errors
     /// As [`Self::permit`].
     pub fn permit_read_txn(&self, requester: &Requester, txn: &Txn) -> Result<(), crate::Refusal> {
+        // A read-only txn has no puts, so it uses no lease.
         let may = self.auth.rights(requester)?.may_txn(txn, &|_| true);
         may.then_some(()).ok_or(Refusal::Denied.into())
     }
@@ -72,16 +75,19 @@ impl Store {
         // Using a lease requires write access to all its keys.
         let may_lease = |id: i64| {
             let lease = self.leases.get(&id);
+            // An unknown lease passes here, so that the command is refused with "lease not found".
             lease.is_none_or(|lease| rights.may_write_lease(lease))
         };
         let permitted = match body {
             Body::Put(put) => rights.may_put(put, &may_lease),
             Body::DeleteRange(delete) => rights.may_delete(delete),
             Body::Txn(txn) => rights.may_txn(txn, &may_lease),
+            // A new lease has no keys, so every user may grant one.
             Body::LeaseGrant { .. } => true,
             Body::LeaseRevoke { id } | Body::LeaseRenew { id } => may_lease(*id),
             Body::LeaseRenewBatch { ids } => ids.iter().copied().all(may_lease),
             Body::Tree(request) => self.may_write_tree(rights, request),
+            // Only root and the members themselves may run these.
             Body::Compact { .. }
             | Body::LeaseEnds { .. }
             | Body::Alarm { .. }
@@ -106,6 +112,7 @@ impl Store {
             tree::Op::Set { dir, write } | tree::Op::Create { dir, write, .. } => {
                 *dir && write.ttl_s.is_some()
             }
+            // An update does not say whether it is for a directory, so look at the current node.
             tree::Op::Update { write } => {
                 let found = View::new(self, self.revision).get(path);
                 write.ttl_s.is_some() && matches!(found, Some(FileOrDir::Dir(_)))

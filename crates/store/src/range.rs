@@ -79,6 +79,7 @@ impl KeyRange {
     pub fn after(&self, key: &[u8]) -> Self {
         assert!(self.contains(key), "the last key read is in the range");
         Self {
+            // Appending a zero byte gives the very next key.
             start: [key, b"\0"].concat().into(),
             end: match &self.end {
                 // An empty range: the end is before the start.

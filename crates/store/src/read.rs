@@ -50,10 +50,12 @@ impl Store {
     /// # Errors
     /// [`Refusal::Future`], [`Refusal::Compacted`].
     pub fn revision_asked(&self, asked: i64) -> Result<Revision, Refusal> {
+        // A mirror that lacks keys has no revision that could be read correctly.
         self.check_complete()?;
         let Some(revision) = Revision::from_wire(asked) else {
             return Ok(self.revision);
         };
+        // A revision equal to that of the compaction can still be read.
         if revision > self.revision {
             Err(Refusal::Future {
                 asked,
@@ -94,6 +96,7 @@ impl Store {
         revision: Revision,
     ) -> impl Iterator<Item = (&'a Key, Option<&'a FileVersion>)> + use<'a> {
         assert!(revision <= self.revision, "{revision} is in the future");
+        // Not `oldest`: a long read may continue after a compaction, until its versions are purged.
         assert!(revision >= self.unpurged, "{revision} is purged");
         // Finding a single key takes half as long as finding both ends of a range.
         let (one, many) = match range.end {
@@ -121,6 +124,8 @@ impl Store {
     ) -> bool {
         assert!(max > 0, "each call makes progress");
         assert!(oldest <= last, "{last} is compacted");
+        // Only the first key continues after a revision. All later ones start with their first
+        // version.
         let (start, mut behind) = self.resume(after.as_ref());
         let start = start.as_ref().map(|key| &key[..]);
         let mut left = max;
@@ -139,6 +144,8 @@ impl Store {
             }
             // Keys without versions count too: visiting them takes time.
             *after = Some((key.clone(), last));
+            // The key at which this call resumed is not counted again, or a limit of 1 would never
+            // advance.
             left -= usize::from(behind == Revision::ZERO);
             behind = Revision::ZERO;
         }
@@ -154,11 +161,14 @@ impl Store {
     ) -> impl Iterator<Item = &FileVersion> + use<'_> {
         let (chain, oldest) = (self.files.get(key), self.oldest());
         let up_to = move |revision: Revision| chain?.at(revision);
+        // The version that was current at the compaction is the oldest visible one. Older ones may
+        // still be stored, but the result must not depend on how far the purge is.
         let first = up_to(oldest).map_or(Revision::ZERO, |first| first.revision);
         let newest = up_to(before.previous());
         let versions =
             core::iter::successors(newest, move |version| up_to(version.revision.previous()));
         let versions = versions.take_while(move |version| version.revision >= first);
+        // A deletion before the compaction is not visible either.
         versions.filter(move |version| version.count > 0 || version.revision >= oldest)
     }
 
@@ -177,6 +187,7 @@ impl Store {
         let mut left = max;
         for (key, chain) in self.files.range((start, Bound::Unbounded)) {
             for version in chain.between(behind, self.revision) {
+                // Inline values count, too: the limit is on the time of a call, not on its results.
                 left = left.saturating_sub(1);
                 let goes_on = match &version.value {
                     Value::Logged(at) => out(key, version.revision, *at),
@@ -229,6 +240,7 @@ impl Store {
         max_bytes: usize,
     ) -> Result<Option<RangeRows<'a>>, ReadError> {
         let revision = self.revision_asked(asked.revision)?;
+        // A negative limit means none, like 0.
         let limit = usize::try_from(asked.limit).unwrap_or(0);
         let by_key = asked.sort.target == SortTarget::Key && !asked.sort.descending;
         // One row beyond the limit shows that there are more. Other orders need all rows.
@@ -239,16 +251,20 @@ impl Store {
         };
         let mut rows = Vec::new();
         let mut count = 0;
+        // The scan continues after the limit, because `count` is of the whole range.
         for (visited, (key, version)) in self.visit(&asked.range, revision).enumerate() {
             if visited == max_keys {
                 return Ok(None);
             }
+            // The key did not exist at this revision.
             let Some(version) = version else { continue };
             count += 1;
+            // Revision filters apply before the limit, but do not affect `count`.
             if !asked.count_only && rows.len() < needed && asked.admits(version) {
                 rows.push(Row { key, version });
             }
         }
+        // Lengths are in the index, so this check reads no value.
         let bytes = rows.iter().map(|row| row.version.value.len());
         if asked.sort.target == SortTarget::Value && bytes.sum::<usize>() > max_bytes {
             return Ok(None);
@@ -287,12 +303,14 @@ fn sort(rows: &mut [Row<'_>], asked: &Range, values: &dyn Values) -> Result<(), 
         }
     };
     match asked.sort.target {
+        // The rows are in key order already, and keys have no ties.
         SortTarget::Key if descending => rows.reverse(),
         SortTarget::Key => {}
         SortTarget::Version => rows.sort_by(|a, b| order(a.version.count.cmp(&b.version.count))),
         SortTarget::Create => rows.sort_by(|a, b| order(a.version.create.cmp(&b.version.create))),
         SortTarget::Mod => rows.sort_by(|a, b| order(a.version.revision.cmp(&b.version.revision))),
         SortTarget::Value => {
+            // Read each value once, not once per comparison.
             let mut keyed = Vec::with_capacity(rows.len());
             for row in rows.iter() {
                 let value: Cow<'_, [u8]> = row.version.read(row.key, values)?;

@@ -33,17 +33,22 @@ impl Store {
             .history
             .partition_point(|change| change.revision < from);
         let mut found = None;
+        // A search costs more than reading a few changes.
         if self.history.len() - start > FEW {
             let mut search = Search::new(Position::start_of(from), self.revision, WANTED);
             let ended = match range.bounds() {
                 Some(bounds) => search.visit(&self.files, bounds),
+                // An empty range has no changes, which is a complete result.
                 None => Some(()),
             };
             *visited += search.visited;
+            // If the search gave up, its partial result is dropped, and the history is read
+            // instead.
             found = ended.map(|()| search);
         }
         let last = found.as_ref().map_or(self.revision, |found| found.last);
         assert!(last >= from.min(self.revision), "no progress");
+        // Exactly one of the two iterators exists. Chaining them gives both cases one type.
         let walked = found.is_none().then(|| self.history.range(start));
         let found = found.map(|found| found.changes(self));
         let changes = walked.into_iter().flatten();
@@ -87,6 +92,7 @@ impl Search {
         let before = self.from.revision.previous();
         for (block, written) in map.blocks(bounds) {
             self.count()?;
+            // MAP-2: no key of this block has changed since. This is what makes the search fast.
             if written <= before {
                 continue;
             }
@@ -94,6 +100,7 @@ impl Search {
                 self.count()?;
                 for version in chain.between(before, self.last) {
                     let (revision, sub) = (version.revision(), version.sub());
+                    // `note` may have lowered `last` since this iterator was created.
                     if revision > self.last {
                         break;
                     }
@@ -112,11 +119,14 @@ impl Search {
     }
 
     fn note(&mut self, at: Position) {
+        // The search goes by whole revisions, but may start within one.
         if at < self.from {
             return;
         }
         self.found.push(at);
         if self.found.len() == self.room {
+            // Keys are visited in key order, so the earliest changes may come last. Keep the
+            // earliest so far, and cut at a revision boundary: a revision is delivered whole (P4).
             let (_, last, _) = self.found.select_nth_unstable(self.wanted - 1);
             self.last = last.revision;
             self.found.retain(|at| at.revision <= self.last);
@@ -135,6 +145,7 @@ impl Search {
     fn changes(mut self, store: &Store) -> impl Iterator<Item = &Change> {
         self.found.sort_unstable();
         self.found.into_iter().map(|at| {
+            // The search has only positions. The changes themselves are in the history.
             let change = store.changes_from(at).next();
             let change =
                 change.filter(|change| (change.revision, change.sub) == (at.revision, at.sub));

@@ -141,6 +141,7 @@ impl WriteBatch {
     pub(crate) fn take_revisions(&mut self, count: u64) {
         assert!(count > 0, "a change has a revision");
         assert_eq!(self.next_sub, 0, "users and roles have no versions");
+        // The batch already has the first of these revisions.
         self.revision = Revision::new(self.revision.get() + count - 1);
         self.took_revision = true;
     }
@@ -157,6 +158,7 @@ impl WriteBatch {
             return Value::Inline(short);
         }
         assert!(blob.at > 0, "COMMAND-2: the value is not in the log");
+        // The value is not copied: it stays where the log entry has it.
         let offset = self.place.offset.checked_add(blob.at);
         Value::Logged(ValueAt {
             segment: self.place.segment,
@@ -220,6 +222,7 @@ impl Store {
     /// cryptographic.
     pub fn digest(&self) -> u64 {
         let state = self.digest.wrapping_add(self.auth.digest());
+        // The revision is included, because some commands change nothing else.
         state ^ mix(self.written.unwrap_or(0) ^ mix(self.revision.get()))
     }
 
@@ -245,11 +248,13 @@ impl Store {
         else {
             return;
         };
+        // If length and checksum are the same, the copy has this version's value.
         if let Value::Logged(at) = &mut version.value
             && (at.len, at.crc) == (to.len, to.crc)
         {
             let from = core::mem::replace(at, to);
             *self.segment_bytes.entry(to.segment).or_default() += u64::from(to.len);
+            // The old segment is needed less, and not at all once its last value has moved.
             self.forget_bytes(&from);
         }
     }
@@ -323,6 +328,7 @@ impl Store {
     pub fn history_bytes(&self) -> u64 {
         let keys = self.files.len() as u64;
         assert!(self.versions >= keys, "each key has a version");
+        // The newest version of each key is the state itself, and no compaction frees it.
         let older = self.versions - keys;
         self.history.len() as u64 * size_of::<Change>() as u64
             + older * size_of::<FileVersion>() as u64
@@ -385,6 +391,7 @@ impl Store {
     }
 
     pub(crate) fn begin(&self, wall: UnixMs, time: ClusterTime, place: LogPosition) -> WriteBatch {
+        // Only a candidate: `finish` makes it the store's revision if the command writes (STORE-2).
         let revision = self.revision.next();
         WriteBatch {
             revision,
@@ -411,6 +418,7 @@ impl Store {
 
     pub(crate) fn put_file(&mut self, batch: &mut WriteBatch, key: &Key, new: NewFile) {
         assert!(!key.is_empty(), "requests without a key are refused");
+        // Start as a new key. If the key exists, the closure continues its creation and count.
         let version = FileVersion {
             revision: batch.revision,
             create: batch.revision,
@@ -438,6 +446,7 @@ impl Store {
             value: Value::empty(),
             expiry: Expiry::NONE,
         };
+        // A tombstone keeps the creation, because v2's delete event reports it.
         let was_alive = self.write_file(key, version, |version, previous| {
             version.create = previous.create;
         });
@@ -452,8 +461,10 @@ impl Store {
         mut version: FileVersion,
         inherit: impl FnOnce(&mut FileVersion, &FileVersion),
     ) -> bool {
+        // Every version counts against the quota until it is purged, tombstones included.
         self.count(key, &version);
         let revision = version.revision;
+        // The search returns the chain, or where to insert the key.
         let chain = self.files.written(key, revision);
         let previous = chain.as_deref().ok().and_then(Chain::live).map(|previous| {
             inherit(&mut version, previous);
@@ -466,6 +477,7 @@ impl Store {
         assert!(is_last, "CHANGE-2: each version has its change");
         let expiry = version.expiry.clone();
         let digest = digest::of_file(key, &version);
+        // `written` sums all versions ever written, and `digest` only the live ones.
         self.written = self.written.map(|sum| sum.wrapping_add(digest));
         if !version.is_tombstone() {
             self.digest = self.digest.wrapping_add(digest);
@@ -476,6 +488,7 @@ impl Store {
                 .files
                 .insert(place, key.clone(), Chain::new(version), revision),
         }
+        // Detach before attaching: the old and the new version may have the same lease or deadline.
         if let Some((expiry, digest)) = &previous {
             self.digest = self.digest.wrapping_sub(*digest);
             self.remove_expiry(key, expiry);
@@ -517,6 +530,7 @@ impl Store {
         deadline: Option<Box<Deadline>>,
     ) {
         let (revision, sub) = (batch.revision, self.record(batch, KeyKind::Dir, path));
+        // The previous version leaves the digest and the queue of deadlines.
         if let Some(previous) = self.dirs.get(path).and_then(Chain::live) {
             self.digest = self.digest.wrapping_sub(digest::of_dir(path, previous));
             if let Some(due) = &previous.deadline {
@@ -538,6 +552,7 @@ impl Store {
             modified,
             deadline,
         };
+        // Directories count against the quota like keys.
         self.live_bytes += dir_bytes(path);
         let digest = digest::of_dir(path, &version);
         self.written = self.written.map(|sum| sum.wrapping_add(digest));
@@ -557,11 +572,13 @@ impl Store {
     /// Not part of the replicated state: reads return the same. Returns whether more is left.
     pub fn purge(&mut self, max: usize) -> bool {
         let oldest = self.oldest();
+        // From now on, reads that began before the compaction cannot continue.
         self.unpurged = oldest;
         let watched = match planted!(CompactsWatched) {
             true => oldest.next(),
             false => oldest,
         };
+        // The history lists the keys that have old versions, so unchanged keys are never visited.
         for _ in 0..max {
             let Some(change) = self.history.pop_before(watched) else {
                 self.purge_at(oldest);
@@ -583,6 +600,7 @@ impl Store {
         }
         assert!(self.purged < oldest, "compactions only advance");
         self.purged = oldest;
+        // All earlier changes are gone, so those at `oldest` are the first.
         let at = self
             .history
             .range(0)
@@ -596,9 +614,11 @@ impl Store {
     fn compact_chain(&mut self, kind: KeyKind, key: &Key, oldest: Revision) {
         match kind {
             KeyKind::File => {
+                // An earlier step of the purge may have removed the whole key.
                 let Some(chain) = self.files.get_mut(key) else {
                     return;
                 };
+                // `uncount` needs the whole store, so it runs after the chain is released.
                 let mut gone = Vec::new();
                 let removed = chain.compact(oldest, |version| gone.push(version.clone()));
                 if removed {
@@ -641,6 +661,7 @@ impl Store {
     pub(crate) fn count(&mut self, key: &Key, version: &FileVersion) {
         self.live_bytes += file_bytes(key, version);
         self.versions += 1;
+        // These counts decide which segments a checkpoint keeps, and which are worth reclaiming.
         if let Value::Logged(at) = &version.value {
             *self.segment_bytes.entry(at.segment).or_default() += u64::from(at.len);
         }
@@ -667,6 +688,7 @@ impl Store {
         assert!(*bytes >= u64::from(at.len), "counted when written");
         *bytes -= u64::from(at.len);
         if *bytes == 0 {
+            // Later checkpoints no longer need this segment, so it can be freed.
             self.segment_bytes.remove(&at.segment);
         }
     }
@@ -699,6 +721,8 @@ impl Store {
                 assert!(named, "a lease names back each of its keys");
             }
             Some(ExpiresBy::Deadline(deadline)) => {
+                // A copied node's deadline may be paused. Overwriting the node ends the pause
+                // (MIRROR-3).
                 let due = (deadline.at, key.clone(), KeyKind::File);
                 assert!(
                     self.deadlines.remove(&due) || self.paused_deadlines.remove(&due),

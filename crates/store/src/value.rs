@@ -45,6 +45,7 @@ impl InlineValue {
     /// Returns `None` if `value` is longer.
     pub fn new(value: &[u8]) -> Option<Self> {
         let mut bytes = [0; INLINE_BYTES];
+        // `get_mut` fails if the value is too long.
         bytes.get_mut(..value.len())?.copy_from_slice(value);
         let len = u8::try_from(value.len()).ok()?;
         Some(Self { len, bytes })

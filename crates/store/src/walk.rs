@@ -102,10 +102,13 @@ impl Store {
     /// are left.
     pub fn walk(&self, cursor: &mut Cursor, max: usize, out: &mut dyn FnMut(&[u8])) -> bool {
         assert!(max > 0, "a step leads on");
+        // The bounds are those of the walk's start. Later writes and compactions do not affect it.
         let revision = cursor.head.revision;
         let oldest = Revision::oldest_after(cursor.head.compacted);
         cursor.stage = match core::mem::replace(&mut cursor.stage, Stage::Done) {
             Stage::Head => {
+                // Leases, members and users have no versions, so they come from the copy in the
+                // cursor.
                 cursor.head.rows(out);
                 Stage::ClockTimes(Revision::ZERO)
             }
@@ -146,6 +149,7 @@ impl Store {
         row.u8(CLOCK_TIMES);
         let mut before = (Revision::ZERO, UnixMs(0));
         for change in changes.take_while(|change| change.revision <= last) {
+            // All changes of a revision have the same time.
             if change.revision == before.0 {
                 continue;
             }
@@ -153,10 +157,12 @@ impl Store {
                 break;
             }
             left -= 1;
+            // Differences to the previous revision and time are small, and take few bytes.
             row.varint(change.revision.get() - before.0.get());
             row.varint(zigzag(before.1.0, change.wall.0));
             before = (change.revision, change.wall);
         }
+        // No row is emitted without times.
         if left < max {
             out(&row);
         }
@@ -182,7 +188,9 @@ fn walk_map<V: Versioned>(
     let mut left = max;
     let mut row = Vec::new();
     for (key, chain) in map.range((start, Bound::Unbounded)) {
+        // The previous call stopped within this key, and has counted it already.
         let goes_on = behind > Revision::ZERO;
+        // Versions that were written after the walk began are left out.
         let versions: Vec<&V> = chain
             .between(behind.max(chain.removed_up_to(oldest)), revision)
             .take(left)
@@ -197,6 +205,7 @@ fn walk_map<V: Versioned>(
         // Keys without versions count too: visiting them takes time.
         left -= versions.len().max(1);
         if left == 0 {
+            // If the key had no versions to emit, continue after all of them.
             let last = versions.last().map_or(revision, |last| last.revision());
             return Some((key.clone(), last));
         }
@@ -254,8 +263,11 @@ impl Head {
         row.u8(HEAD);
         row.u64(self.revision.get());
         row.i64(self.compacted);
+        // This field and a lease's end below are optional: the length of the row shows if they
+        // exist.
         self.written.iter().for_each(|sum| row.u64(*sum));
         out(&row);
+        // Leases come before keys, because the loader attaches each key to its lease.
         for lease in &self.leases {
             row.clear();
             row.u8(LEASE);
@@ -309,6 +321,7 @@ pub fn file_row(key: &Key, versions: &[&FileVersion], row: &mut Vec<u8>) {
         };
         encode_stamp(*version, version.v2_event, &mut before, row);
         row.u8(logged | kind << 1);
+        // The distance to the creation is usually a smaller number than the revision.
         row.varint(version.revision.get() - version.create.get());
         row.varint(version.count);
         match value {
@@ -317,6 +330,7 @@ pub fn file_row(key: &Key, versions: &[&FileVersion], row: &mut Vec<u8>) {
                 row.extend_from_slice(bytes);
             }
             Value::Logged(at) => {
+                // Only the location: the value itself stays in the log.
                 for number in [at.segment, at.offset, at.len] {
                     row.varint(number.into());
                 }

@@ -31,6 +31,7 @@ impl Store {
         if scans.len() <= UNMEASURED_SCANS {
             return false;
         }
+        // One pass over the whole store is always allowed: a single range may need that.
         let limit = max_keys.saturating_add(self.files.len() as u64);
         let (puts, mut keys) = (Puts::of(txn), 0);
         for scan in scans {
@@ -38,7 +39,9 @@ impl Store {
             let Ok(revision) = self.revision_asked(scan.revision) else {
                 continue;
             };
+            // The scan also visits the keys that the txn itself puts.
             keys += puts.bytes_in(scan.range) / ROW_BYTES;
+            // The keys are visited, but no value is read: the index has their lengths.
             for (_, version) in self.visit(scan.range, revision) {
                 let read = version.filter(|_| scan.reads_values);
                 let value_bytes = read.map_or(0, |version| version.value.len());
@@ -59,6 +62,7 @@ fn add_scans<'a>(txn: &'a Txn, scans: &mut Vec<Scan<'a>>) {
             revision,
             reads_values,
         };
+        // Looking up one key without its value is cheap, however large the store is.
         (reads_values || range.end != KeyEnd::Point).then_some(scan)
     };
     for compare in &txn.compare {
@@ -87,6 +91,7 @@ impl<'a> Puts<'a> {
         let mut puts = Self(Vec::new());
         puts.add(txn);
         puts.0.sort_unstable();
+        // Running totals make the size of any range a difference of two entries.
         let mut total = 0;
         for (_, bytes) in &mut puts.0 {
             total += *bytes;
@@ -110,6 +115,7 @@ impl<'a> Puts<'a> {
 
     /// Approximate size of the rows that the puts add to a range, in bytes.
     pub(crate) fn bytes_in(&self, range: &KeyRange) -> u64 {
+        // The puts are sorted by key, so those in the range are adjacent.
         let start = self.0.partition_point(|(key, _)| *key < &range.start[..]);
         let count = self.0[start..].partition_point(|(key, _)| range.contains(key));
         let bytes_before = |position: usize| self.0[..position].last().map_or(0, |put| put.1);

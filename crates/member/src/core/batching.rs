@@ -97,10 +97,12 @@ impl Batching {
         for message in messages {
             let follower = self.followers.entry(message.to).or_default();
             match message.get_msg_type() {
+                // A heartbeat may overtake: it commits only what the follower has acknowledged.
                 MessageType::MsgHeartbeat => out.push(message),
                 MessageType::MsgAppend if is_up_to_date(message.to) => {
                     out.extend(follower.delay(message));
                 }
+                // BATCHING-2: any other message follows the delayed append.
                 _ => out.extend(follower.take().into_iter().chain([message])),
             }
         }
@@ -109,6 +111,7 @@ impl Batching {
 
     /// Returns the appends that are due, or that a request waits for.
     pub(super) fn release(&mut self, now: Monotonic, is_leader: bool) -> Vec<Message> {
+        // A former leader has nothing to batch, and forgets what followers were waiting for.
         if !is_leader {
             let followers = std::mem::take(&mut self.followers).into_values();
             return followers.filter_map(|mut it| it.take()).collect();
@@ -124,6 +127,8 @@ impl Follower {
     fn delay(&mut self, mut append: Message) -> Option<Message> {
         let merged = usize::from(!append.entries.is_empty());
         let bytes = append.entries.iter().map(|entry| entry.data.len()).sum();
+        // Merge only an append that continues the delayed one in the same term. A large one gains
+        // nothing, and starts a new message.
         if let Some(delayed) = &mut self.delayed
             && (delayed.append.term, last_index(&delayed.append)) == (append.term, append.index)
             && bytes < MAX_BYTES
@@ -149,12 +154,17 @@ impl Follower {
     fn release(&mut self, now: Monotonic, due: Monotonic) -> Option<Message> {
         let delayed = self.delayed.as_mut()?;
         let append = &delayed.append;
+        // The delay starts here, at the first call after the append was queued.
         let is_due = *delayed.due.get_or_insert(due) <= now;
         let is_full = delayed.merged >= MAX_MERGED || delayed.bytes >= MAX_BYTES;
         let has_entries = !append.entries.is_empty();
+        // `append.index` precedes its entries, so the last test asks whether a request waits for
+        // any entry from this append on.
         if is_due || is_full || has_entries && append.index < self.needed.max(self.awaited) {
             return self.take();
         }
+        // The entries can wait. Does a client of the follower wait for a commit index that the
+        // follower could use, and that it was not sent yet?
         if self.sent_commit >= self.awaited.min(append.commit).min(append.index) {
             return None;
         }
@@ -176,6 +186,7 @@ impl Follower {
 
     fn take(&mut self) -> Option<Message> {
         let append = self.delayed.take()?.append;
+        // A follower commits no further than the entries of the message.
         self.sent_commit = append.commit.min(last_index(&append));
         Some(append)
     }

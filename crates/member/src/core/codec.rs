@@ -95,6 +95,7 @@ pub(super) fn decode(from: u64, to: u64, frame: Bytes) -> Result<Message, Decode
         message.commit_term,
         message.reject_hint,
     ];
+    // The library adds to these numbers, and the log would refuse them at the next start.
     if numbers.iter().any(|number| *number >= MAX_NUMBER) {
         return Err(DecodeError::Bad("term or index"));
     }
@@ -106,6 +107,7 @@ pub(super) fn decode(from: u64, to: u64, frame: Bytes) -> Result<Message, Decode
         return Err(DecodeError::Bad("message"));
     }
     let mut term = message.log_term;
+    // `count` is not trusted: nothing is allocated in advance, and reading stops at the end.
     for at in 0..count {
         let entry = Entry {
             entry_type: EntryType::EntryNormal,
@@ -114,6 +116,7 @@ pub(super) fn decode(from: u64, to: u64, frame: Bytes) -> Result<Message, Decode
             data: read.bytes()?,
             ..Entry::default()
         };
+        // Terms never fall along a log, and no entry is newer than its leader.
         if entry.term < term || entry.term > message.term {
             return Err(DecodeError::Bad("terms of entries"));
         }

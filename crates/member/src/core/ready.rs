@@ -46,10 +46,13 @@ impl Core {
     pub(crate) fn persisted(&mut self, ready: u64, at: &[(u64, EntryAt)]) -> Vec<Outgoing> {
         let done = self.outstanding.pop_front().expect("the disk was asked");
         assert_eq!(done.ready, ready, "RAFT-1: the disk answers in order");
+        // Committed entries are applied with their locations, so record these before the library
+        // can report a commit.
         for (index, place) in at {
             self.node.mut_store().placed(*index, *place);
         }
         // RAFT-1.
+        // Readys that needed no sync are durable once no earlier write is in flight.
         let durable = if self.outstanding.is_empty() {
             self.last_ready
         } else {
@@ -67,6 +70,8 @@ impl Core {
         }
         let mut ready = self.node.ready();
         self.last_ready = ready.number();
+        // A leader's messages may leave while its own write is in flight. Votes and
+        // acknowledgements promise durability, so they wait for the disk.
         let at_once = ready.take_messages();
         let in_order = ready.take_persisted_messages();
         let entries = ready.take_entries();
@@ -80,11 +85,13 @@ impl Core {
         let reads = reads.collect();
         let committed = ready.take_committed_entries();
         let number = ready.number();
+        // RAFT-2: the next call drops the library's own copy of the entries.
         self.store_entries(&entries);
         self.node.advance_append_async(ready);
         // Written even if it has not changed: after corruption in the middle of the log, only the end shows
         // term and vote.
         let has_hard = hard.is_some() || !self.is_alone();
+        // A new commit index alone is not written: it is stored with the next batch.
         let persist = must_sync.then(|| Persist {
             ready: number,
             hard: has_hard.then(|| self.hard()),
@@ -99,6 +106,7 @@ impl Core {
             "RAFT-3: a new term or vote is synced"
         );
         if must_sync {
+            // From now on, messages that need the disk wait in this record.
             let out = Vec::new();
             self.outstanding.push_back(Outstanding {
                 ready: number,
@@ -158,6 +166,8 @@ impl Core {
 
     /// RAFT-3: returns the messages to send now. The others wait for the disk.
     fn release(&mut self, mut at_once: Vec<Message>, in_order: Vec<Message>) -> Vec<Outgoing> {
+        // If a message of a new term left before the term is durable, the member could crash,
+        // forget the term, and act in it a second time.
         let mut is_term_durable = !self
             .outstanding
             .iter()
@@ -175,11 +185,15 @@ impl Core {
             .chain(in_order.into_iter().map(|message| (message, false)));
         for (message, leaves_at_once) in messages {
             let kind = message.get_msg_type();
+            // A heartbeat response promises no entries. It does not wait, so that a follower with a
+            // slow disk does not look dead.
             let leaves_at_once =
                 is_term_durable && (leaves_at_once || kind == MessageType::MsgHeartbeatResponse);
             let leaves_at_once = leaves_at_once || planted!(SendsBeforeSync);
             let to = message.to;
             let outgoing = if kind == MessageType::MsgSnapshot {
+                // The library's snapshot is only a signal: the state is sent separately. Keep the
+                // log after it, because the member will need that next.
                 let index = message.get_snapshot().get_metadata().index;
                 self.node.mut_store().pin(to, index);
                 Outgoing::State(to)
@@ -190,6 +204,7 @@ impl Core {
                 }
             };
             match self.outstanding.back_mut() {
+                // Wait for the newest write in flight: it covers all earlier ones.
                 Some(last) if !leaves_at_once => last.out.push(outgoing),
                 _ => {
                     let acknowledges = kind == MessageType::MsgAppendResponse && !message.reject;

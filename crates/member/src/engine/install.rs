@@ -64,6 +64,7 @@ impl Engine {
         (index, term): (u64, u64),
         out: &mut Vec<Effect>,
     ) -> Result<(), Halt> {
+        // Decide again at every turn: meanwhile the member may have caught up, or won an election.
         let used = self.replica.use_of(index, term);
         let leads = self.replica.status().leader == Some(self.settings.member);
         if used == StateUse::None || leads {
@@ -71,12 +72,15 @@ impl Engine {
             out.push(Effect::DropState);
             return self.step(now, Input::Installing(false), out);
         }
+        // Stop the log from growing, then wait until no task and no write uses the old state.
         self.step(now, Input::Installing(true), out)?;
         let is_checkpointing = self.is_checkpointing && !planted!(InstallsOverCheckpoint);
         if is_checkpointing || self.is_reclaiming {
+            // This function runs again in the next turn.
             out.push(Effect::CancelTasks);
         } else if self.persisting == 0 {
             if used == StateUse::StateOnly {
+                // The log is intact and its entries are applied again, so it need not be changed.
                 out.push(Effect::ReplaceState);
             } else {
                 self.install = Install::Saves;

@@ -27,6 +27,7 @@ impl Replica {
         let member = self.member;
         self.held.retain(|draft| {
             let id = draft.id();
+            // Forwarded commands stay, and so do those that the leader has created (counter 0).
             id.member != member || id.counter == 0 || id.counter > counter
         });
     }
@@ -40,6 +41,7 @@ impl Replica {
             if id.member != member {
                 self.refuse(id, NotDone::LeaderChanged, out);
             } else if id.counter > 0 {
+                // A client's command that was never sent can go to the next leader.
                 self.held.push_back(draft);
             }
         }
@@ -88,7 +90,9 @@ impl Replica {
             self.forward_held(out);
             return Ok(());
         }
+        // During a leader transfer, commands wait, so that the successor can catch up.
         while !self.held.is_empty() && !self.core.is_transferring() {
+            // CONSENSUS-2: stamps never fall, even if the clock was set back to a leader's time.
             let time = self.clock.at(now.monotonic).max(self.last_stamp);
             let (mut batch, mut bytes) = (Vec::new(), 0);
             let conf_before = self.conf_index;
@@ -110,6 +114,7 @@ impl Replica {
                         self.refuse(id, why, out);
                         continue;
                     }
+                    // The index that this change will have.
                     self.conf_index = self.core.last_index() + batch.len() as u64 + 1;
                 }
                 batch.push(draft);
@@ -128,6 +133,7 @@ impl Replica {
 
     /// Returns whether the batch is in the log. If not, it waits at the front of the queue again.
     fn append(&mut self, time: ClusterTime, batch: Vec<Draft>) -> Result<bool, Halt> {
+        // Stamping consumes the commands, so first collect what is needed once they are in the log.
         let mut last_own = 0;
         let mut foreign = 0;
         let mut leases = Vec::new();
@@ -147,6 +153,8 @@ impl Replica {
         let last_index = self.core.last_index() + batch.len() as u64;
         let entries: Vec<Bytes> = batch.into_iter().map(|draft| draft.stamp(time)).collect();
         if let Err(Dropped) = self.core.propose(entries.clone())? {
+            // Too much is uncommitted. Put the commands back in their order; they are stamped
+            // again.
             for entry in entries.iter().rev() {
                 let draft = Draft::received(entry).expect("it was a draft");
                 self.held.push_front(draft);
@@ -180,10 +188,12 @@ impl Replica {
     fn choose_quorum(&mut self, origin: u64, index: u64) {
         let mut voters = self.core.progress();
         voters.retain(|peer| self.voters().any(|id| id == peer.member));
+        // The best candidates sort last. The id only makes the order deterministic.
         voters.sort_by_key(|peer| {
             let is_up = !self.down.contains(&peer.member);
             (peer.member == origin, is_up, peer.matched, peer.member)
         });
+        // The leader itself is one member of the quorum.
         let others = quorum(self.voters().count()) - 1;
         for peer in voters.iter().rev().take(others) {
             self.core.batching.need(peer.member, index);
@@ -199,6 +209,7 @@ impl Replica {
 
     /// Notes the last counter sent in this term (REPLICA-1).
     fn note_sent(&mut self, counter: u64) {
+        // The leader's own commands have no client to inform.
         if counter == 0 {
             return;
         }
@@ -218,6 +229,8 @@ impl Replica {
     /// Forwards the commands of a follower's clients to the leader, in order.
     fn forward_held(&mut self, out: &mut Vec<Effect>) {
         let leader = self.core.leader().filter(|id| *id != self.member);
+        // Without a reachable leader, the commands wait here. Once sent, they are never sent again,
+        // because they might be applied twice.
         let Some(leader) = leader.filter(|id| !self.down.contains(id)) else {
             return;
         };
@@ -273,9 +286,12 @@ impl Replica {
                 continue;
             };
             let id = draft.id();
+            // A member forwards only its own clients' commands (REPLICA-2).
             if id.member != from || id.counter == 0 {
                 continue;
             }
+            // REPLICA-1: the sender may already have told its client that the command was not
+            // executed, so it must not enter the log in a later term.
             let is_old = term != self.core.term();
             let is_old = is_old && !planted!(AcceptsOldForwards);
             if !self.core.is_leader() || is_old {

@@ -26,11 +26,14 @@ impl Replica {
         self.repeat_read_request(out);
         self.compare(now, out);
         self.ask_for_state(now, out);
+        // The rest acts on the clock or the state, which only an established leader may do.
         if !self.leads() {
             return Ok(());
         }
         self.expire_leases_and_keys(now);
         self.promote(now);
+        // A learner under a steady load never has the newest commit. It must reach the previous
+        // tick's.
         self.committed_before = self.core.committed();
         Ok(())
     }
@@ -41,6 +44,7 @@ impl Replica {
             .members
             .iter()
             .any(|member| member.role == Role::Joining);
+        // One membership change at a time.
         if !is_joining || self.conf_index > self.applied {
             return;
         }
@@ -63,6 +67,7 @@ impl Replica {
     }
 
     pub(super) fn own_draft(&self, now: Now, body: &Body) -> Draft {
+        // Counter 0 marks a command that no client waits for (REPLICA-2).
         let id = RequestId {
             member: self.member,
             ..RequestId::default()

@@ -28,6 +28,7 @@ impl Replica {
         let is_asked = |id: &u64| attempt.asked.contains(id);
         let next = successors.iter().copied().find(|id| !is_asked(id));
         let has_asked = planted!(AsksOneSuccessor) && !attempt.asked.is_empty();
+        // Give each successor its share of the timeout before the next one is tried.
         if let Some(member) = next.filter(|_| now.monotonic >= attempt.next && !has_asked) {
             attempt.asked.insert(member);
             attempt.next = Monotonic(now.monotonic.0 + share_ms);

@@ -63,6 +63,8 @@ impl Replica {
     /// Starts a read round if reads wait and none is in flight.
     pub(super) fn start_round(&mut self, out: &mut Vec<Effect>) {
         let reads = &mut self.reads;
+        // A read that arrives during a round waits for the next one: the index of the running round
+        // may be older than a write that the client has seen (CONSENSUS-3).
         let is_asked = reads.own.is_some() || !reads.foreign.is_empty();
         if reads.out.is_some() || !is_asked && self.unconfirmed.is_none() {
             return;
@@ -71,11 +73,13 @@ impl Replica {
             return;
         };
         let leads = leader == self.member;
+        // Always false without a planted bug.
         let answers = leads
             && match self.core.knows_commit() {
                 true => planted!(ReadsUnconfirmed),
                 false => planted!(ReadsBeforeCommit),
             };
+        // A new leader knows the commit index only after it has committed an entry of its own term.
         if leads && !self.core.knows_commit() && !answers || !leads && !is_asked {
             return;
         }
@@ -90,6 +94,7 @@ impl Replica {
         if answers {
             self.confirmed(number, self.core.committed(), out);
         } else if leads {
+            // The library confirms the leadership with a round of heartbeats.
             self.core.read_index(number);
         } else {
             let frame = Frame::AskRead(number).encode();
@@ -103,6 +108,7 @@ impl Replica {
             index <= self.core.committed(),
             "CONSENSUS-3: the index of a read is committed"
         );
+        // Only a round that began after the suspension proves that this member still leads.
         if self.unconfirmed.is_some_and(|from| number >= from) {
             self.unconfirmed = None;
         }
@@ -112,6 +118,8 @@ impl Replica {
         };
         self.reads.confirm(round.own, index);
         for (member, number) in round.foreign {
+            // The follower's read waits until it has applied this index, so do not delay its
+            // appends.
             self.core.batching.await_commit(member, index);
             let frame = Frame::ReadAt(number, index).encode();
             out.push(Effect::Send { member, frame });

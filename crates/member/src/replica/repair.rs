@@ -38,7 +38,10 @@ impl Replica {
                 StateUse::None
             }
             Some(Quarantine::Lost { .. }) => StateUse::Whole,
+            // The state is ahead of this log, or the log has another entry at its index.
             _ if !self.core.has_entry(index, term) => StateUse::Whole,
+            // The log is fine, and the entries after the state are still in memory to be applied
+            // again.
             Some(Quarantine::Differs { .. }) if self.core.keeps_entries_after(index) => {
                 StateUse::StateOnly
             }
@@ -57,13 +60,17 @@ impl Replica {
             for (entry, at) in self.core.entries_after(index) {
                 boot.storage.recover(entry, at);
             }
+            // Clients may have read up to here. An older state must stay hidden from them (promise
+            // P2).
             let until = self.applied;
             boot.quarantine = (until > index).then_some(Quarantine::Rebuilt { until });
         }
         let mut anew = Self::new(boot)?;
         // Late answers to earlier rounds must not match (CONSENSUS-3).
         anew.reads.last = self.reads.last;
+        // Waiting reads start again with a new round.
         anew.reads.own = self.reads.last_own();
+        // The owner reports only changes of connections, so the new instance must inherit them.
         anew.heard = std::mem::take(&mut self.heard);
         anew.down = std::mem::take(&mut self.down);
         anew.formats = std::mem::take(&mut self.formats);
@@ -77,6 +84,7 @@ impl Replica {
             return;
         }
         self.quarantine = Some(why);
+        // The timer of comparisons also paces the requests for a state. Send the first one now.
         self.next_comparison = 0;
         let voters = self.voters().filter(|id| !differing.contains(id));
         let transfer_candidates = voters.filter(|id| *id != self.member).collect();
@@ -115,6 +123,7 @@ impl Replica {
     /// Asks all others for their state, about once per election timeout; only a leader answers.
     pub(super) fn ask_for_state(&mut self, now: Now, out: &mut Vec<Effect>) {
         let (term, index) = match self.quarantine {
+            // The log is intact, so any state is new enough.
             Some(Quarantine::Differs { .. }) => (0, 0),
             Some(Quarantine::Lost { term, index }) => (term, index),
             Some(Quarantine::Rebuilt { .. }) | None => return,
@@ -129,9 +138,11 @@ impl Replica {
     pub(super) fn asked_for_state(&mut self, from: u64, entry: (u64, u64), out: &mut Vec<Effect>) {
         // REPAIR-3.
         let is_sound = self.leads() && self.sound_in == self.core.term();
+        // REPAIR-2: tuples compare by term first, then by index.
         let is_new = (self.core.term_of(self.applied), self.applied) >= entry;
         let progress = self.core.progress();
         let mut others = progress.iter();
+        // Raft may be sending it the state already, because it is behind.
         let waits = others.any(|peer| peer.member == from && !peer.gets_state);
         if is_sound && is_new && waits && self.sending.insert(from) {
             out.push(Effect::SendState { member: from });
@@ -156,6 +167,8 @@ impl Replica {
         }
         self.next_comparison = now.monotonic.0 + self.election_ms;
         let voters: Vec<u64> = self.voters().collect();
+        // Each call ends the previous comparison and starts the next. A member that has not
+        // responded within that time counts as silent.
         let progress = self.core.progress().into_iter();
         let behind = progress.filter(|peer| peer.gets_state || self.refused.contains(&peer.member));
         let behind: Vec<u64> = behind.map(|peer| peer.member).collect();
@@ -184,6 +197,7 @@ impl Replica {
         };
         self.is_contested = !rival_group.is_empty();
         self.refused.clear();
+        // REPAIR-4: more voters share another state than this one, so one of them should lead.
         if let Some(rival) = rival_group
             .first()
             .filter(|_| is_outnumbered && !is_differing)

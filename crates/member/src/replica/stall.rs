@@ -47,6 +47,7 @@ impl Replica {
             return self.reset_stall();
         }
         self.stall.ticks += 1;
+        // At half the timeout, log a probe. After the whole timeout, see who has made it durable.
         let timeout_ticks = self.election_ms / self.tick_ms;
         if self.stall.ticks == timeout_ticks.div_ceil(2) {
             // A member that acknowledges this entry has a working disk.
@@ -57,6 +58,7 @@ impl Replica {
             return;
         }
         let to = self.with_better_disk(now);
+        // Report a stall once, and again when a transfer follows.
         if to.is_some() || !self.stall.is_reported {
             self.stall.is_reported = true;
             out.push(Effect::DiskStalled { to });
@@ -81,6 +83,7 @@ impl Replica {
         });
         let able: Vec<_> = able.collect();
         let best = able.iter().max_by_key(|peer| peer.matched)?;
+        // STALL-1: `progress` excludes this member, so this is a quorum without it.
         let may = able.len() >= quorum(voters) && now.monotonic >= self.stall.not_before;
         may.then_some(best.member)
     }

@@ -27,6 +27,7 @@ impl Replica {
         // Queue these before all waiting commands. If a client revokes a lease and grants a new one with the
         // same id, they would otherwise apply to the new lease (promise P5).
         let format = Body::LeaseEnds { leases: vec![] }.format();
+        // These entries must not introduce a new format: see `is_understood`.
         let is_loggable = self.format >= format;
         let max = NOTE_ENTRIES * LEASE_NOTES;
         let unlogged = self.leases.take_unlogged(time, max, is_loggable);
@@ -40,6 +41,8 @@ impl Replica {
         if self.next_deadline.is_some_and(|deadline| deadline <= time) {
             self.propose_expire(now, 1);
         }
+        // After a restart of all members, the clock continues from the last stamp in the log. An
+        // idle cluster would lose all the time since its last write.
         let timed = self.next_deadline.is_some() || !self.leases.is_empty();
         if timed && time.0 >= self.last_stamp.0.saturating_add(self.stamp_apart_ms()) {
             self.propose_own(now, &Body::Tick);
@@ -54,6 +57,7 @@ impl Replica {
         self.leases.applied(notice.index, &notice.leases, time);
         self.next_deadline = notice.next_deadline;
         self.expiring = self.expiring.saturating_sub(notice.expire_commands);
+        // Nodes that were due at the entry's own time are left only if the round hit its limit.
         let has_overdue_nodes =
             notice.expire_commands > 0 && self.next_deadline.is_some_and(|due| due <= notice.time);
         if had_full_round && self.leads_at(now) {
@@ -67,6 +71,7 @@ impl Replica {
     fn revoke_expired(&mut self, now: Now) {
         let time = self.clock.at(now.monotonic);
         let expired = self.leases.take_expired(time, REVOCATION_ROUND);
+        // In reverse, so that they end up at the front in the order of their expiration.
         for id in expired.into_iter().rev() {
             let draft = self.own_draft(now, &Body::LeaseRevoke { id });
             self.held.push_front(draft);
@@ -93,6 +98,7 @@ impl Replica {
     /// member led before.
     pub(super) fn take_leases_over(&mut self, time: ClusterTime) {
         let bears = !planted!(NoGracePeriod) && !self.core.is_lone_voter();
+        // The previous leader may renew leases for two more election timeouts: see `leads_at`.
         let grace_ms = if bears { 2 * self.election_ms } else { 0 };
         self.leases.take_over(time, grace_ms);
     }

@@ -8,6 +8,7 @@ impl Store {
     pub(crate) fn alarm(&mut self, alarm: Alarm, raise: bool, by: AlarmBy) -> Reply {
         let clients = self.alarms.get(&alarm) == Some(&AlarmBy::Client);
         let affected = if raise {
+            // An alarm stays the operator's even if a member raises it again.
             let by = if clients { AlarmBy::Client } else { by };
             self.alarms.insert(alarm, by);
             true
@@ -27,6 +28,7 @@ impl Store {
         if writes(body) && self.is_raised(AlarmKind::Corrupt) {
             return Err(Refusal::Corrupt);
         }
+        // Commands that add nothing still work, so that clients can free space.
         if body.growth_bytes().is_some() && self.is_raised(AlarmKind::NoSpace) {
             return Err(Refusal::NoSpace);
         }

@@ -8,6 +8,7 @@ use crate::{AlarmBy, Member, MemberChange, Refusal, Role, Store};
 impl Store {
     /// Applies a membership change.
     pub(crate) fn change_member(&mut self, id: u64, change: MemberChange) -> Result<(), Refusal> {
+        // Before all other checks, so that the caller learns that this id will never work again.
         if self.removed.contains(&id) {
             return Err(Refusal::MemberRemoved { id });
         }
@@ -26,11 +27,13 @@ impl Store {
                 self.members.remove(&id);
                 let has_voter = self.voters().next().is_some();
                 assert!(has_voter || !is_voter, "MEMBER-3: {id:x} was the last");
+                // MEMBER-1: the id is remembered, so that the member is refused if it returns.
                 self.removed.insert(id);
                 self.forget_alarms(|member| member == id);
                 Ok(())
             }
             MemberChange::Update { peer_urls } => {
+                // As a separate step, so that an unknown id is reported before a conflict of URLs.
                 self.known_member(id)?;
                 self.check_peer_urls(id, &peer_urls)?;
                 self.known_member(id)?.peer_urls = peer_urls;
@@ -41,10 +44,13 @@ impl Store {
                 if member.role == Role::Voter {
                     return Err(Refusal::NotLearner);
                 }
+                // The leader has checked that the learner has caught up. The store cannot know
+                // that.
                 member.role = Role::Voter;
                 Ok(())
             }
             MemberChange::Alone => {
+                // The survivor may have been a learner.
                 self.known_member(id)?.role = Role::Voter;
                 let others = self.members.extract_if(.., |other, _| *other != id);
                 self.removed.extend(others.map(|(other, _)| other));
@@ -58,6 +64,8 @@ impl Store {
                 storage,
             } => {
                 let member = self.known_member(id)?;
+                // Refuse a start from another directory, or from an older copy of this one (promise
+                // P7).
                 member.storage.check(&storage)?;
                 (member.name, member.client_urls, member.storage) = (name, client_urls, storage);
                 Ok(())
@@ -76,6 +84,7 @@ impl Store {
             return Err(Refusal::MemberExists);
         }
         self.check_peer_urls(id, &peer_urls)?;
+        // Joining members do not count: they are learners only until they have caught up.
         let learners = self.members.values().filter(|m| m.role == Role::Learner);
         if role == Role::Learner && learners.count() >= max_learners as usize {
             return Err(Refusal::TooManyLearners);
@@ -94,6 +103,7 @@ impl Store {
 
     /// MEMBER-2: refuses peer URLs of other members.
     fn check_peer_urls(&self, id: u64, urls: &[String]) -> Result<(), Refusal> {
+        // A member may keep its own URLs in an update.
         let mut others = self.members.values().filter(|member| member.id != id);
         if others.any(|member| member.peer_urls.iter().any(|url| urls.contains(url))) {
             return Err(Refusal::PeerUrlExists);

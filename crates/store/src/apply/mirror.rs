@@ -50,6 +50,7 @@ impl Store {
             Some(before) if before.source != source => {
                 return Err(Refusal::OtherSource(before.source));
             }
+            // The source's revisions can be repeated only in a store that has used none of its own.
             None if self.revision > Revision::FIRST || !self.leases.is_empty() => {
                 return Err(Refusal::NotEmpty(self.revision));
             }
@@ -62,10 +63,13 @@ impl Store {
             is_frozen: false,
             has_users: self.mirror().is_some_and(|before| before.has_users),
             is_v2: self.mirror().is_some_and(|before| before.is_v2),
+            // MIRROR-4: the attempt never goes back, also if an earlier mirror has ended.
             attempt: self.mirror.map_or(0, |before| before.attempt).max(attempt),
+            // `end_mirror` sets these two.
             copied_to: Revision::ZERO,
             has_paused_ttls: false,
         });
+        // Nothing expires in a mirror anyway. The next end decides again what is paused.
         self.deadlines.append(&mut self.paused_deadlines);
         Ok(())
     }
@@ -82,8 +86,10 @@ impl Store {
         if attempt != mirror.attempt {
             return Err(Refusal::OtherAttempt);
         }
+        // The caller has compared both clusters at this revision. Any later write voids that.
         self.check_latest(revision)?;
         self.check_complete()?;
+        // This is the last step that can refuse, and it checks before it writes (STORE-5).
         tree::import(self, v2, first)
             .map_err(|path| Refusal::V2Conflict(String::from_utf8_lossy(path.as_bytes()).into()))?;
         // MIRROR-3. A cancelled return pauses nothing new: its clients have never left.
@@ -98,6 +104,7 @@ impl Store {
             is_frozen: false,
             ..mirror
         };
+        // A cancelled return keeps the revision of the original end.
         if !mirror.is_frozen {
             ended.ended_at = revision;
         }
@@ -120,6 +127,7 @@ impl Store {
             KeyKind::Dir => Some(dirs.get(key)?.live()?.revision),
         };
         let deadlines = core::mem::take(&mut self.deadlines).into_iter();
+        // A node that was written after the copy has been renewed here, so its TTL runs.
         let (mut copied, own): (BTreeSet<_>, _) =
             deadlines.partition(|(_, key, kind)| written_at(key, *kind) <= Some(mirror.copied_to));
         self.deadlines = own;
@@ -142,12 +150,14 @@ impl Store {
 
     fn freeze(&mut self) -> Result<(), Refusal> {
         let mirror = self.mirror.as_mut().ok_or(Refusal::NotMirror)?;
+        // A mirror that has not ended is read-only already.
         mirror.is_frozen = mirror.ended_at > Revision::ZERO;
         Ok(())
     }
 
     fn repeat_users(&mut self, auth: Auth) -> Result<(), Refusal> {
         let mirror = self.current_mirror()?;
+        // Copied users may be replaced by a newer copy, but an operator's own may not.
         if !mirror.has_users && !self.auth.is_empty() {
             return Err(Refusal::OwnUsers);
         }
@@ -175,6 +185,8 @@ impl Store {
         let mirror = self.current_mirror()?;
         // MIRROR-2
         self.check_latest(batch.after)?;
+        // Check all leases before the first write, so that a refused batch changes nothing
+        // (STORE-5).
         let new: BTreeSet<i64> = batch.leases.iter().map(|(id, _)| *id).collect();
         let exists = |id| id == 0 || self.leases.contains_key(&id) || new.contains(&id);
         if let Some(orphan) = batch.writes.iter().find(|write| !exists(write.lease)) {
@@ -191,7 +203,9 @@ impl Store {
             };
             self.repeat_write(write, wall, first.place);
         }
+        // The source may have revisions without writes, or whose writes it has compacted.
         self.revision = batch.revision;
+        // A compaction ahead of the copy is repeated with a later batch.
         if batch.compacted <= self.revision.to_wire() {
             self.compacted = self.compacted.max(batch.compacted);
         }
@@ -223,11 +237,14 @@ impl Store {
         });
         tree::repeat(self, &batch.writes, first);
         self.revision = batch.revision;
+        // The events between the two states are unknown, so no watch may start before this
+        // revision.
         self.compacted = batch.revision.to_wire();
         Ok(())
     }
 
     fn repeat_write(&mut self, write: Write, wall: UnixMs, place: LogPosition) {
+        // MIRROR-1: revision and order are the source's, not the next ones of this store.
         let mut batch = WriteBatch::of(write.revision, write.sub, wall, place);
         // Only an update or a deletion can share the name with a live key.
         let found = (write.version != 1)
@@ -254,6 +271,7 @@ impl Store {
             expiry: Expiry::from_lease(write.lease),
         };
         self.write_file(&key, version, |version, previous| {
+            // The source's delete event lacks the revision that created the key.
             if is_deletion {
                 version.create = previous.create;
             }
@@ -265,6 +283,7 @@ impl Store {
         self.current_mirror()?;
         let leases: BTreeMap<i64, i64> = leases.into_iter().collect();
         let ended = self.leases.iter();
+        // STORE-4: a lease with keys stays until their deletion has been repeated, too.
         let ended = ended.filter(|(id, lease)| lease.keys.is_empty() && !leases.contains_key(id));
         for id in Vec::from_iter(ended.map(|(id, _)| *id)) {
             self.take_lease(id);
@@ -280,6 +299,7 @@ impl Store {
         let ends = None;
         let keys = match self.leases.get(&id) {
             Some(lease) if lease.ttl_s == ttl_s => return,
+            // Remove and add it, so that the digest follows. Its keys stay attached.
             Some(_) => self.take_lease(id).map(|lease| lease.keys),
             None => None,
         };

@@ -27,6 +27,8 @@ impl Store {
         values: &dyn Values,
     ) -> Result<Result<TxnReply, Refusal>, ValueError> {
         assert!(!batch.has_written(), "TXN-1: all comparisons come first");
+        // Three passes: choose all branches (TXN-1), check their operations (TXN-2), then execute.
+        // There is no rollback, so nothing may be refused in the last pass.
         let mut path = Path::new();
         self.choose(&txn, values, &mut path)?;
         if let Err(refusal) = self.check_path(&txn, &mut path.clone()) {
@@ -41,9 +43,12 @@ impl Store {
     fn choose(&self, txn: &Txn, values: &dyn Values, path: &mut Path) -> Result<(), ValueError> {
         let mut holds = true;
         for compare in &txn.compare {
+            // After the first comparison that fails, no more values are read.
             holds = holds && self.holds(compare, values)?;
         }
+        // The later passes visit the txns in the same order, and take the results from the front.
         path.push_back(holds);
+        // Txns in the branch that is not taken are never evaluated.
         for op in txn.branch(holds) {
             if let Op::Txn(inner) = op {
                 self.choose(inner, values, path)?;
@@ -58,6 +63,8 @@ impl Store {
         for op in txn.branch(holds) {
             match op {
                 Op::Range(range) => self.check_revision(range.revision)?,
+                // The state before the txn is enough: `Txn::check` lets no other operation write
+                // this key.
                 Op::Put(put) => self.check_put(put)?,
                 Op::DeleteRange(_) => {}
                 Op::Txn(inner) => self.check_path(inner, path)?,
@@ -108,6 +115,7 @@ impl Store {
         match self.range_reply(range, values) {
             Ok(reply) => Ok(reply),
             Err(ReadError::Value(error)) => Err(error),
+            // `check_path` has accepted this range's revision.
             Err(ReadError::Refused(refusal)) => unreachable!("TXN-2: {refusal}"),
         }
     }
@@ -139,6 +147,7 @@ impl Store {
     /// As [`Store::range`].
     pub fn read_txn(&self, txn: &Txn, values: &dyn Values) -> Result<TxnReply, ReadError> {
         self.check_complete().map_err(Refusal::Mirror)?;
+        // The same three passes as in `txn`, so that both give the same result.
         let mut path = Path::new();
         self.choose(txn, values, &mut path)?;
         self.check_path(txn, &mut path.clone())?;
@@ -180,6 +189,7 @@ impl Store {
         if found {
             Ok(true)
         } else {
+            // An empty range is compared like one missing key.
             compare.holds_for(None, values)
         }
     }

@@ -114,6 +114,7 @@ impl Auth {
     pub(crate) fn change(&mut self, change: Change) -> Result<(Reply, u64), Refusal> {
         let before = self.digest;
         let changed = match change {
+            // These two manage the auth revision themselves.
             Change::Tree(write) => return self.write_by_tree(write),
             Change::Login(login) => return self.login(login).map(|reply| (reply, 0)),
             Change::Enable => self.enable()?,
@@ -122,6 +123,7 @@ impl Auth {
             Change::DeleteUser { name } => self.delete_user(&name)?,
             Change::SetPassword { name, password } => {
                 let mut user = self.user(&name)?;
+                // A user that was created without a password stays without one.
                 user.password = user.password.map(|_| password);
                 self.set_password(&name, user)
             }
@@ -138,6 +140,8 @@ impl Auth {
                     return Err(Refusal::Invalid);
                 }
                 let mut role = self.role(&name)?;
+                // This replaces the access to the same range: granting read after write leaves only
+                // read.
                 role.insert(range, access);
                 self.set_role(&name, Some(role))
             }
@@ -156,6 +160,7 @@ impl Auth {
         if !self.enabled {
             return Err(Refusal::NotEnabled);
         }
+        // The password was checked before the login was proposed, and may have changed since.
         if !self.is_logged_in(&login.user, login.revision) {
             return Err(Refusal::LoginFailed);
         }
@@ -165,6 +170,7 @@ impl Auth {
     /// No logins exist yet, so the auth revision need not change.
     fn enable(&mut self) -> Result<bool, Refusal> {
         let root = self.users.get(ROOT).ok_or(Refusal::RootMissing);
+        // Without root, nobody could change users or disable auth again.
         if !self.enabled && !root?.roles.contains(ROOT) {
             return Err(Refusal::RootNotRoot);
         }
@@ -174,6 +180,7 @@ impl Auth {
 
     pub(super) fn disable(&mut self) -> bool {
         if self.enabled {
+            // The caller increases the revision to this one, so all existing logins are older.
             self.since = self.revision + 1;
         }
         self.has_guests = false;
@@ -191,6 +198,7 @@ impl Auth {
     }
 
     fn delete_user(&mut self, name: &str) -> Result<bool, Refusal> {
+        // While auth is enabled, root must keep its access. The same holds for its role below.
         if self.enabled && name == ROOT {
             return Err(Refusal::Invalid);
         }
@@ -200,9 +208,11 @@ impl Auth {
 
     fn grant_role(&mut self, name: &str, role: String) -> Result<bool, Refusal> {
         let mut user = self.user(name)?;
+        // The role root exists even if it was never created.
         if role != ROOT && !self.roles.contains_key(&role) {
             return Err(Refusal::RoleNotFound(role));
         }
+        // Granting a role twice is no error, and changes nothing.
         Ok(user.roles.insert(role) && self.set_user(name, Some(user)))
     }
 
@@ -237,12 +247,14 @@ impl Auth {
             return Err(Refusal::Invalid);
         }
         self.role(name)?;
+        // Unlike v2, v3 also takes the role from its users.
         self.strip_role(name);
         Ok(self.set_role(name, None))
     }
 
     /// Sets a user with a new password.
     pub(super) fn set_password(&mut self, name: &str, user: User) -> bool {
+        // The auth revision that this change will have: logins with the old password are older.
         let since = self.revision + 1;
         self.set_user(name, Some(User { since, ..user }))
     }

@@ -10,6 +10,7 @@ impl Auth {
     /// [`Refusal::NoUser`] without a name, [`Refusal::Denied`] if the user does not exist,
     /// [`Refusal::Old`] if the user must log in again.
     pub fn rights(&self, requester: &Requester) -> Result<&Rights, Refusal> {
+        // Before the requester is looked at: without auth, even an unknown user may do everything.
         if !self.enabled {
             return Ok(Rights::ALL);
         }
@@ -18,6 +19,8 @@ impl Auth {
             Requester::Anonymous => Err(Refusal::NoUser),
             Requester::Guest => Ok(&self.guest),
             Requester::User { name, revision } => {
+                // The rights are the user's present ones, not those at the time of the login
+                // (USER-1).
                 let user = self.users.get(&**name).ok_or(Refusal::Denied)?;
                 if !self.is_logged_in(name, *revision) {
                     return Err(Refusal::Old);

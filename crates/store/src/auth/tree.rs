@@ -78,6 +78,7 @@ pub struct Patterns {
 impl Auth {
     /// Applies a change. Returns how many revisions of the store it uses.
     pub(super) fn write_by_tree(&mut self, write: Write) -> Result<(Reply, u64), super::Refusal> {
+        // etcd writes one v2 node for each changed object, and each write takes an index.
         let mut objects = 1;
         let reply = match write {
             Write::Enable => {
@@ -95,12 +96,14 @@ impl Auth {
                 grant,
                 revoke,
             } => {
+                // v2 has one request for creating and updating. The fields tell which one is meant.
                 if !self.users.contains_key(&name) {
                     let is_update = !(grant.is_empty() && revoke.is_empty());
                     self.create_user(name, password, roles, is_update)?
                 } else if roles.is_empty() {
                     self.update_user(name, password, grant, revoke)?
                 } else {
+                    // `roles` is only valid for a new user, so this is a failed creation.
                     let why = match password {
                         Some(_) => Refusal::UserExists(name),
                         None => Refusal::NoPassword(name),
@@ -140,6 +143,7 @@ impl Auth {
             }
         };
         self.revision += 1;
+        // Only once in the life of the store, so that indexes advance as they do in etcd.
         if !core::mem::replace(&mut self.seen_by_tree, true) {
             objects += DIRECTORIES;
         }
@@ -157,6 +161,7 @@ impl Auth {
         self.set_user(ROOT, Some(root));
         let has_guest = self.roles.contains_key(GUEST);
         if !has_guest {
+            // Clients without a user name keep their access until the operator restricts this role.
             let everything = Access {
                 read: true,
                 write: true,
@@ -181,6 +186,7 @@ impl Auth {
         if password.is_none() {
             return Err(Refusal::NoPassword(name));
         }
+        // In v2, root always has this role.
         if name == ROOT && !roles.iter().any(|role| role == ROOT) {
             roles.push(ROOT.into());
         }
@@ -196,6 +202,7 @@ impl Auth {
         grant: Vec<String>,
         revoke: Vec<String>,
     ) -> Result<Reply, Refusal> {
+        // Change a copy, so that a refusal halfway leaves the user as it was (STORE-5).
         let mut user = self.users[&name].clone();
         if password.is_none() && grant.is_empty() && revoke.is_empty() {
             return Err(Refusal::UserUnchanged);
@@ -215,6 +222,7 @@ impl Auth {
             user.roles.insert(ROOT.into());
         }
         let roles = user.roles.iter().cloned().collect();
+        // Only a new password ends the user's logins (USER-1).
         match password {
             Some(_) => self.set_password(&name, User { password, ..user }),
             None => self.set_user(&name, Some(user)),
@@ -253,11 +261,13 @@ impl Auth {
                 return Err(Refusal::PermissionGranted { pattern, write });
             }
         }
+        // Unlike a repeated grant, revoking a missing permission is no error.
         for (range, write) in revoke.ranges() {
             if let Some(access) = role.get_mut(&range) {
                 *access.of(write) = false;
             }
         }
+        // An entry without any access could not be encoded.
         role.retain(|_, access| *access != Access::default());
         if role == *old {
             return Err(Refusal::RoleUnchanged);
@@ -282,6 +292,7 @@ impl Patterns {
     pub fn of(role: &Role) -> Self {
         let list = |may: fn(&Access) -> bool| {
             let ranges = role.iter().filter(|(_, access)| may(access));
+            // Patterns sort differently from ranges, so they are sorted again.
             let patterns: BTreeSet<String> =
                 ranges.filter_map(|(range, _)| pattern_of(range)).collect();
             patterns.into_iter().collect()
@@ -323,6 +334,7 @@ fn range_of(pattern: &str) -> KeyRange {
 
 /// The keys with a prefix, whose last byte must be below 255.
 fn begins_with(prefix: &[u8]) -> KeyRange {
+    // The first key after all keys with the prefix: the prefix with its last byte increased.
     let mut end = prefix.to_vec();
     if let Some(last) = end.last_mut() {
         assert!(*last < u8::MAX, "UTF-8 has no such byte");
@@ -331,6 +343,7 @@ fn begins_with(prefix: &[u8]) -> KeyRange {
     KeyRange {
         start: Bytes::copy_from_slice(prefix),
         end: match end[..] {
+            // The empty prefix, from the pattern `*`, has no end.
             [] => KeyEnd::Open,
             _ => KeyEnd::Before(end.into()),
         },
@@ -341,6 +354,7 @@ fn begins_with(prefix: &[u8]) -> KeyRange {
 fn pattern_of(range: &KeyRange) -> Option<String> {
     let start = core::str::from_utf8(&range.start).ok()?;
     match range.end {
+        // A single key that ends with `*` would be read back as a prefix.
         KeyEnd::Point => (!start.ends_with('*')).then(|| start.into()),
         // v3's notation for everything.
         KeyEnd::Open if start == "\0" => Some("*".into()),

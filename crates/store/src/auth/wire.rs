@@ -28,6 +28,7 @@ impl Requester {
     pub(crate) fn decode(read: &mut Read) -> Result<Self, DecodeError> {
         let name = read.bytes()?;
         let revision = read.u64()?;
+        // A user's name is never empty, so the other requesters can use the revision as their tag.
         Ok(match (&name[..], revision) {
             ([], 0) => Self::Anonymous,
             ([], u64::MAX) => Self::Member,
@@ -142,6 +143,7 @@ impl Change {
                 role: read.string()?,
                 range: own_range(read)?,
             },
+            // The remaining tags are v2's. Its decoder refuses unknown ones.
             tag => Self::Tree(tree::Write::decode(tag, read)?),
         })
     }
@@ -252,6 +254,7 @@ impl Auth {
             return;
         }
         out(&self.head_row(self.has_guests));
+        // Roles come before users, whose rights are computed from them when they are loaded.
         for (name, role) in &self.roles {
             out(&role_row(name, role));
         }
@@ -281,6 +284,7 @@ impl Auth {
 
     pub(super) fn head_row(&self, has_guests: bool) -> Vec<u8> {
         let mut row = Vec::from([AUTH]);
+        // 0: disabled, 1: enabled, 2: enabled through v2.
         row.u8(u8::from(self.enabled) + u8::from(has_guests));
         row.u64(self.revision);
         row.u64(self.since);
@@ -298,6 +302,7 @@ impl Auth {
                 _ => return Err(DecodeError::Bad("state of auth")),
             };
             self.revision = read.u64()?;
+            // Later changes increase the revision, which must not overflow.
             if self.revision > crate::Revision::MAX_LOADED.get() {
                 return Err(DecodeError::Bad("auth revision"));
             }
@@ -311,6 +316,7 @@ impl Auth {
             for _ in 0..read.count()? {
                 role.insert(own_range(read)?, Access::decode(read)?);
             }
+            // This also rebuilds the digest, the size and the rights, none of which is stored.
             self.set_role(&name, Some(role));
         } else {
             let password = read_optional(read)?;

@@ -74,7 +74,9 @@ impl Txn {
     /// # Errors
     /// As [`Body::check`].
     pub fn check(&self, limits: Limits) -> Result<(), Refusal> {
+        // The order decides which error a txn with several faults gets, and is the same as in etcd.
         self.check_ops(limits.max_txn_ops, MAX_DEPTH)?;
+        // Only one branch runs, so the two may write the same key.
         for branch in [&self.success, &self.failure] {
             Writes::of(branch)?;
         }
@@ -83,6 +85,7 @@ impl Txn {
 
     /// Checks a txn that may have `budget` operations and `depth` levels of nested txns.
     fn check_ops(&self, budget: usize, depth: usize) -> Result<(), Refusal> {
+        // As in etcd, the longest list counts, and nested txns get what is left of the budget.
         let ops = self
             .compare
             .len()
@@ -93,6 +96,7 @@ impl Txn {
             match op {
                 Op::Put(put) => put.check()?,
                 Op::Txn(txn) => {
+                    // Deep nesting gets the same error as too many operations.
                     let depth = depth.checked_sub(1).ok_or(Refusal::TooManyOps)?;
                     txn.check_ops(left, depth)?;
                 }

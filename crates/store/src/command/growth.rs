@@ -10,6 +10,7 @@ impl Body {
     pub fn growth_bytes(&self) -> Option<u64> {
         match self {
             Self::Put(put) => Some(put.growth_bytes()),
+            // A txn without puts must work when the quota is full: it may be what frees space.
             Self::Txn(txn) => Some(txn.growth_bytes()).filter(|&bytes| bytes > 0),
             Self::LeaseGrant { .. } => Some(LEASE_BYTES),
             Self::Tree(request) => match request.op {

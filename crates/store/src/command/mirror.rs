@@ -179,6 +179,7 @@ impl Change {
 impl Batch {
     fn check(&self) -> Result<(), Refusal> {
         check_leases(&self.leases)?;
+        // The highest `sub`, so that the first write must be of a later revision than `after`.
         let mut last = (self.after, u32::MAX);
         for write in &self.writes {
             let at = (write.revision, write.sub);
@@ -188,6 +189,7 @@ impl Batch {
             last = at;
             write.check()?;
         }
+        // CHAIN-1 is asserted when the batch is applied, so it must be checked here.
         let revisions = self
             .writes
             .chunk_by(|one, next| one.revision == next.revision);
@@ -196,6 +198,7 @@ impl Batch {
                 return Err(Refusal::Invalid("key that is written twice at a revision"));
             }
         }
+        // The limit leaves enough revisions for all later writes.
         let is_after = self.revision >= last.0 && self.revision <= Revision::MAX_ASSIGNED;
         if !is_after || self.compacted < -1 {
             return Err(Refusal::Invalid("revision"));
@@ -209,6 +212,7 @@ impl V2Batch {
         if self.after >= self.revision || self.revision > Revision::MAX_ASSIGNED {
             return Err(Refusal::Invalid("revision"));
         }
+        // Writes ascend by revision and path. No valid path is empty, so this precedes all of them.
         let mut last = (self.after.next(), &[][..]);
         // Keys and deleted nodes of the current revision.
         let mut leaves = BTreeSet::new();
@@ -225,6 +229,7 @@ impl V2Batch {
             if *revision != last.0 {
                 leaves.clear();
             }
+            // Nothing can be written below a key or a deleted node at the same revision.
             if path.is_empty() || path::ancestors(path).any(|above| leaves.contains(above)) {
                 return Err(Refusal::Invalid("path"));
             }
@@ -245,9 +250,11 @@ impl V2Tree {
             !path.is_empty()
                 && !path::ancestors(path).any(|above| is_dir.get(above) == Some(&false))
         };
+        // The map is shorter than the list if a path is given twice.
         if is_dir.len() < self.nodes.len() || !is_dir.keys().all(is_valid) {
             return Err(Refusal::Invalid("path"));
         }
+        // The nodes get revisions above both numbers.
         match self.index.max(after.get()) <= Revision::MAX_ASSIGNED.get() {
             true => Ok(()),
             false => Err(Refusal::Invalid("revision")),
@@ -269,6 +276,7 @@ impl Write {
             return Err(Refusal::Invalid("deletion"));
         }
         let created = Revision::FIRST..=self.revision;
+        // A key has at most one version per revision, so its count cannot exceed the revision.
         if !is_deletion && !created.contains(&self.create) || self.version > self.revision.get() {
             return Err(Refusal::Invalid("version of a key"));
         }

@@ -208,6 +208,7 @@ impl Condition {
     }
 
     fn decode(read: &mut Read) -> Result<Self, DecodeError> {
+        // An empty value encodes `None`: v2 cannot compare with an empty value.
         let value = Some(read.bytes()?).filter(|value| !value.is_empty());
         Ok(Self {
             value,

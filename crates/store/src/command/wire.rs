@@ -49,6 +49,7 @@ impl Draft {
         out.u64(id.incarnation);
         out.u64(id.counter);
         assert_eq!(out.len(), TIME_AT, "COMMAND-1");
+        // A placeholder for the cluster time, which only the leader knows: see `stamp`.
         out.u64(0);
         out.u64(wall.0);
         requester.encode(&mut out);
@@ -57,6 +58,7 @@ impl Draft {
     }
 
     fn with(bytes: Vec<u8>, body: &Body) -> Self {
+        // The leader needs these ids for every command, and should not have to decode it again.
         let leases = match body {
             Body::LeaseRevoke { id } | Body::LeaseRenew { id } => Vec::from([*id]),
             Body::LeaseRenewBatch { ids } => ids.clone(),
@@ -71,6 +73,8 @@ impl Draft {
     /// # Errors
     /// [`DecodeError`] if the command is invalid.
     pub fn received(bytes: &Bytes) -> Result<Self, DecodeError> {
+        // Decode all of it: a command that cannot be decoded would stop every member once
+        // committed.
         let command = Command::decode(bytes)?;
         Ok(Self::with(bytes.to_vec(), &command.body))
     }
@@ -100,6 +104,7 @@ impl Draft {
 
     /// The membership change, if it is one.
     pub fn member_change(&self) -> Option<(u64, MemberChange)> {
+        // Every command passes here, so look at the kind before decoding anything.
         if self.bytes[1] != MEMBER {
             return None;
         }
@@ -152,6 +157,7 @@ impl Command {
     /// [`DecodeError`]. After [`DecodeError::Newer`] this member must be upgraded.
     pub fn decode(entry: &Bytes) -> Result<Self, DecodeError> {
         let mut read = Read::new(entry.clone());
+        // Check the format first: a newer one may have changed everything after it.
         let format = read.u8()?;
         if format > FORMAT {
             return Err(DecodeError::Newer(format));
@@ -161,6 +167,7 @@ impl Command {
         }
         let kind = read.u8()?;
         let level = u16::from_le_bytes([read.u8()?, read.u8()?]);
+        // A later version may use this field for commands that older members must not apply.
         if level > 0 {
             return Err(DecodeError::Newer(u8::try_from(level).unwrap_or(u8::MAX)));
         }
@@ -173,8 +180,12 @@ impl Command {
         let wall = UnixMs(read.u64()?);
         let requester = Requester::decode(&mut read)?;
         let body = Body::decode(kind, &mut read)?;
+        // Trailing bytes are refused: they could be a field whose meaning this version would
+        // ignore.
         read.finish()?;
         // Members propose only valid commands, but these bytes may come from elsewhere.
+        // The configured limit does not apply: members may differ in it, but must all apply the
+        // entry.
         let limits = Limits {
             max_txn_ops: usize::MAX,
         };
@@ -343,8 +354,11 @@ impl Blob {
     /// # Errors
     /// [`DecodeError`].
     pub fn decode(read: &mut Read) -> Result<Self, DecodeError> {
+        // The checksum is not verified here. It is stored with the location, and checked by each
+        // read.
         let crc = read.u32()?;
         let bytes = read.bytes()?;
+        // With the location of the entry, this gives that of the value in the log (COMMAND-2).
         let at = u32::try_from(read.offset() - bytes.len());
         Ok(Self {
             bytes,
@@ -361,6 +375,7 @@ impl KeyRange {
         match &self.end {
             KeyEnd::Point => out.bytes(b""),
             KeyEnd::Before(end) => {
+                // These two byte strings encode the other kinds of ends.
                 assert!(!matches!(&end[..], [] | [0]), "another kind of end");
                 out.bytes(end);
             }
@@ -424,10 +439,12 @@ impl Txn {
     }
 
     fn decode(read: &mut Read, depth: usize) -> Result<Self, DecodeError> {
+        // This bounds the recursion before `check` can see the txn.
         if depth > MAX_DEPTH {
             return Err(DecodeError::Bad("depth of nested txns"));
         }
         let mut txn = Self::default();
+        // Nothing is allocated in advance, so a forged count costs no memory.
         for _ in 0..read.count()? {
             txn.compare.push(Compare::decode(read)?);
         }

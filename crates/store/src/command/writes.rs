@@ -28,6 +28,7 @@ impl Writes {
     /// [`Refusal::DuplicateKey`] if a put overlaps another write.
     pub(super) fn of(branch: &[Op]) -> Result<Self, Refusal> {
         let mut all = Self::default();
+        // Deletes first, so that a put conflicts with them wherever it is in the list.
         for op in branch {
             if let Op::DeleteRange(delete) = op {
                 all.deletes.add(&delete.range);
@@ -45,6 +46,8 @@ impl Writes {
                 all.join(otherwise);
             }
         }
+        // Puts last, against everything collected so far. `insert` also detects two puts of one
+        // key.
         for op in branch {
             if let Op::Put(put) = op
                 && (all.deletes.contains(&put.key) || !all.puts.insert(put.key.clone()))
@@ -57,6 +60,7 @@ impl Writes {
 
     fn refuse_overlap(&self, beside: &Self) -> Result<(), Refusal> {
         let (few, many) = by_len(&self.puts, &beside.puts, BTreeSet::len);
+        // Two deletes may overlap, so they are not compared with each other.
         let repeated = few.iter().any(|key| many.contains(key));
         if repeated || self.deletes.meets(&beside.puts) || beside.deletes.meets(&self.puts) {
             Err(Refusal::DuplicateKey)
@@ -66,6 +70,8 @@ impl Writes {
     }
 
     fn join(&mut self, mut other: Self) {
+        // Move the smaller set into the larger, or deep nesting would copy the same keys at each
+        // level.
         if self.puts.len() < other.puts.len() {
             core::mem::swap(&mut self.puts, &mut other.puts);
         }

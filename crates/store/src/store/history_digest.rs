@@ -14,6 +14,7 @@ impl Store {
         let mut add = |part: u64| digest = mix(digest ^ part);
         let (oldest, last) = (self.oldest(), self.revision);
         for (key, chain) in self.files.range((Unbounded, Unbounded)) {
+            // Skip compacted versions, so that the result does not depend on how far the purge is.
             let versions = chain.between(chain.removed_up_to(oldest), last);
             versions.for_each(|version| add(of_file(key, version)));
         }

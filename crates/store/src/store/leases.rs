@@ -48,6 +48,7 @@ impl Store {
         let lease = self.leases.get_mut(&id)?;
         let ttl_s = lease.ttl_s;
         let before = core::mem::replace(&mut lease.ends, ends);
+        // The end is part of the lease's digest.
         let digest = |ends| LeaseTime { id, ttl_s, ends }.digest();
         self.digest = self.digest.wrapping_sub(digest(before));
         self.digest = self.digest.wrapping_add(digest(ends));

@@ -11,6 +11,7 @@ impl Store {
     /// The state as a mirror, if the store is one.
     pub fn mirror(&self) -> Option<&Mirror> {
         let mirror = self.mirror.as_ref();
+        // The record stays after the end, but then the store is a mirror only while it is frozen.
         mirror.filter(|mirror| mirror.ended_at == Revision::ZERO || mirror.is_frozen)
     }
 

@@ -38,6 +38,7 @@ pub(crate) fn apply(
     batch: &mut WriteBatch,
     values: &dyn Values,
 ) -> Result<Result<Reply, Refusal>, ValueError> {
+    // This write's changes will start here in the history.
     let first = store.history.len();
     let mut tree = Tree { store, batch };
     let path = &request.path;
@@ -58,6 +59,8 @@ pub(crate) fn apply(
     if let Err(refusal) = done {
         return Ok(Err(refusal));
     }
+    // The reply is derived from the history like a watcher's event, so the two always agree. The
+    // write's other changes are covered, and have no event.
     for change in store.history.range(first) {
         if let Some(event) = Event::of(store, change, values)? {
             return Ok(Ok(event));
@@ -71,7 +74,9 @@ pub(crate) fn apply(
 pub(crate) fn expire(store: &mut Store, batch: &mut WriteBatch) {
     let (time, wall, place) = (batch.time, batch.wall, batch.place);
     let first = store.history.len();
+    // The limit keeps one command short. The leader proposes another if nodes are left.
     while store.history.len() - first < EXPIRE_MAX {
+        // Deleting a node also removes its deadline, so the first one is always new.
         let due = store.deadlines.first().filter(|(at, ..)| *at <= time);
         let Some((_, key, kind)) = due.cloned() else {
             break;
@@ -84,12 +89,14 @@ pub(crate) fn expire(store: &mut Store, batch: &mut WriteBatch) {
             }
             crate::KeyKind::Dir => {
                 let image = tree.view().dir(&key).expect("a deadline's directory");
+                // The tombstone keeps the directory's indexes, which its event reports.
                 let ends = (image.created, image.modified);
                 tree.delete_below(&key, Action::Expire);
                 let v2_event = V2Event::shown(Action::Expire);
                 tree.store.delete_dir(tree.batch, &key, v2_event, ends);
             }
         }
+        // Each expiration is an event of its own, so it needs its own revision.
         store.finish(batch);
         *batch = store.begin(wall, time, place);
     }
@@ -101,14 +108,17 @@ pub(crate) fn expire(store: &mut Store, batch: &mut WriteBatch) {
 /// The path of a node that would replace a key, or delete keys when it expires. Nothing is written then.
 pub(crate) fn import(store: &mut Store, v2: V2Tree, first: &WriteBatch) -> Result<(), Path> {
     let view = View::new(store, store.revision);
+    // Check all nodes before the first write (STORE-5).
     let conflicts = |node: &&V2Node| match view.find(&node.path) {
         Err(Refusal::NotFound(_)) => false,
+        // An existing directory can be shared, unless the node would replace it or make it expire.
         Ok(FileOrDir::Dir(_)) => !node.is_dir || node.ttl_s.is_some(),
         Ok(FileOrDir::File(_)) | Err(_) => true,
     };
     if let Some(node) = v2.nodes.iter().find(conflicts) {
         return Err(node.path.clone());
     }
+    // In-order keys are named by their index, so new ones must sort after the imported ones.
     store.revision = store.revision.max(Revision::new(v2.index));
     for node in v2.nodes {
         let batch = &mut store.begin(first.wall, first.time, first.place);
@@ -127,6 +137,7 @@ pub(crate) fn import(store: &mut Store, v2: V2Tree, first: &WriteBatch) -> Resul
 /// Writes nodes of another store at their revisions. `first` has the times and the position of the command.
 pub(crate) fn repeat(store: &mut Store, writes: &[V2Write], first: &WriteBatch) {
     for writes in writes.chunk_by(|one, next| one.revision == next.revision) {
+        // Skip to just before the source's index, so that the batch gets exactly that one.
         store.revision = writes[0].revision.previous();
         let batch = &mut store.begin(first.wall, first.time, first.place);
         for write in writes {
@@ -153,6 +164,7 @@ impl Tree<'_> {
     fn set(&mut self, path: &Path, dir: bool, write: &Write) -> Result<(), Refusal> {
         let old = match self.view().find(path) {
             Ok(FileOrDir::File(version)) => Some(version.clone()),
+            // A refresh needs an existing node.
             Err(Refusal::NotFound(_)) if !write.refresh => None,
             Err(refusal) => return Err(refusal),
             Ok(FileOrDir::Dir(_)) if path.is_root() => return Err(Refusal::RootReadOnly),
@@ -175,6 +187,8 @@ impl Tree<'_> {
     ) -> Result<(), Refusal> {
         let named;
         let path = if in_order {
+            // The name is the revision, padded with zeros so that names sort in the order of
+            // creation.
             let mut name = alloc::string::String::new();
             write!(name, "{:020}", self.batch.revision.get()).expect("a string takes all");
             named = path.child(name.as_bytes()).map_err(|_| Refusal::TooLong)?;
@@ -187,6 +201,7 @@ impl Tree<'_> {
         }
         match self.view().find(path) {
             Ok(_) => return Err(Refusal::Exists(Key::from(path.as_bytes()))),
+            // Only this refusal is expected. The other one means that an ancestor is a file.
             Err(Refusal::NotFound(_)) => {}
             Err(refusal) => return Err(refusal),
         }
@@ -205,9 +220,11 @@ impl Tree<'_> {
         let key = Key::from(path.as_bytes());
         match self.view().find(path)? {
             FileOrDir::File(version) => {
+                // The version borrows from the store, which is about to change.
                 let version = version.clone();
                 self.rewrite(&key, &version, write, Action::Update);
             }
+            // A directory has no value: an update can change only its TTL.
             FileOrDir::Dir(_) if !write.value.bytes.is_empty() => {
                 return Err(Refusal::NotFile(key));
             }
@@ -221,6 +238,7 @@ impl Tree<'_> {
                 let deadline = self.deadline(write.ttl_s);
                 self.store
                     .put_dir(self.batch, &key, v2_event, (created, modified), deadline);
+                // If only keys implied the directory, it has just got its first entry (TREE-1).
                 self.make_ancestors(&key);
             }
         }
@@ -264,6 +282,8 @@ impl Tree<'_> {
         let v2_event = V2Event::shown(Action::Delete);
         match self.view().find(path)? {
             FileOrDir::File(_) => {
+                // v3 can write keys below a key, which the file hides (one-store.md M2). A
+                // recursive delete removes them, too.
                 let below = self.view().dir(&key).filter(|_| recursive);
                 let below = below.map(|image| (image.created, image.modified));
                 self.store.delete_file(self.batch, &key, v2_event);
@@ -274,12 +294,14 @@ impl Tree<'_> {
                 }
             }
             FileOrDir::Dir(_) if !dir && !recursive => return Err(Refusal::NotFile(key)),
+            // Hidden nodes count as content, although a listing omits them.
             FileOrDir::Dir(_) if !recursive && self.view().has_content(&key) => {
                 return Err(Refusal::NotEmpty(key));
             }
             FileOrDir::Dir(DirImage {
                 created, modified, ..
             }) => {
+                // Watchers get one event for the directory, and none for what was below it.
                 self.delete_below(&key, Action::Delete);
                 self.store
                     .delete_dir(self.batch, &key, v2_event, (created, modified));
@@ -315,6 +337,7 @@ impl Tree<'_> {
                 value: self.batch.value(&node.value),
                 expiry: Expiry::from_deadline(deadline),
             };
+            // The source's `createdIndex` is used as it is: nothing is inherited.
             self.store.write_file(&key, version, |_, _| {});
         }
         self.make_ancestors(&key);
@@ -333,6 +356,7 @@ impl Tree<'_> {
         let deadline = self.deadline(write.ttl_s);
         if dir {
             if old.is_some() {
+                // The directory replaces the file. Watchers get one event, that of the directory.
                 self.store
                     .delete_file(self.batch, &key, V2Event::covered(v2_event.action));
             }
@@ -346,10 +370,12 @@ impl Tree<'_> {
                 value,
                 expiry,
                 v2_event,
+                // v2's set gives the key a new `createdIndex`, even if it existed.
                 new_life: true,
             };
             self.store.put_file(self.batch, &key, new);
         }
+        // Last, so that the node's own change precedes those of its new ancestors.
         self.make_ancestors(&key);
     }
 
@@ -357,6 +383,7 @@ impl Tree<'_> {
     fn rewrite(&mut self, key: &Key, old: &FileVersion, write: &Write, action: Action) {
         let new = NewFile {
             value: self.value(write, Some(old)),
+            // The TTL is replaced, too: an update without one makes the file permanent.
             expiry: Expiry::from_deadline(self.deadline(write.ttl_s)),
             v2_event: V2Event {
                 refresh: write.refresh,
@@ -370,6 +397,7 @@ impl Tree<'_> {
     /// Adds the directory entries that TREE-1 requires.
     fn make_ancestors(&mut self, key: &Key) {
         let missing = {
+            // The view includes this write, which may have created some of the entries already.
             let view = View::new(self.store, self.batch.revision);
             let mut ancestors: Vec<&[u8]> = path::ancestors(key).collect();
             let has_entry = |ancestor: &&[u8]| view.entry(ancestor).is_some();
@@ -389,6 +417,7 @@ impl Tree<'_> {
 
     /// Deletes everything below a path, first keys, then directory entries, without events.
     fn delete_below(&mut self, path: &[u8], action: Action) {
+        // Collect first: the maps cannot change while they are scanned.
         let view = self.view();
         let files: Vec<Key> = view.files_below(path).map(|(key, _)| key.clone()).collect();
         let dirs = view.entries_below(path);
@@ -419,6 +448,7 @@ impl Tree<'_> {
             }
             Err(refusal) => return Ok(Err(refusal)),
         };
+        // Both conditions are evaluated, because the error names each one that fails.
         let mut value = None;
         if let Some(wanted) = &condition.value {
             let actual = version.read(path.as_bytes(), values)?;
@@ -445,9 +475,11 @@ impl Tree<'_> {
     }
 
     fn deadline(&self, ttl_s: Option<u64>) -> Option<Deadline> {
+        // A TTL that overflows means no limit.
         let ttl_ms = ttl_s?.checked_mul(1000)?;
         let shown = self.batch.wall.0.checked_add(ttl_ms)?;
         (shown <= LAST_MS).then(|| Deadline {
+            // The cluster time decides when the node expires. The wall clock is only for responses.
             at: ClusterTime(self.batch.time.0.saturating_add(ttl_ms)),
             shown: UnixMs(shown),
         })

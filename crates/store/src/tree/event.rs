@@ -68,6 +68,7 @@ impl Event {
         change: &Change,
         values: &dyn Values,
     ) -> Result<Option<Self>, ValueError> {
+        // A covered change is reported by the event of another change of its revision.
         let Some(v2_event) = v2_event(store, change).filter(|v2_event| !v2_event.covered) else {
             return Ok(None);
         };
@@ -78,6 +79,7 @@ impl Event {
             wall,
             ..
         } = change;
+        // The previous node is not stored with the event. It is read from the revision before.
         let before = View::new(store, revision.previous());
         let (node, previous) = match kind {
             KeyKind::File => {
@@ -86,6 +88,7 @@ impl Event {
                     .expect("a change's version");
                 let mut node = Node::of_file(key, version, values)?;
                 if version.count == 0 {
+                    // A deletion has no value, which is not the same as an empty one.
                     node.value = None;
                 }
                 (node, before.file(key).map(FileOrDir::File))
@@ -97,6 +100,8 @@ impl Event {
                     .and_then(|dir| dir.written_at(*revision));
                 let version = version.expect("a change's version");
                 let deadline = version.deadline.as_deref();
+                // The event's `modifiedIndex` is its own index, although an update keeps the stored
+                // one.
                 let (created, modified) = (version.created, *revision);
                 let node = Node::of_dir(
                     key,
@@ -112,6 +117,7 @@ impl Event {
                 (node, found.or_else(|| before.dir(key).map(FileOrDir::Dir)))
             }
         };
+        // A creation reports no previous node, even if keys below it implied a directory.
         let previous = match (v2_event.action, previous) {
             (Action::Create, _) | (_, None) => None,
             (_, Some(FileOrDir::File(version))) => Some(Node::of_file(key, version, values)?),
@@ -221,6 +227,8 @@ impl Watch {
             if *budget == 0 {
                 return Scan::Pause;
             }
+            // Many changes without a match: search by key for the next one that may match, and jump
+            // there.
             if walked == FEW
                 && let Some(next) = self.next(store, *position)
             {
@@ -228,6 +236,7 @@ impl Watch {
                 *position = next;
                 return Scan::Pause;
             }
+            // Advance before the match is returned, so that the next scan does not repeat it.
             *budget -= 1;
             *position = Position {
                 revision: change.revision,
@@ -237,6 +246,7 @@ impl Watch {
                 return Scan::Match(change);
             }
         }
+        // Also skip revisions without changes, so that a compaction of them does not end the watch.
         *position = (*position).max(Position::start_of(store.revision().next()));
         Scan::End
     }
@@ -245,6 +255,7 @@ impl Watch {
     fn next(&self, store: &Store, from: Position) -> Option<Position> {
         let mut search = Search::new(from, store.revision, 1);
         let path = self.path.as_bytes();
+        // The deletion of an ancestor also concerns the watcher.
         for key in path::ancestors(path).chain([path]) {
             let key = (Bound::Included(key), Bound::Included(key));
             search.visit(&store.files, key)?;
@@ -281,13 +292,17 @@ impl Watch {
             return false;
         }
         let (watched, key) = (self.path.as_bytes(), &change.key[..]);
+        // A watch of the node itself gets all its events, even if it is hidden.
         if watched == key {
             return true;
         }
+        // As in etcd, past events follow looser rules than live ones: they include hidden nodes,
+        // and the deletion of an ancestor even if the watched node did not exist.
         let past = change.revision <= self.accepted;
         if let Some(relative) = path::below(key, watched) {
             return self.recursive && (past || !path::has_hidden(relative));
         }
+        // What is left is a change above the watched path, or an unrelated one.
         path::below(watched, key).is_some()
             && removes_directory(store, change)
             && (past

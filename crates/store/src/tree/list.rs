@@ -112,6 +112,8 @@ pub struct Walk<'l, 'a> {
 impl<'a> Walk<'_, 'a> {
     /// The next step.
     pub fn step(&mut self) -> Step<'a> {
+        // The child that the last step opened is closed at once, or entered. A file is entered,
+        // too, because v3 can write keys below it.
         if let Some(path) = self.lister.entered.take() {
             if !self.lister.recursive {
                 return Step::Close;
@@ -126,6 +128,7 @@ impl<'a> Walk<'_, 'a> {
             let hidden = name.starts_with(b"_");
             assert!(name > open.last, "children are in the order of their names");
             open.last = name;
+            // Skipping a child also skips everything below it.
             if hidden || !path::is_path(&child) {
                 continue;
             }
@@ -133,6 +136,7 @@ impl<'a> Walk<'_, 'a> {
             self.lister.entered = Some(child.clone());
             return Step::Open { path: child, found };
         }
+        // The top directory was not opened by a step, so it is not closed by one.
         if self.lister.open.is_empty() {
             Step::End
         } else {
@@ -143,6 +147,7 @@ impl<'a> Walk<'_, 'a> {
     /// The next child of a directory. Its name may be invalid in a path.
     fn next_child(&mut self, open: &Open) -> Option<(Vec<u8>, FileOrDir<'a>)> {
         let Open { prefix, last } = open;
+        // Find the first key whose child's name comes after `last`.
         let mut from = [&prefix[..], last].concat();
         let (key, file, dir) = loop {
             let met = self.first_from(&from, prefix)?;
@@ -152,6 +157,7 @@ impl<'a> Walk<'_, 'a> {
                 break met;
             }
             // `name` is `last` or a prefix of it: skip this key, or everything below it.
+            // A zero byte gives the next key. `0` is the byte after `/`, so it ends the keys below.
             let past: &[u8] = if name.len() == relative.len() {
                 b"\0"
             } else {
@@ -161,6 +167,8 @@ impl<'a> Walk<'_, 'a> {
         };
         let relative = &key[prefix.len()..];
         let name = first_element(relative);
+        // The key `a-b` comes before `a/c`, but the name `a` before `a-b`. So each prefix that is
+        // followed by a byte below `/` may be an earlier directory that has not been found yet.
         let earlier = (1..name.len()).filter(|&at| name[at] < b'/' && name[..at] > last[..]);
         let mut implied = earlier.map(|at| &name[..at]).filter_map(|name| {
             let (_, first) = self
@@ -173,6 +181,7 @@ impl<'a> Walk<'_, 'a> {
             return Some((name.to_vec(), FileOrDir::Dir(DirImage::implied(first))));
         }
         let found = match (file, dir) {
+            // A file takes precedence over a directory of the same name.
             (Some(file), _) if name.len() == relative.len() => FileOrDir::File(file),
             (_, Some(dir)) if name.len() == relative.len() => FileOrDir::Dir(DirImage::of(dir)),
             // A directory without an entry. A key was found below it, because the parent of a directory entry always
@@ -201,6 +210,7 @@ impl<'a> Walk<'_, 'a> {
         let dir = self
             .dirs
             .first(from, prefix, search, |chain| chain.live_at(at));
+        // Keys and directory entries are in separate maps. Take the lower of the two results.
         match (file, dir) {
             (Some((key, file)), Some((path, dir))) if key == path => {
                 Some((key, Some(file), Some(dir)))
@@ -258,6 +268,8 @@ impl<'a, V> Near<'a, V> {
         live: impl Fn(&'a Chain<V>) -> Option<T>,
     ) -> Option<(&'a Key, T)> {
         assert!(from.starts_with(prefix), "others are not returned");
+        // The iterator only moves forward. If the target is behind it or too far ahead, search
+        // again.
         let is_ahead = self.from.as_ref().is_some_and(|last| from >= &last[..]);
         let mut steps = if is_ahead { 0 } else { NEAR };
         while steps < NEAR && self.range.next_if(|(key, _)| key[..] < *from).is_some() {
@@ -275,6 +287,7 @@ impl<'a, V> Near<'a, V> {
             if let Some(version) = live(chain) {
                 return Some((key, version));
             }
+            // Skip an entry that did not exist at the walk's revision.
             self.range.next();
         }
     }

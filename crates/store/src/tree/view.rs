@@ -72,6 +72,7 @@ impl<'a> View<'a> {
 
     /// The directory at a path, with an entry or implied by keys (one-store.md M1).
     pub fn dir(&self, path: &[u8]) -> Option<DirImage<'a>> {
+        // The root always exists, and has no entry.
         if path.is_empty() {
             let zero = Revision::ZERO;
             return Some(DirImage {
@@ -83,6 +84,7 @@ impl<'a> View<'a> {
         if let Some(entry) = self.entry(path) {
             return Some(DirImage::of(entry));
         }
+        // v3 writes no directory entries, so a directory also exists if any key is below it.
         self.files_below(path)
             .next()
             .map(|(_, first)| DirImage::implied(first))
@@ -109,9 +111,11 @@ impl<'a> View<'a> {
     /// first missing element, whichever comes first.
     pub fn find(&self, path: &Path) -> Result<FileOrDir<'a>, Refusal> {
         let path = path.as_bytes();
+        // The common case needs one lookup. The ancestors are examined only to name the error.
         if let Some(found) = self.get(path) {
             return Ok(found);
         }
+        // From the top, because the error names the first element that is wrong.
         for ancestor in path::ancestors(path) {
             match self.get(ancestor) {
                 Some(FileOrDir::File(_)) => return Err(Refusal::NotDirectory(Key::from(ancestor))),

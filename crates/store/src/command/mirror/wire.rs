@@ -79,6 +79,7 @@ impl Change {
     pub(crate) fn decode(read: &mut Read) -> Result<Self, DecodeError> {
         Ok(match read.u8()? {
             tag @ (BEGIN | BEGIN_ATTEMPT) => Self::Begin {
+                // The fields are read in the order in which they are written here, not as declared.
                 attempt: if tag == BEGIN { 0 } else { read.u64()? },
                 source: read.u64()?,
                 complete_at: decode_revision(read)?,
@@ -230,6 +231,7 @@ pub(crate) fn decode_revision(read: &mut Read) -> Result<Revision, DecodeError> 
 }
 
 fn of_number(number: u64) -> Result<Revision, DecodeError> {
+    // `Revision::new` would panic on a larger number.
     let number = Some(number).filter(|&number| number <= i64::MAX as u64);
     number
         .map(Revision::new)
