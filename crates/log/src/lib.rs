@@ -1,24 +1,117 @@
-//! Durable storage of a member.
+//! Durable storage of a member: its write-ahead log, its checkpoints and its identity.
 //!
-//! A data directory is one flat directory: an [`Identity`], the segments of the [`Journal`], and up to two checkpoints.
-//! The journal is a sequence of segment files with checksummed batches. The state machine refers to values by their
-//! location in the journal, so a segment is kept while it holds live values, even if replay no longer needs it. A
-//! checkpoint is the state machine at one index, and contains the position in the journal from which to replay.
+//! Raft is safe only if a member remembers what it has acknowledged and for whom it has voted, also
+//! after a power loss in the middle of a write. This crate stores that, and after a restart either
+//! returns all of it or reports corruption. Entries and checkpoints are opaque bytes here, and the
+//! `member` crate decides what to log and when to sync. Files are reached only through [`Disk`], so
+//! that the simulator can inject faults. There is no clock and no randomness.
 //!
-//! Owns framing, checksums, file names, and the repair of an incomplete last batch. Never decides what to log or when to
-//! sync. Reaches files only through [`Disk`], so that the simulator can inject faults. No clock and no randomness: the
-//! random bytes of a new directory are an argument.
+//! A data directory is flat:
 //!
-//! LOG-1: everything that a finished [`Journal::sync`] covers is replayed in order, or opening fails.
-//! LOG-2: an entry at index i replaces all entries with index ≥ i that were written before it. On disk nothing is
-//!     overwritten.
-//! LOG-3: only the last batch may be incomplete; it is then discarded. Any other bad batch is corruption, and opening
+//! ```text
+//!   identity                          cluster, member, a random id, and the number of starts
+//!   0000000007.segment                the journal: files of equal length, filled in order
+//!   0000000008.segment
+//!   00000000000000052000.checkpoint   the state after entry 52,000; the two newest are kept
+//!   1.spare, checkpoint.spare         space in reserve for a full disk
+//! ```
+//!
+//! # Writing
+//!
+//! [`Journal::append`] buffers *records*: Raft's entries, and its [`HardState`] with term and vote.
+//! [`Journal::sync`] writes the buffered records as one *batch* with a checksum, and syncs it. Many
+//! requests thus share one sync. A segment is filled with zeros before it is used, and batches are
+//! only appended. When a new leader replaces entries, the new ones are appended, too, and win at
+//! the next replay. The last batch of a full segment *seals* it.
+//!
+//! ```text
+//!   segment 7   | header | batch | batch | batch | seal | zeros |
+//!   segment 8   | header | batch | batch | zeros ...            |
+//! ```
+//!
+//! # Recovery
+//!
+//! [`Journal::open`] replays the batches. If one has a wrong checksum, there are two explanations.
+//! The member crashed while writing it: the batch is *torn*, was never acknowledged, and can be
+//! discarded. Or the disk has damaged it later: then it was acknowledged, and discarding it could
+//! lose a committed write.
+//!
+//! One rule tells them apart: a batch is written only after the previous one is durable. So a bad
+//! batch with a valid one anywhere after it is corruption, and only the very last batch can be
+//! torn. To protect that one, too, an idle member appends an empty batch ([`Journal::idle_mark`]).
+//! Each checksum also covers the batch's location and the previous checksum, so stale or misplaced
+//! data is never taken for a batch.
+//!
+//! A failed write or sync is never retried, because the contents of the file are then unknown. The
+//! journal refuses all further calls, and the member stops.
+//!
+//! # Checkpoints and free space
+//!
+//! Replaying the journal from its beginning would take ever longer. A checkpoint
+//! ([`CheckpointWriter`]) has the state at one index, and the [`Position`] in the journal from
+//! which to replay. A start loads [`newest_checkpoint`], and replays only the rest. The previous
+//! checkpoint is kept in case the newest is corrupt.
+//!
+//! The journal is also where values are stored: the state refers to them by their location
+//! ([`EntryAt`]), and a checkpoint does not copy them. So an old segment stays while it has live
+//! values. If only a few are left, the member copies them to the end ([`Journal::append_copies`]).
+//! [`Journal::free`] releases the segments that neither checkpoint needs. Freeing space thus takes
+//! space first, which the [`Reserve`] sets aside.
+//!
+//! # Example
+//!
+//! ```
+//! use quorate_log::{
+//!     Config, Disk, Entry, EntryKind, HardState, Identity, Journal, LogError, MemoryDisk,
+//!     segment_name,
+//! };
+//!
+//! let (disk, config) = (MemoryDisk::default(), Config { segment_bytes: 4096 });
+//! let (random, cluster, member) = ([7; 16], 1, 1);
+//! let directory = Identity::create(&disk, config, random, cluster, member)?.directory;
+//! let open = || Journal::open(disk.clone(), directory, config, None);
+//!
+//! // Write three entries, each in a batch of its own.
+//! let (mut journal, _) = open()?;
+//! let hard = HardState { term: 1, vote: member, commit: 0 };
+//! let mut locations = Vec::new();
+//! for index in 1..=3 {
+//!     let entry = Entry { index, term: 1, kind: EntryKind::Normal, data: "command".into() };
+//!     journal.append(Some(hard), &[entry], 0, &mut locations)?;
+//!     journal.sync()?;
+//! }
+//! drop(journal);
+//! let damage = |index: usize| {
+//!     let (_, at) = locations[index - 1];
+//!     disk.write_at(&segment_name(at.segment), at.offset.into(), b"?")
+//! };
+//!
+//! // A bad last batch looks like a write that a crash has interrupted. It is discarded.
+//! damage(3)?;
+//! let (_, recovered) = open()?;
+//! assert!(recovered.torn.is_some());
+//! assert_eq!((recovered.last_index, recovered.hard.vote), (2, member));
+//!
+//! // A bad batch before a valid one was durable once. The journal does not open.
+//! damage(1)?;
+//! assert!(matches!(open(), Err(LogError::Corrupt(_))));
+//! # Ok::<(), LogError>(())
+//! ```
+//!
+//! # Invariants
+//!
+//! LOG-1: everything that a finished [`Journal::sync`] covers is replayed in order, or opening
 //!     fails.
-//! LOG-4: batches are written to a segment only after it is durable under its final name, and after the previous
-//!     segment ends with a durable `Sealed` record.
+//! LOG-2: an entry at index i replaces all entries with index ≥ i that were written before it. On
+//!     disk nothing is overwritten.
+//! LOG-3: only the last batch may be incomplete; it is then discarded. Any other bad batch is
+//!     corruption, and opening fails.
+//! LOG-4: batches are written to a segment only after it is durable under its final name, and after
+//!     the previous segment ends with a durable `Sealed` record.
 //! LOG-5: a checkpoint gets its final name only after all its bytes are durable.
 //!
 //! Formats: docs/formats/log.md, docs/formats/data-dir.md.
+
 #![no_std]
 
 extern crate alloc;

@@ -1,14 +1,156 @@
-//! One member as a state machine: no clocks, files, sockets or threads.
+//! One member of a cluster as a state machine: no clocks, files, sockets or threads.
 //!
-//! [`Replica`] is Raft with its timers, its reads and the leader's periodic work. Each step takes an [`Input`] and
-//! returns [`Effect`]s, which the owner (the server or `sim`) performs in order. [`Machine`] applies the log to the
-//! store. Time, randomness and results of the disk are inputs, so `sim` runs the same code as the server.
+//! The members of a cluster use Raft to agree on a log of commands. One of them is elected leader,
+//! and appends the commands. An entry is *committed* once a majority has it on disk. Any later
+//! majority includes a member with that entry, so it survives every election. Each member applies
+//! the committed entries in order to its own store, and so all stores are equal.
 //!
-//! CONSENSUS-1: A request is answered only after its entry is durable, committed and applied here (promise P1).
-//! CONSENSUS-2: Every proposed command is stamped with a cluster time that never decreases (promise P5).
-//! CONSENSUS-3: The index of a linearizable read is confirmed as committed after the read was requested (promise P2).
+//! This crate makes the decisions of one member, and leaves the I/O to its *owner*. The entry point
+//! is [`Engine`]. The owner tells it what has happened, as an [`Input`]: a tick, a frame from a
+//! peer, a client's command, a finished write. It gets back [`Effect`]s: write this, send that,
+//! apply these entries. It performs them in order, and reports their results as further inputs.
+//! The server is one owner and the simulator is the other, so the simulator runs the same decisions
+//! under crashes and partitions, and a seed repeats a run exactly.
 //!
-//! The promises are in docs/promises.md.
+//! # Layers
+//!
+//! From the outside in, each layer calls only the next:
+//!
+//! 1. `Node`, in the crate `node`, is the server's owner. It has the threads, files and sockets.
+//! 2. [`Engine`] decides about background work: when to write a checkpoint, purge history, reclaim
+//!    segments, install a received state, or stop.
+//! 3. [`Replica`] adds to Raft what a cluster needs: it forwards commands to the leader, confirms
+//!    reads, keeps the cluster time, expires leases, and compares the members' states.
+//! 4. `Core` wraps the `raft` library, which holds elections and replicates the log. It checks the
+//!    messages of peers, and delays its own until the disk allows them.
+//!
+//! Two more parts belong to the owner, so that it can use them on other threads.
+//! [`Machine`] applies committed entries to the store, which clients read. [`LogWriter`]
+//! writes the log. At a start, [`Opened`] recovers the state and the log from the data directory.
+//!
+//! # A write
+//!
+//! 1. The owner passes the command as [`Input::Propose`]. A follower forwards it to the leader.
+//! 2. The leader stamps it with the cluster time, and appends it. It requests its own write
+//!    ([`Effect::Persist`]) and sends the entry ([`Effect::Send`]) at the same time.
+//! 3. A follower writes the entry, and acknowledges it only after [`Input::Persisted`].
+//! 4. Once the entry is committed, every member gets [`Effect::Apply`]. Its owner calls
+//!    [`Machine::apply`], and reports [`Input::Applied`].
+//! 5. The member that received the request finds its id among the outcomes, and responds.
+//!
+//! A command is sent to one leader only, and never again, so it cannot be applied twice. If an
+//! entry of a later term is applied first, the command is lost for good, and [`Effect::NotDone`]
+//! says that the client can safely retry.
+//!
+//! # A linearizable read
+//!
+//! A member's store may be behind, and a leader may have been replaced without knowing it. So for
+//! [`Input::Read`], the leader notes its commit index, and confirms with a round of heartbeats that
+//! a majority still follows it. Once the reading member has applied that index, its store has every
+//! write that was acknowledged before the read began: [`Effect::ReadReady`]. Reads write nothing to
+//! the log, and all that wait share one round.
+//!
+//! # Time
+//!
+//! The members' clocks differ, but a key must expire at the same point of the log on all of them.
+//! So the store knows only the *cluster time* in the commands, and the leader proposes each
+//! expiration as a command. Only the leader counts leases down. A new leader does not know the
+//! latest renewals, so it extends leases rather than end one early.
+//!
+//! # Falling behind, and repair
+//!
+//! A member that is a little behind is sent the entries that it lacks. If the leader no longer has
+//! them, it sends its whole state ([`transfer`]). The same transfer repairs a member whose log is
+//! corrupt, or whose state has another digest than the majority's. Until then, that member is in
+//! [`Quarantine`] and serves no clients. If a member cannot continue safely, it stops: [`Halt`].
+//!
+//! # Example
+//!
+//! The owner of a cluster of one, with a disk in memory:
+//!
+//! ```
+//! use std::collections::VecDeque;
+//!
+//! use quorate_log::{Config, Identity, MemoryDisk};
+//! use quorate_member::{
+//!     DiskValues, Effect, Engine, Input, Now, Opened, Persisted, Settings, Sizes, write_genesis,
+//! };
+//! use quorate_store::UnixMs;
+//! use quorate_store::command::{Body, Draft, RequestId};
+//!
+//! // Create a data directory, and start from it.
+//! let (disk, config) = (MemoryDisk::default(), Config { segment_bytes: 4096 });
+//! let directory = Identity::create(&disk, config, [7; 16], 1, 1)?.directory;
+//! let members = [quorate_store::Member { id: 1, ..Default::default() }];
+//! write_genesis(disk.clone(), directory, members)?;
+//! let (values, now) = (DiskValues(disk.clone()), Now::default());
+//! let mut opened = Opened::read(disk, directory, config, 0, &values, &mut |_| {})?;
+//! # let settings = Settings {
+//! #     member: 1,
+//! #     incarnation: 1,
+//! #     strict_reconfig: true,
+//! #     election_ticks: 10,
+//! #     tick_ms: 100,
+//! #     replication_delay_ms: 0,
+//! #     recent_bytes: 0,
+//! #     replay_bytes: 0,
+//! #     seed: 1,
+//! #     now,
+//! #     early_election: false,
+//! # };
+//! # let sizes = Sizes {
+//! #     segment_bytes: config.segment_bytes,
+//! #     checkpoint_growth: 0,
+//! #     reclaim_bytes: 0,
+//! #     purge_changes: 100,
+//! # };
+//! let schedule = opened.schedule(1 << 20);
+//! let mut engine = Engine::new(opened.boot(settings), sizes, schedule)?;
+//! let Opened { mut journal, mut machine, .. } = opened;
+//!
+//! // A client asks for a lease. The only voter has elected itself, so it proposes at once.
+//! let id = RequestId { member: 1, incarnation: 1, counter: 1 };
+//! let grant = Draft::new(id, UnixMs(0), &Body::LeaseGrant { id: 7, ttl_s: 60 });
+//! let mut inputs = VecDeque::from([Input::Propose(vec![grant])]);
+//! let (mut effects, mut outcomes) = (Vec::new(), Vec::new());
+//! while let Some(input) = inputs.pop_front() {
+//!     engine.step(now, input, &mut effects)?;
+//!     for effect in effects.drain(..) {
+//!         match effect {
+//!             Effect::Persist(write) => {
+//!                 let mut at = Vec::new();
+//!                 journal.append(write.hard, &write.entries, write.commit, &mut at)?;
+//!                 journal.sync()?;
+//!                 inputs.push_back(Input::Persisted(Persisted { ready: write.ready, at }));
+//!             }
+//!             Effect::Apply(entries) => {
+//!                 let applied = machine.apply(&entries, &values)?;
+//!                 outcomes.extend(applied.outcomes);
+//!                 inputs.push_back(Input::Applied(applied.notice));
+//!             }
+//!             // A real owner also sends frames, and calls `schedule` for background work.
+//!             other => unreachable!("{other:?}"),
+//!         }
+//!     }
+//! }
+//!
+//! // The command is durable and applied, so the client gets its response.
+//! let (request, outcome) = &outcomes[0];
+//! assert!(*request == id && outcome.result.is_ok());
+//! assert_eq!(machine.store().leases()[&7].ttl_s, 60);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! # Invariants
+//!
+//! CONSENSUS-1: A request is answered only after its entry is durable, committed and applied here
+//!     (promise P1).
+//! CONSENSUS-2: Every proposed command is stamped with a cluster time that never decreases (promise
+//!     P5).
+//! CONSENSUS-3: The index of a linearizable read is confirmed as committed after the read was
+//!     requested (promise P2).
+//!
+//! The promises are in docs/promises.md, and the use of Raft in docs/decisions/002-raft.md.
 
 pub mod admission;
 mod agreement;
