@@ -31,7 +31,7 @@ impl Batch {
     }
 
     /// Offset in the segment of byte `nth` of the records.
-    pub(crate) fn place(&self, nth: usize) -> u32 {
+    pub(crate) fn offset_of(&self, nth: usize) -> u32 {
         self.offset + u32::try_from(BATCH_HEAD + nth).expect("a batch lies within its segment")
     }
 

@@ -31,7 +31,7 @@ const SUFFIX: &str = ".checkpoint";
 /// Suffix of corrupt checkpoints.
 pub(crate) const REJECTED: &str = ".bad";
 /// Suffix of an empty file that marks a checkpoint written by [`CheckpointWriter::finish_received_state`].
-const ALONE: &str = ".alone";
+const RECEIVED_MARKER: &str = ".alone";
 const UNFINISHED: &str = "checkpoint.tmp";
 
 /// The kind of a block.
@@ -73,14 +73,14 @@ pub(crate) fn checkpoint_index(name: &str) -> Option<u64> {
     (checkpoint_name(index) == name).then_some(index)
 }
 
-fn alone_name(index: u64) -> String {
-    format!("{index:020}{ALONE}")
+fn marker_name(index: u64) -> String {
+    format!("{index:020}{RECEIVED_MARKER}")
 }
 
 /// Whether [`CheckpointWriter::finish_received_state`] wrote this checkpoint: replay from older ones does not lead to
 /// its state.
-pub(crate) fn is_alone<D: Disk>(disk: &D, index: u64) -> Result<bool, DiskError> {
-    Ok(disk.list()?.contains(&alone_name(index)))
+pub(crate) fn is_received_state<D: Disk>(disk: &D, index: u64) -> Result<bool, DiskError> {
+    Ok(disk.list()?.contains(&marker_name(index)))
 }
 
 /// The indexes of all finished checkpoints, newest first.
@@ -213,12 +213,12 @@ impl<D: Disk> CheckpointWriter<D> {
     pub fn finish_received_state(self) -> Result<(), LogError> {
         // The marker is durable before the checkpoint is, so a start never finds this checkpoint
         // without it.
-        self.disk.create(&alone_name(self.index))?;
+        self.disk.create(&marker_name(self.index))?;
         self.disk.sync_dir()?;
         self.finish_keeping(1)
     }
 
-    fn finish_keeping(mut self, kept: usize) -> Result<(), LogError> {
+    fn finish_keeping(mut self, keep_count: usize) -> Result<(), LogError> {
         if self.block.len() > BLOCK_HEAD {
             self.write_block(BlockKind::Rows)?;
         }
@@ -229,10 +229,10 @@ impl<D: Disk> CheckpointWriter<D> {
         self.disk.sync(UNFINISHED)?;
         self.disk.rename(UNFINISHED, &checkpoint_name(self.index))?;
         self.disk.sync_dir()?;
-        self.remove_old(kept)
+        self.remove_old(keep_count)
     }
 
-    fn remove_old(&self, kept: usize) -> Result<(), LogError> {
+    fn remove_old(&self, keep_count: usize) -> Result<(), LogError> {
         let finished = list_checkpoints(&self.disk)?;
         assert!(
             finished.first() == Some(&self.index),
@@ -240,14 +240,15 @@ impl<D: Disk> CheckpointWriter<D> {
         );
         let mut old: Vec<String> = finished
             .iter()
-            .skip(kept)
+            .skip(keep_count)
             .map(|i| checkpoint_name(*i))
             .collect();
         // Corrupt checkpoints are kept for inspection until there are enough valid ones.
-        if finished.len() >= kept {
-            let own = alone_name(self.index);
-            let is_old =
-                |name: &String| name.ends_with(REJECTED) || name.ends_with(ALONE) && *name != own;
+        if finished.len() >= keep_count {
+            let own = marker_name(self.index);
+            let is_old = |name: &String| {
+                name.ends_with(REJECTED) || name.ends_with(RECEIVED_MARKER) && *name != own
+            };
             old.extend(self.disk.list()?.into_iter().filter(is_old));
         }
         if old.is_empty() {

@@ -94,7 +94,7 @@ pub fn replace_file<D: Disk>(disk: &D, name: &str, bytes: &[u8]) -> Result<(), D
 pub(crate) const TEMPORARY: &str = ".tmp";
 
 /// Reads a whole file into memory; only for files whose length was checked.
-pub(crate) fn read_whole<D: Disk>(disk: &D, name: &str) -> Result<Vec<u8>, DiskError> {
+pub(crate) fn read_file<D: Disk>(disk: &D, name: &str) -> Result<Vec<u8>, DiskError> {
     let mut bytes = alloc::vec![0; usize::try_from(disk.len(name)?).unwrap_or(usize::MAX)];
     let read = disk.read_at(name, 0, &mut bytes)?;
     bytes.truncate(read);

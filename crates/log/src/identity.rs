@@ -10,7 +10,7 @@ use crate::bytes::{Fields, crc32c};
 use crate::checkpoint::list_checkpoints;
 use crate::checkpoint::remove_unfinished;
 use crate::directory_id::DirectoryId;
-use crate::disk::{Disk, DiskErrorKind, read_whole, replace_file};
+use crate::disk::{Disk, DiskErrorKind, read_file, replace_file};
 use crate::error::{Corrupt, LogError};
 use crate::journal::Config;
 use crate::position::SEGMENT_HEAD;
@@ -55,7 +55,7 @@ impl Identity {
             }
             Err(error) => return Err(error.into()),
         }
-        Self::decode(&read_whole(disk, NAME)?).map(Some)
+        Self::decode(&read_file(disk, NAME)?).map(Some)
     }
 
     /// Initializes a new directory for a member: the first segment, then the identity, with incarnation 1.
@@ -90,17 +90,17 @@ impl Identity {
     /// [`LogError::Full`] if the reserve is used up.
     pub fn increase_incarnation<D: Disk>(&mut self, disk: &D) -> Result<(), LogError> {
         let corrupt = || LogError::Corrupt(Corrupt::new(NAME, 0, "the count of starts is invalid"));
-        let raised = Self {
+        let increased = Self {
             incarnation: self.incarnation.checked_add(1).ok_or_else(corrupt)?,
             ..self.clone()
         };
-        let bytes = raised.encode();
+        let bytes = increased.encode();
         // A member must start on a full disk, even if it was killed while a checkpoint used the reserve.
         remove_unfinished(disk)?;
         // Unlike a checkpoint, this may use up the last spare segment.
         let replaced = with_reserve(disk, 0, || replace_file(disk, NAME, &bytes));
         replaced.map_err(LogError::of_reserve)?;
-        *self = raised;
+        *self = increased;
         Ok(())
     }
 
@@ -161,13 +161,13 @@ impl Identity {
 /// Refuses a directory that was used and has lost its identity. It may contain only an unused first segment,
 /// from an interrupted creation.
 fn check_unused<D: Disk>(disk: &D) -> Result<(), LogError> {
-    let gone = |what: &str| Err(LogError::Corrupt(Corrupt::new(NAME, 0, what)));
+    let missing = |what: &str| Err(LogError::Corrupt(Corrupt::new(NAME, 0, what)));
     if !list_checkpoints(disk)?.is_empty() {
-        return gone("the file is missing, but there is a checkpoint");
+        return missing("the file is missing, but there is a checkpoint");
     }
     for segment in list_segments(disk)? {
         if segment > 1 || !is_unused(disk, &segment_name(segment))? {
-            return gone("the file is missing, but there is a log");
+            return missing("the file is missing, but there is a log");
         }
     }
     Ok(())

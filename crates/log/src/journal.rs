@@ -68,9 +68,9 @@ pub struct Journal<D> {
     segment_bytes: u32,
     /// Where the buffered batch will be written: the end of the durable part.
     link: Link,
-    /// Last index and hard state: `durable` excludes the buffered records, `gathered` includes them.
+    /// Last index and hard state: `durable` excludes the buffered records, `buffered` includes them.
     durable: (u64, HardState),
-    gathered: (u64, HardState),
+    buffered: (u64, HardState),
     /// The highest known commit index.
     commit: u64,
     /// Space for the batch's header, then the buffered records.
@@ -117,7 +117,7 @@ impl<D: Disk> Journal<D> {
         // Replay only reads. Nothing on disk changes until the whole journal has been accepted.
         let (from, applied) = start(checkpoint);
         let replayed = replay(&disk, directory, &from, applied, committed)?;
-        Self::behind(disk, directory, config, replayed)
+        Self::continue_after(disk, directory, config, replayed)
     }
 
     /// Opens a journal that is corrupt or cannot be applied, so that it can continue after a state received
@@ -134,12 +134,13 @@ impl<D: Disk> Journal<D> {
     ) -> Result<Option<(Self, Recovered)>, LogError> {
         let (from, applied) = start(checkpoint);
         let replayed = salvage(&disk, directory, from, applied)?;
-        let opened = replayed.map(|replayed| Self::behind(disk, directory, config, replayed));
+        let opened =
+            replayed.map(|replayed| Self::continue_after(disk, directory, config, replayed));
         opened.transpose()
     }
 
     /// Repairs the end of the journal that replay found, and continues there.
-    fn behind(
+    fn continue_after(
         disk: D,
         directory: DirectoryId,
         config: Config,
@@ -176,7 +177,7 @@ impl<D: Disk> Journal<D> {
             segment_bytes,
             link,
             durable: tail,
-            gathered: tail,
+            buffered: tail,
             commit: recovered.hard.commit,
             batch: vec![0; BATCH_HEAD],
             last_empty,
@@ -189,7 +190,7 @@ impl<D: Disk> Journal<D> {
 
     /// Buffers a hard state and entries, in this order, for the next [`Journal::sync`].
     ///
-    /// Adds the location of each entry's data to `places`. Writes and syncs buffered records by itself when
+    /// Adds the location of each entry's data to `locations`. Writes and syncs buffered records by itself when
     /// there are many or a segment is full, so some may be durable early.
     ///
     /// # Errors
@@ -202,7 +203,7 @@ impl<D: Disk> Journal<D> {
         hard: Option<HardState>,
         entries: &[Entry],
         commit: u64,
-        places: &mut Vec<(u64, EntryAt)>,
+        locations: &mut Vec<(u64, EntryAt)>,
     ) -> Result<(), LogError> {
         self.check_alive()?;
         let limit = self.config.longest_entry();
@@ -217,16 +218,16 @@ impl<D: Disk> Journal<D> {
         // The hard state comes first: if the entries are split over several batches, none becomes
         // durable before its term.
         if let Some(mut hard) = hard {
-            let promised = self.gathered.1;
-            assert!(hard.keeps(promised), "{hard:?} after {promised:?}");
+            let previous = self.buffered.1;
+            assert!(hard.may_follow(previous), "{hard:?} after {previous:?}");
             // See the comment on `self.commit` below.
             hard.commit = hard.commit.min(self.commit);
             self.make_room(HARD_STATE_BYTES)?;
             encode_hard_state(hard, &mut self.batch);
-            self.gathered.1 = hard;
+            self.buffered.1 = hard;
         }
         for entry in entries {
-            let last = self.gathered.0;
+            let last = self.buffered.0;
             // An index below `last + 1` is valid: it replaces entries of an earlier leader (LOG-2).
             assert!(entry.index > 0, "replay refuses an entry 0");
             assert!(
@@ -236,19 +237,19 @@ impl<D: Disk> Journal<D> {
             );
             self.make_room(ENTRY_HEAD + entry.data.len())?;
             encode_entry(entry, &mut self.batch);
-            self.gathered.0 = entry.index;
+            self.buffered.0 = entry.index;
             // `make_room` may write a batch, which contains the commit index. Update the index after the call
             // for this entry: the batch must not mark entries as committed that this one replaces. Update it
             // before the next call, which may write this entry: if this is a membership change, its batch must
             // show that earlier ones are committed, or two majorities might not overlap.
             self.commit = self.commit.max(commit);
-            places.push((entry.index, self.place_of_last(entry.data.len())));
+            locations.push((entry.index, self.location_of_last(entry.data.len())));
         }
         self.commit = self.commit.max(commit);
         Ok(())
     }
 
-    /// Buffers copies of values for the next [`Journal::sync`], and adds their locations to `places`. Until a
+    /// Buffers copies of values for the next [`Journal::sync`], and adds their locations to `locations`. Until a
     /// sync covers a copy, the old location must be used.
     ///
     /// # Errors
@@ -259,19 +260,19 @@ impl<D: Disk> Journal<D> {
     pub fn append_copies(
         &mut self,
         moved: &[CopiedValue],
-        places: &mut Vec<EntryAt>,
+        locations: &mut Vec<EntryAt>,
     ) -> Result<(), LogError> {
         self.check_alive()?;
         for moved in moved {
             self.make_room(MOVED_HEAD + moved.key.len() + moved.data.len())?;
             encode_moved(moved, &mut self.batch);
-            places.push(self.place_of_last(moved.data.len()));
+            locations.push(self.location_of_last(moved.data.len()));
         }
         Ok(())
     }
 
     /// Where the last `bytes` bytes of the buffered batch will be written.
-    fn place_of_last(&self, bytes: usize) -> EntryAt {
+    fn location_of_last(&self, bytes: usize) -> EntryAt {
         let before = u32::try_from(self.batch.len() - bytes);
         let before = before.expect("make_room keeps batches in a segment");
         // The batch will be written at `link`, so the location is known before the write.
@@ -293,7 +294,7 @@ impl<D: Disk> Journal<D> {
             self.write_batch(false)
         } else {
             assert!(
-                self.durable == self.gathered,
+                self.durable == self.buffered,
                 "without buffered records, everything is durable"
             );
             Ok(())
@@ -383,9 +384,9 @@ impl<D: Disk> Journal<D> {
         let point = if recent_bytes == 0 && last_index <= applied {
             end
         } else {
-            let behind = |at: EntryAt| self.link.at.bytes_behind(at, self.config.segment_bytes);
+            let distance = |at: EntryAt| self.link.at.bytes_since(at, self.config.segment_bytes);
             self.points
-                .newest_for(applied, |point| behind(point.link.at) >= recent_bytes)
+                .newest_for(applied, |point| distance(point.link.at) >= recent_bytes)
         };
         assert!(
             point.last_index <= applied,
@@ -416,12 +417,12 @@ impl<D: Disk> Journal<D> {
             self.gathered_bytes() == 0,
             "buffered records belong before the received state"
         );
-        let promised = self.durable.1;
-        assert!(hard.keeps(promised), "{hard:?} after {promised:?}");
+        let previous = self.durable.1;
+        assert!(hard.may_follow(previous), "{hard:?} after {previous:?}");
         // The log jumps to `index` without a record. Only the returned position, which the
         // checkpoint stores, says so.
         self.durable = (index, hard);
-        self.gathered = self.durable;
+        self.buffered = self.durable;
         self.commit = self.commit.max(hard.commit);
         let point = ReplayPoint {
             link: self.link,
@@ -437,12 +438,14 @@ impl<D: Disk> Journal<D> {
     /// Drops the segments that are needed neither for replay nor for their values, and returns their numbers.
     /// Pass these to [`crate::Reserve::recycle`] once nobody reads the segments.
     ///
-    /// `kept` are the positions of the kept checkpoints. With fewer than two, nothing is freed: if the only
+    /// `checkpoints` are the positions of the kept checkpoints. With fewer than two, nothing is freed: if the only
     /// checkpoint is corrupt, the whole journal is replayed.
-    pub fn free(&mut self, kept: &[Position]) -> Vec<u32> {
+    pub fn free(&mut self, checkpoints: &[Position]) -> Vec<u32> {
         // Replay must also work from the older checkpoint, in case the newer one is corrupt.
-        let oldest = kept.iter().min_by_key(|position| position.point.link.at);
-        let Some(oldest) = oldest.filter(|_| kept.len() > 1) else {
+        let oldest = checkpoints
+            .iter()
+            .min_by_key(|position| position.point.link.at);
+        let Some(oldest) = oldest.filter(|_| checkpoints.len() > 1) else {
             return Vec::new();
         };
         assert!(
@@ -452,7 +455,7 @@ impl<D: Disk> Journal<D> {
         self.points.begin_at(oldest.point);
         let is_needed = |segment: &u32| {
             *segment >= oldest.segment()
-                || kept
+                || checkpoints
                     .iter()
                     .any(|position| position.segments.contains(segment))
         };
@@ -536,7 +539,7 @@ impl<D: Disk> Journal<D> {
         let Link { at, chain, synced } = self.link;
         let checksum = BatchChecksum::new(self.directory, at.segment);
         // The commit index may refer to entries that are not buffered yet.
-        let commit = self.commit.min(self.gathered.0);
+        let commit = self.commit.min(self.buffered.0);
         let crc = checksum.close(&mut self.batch, at.offset, chain, commit, synced);
         assert!(
             at.offset as usize + self.batch.len() <= self.segment_bytes as usize,
@@ -550,7 +553,7 @@ impl<D: Disk> Journal<D> {
         self.disk.sync(&self.name)?;
         self.poisoned = false;
         self.link.advance(self.batch.len(), crc);
-        self.durable = self.gathered;
+        self.durable = self.buffered;
         self.last_empty = empty;
         self.batch.truncate(BATCH_HEAD);
         // Release the memory of an unusually long record.
@@ -561,8 +564,8 @@ impl<D: Disk> Journal<D> {
 
 /// Where replay starts, and the index of the last entry in the state.
 fn start(checkpoint: Option<&CheckpointHead>) -> (Position, u64) {
-    let behind = checkpoint.map(|head| (head.position.clone(), head.index));
-    behind.unwrap_or((Position::beginning(), 0))
+    let resume = checkpoint.map(|head| (head.position.clone(), head.index));
+    resume.unwrap_or((Position::beginning(), 0))
 }
 
 /// Makes the result of replay durable: overwrites a torn batch with zeros, or writes the last batch again.

@@ -23,7 +23,7 @@ pub struct EntryAt {
 
 impl EntryAt {
     /// Approximate distance from an earlier location, in bytes, if segments have `segment_bytes` bytes.
-    pub(crate) fn bytes_behind(self, earlier: Self, segment_bytes: u32) -> u64 {
+    pub(crate) fn bytes_since(self, earlier: Self, segment_bytes: u32) -> u64 {
         assert!(earlier <= self, "{earlier:?} is after {self:?}");
         let segments = u64::from(self.segment - earlier.segment) * u64::from(segment_bytes);
         (segments + u64::from(self.offset)).saturating_sub(u64::from(earlier.offset))

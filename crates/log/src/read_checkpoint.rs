@@ -8,7 +8,7 @@ use bytes::{Buf, Bytes};
 use crate::bytes::{Fields, crc32c};
 use crate::checkpoint::{
     BLOCK_HEAD, BlockKind, CheckpointHead, FILE_HEAD, MAGIC, REJECTED, block_crc, checkpoint_name,
-    decode_head, file_head, is_alone, list_checkpoints, remove_unfinished,
+    decode_head, file_head, is_received_state, list_checkpoints, remove_unfinished,
 };
 use crate::directory_id::DirectoryId;
 use crate::disk::Disk;
@@ -40,21 +40,21 @@ pub fn newest_checkpoint<D: Disk>(
     let mut rejected = Vec::new();
     let mut reader = None;
     // Whether a corrupt checkpoint had a received state, which replay of the whole journal does not rebuild.
-    let mut was_alone = false;
+    let mut was_received_state = false;
     for index in list_checkpoints(disk)? {
         // Verify the whole file before any row is used: a half-loaded state could not fall back to
         // the older checkpoint.
         match verify_checkpoint(disk, directory, index) {
             Ok(_) => {
                 // A crash may have interrupted the removal of the older checkpoints.
-                if is_alone(disk, index)? {
+                if is_received_state(disk, index)? {
                     remove_older(disk, index)?;
                 }
                 reader = Some(CheckpointReader::open(disk.clone(), directory, index)?);
                 break;
             }
             Err(LogError::Corrupt(corrupt)) => {
-                was_alone |= is_alone(disk, index)?;
+                was_received_state |= is_received_state(disk, index)?;
                 rejected.push(corrupt);
             }
             Err(other) => return Err(other),
@@ -64,7 +64,7 @@ pub fn newest_checkpoint<D: Disk>(
     // segment. If that is impossible, fail before any file is renamed.
     if reader.is_none()
         && let Some(corrupt) = rejected.first()
-        && (list_segments(disk)?.first() != Some(&1) || was_alone)
+        && (list_segments(disk)?.first() != Some(&1) || was_received_state)
     {
         return Err(corrupt.clone().into());
     }

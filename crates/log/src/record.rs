@@ -54,10 +54,10 @@ pub struct HardState {
 
 impl HardState {
     /// Whether a member may continue with this state: its term never goes back, and it votes once in each term.
-    pub(crate) fn keeps(self, promised: Self) -> bool {
+    pub(crate) fn may_follow(self, previous: Self) -> bool {
         // A vote of 0 means that the member has not voted in this term yet.
-        self.term > promised.term
-            || self.term == promised.term && (promised.vote == 0 || promised.vote == self.vote)
+        self.term > previous.term
+            || self.term == previous.term && (previous.vote == 0 || previous.vote == self.vote)
     }
 }
 

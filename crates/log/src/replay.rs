@@ -106,10 +106,10 @@ pub(crate) fn replay<D: Disk>(
             return Err(missing(*needed));
         }
     }
-    for kept in segments.iter().filter(|kept| **kept < from.segment()) {
-        check_segment(disk, directory, *kept)?;
+    for earlier in segments.iter().filter(|earlier| **earlier < from.segment()) {
+        check_segment(disk, directory, *earlier)?;
     }
-    let mut state = State::new(from.point, applied);
+    let mut state = ReplayState::new(from.point, applied);
     let mut link = from.point.link;
     // Only a seal leads to the next segment. The first segment without one is the last.
     loop {
@@ -131,7 +131,7 @@ pub(crate) fn replay<D: Disk>(
         };
         // A lost or corrupt seal looks like the end of the journal. The later files tell which it
         // is.
-        check_behind(disk, directory, link, &segments)?;
+        check_no_later_batch(disk, directory, link, &segments)?;
         // A prepared segment after the end is not in use yet.
         segments.retain(|segment| *segment <= link.at.segment);
         if committed.is_none() {
@@ -146,26 +146,26 @@ fn missing(segment: u32) -> LogError {
 }
 
 /// Fails if there is a valid batch after the end of the journal.
-fn check_behind<D: Disk>(
+fn check_no_later_batch<D: Disk>(
     disk: &D,
     directory: DirectoryId,
     link: Link,
     segments: &[u32],
 ) -> Result<(), LogError> {
-    for behind in segments
+    for later in segments
         .iter()
         .copied()
         .filter(|segment| *segment > link.at.segment)
     {
         // Only the very next segment is ever prepared in advance.
-        if behind > link.at.segment + 1 {
+        if later > link.at.segment + 1 {
             let what = format!(
                 "the log ends in segment {}, before this one",
                 link.at.segment
             );
-            return Err(Corrupt::new(segment_name(behind), 0, what).into());
+            return Err(Corrupt::new(segment_name(later), 0, what).into());
         }
-        let name = segment_name(behind);
+        let name = segment_name(later);
         // Its header is not checked: the file may be unfinished.
         let length = u32::try_from(disk.len(&name)?).unwrap_or(u32::MAX);
         let mut next = link;
@@ -174,17 +174,17 @@ fn check_behind<D: Disk>(
         if let Some(good) = scan.batch
             && !planted!(CorruptTreatedAsTorn)
         {
-            return Err(unsealed(link, behind, good));
+            return Err(unsealed(link, later, good));
         }
     }
     Ok(())
 }
 
-/// The error for a segment that ends at `link` without a seal, although `behind` has a batch at `good`.
-pub(crate) fn unsealed(link: Link, behind: u32, good: u32) -> LogError {
+/// The error for a segment that ends at `link` without a seal, although `later` has a batch at `good`.
+pub(crate) fn unsealed(link: Link, later: u32, good: u32) -> LogError {
     let what = format!(
         "no valid batch here, but {} has one at offset {good}",
-        segment_name(behind)
+        segment_name(later)
     );
     Corrupt::new(
         segment_name(link.at.segment),
@@ -201,10 +201,10 @@ enum SegmentEnd {
 }
 
 /// The progress of a replay.
-struct State {
+struct ReplayState {
     applied: u64,
     /// Index of the last entry passed to `committed`.
-    handed: u64,
+    last_delivered: u64,
     last_index: u64,
     hard: HardState,
     /// The highest commit index in a batch header.
@@ -216,11 +216,11 @@ struct State {
     points: ReplayPoints,
 }
 
-impl State {
+impl ReplayState {
     fn new(from: ReplayPoint, applied: u64) -> Self {
         Self {
             applied,
-            handed: 0,
+            last_delivered: 0,
             last_index: from.last_index,
             hard: from.hard,
             commit: from.hard.commit,
@@ -258,7 +258,7 @@ impl State {
                     let sealed = self.read_batch(&batch, segment, &name)?;
                     *link = batches.link;
                     if let Some(committed) = &mut committed {
-                        self.hand_over(committed);
+                        self.deliver_committed(committed);
                     }
                     if sealed {
                         return Ok(SegmentEnd::Sealed);
@@ -295,19 +295,19 @@ impl State {
                     // An entry follows the last one or replaces earlier ones; the first of all may have any index.
                     if self.last_index > 0 && index > self.last_index + 1 {
                         let what = format!("entry {index} follows entry {}", self.last_index);
-                        let offset = u64::from(batch.place(data_offset));
+                        let offset = u64::from(batch.offset_of(data_offset));
                         return Err(Corrupt::new(file, offset, what).into());
                     }
                     // Raft never replaces a committed entry, and the caller has applied this one
                     // already.
-                    if index <= self.handed {
+                    if index <= self.last_delivered {
                         let what = format!("committed entry {index} is overwritten");
-                        let offset = u64::from(batch.place(data_offset));
+                        let offset = u64::from(batch.offset_of(data_offset));
                         return Err(Corrupt::new(file, offset, what).into());
                     }
                     let at = EntryAt {
                         segment,
-                        offset: batch.place(data_offset),
+                        offset: batch.offset_of(data_offset),
                     };
                     let data = batch.bytes.slice_ref(data);
                     self.take_entry(
@@ -331,7 +331,7 @@ impl State {
                     data,
                     data_offset,
                 } => {
-                    let offset = batch.place(data_offset);
+                    let offset = batch.offset_of(data_offset);
                     self.moved.push(CopyLocation {
                         // A slice would keep the whole batch in memory.
                         key: Bytes::copy_from_slice(key),
@@ -350,17 +350,17 @@ impl State {
         Ok(false)
     }
 
-    fn hand_over(&mut self, committed: &mut Committed<'_>) {
+    fn deliver_committed(&mut self, committed: &mut Committed<'_>) {
         // Entries above the commit index stay here: a later record may still replace them.
         let is_final = |(entry, _): &(Entry, EntryAt)| entry.index <= self.commit;
         let count = self.entries.partition_point(is_final);
         if count > 0 {
             let ready: Vec<_> = self.entries.drain(..count).collect();
             assert!(
-                ready[0].0.index > self.handed,
+                ready[0].0.index > self.last_delivered,
                 "a committed entry is passed on once"
             );
-            self.handed = ready[count - 1].0.index;
+            self.last_delivered = ready[count - 1].0.index;
             committed(ready);
         }
     }
@@ -368,9 +368,9 @@ impl State {
     /// Replaces the entries at this entry's index or later (LOG-2).
     fn take_entry(&mut self, entry: Entry, at: EntryAt) {
         if let Some((first, _)) = self.entries.first() {
-            let kept = entry.index.saturating_sub(first.index);
+            let count = entry.index.saturating_sub(first.index);
             self.entries
-                .truncate(usize::try_from(kept).unwrap_or(usize::MAX));
+                .truncate(usize::try_from(count).unwrap_or(usize::MAX));
         }
         let last = self.entries.last().map(|(last, _)| last.index);
         assert!(

@@ -90,9 +90,9 @@ impl<D: Disk> Reserve<D> {
     /// Those of the disk; [`DiskErrorKind::Full`] if the reserve is used up.
     pub fn prepare(&mut self, number: u32) -> Result<(), DiskError> {
         // While the disk is short, all spares are used first, and free space is left for a checkpoint.
-        let least = if self.is_short { 0 } else { RESERVE_SEGMENTS };
+        let min_spares = if self.is_short { 0 } else { RESERVE_SEGMENTS };
         let (disk, directory) = (&self.disk, self.directory);
-        let prepared = prepare(disk, directory, number, self.segment_bytes, least);
+        let prepared = prepare(disk, directory, number, self.segment_bytes, min_spares);
         // The flag is only set here. `fill` clears it once there is space again.
         self.is_short |= match &prepared {
             Ok(had_room) => !had_room,
@@ -107,15 +107,15 @@ impl<D: Disk> Reserve<D> {
     /// # Errors
     /// Those of the disk. Remaining files are freed again after the next start.
     pub fn recycle(&mut self, freed: &[u32]) -> Result<(), DiskError> {
-        let mut kept = spares(&self.disk, self.segment_bytes)?.len();
+        let mut spare_count = spares(&self.disk, self.segment_bytes)?.len();
         for number in freed {
             // A segment of another length was written with another configuration, and cannot be
             // reused.
             let segment = segment_name(*number);
             let fits = self.disk.len(&segment)? == u64::from(self.segment_bytes);
-            if fits && kept <= RESERVE_SEGMENTS {
+            if fits && spare_count <= RESERVE_SEGMENTS {
                 self.disk.rename(&segment, &free_name(&self.disk)?)?;
-                kept += 1;
+                spare_count += 1;
             } else {
                 self.disk.remove(&segment)?;
             }
@@ -141,30 +141,32 @@ impl<D: Disk> Reserve<D> {
     fn try_fill(&self) -> Result<(), DiskError> {
         self.remove_others()?;
         // Allocating one more segment proves that the disk has space again.
-        let wanted = RESERVE_SEGMENTS + usize::from(self.is_short);
-        let mut kept = spares(&self.disk, self.segment_bytes)?;
+        let target = RESERVE_SEGMENTS + usize::from(self.is_short);
+        let mut spare_files = spares(&self.disk, self.segment_bytes)?;
         // The checkpoint's space comes first, because no segment is freed without a checkpoint.
         match self.fill_checkpoint() {
-            Err(error) if error.kind == DiskErrorKind::Full && kept.len() > RESERVE_SEGMENTS => {
+            Err(error)
+                if error.kind == DiskErrorKind::Full && spare_files.len() > RESERVE_SEGMENTS =>
+            {
                 // Trade the extra spare segment for the checkpoint's space.
-                let beyond = kept.pop().expect("more than none");
-                self.disk.remove(&beyond)?;
+                let extra = spare_files.pop().expect("more than none");
+                self.disk.remove(&extra)?;
                 self.fill_checkpoint()?;
             }
             other => other?,
         }
-        while kept.len() < wanted {
-            kept.push(add_spare(&self.disk, self.segment_bytes)?);
+        while spare_files.len() < target {
+            spare_files.push(add_spare(&self.disk, self.segment_bytes)?);
         }
         Ok(())
     }
 
     fn fill_checkpoint(&self) -> Result<(), DiskError> {
-        let kept = checkpoint_bytes(&self.disk)?;
-        if kept >= self.checkpoint_bytes {
+        let reserved_bytes = checkpoint_bytes(&self.disk)?;
+        if reserved_bytes >= self.checkpoint_bytes {
             return Ok(());
         }
-        if kept == 0 {
+        if reserved_bytes == 0 {
             // `create` replaces an existing file, which would release the space that it has.
             self.disk.create(CHECKPOINT_SPARE)?;
         }
@@ -201,22 +203,27 @@ pub fn prepare_segment<D: Disk>(
     prepare(disk, directory, number, segment_bytes, RESERVE_SEGMENTS)
 }
 
-/// As [`prepare_segment`], but allocates no space while there are more than `least` spares.
+/// As [`prepare_segment`], but allocates no space while there are more than `min_spares` spares.
 fn prepare<D: Disk>(
     disk: &D,
     directory: DirectoryId,
     number: u32,
     segment_bytes: u32,
-    least: usize,
+    min_spares: usize,
 ) -> Result<bool, DiskError> {
-    let mut kept = spares(disk, segment_bytes)?;
+    let mut spare_files = spares(disk, segment_bytes)?;
     // In this order: a spare beyond the minimum, free space, and only then the reserve (RESERVE-2).
-    let beyond = (kept.len() > least).then(|| kept.pop()).flatten();
-    let (spare, had_room) = match beyond {
+    let extra = (spare_files.len() > min_spares)
+        .then(|| spare_files.pop())
+        .flatten();
+    let (spare, had_room) = match extra {
         Some(spare) => (spare, true),
         None => match add_spare(disk, segment_bytes) {
             Ok(spare) => (spare, true),
-            Err(error) => match kept.pop().filter(|_| error.kind == DiskErrorKind::Full) {
+            Err(error) => match spare_files
+                .pop()
+                .filter(|_| error.kind == DiskErrorKind::Full)
+            {
                 Some(spare) => (spare, false),
                 None => return Err(error),
             },
@@ -241,12 +248,12 @@ pub(crate) fn with_reserve<D: Disk, T>(
     if !is_full(&done) {
         return done;
     }
-    let mut given_up = disk.list()?;
-    given_up.retain(|name| is_spare(name));
-    given_up.drain(..leave_segments.min(given_up.len()));
-    given_up.insert(0, String::from(CHECKPOINT_SPARE));
+    let mut releasable = disk.list()?;
+    releasable.retain(|name| is_spare(name));
+    releasable.drain(..leave_segments.min(releasable.len()));
+    releasable.insert(0, String::from(CHECKPOINT_SPARE));
     // Release one file at a time, so that no more of the reserve is lost than necessary.
-    for name in given_up {
+    for name in releasable {
         if is_full(&done) && disk.remove(&name).is_ok() {
             done = act();
         }
@@ -278,14 +285,14 @@ fn spares<D: Disk>(disk: &D, segment_bytes: u32) -> Result<Vec<String>, DiskErro
     let mut spares = disk.list()?;
     spares.retain(|name| is_spare(name));
     spares.sort_unstable();
-    let mut whole = Vec::new();
+    let mut complete = Vec::new();
     for name in spares {
         // A crash during the allocation leaves a shorter file.
         if disk.len(&name)? == u64::from(segment_bytes) {
-            whole.push(name);
+            complete.push(name);
         }
     }
-    Ok(whole)
+    Ok(complete)
 }
 
 fn free_name<D: Disk>(disk: &D) -> Result<String, DiskError> {

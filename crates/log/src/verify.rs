@@ -70,14 +70,16 @@ pub struct CheckpointReport {
 /// Those of the disk. Corruption is in the report.
 pub fn verify<D: Disk>(disk: &D) -> Result<Report, LogError> {
     let mut report = Report::default();
-    report.identity = report.keep(Identity::load(disk))?.flatten();
+    report.identity = report.collect_corruption(Identity::load(disk))?.flatten();
     // All checksums are seeded with the directory's id: without it, nothing can be verified.
     let Some(directory) = report.identity.as_ref().map(|identity| identity.directory) else {
         return Ok(report);
     };
     let mut newest = None;
     for index in list_checkpoints(disk)? {
-        if let Some((head, rows)) = report.keep(verify_checkpoint(disk, directory, index))? {
+        if let Some((head, rows)) =
+            report.collect_corruption(verify_checkpoint(disk, directory, index))?
+        {
             report.checkpoints.push(CheckpointReport {
                 file: checkpoint_name(index),
                 index,
@@ -92,7 +94,9 @@ pub fn verify<D: Disk>(disk: &D) -> Result<Report, LogError> {
         Some(head) => (head.position, head.index),
         None => (Position::beginning(), 0),
     };
-    if let Some(replayed) = report.keep(replay(disk, directory, &from, applied, None))? {
+    if let Some(replayed) =
+        report.collect_corruption(replay(disk, directory, &from, applied, None))?
+    {
         report.last_index = replayed.recovered.last_index;
         let entries = &replayed.recovered.entries;
         let first = entries.first().map_or(0, |(entry, _)| entry.index);
@@ -136,7 +140,7 @@ fn verify_segment<D: Disk>(
         // The segment after the last one may be unfinished.
         Err(LogError::Corrupt(_)) if unsealed_before.is_some() => return Ok(previous),
         Err(other) => {
-            report.keep(Err::<(), _>(other))?;
+            report.collect_corruption(Err::<(), _>(other))?;
             return Ok(None);
         }
     };
@@ -159,7 +163,11 @@ fn verify_segment<D: Disk>(
                 (Some((chain, synced)), None) => Link { at, chain, synced },
                 // This segment has batches, so the previous one has lost its seal.
                 (Some((chain, synced)), Some(end)) => {
-                    report.keep(Err::<(), _>(unsealed(end, segment, SEGMENT_HEAD)))?;
+                    report.collect_corruption(Err::<(), _>(unsealed(
+                        end,
+                        segment,
+                        SEGMENT_HEAD,
+                    )))?;
                     Link { at, chain, synced }
                 }
             }
@@ -173,7 +181,7 @@ fn verify_segment<D: Disk>(
         last_index: 0,
     };
     let read = count_segment(disk, directory, segment_bytes, &mut link, &mut found);
-    let read = report.keep(read)?;
+    let read = report.collect_corruption(read)?;
     report.segments.push(found);
     // One error per segment is enough: after an invalid batch, the next segment is checked by itself.
     Ok(read.map(|()| link))
@@ -215,7 +223,10 @@ impl Report {
     }
 
     /// Adds corruption to the report, and returns errors of the disk.
-    fn keep<T>(&mut self, result: Result<T, LogError>) -> Result<Option<T>, LogError> {
+    fn collect_corruption<T>(
+        &mut self,
+        result: Result<T, LogError>,
+    ) -> Result<Option<T>, LogError> {
         match result {
             Ok(value) => Ok(Some(value)),
             Err(error @ (LogError::Corrupt(_) | LogError::Newer { .. })) => {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::progress::quorum;
 
 /// Number of entries whose digests are kept.
-const REMEMBERED: usize = 4_096;
+const MAX_DIGESTS: usize = 4_096;
 
 /// This member's digests, and the comparison in progress.
 #[derive(Debug, Default)]
@@ -17,9 +17,9 @@ pub(crate) struct Agreement {
     digests: VecDeque<u64>,
     applied: u64,
     /// The leader that asked, and the index.
-    asked: Option<(u64, u64)>,
+    request: Option<(u64, u64)>,
     /// Index and digest of the last answer: the verdict may arrive when `digests` no longer has it.
-    answered: Option<(u64, u64)>,
+    last_response: Option<(u64, u64)>,
     /// Index of the comparison that this leader has started, and the answers by member.
     poll: Option<(u64, BTreeMap<u64, u64>)>,
 }
@@ -57,7 +57,7 @@ impl Agreement {
         );
         self.applied = applied;
         self.digests.extend(digests);
-        let excess = self.digests.len().saturating_sub(REMEMBERED);
+        let excess = self.digests.len().saturating_sub(MAX_DIGESTS);
         self.digests.drain(..excess);
     }
 
@@ -70,23 +70,23 @@ impl Agreement {
     }
 
     /// Notes the leader's request.
-    pub(crate) fn ask(&mut self, leader: u64, index: u64) {
-        self.asked = Some((leader, index));
+    pub(crate) fn note_request(&mut self, leader: u64, index: u64) {
+        self.request = Some((leader, index));
     }
 
     /// The answer to send, once its index is applied: leader, index, digest.
-    pub(crate) fn answer(&mut self) -> Option<(u64, u64, u64)> {
-        let (leader, index) = self.asked.filter(|(_, index)| *index <= self.applied)?;
+    pub(crate) fn take_response(&mut self) -> Option<(u64, u64, u64)> {
+        let (leader, index) = self.request.filter(|(_, index)| *index <= self.applied)?;
         // Respond at most once. If the digest is gone, the leader counts this member as silent.
-        self.asked = None;
+        self.request = None;
         let digest = self.digest_at(index)?;
-        self.answered = Some((index, digest));
+        self.last_response = Some((index, digest));
         Some((leader, index, digest))
     }
 
     /// Whether this member answered with another digest at that index.
     pub(crate) fn differs(&self, index: u64, majority: u64) -> bool {
-        self.answered
+        self.last_response
             .is_some_and(|(at, own)| at == index && own != majority)
     }
 
@@ -101,13 +101,17 @@ impl Agreement {
     /// Notes a member's answer.
     pub(crate) fn add_digest(&mut self, member: u64, index: u64, digest: u64) {
         // A late response to an earlier comparison is ignored.
-        if let Some((_, answers)) = self.poll.as_mut().filter(|(asked, _)| *asked == index) {
-            answers.insert(member, digest);
+        if let Some((_, responses)) = self
+            .poll
+            .as_mut()
+            .filter(|(poll_index, _)| *poll_index == index)
+        {
+            responses.insert(member, digest);
         }
     }
 
     /// Drops the comparison, because this member no longer leads.
-    pub(crate) fn give_up(&mut self) {
+    pub(crate) fn cancel(&mut self) {
         self.poll = None;
     }
 
@@ -118,21 +122,26 @@ impl Agreement {
         voters: &[u64],
         lagging: &[u64],
     ) -> Option<(u64, Comparison)> {
-        let (index, answers) = self.poll.take()?;
-        Some((index, compare(&answers, own, voters, lagging)))
+        let (index, responses) = self.poll.take()?;
+        Some((index, compare(&responses, own, voters, lagging)))
     }
 }
 
-fn compare(answers: &BTreeMap<u64, u64>, own: u64, voters: &[u64], lagging: &[u64]) -> Comparison {
+fn compare(
+    responses: &BTreeMap<u64, u64>,
+    own: u64,
+    voters: &[u64],
+    lagging: &[u64],
+) -> Comparison {
     // Group the voters by digest. Learners can be found to differ, but do not count for a majority.
     let mut groups: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
     for voter in voters {
-        if let Some(digest) = answers.get(voter) {
+        if let Some(digest) = responses.get(voter) {
             groups.entry(*digest).or_default().push(*voter);
         }
     }
-    let own = answers.get(&own);
-    let with = own.and_then(|own| groups.get(own)).map_or(0, Vec::len);
+    let own = responses.get(&own);
+    let own_group_len = own.and_then(|own| groups.get(own)).map_or(0, Vec::len);
     // The rival is the largest group that disagrees with this member. A smaller one than this
     // member's own is no reason to doubt its state.
     let others = groups.iter().filter(|(digest, _)| Some(*digest) != own);
@@ -140,22 +149,24 @@ fn compare(answers: &BTreeMap<u64, u64>, own: u64, voters: &[u64], lagging: &[u6
         .map(|(_, members)| members)
         .max_by_key(|members| members.len());
     let rival_group = rival_group
-        .filter(|rival_group| rival_group.len() >= with)
+        .filter(|rival_group| rival_group.len() >= own_group_len)
         .cloned()
         .unwrap_or_default();
-    let is_most = |(_, members): &(&u64, &Vec<u64>)| members.len() >= quorum(voters.len());
-    let majority = groups.iter().find(is_most).map(|(digest, _)| *digest);
+    let is_majority = |(_, members): &(&u64, &Vec<u64>)| members.len() >= quorum(voters.len());
+    let majority = groups.iter().find(is_majority).map(|(digest, _)| *digest);
     // Without a majority, nobody is declared wrong.
-    let differing = answers
+    let differing = responses
         .iter()
         .filter(|(_, digest)| majority.is_some_and(|majority| majority != **digest));
-    let is_outnumbered = rival_group.len() > with;
+    let is_outnumbered = rival_group.len() > own_group_len;
     // While voters have not answered, it may still be decided whose state is wrong. Lagging members do not help:
     // they will agree with the member that sends them its state.
-    let mut silent = voters.iter().filter(|voter| !answers.contains_key(voter));
+    let mut silent = voters.iter().filter(|voter| !responses.contains_key(voter));
     let is_decided = match silent.clone().next() {
         None => is_outnumbered,
-        Some(_) => rival_group.len() != with || silent.any(|voter| !lagging.contains(voter)),
+        Some(_) => {
+            rival_group.len() != own_group_len || silent.any(|voter| !lagging.contains(voter))
+        }
     };
     Comparison {
         majority,
@@ -170,16 +181,16 @@ fn compare(answers: &BTreeMap<u64, u64>, own: u64, voters: &[u64], lagging: &[u6
 mod tests {
     use super::*;
 
-    fn result(answers: &[(u64, u64)], voters: &[u64]) -> (Vec<u64>, bool) {
-        let result = compare(&answers.iter().copied().collect(), 1, voters, &[]);
+    fn result(responses: &[(u64, u64)], voters: &[u64]) -> (Vec<u64>, bool) {
+        let result = compare(&responses.iter().copied().collect(), 1, voters, &[]);
         (result.differing, result.is_split)
     }
 
     #[test]
     fn who_leads_knows_how_many_contradict_before_there_is_a_majority() {
-        let rival_group = |answers: &[(u64, u64)], lagging: &[u64]| {
-            let answers = answers.iter().copied().collect();
-            let result = compare(&answers, 1, &[1, 2, 3, 4, 5], lagging);
+        let rival_group = |responses: &[(u64, u64)], lagging: &[u64]| {
+            let responses = responses.iter().copied().collect();
+            let result = compare(&responses, 1, &[1, 2, 3, 4, 5], lagging);
             (result.rival_group, result.is_outnumbered, result.is_split)
         };
         assert_eq!(
@@ -220,13 +231,17 @@ mod tests {
     fn a_digest_is_told_once_it_is_there_and_not_when_it_is_forgotten() {
         let mut agreement = Agreement::starting_at(9, 1);
         agreement.applied(10, &[2]);
-        agreement.ask(5, 11);
-        assert_eq!(agreement.answer(), None);
+        agreement.note_request(5, 11);
+        assert_eq!(agreement.take_response(), None);
         agreement.applied(12, &[3, 4]);
-        assert_eq!(agreement.answer(), Some((5, 11, 3)));
-        assert_eq!(agreement.answer(), None, "once");
-        agreement.ask(5, 8);
-        assert_eq!(agreement.answer(), None, "it is not known what it was");
+        assert_eq!(agreement.take_response(), Some((5, 11, 3)));
+        assert_eq!(agreement.take_response(), None, "once");
+        agreement.note_request(5, 8);
+        assert_eq!(
+            agreement.take_response(),
+            None,
+            "it is not known what it was"
+        );
         assert_eq!(agreement.begin(1), Some(12));
         agreement.add_digest(2, 11, 9);
         agreement.add_digest(3, 12, 4);
@@ -246,9 +261,9 @@ mod tests {
 
     #[test]
     fn only_the_newest_digests_are_kept() {
-        let (mut agreement, last) = (Agreement::starting_at(0, 0), 100 * REMEMBERED as u64);
+        let (mut agreement, last) = (Agreement::starting_at(0, 0), 100 * MAX_DIGESTS as u64);
         agreement.applied(last, &Vec::from_iter(1..=last));
-        let oldest = last + 1 - REMEMBERED as u64;
+        let oldest = last + 1 - MAX_DIGESTS as u64;
         assert_eq!(agreement.digest_at(oldest), Some(oldest));
         assert_eq!(agreement.digest_at(oldest - 1), None);
     }

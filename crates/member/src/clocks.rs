@@ -21,13 +21,13 @@ pub struct Now {
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterClock {
     stamp: ClusterTime,
-    heard: Monotonic,
+    received_at: Monotonic,
 }
 
 impl ClusterClock {
-    /// A clock that showed `stamp` at the monotonic time `heard`.
-    pub fn new(stamp: ClusterTime, heard: Monotonic) -> Self {
-        Self { stamp, heard }
+    /// A clock that showed `stamp` at the monotonic time `received_at`.
+    pub fn new(stamp: ClusterTime, received_at: Monotonic) -> Self {
+        Self { stamp, received_at }
     }
 
     /// Moves the clock forward to `time`, if it is behind.
@@ -39,7 +39,7 @@ impl ClusterClock {
 
     /// The cluster time now.
     pub fn at(&self, now: Monotonic) -> ClusterTime {
-        let since = now.0.saturating_sub(self.heard.0);
+        let since = now.0.saturating_sub(self.received_at.0);
         ClusterTime(self.stamp.0.saturating_add(since))
     }
 }

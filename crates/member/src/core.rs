@@ -53,7 +53,7 @@ pub(crate) struct Core {
     outstanding: VecDeque<Outstanding>,
     last_ready: u64,
     /// Term and vote of the last Ready; they may not be durable yet.
-    promised: (u64, u64),
+    term_and_vote: (u64, u64),
     /// Random state for election timeouts, which the library would draw without a seed.
     random: u64,
     role: (u64, StateRole),
@@ -100,7 +100,7 @@ impl Core {
         }
         let role = (node.raft.term, node.raft.state);
         let mut core = Self {
-            promised: (boot.hard.term, boot.hard.vote),
+            term_and_vote: (boot.hard.term, boot.hard.vote),
             node,
             outstanding: VecDeque::new(),
             last_ready: 0,
@@ -213,7 +213,7 @@ impl Core {
     /// of its log in memory, to apply it to the state that will replace this one.
     pub(crate) fn make_non_electable(&mut self, transfer_candidates: &BTreeSet<u64>) {
         self.non_electable = true;
-        self.node.mut_store().hold();
+        self.node.mut_store().keep_more_entries();
         if self.is_leader() {
             self.step_down(transfer_candidates);
         }
@@ -385,9 +385,9 @@ impl Core {
             return true;
         }
         // The stamps must continue from the entry that the message's entries follow.
-        let behind = usize::try_from(log.last_index().saturating_sub(message.index));
+        let skip_count = usize::try_from(log.last_index().saturating_sub(message.index));
         let known = self.node.store().newest_first();
-        let known = known.skip(behind.unwrap_or(usize::MAX));
+        let known = known.skip(skip_count.unwrap_or(usize::MAX));
         let stamp = known.filter_map(|data| Command::stamp_of(data)).next();
         let (first, last) = times.into_inner();
         let mut newest = stamp.unwrap_or_default().max(first);
@@ -424,8 +424,8 @@ impl Core {
         }
         let differs = message.entries.iter().find(|entry| {
             // The term of an entry that is no longer available cannot be compared.
-            let is_kept = entry.index > self.node.store().start();
-            is_kept && entry.index <= log.committed && log.term(entry.index) != Ok(entry.term)
+            let is_available = entry.index > self.node.store().start();
+            is_available && entry.index <= log.committed && log.term(entry.index) != Ok(entry.term)
         });
         match differs {
             Some(entry) if kind == MessageType::MsgAppend => Err(Halt::Contradiction {
@@ -457,8 +457,8 @@ impl Core {
 
     /// The next entries to read back from the log for a member that is behind: the index of the first, and
     /// their locations.
-    pub(crate) fn wanted(&mut self) -> Option<(u64, Vec<ValueAt>)> {
-        self.node.mut_store().logged.wanted()
+    pub(crate) fn next_fetch(&mut self) -> Option<(u64, Vec<ValueAt>)> {
+        self.node.mut_store().logged.next_fetch()
     }
 
     /// Takes the entries requested from `first` on; `None` if they cannot be read.
@@ -539,16 +539,16 @@ impl Core {
         if self.is_leader() && !voters.contains(&self.node.raft.id) {
             self.step_down(voters);
         }
-        let gone = old_voters.union(&old_learners);
-        let gone = gone.filter(|id| !voters.contains(id) && !learners.contains(id));
-        let gone = gone.filter(|_| !planted!(CountsRemoved));
-        let gone = gone.map(|id| (ConfChangeType::RemoveNode, *id));
+        let removed = old_voters.union(&old_learners);
+        let removed = removed.filter(|id| !voters.contains(id) && !learners.contains(id));
+        let removed = removed.filter(|_| !planted!(CountsRemoved));
+        let removed = removed.map(|id| (ConfChangeType::RemoveNode, *id));
         let vote = voters.difference(&old_voters);
         let vote = vote.map(|id| (ConfChangeType::AddNode, *id));
         let learn = learners.difference(&old_learners);
         let learn = learn.map(|id| (ConfChangeType::AddLearnerNode, *id));
         // Additions first, so that there is always a voter.
-        for (kind, node_id) in vote.chain(learn).chain(gone).collect::<Vec<_>>() {
+        for (kind, node_id) in vote.chain(learn).chain(removed).collect::<Vec<_>>() {
             let mut single = ConfChangeSingle::default();
             single.set_change_type(kind);
             single.node_id = node_id;
@@ -564,9 +564,9 @@ impl Core {
     /// latter continue, and count it in the quorum that confirms its reads.
     fn step_down(&mut self, voters: &BTreeSet<u64>) {
         let progress = self.progress().into_iter();
-        let able = progress.filter(|peer| voters.contains(&peer.member) && peer.is_active);
+        let candidates = progress.filter(|peer| voters.contains(&peer.member) && peer.is_active);
         // The most up-to-date voter campaigns at once, so that clients need not wait for a timeout.
-        if let Some(next) = able.max_by_key(|peer| peer.matched) {
+        if let Some(next) = candidates.max_by_key(|peer| peer.matched) {
             self.node.raft.send_timeout_now(next.member);
         }
         self.node.raft.become_follower(self.term(), 0);

@@ -167,7 +167,7 @@ impl NotDone {
             Self::LearnerNotReady,
             Self::NotUnderstood,
         ];
-        let found = all.into_iter().find(|why| *why as u8 == number);
+        let found = all.into_iter().find(|reason| *reason as u8 == number);
         found.ok_or(DecodeError::Bad("reason"))
     }
 }

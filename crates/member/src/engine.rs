@@ -97,7 +97,7 @@ pub struct Engine {
     /// Another cluster is being copied into this one.
     is_incomplete: bool,
     /// Number of checkpoints to take although they are not due.
-    early: u32,
+    forced_checkpoints: u32,
     is_reclaiming: bool,
     /// Segments that hold a value that no member can read.
     unreadable: BTreeSet<u32>,
@@ -135,7 +135,7 @@ impl Engine {
             persisting: 0,
             is_checkpointing: false,
             is_incomplete: false,
-            early: 0,
+            forced_checkpoints: 0,
             is_reclaiming: false,
             unreadable: BTreeSet::new(),
             compacted: Revision::ZERO,
@@ -180,7 +180,7 @@ impl Engine {
         // flight.
         for effect in &out[first..] {
             if let Effect::Persist(persist) = effect {
-                let is_between = matches!(self.install, Install::Saves | Install::Saved(_));
+                let is_between = matches!(self.install, Install::Saving | Install::Saved(_));
                 assert!(!is_between || persist.entries.is_empty(), "ENGINE-1");
                 self.persisting += 1;
                 self.schedule.grew(&persist.entries);
@@ -267,10 +267,10 @@ impl Engine {
                             index <= self.applied,
                             "a checkpoint has only applied entries"
                         );
-                        let kept = self.schedule.taken(position, bytes);
+                        let checkpoints = self.schedule.taken(position, bytes);
                         // While other members need the log, its segments are kept until a later checkpoint.
                         if self.is_short || !self.replica.needs_log() {
-                            out.push(Effect::Free(kept));
+                            out.push(Effect::Free(checkpoints));
                         }
                         bytes + self.sizes.checkpoint_growth
                     }
@@ -313,12 +313,12 @@ impl Engine {
     pub fn schedule(
         &mut self,
         now: Now,
-        around: Conditions,
+        conditions: Conditions,
         out: &mut Vec<Effect>,
     ) -> Result<(), Halt> {
         self.advance_install(now, out)?;
         // The disk has just filled up. Only checkpoints allow segments to be freed.
-        let was_short = std::mem::replace(&mut self.is_short, around.kept.is_short);
+        let was_short = std::mem::replace(&mut self.is_short, conditions.kept.is_short);
         if self.is_short && !was_short {
             self.free_early();
         }
@@ -326,15 +326,15 @@ impl Engine {
         // Nothing is purged while a checkpoint reads the state.
         if !self.is_purged && !self.is_checkpointing {
             // Purge faster than changes are added, or history would grow under a steady load.
-            let most = self.sizes.purge_changes.max(2 * changes);
+            let max_changes = self.sizes.purge_changes.max(2 * changes);
             self.purge_target = self.compacted;
-            out.push(Effect::Start(Task::Purge(most)));
+            out.push(Effect::Start(Task::Purge(max_changes)));
         }
         let has_ticked = std::mem::take(&mut self.has_ticked);
         // ENGINE-2.
-        if self.install.is_none() && !around.is_receiving {
+        if self.install.is_none() && !conditions.is_receiving {
             if has_ticked {
-                self.maybe_reclaim(around, out);
+                self.maybe_reclaim(conditions, out);
             }
             self.maybe_checkpoint(has_ticked, out);
         }
@@ -343,7 +343,7 @@ impl Engine {
 
     /// Two checkpoints are kept, so both must be replaced before the segments that they need are freed.
     fn free_early(&mut self) {
-        self.early = 2;
+        self.forced_checkpoints = 2;
     }
 
     fn maybe_checkpoint(&mut self, has_ticked: bool, out: &mut Vec<Effect>) {
@@ -352,7 +352,7 @@ impl Engine {
             true => self.schedule.is_overdue(),
             false => self.schedule.is_due(),
         };
-        let is_wanted = is_due || self.early > 0;
+        let is_needed = is_due || self.forced_checkpoints > 0;
         let is_useful = match self.replica.quarantine() {
             None => true,
             // ENGINE-3.
@@ -362,19 +362,19 @@ impl Engine {
                 self.schedule.is_overdue()
             }
         };
-        if self.is_checkpointing || !is_wanted || !is_useful {
+        if self.is_checkpointing || !is_needed || !is_useful {
             return;
         }
         if !self.schedule.begin(self.applied) {
             // The newest checkpoint is at this index already. An idle cluster needs another entry
             // before it can take the next one and free segments.
-            if self.early > 0 && has_ticked {
+            if self.forced_checkpoints > 0 && has_ticked {
                 out.push(Effect::ProposeTick);
             }
             return;
         }
         assert!(self.install.is_none(), "ENGINE-2");
-        self.early = self.early.saturating_sub(1);
+        self.forced_checkpoints = self.forced_checkpoints.saturating_sub(1);
         self.is_checkpointing = true;
         // Older entries are useful only to other members, and cost disk space.
         let recent_bytes = match self.replica.members().len() > 1 && !self.is_short {
@@ -384,8 +384,8 @@ impl Engine {
         out.push(Effect::Start(Task::Checkpoint { recent_bytes }));
     }
 
-    fn maybe_reclaim(&mut self, around: Conditions, out: &mut Vec<Effect>) {
-        let is_busy = self.is_checkpointing || self.early > 0 || self.is_reclaiming;
+    fn maybe_reclaim(&mut self, conditions: Conditions, out: &mut Vec<Effect>) {
+        let is_busy = self.is_checkpointing || self.forced_checkpoints > 0 || self.is_reclaiming;
         // Until the purge has finished, compacted values still count as live.
         if is_busy || !self.is_purged {
             return;
@@ -394,7 +394,7 @@ impl Engine {
         // is short, the copies (at most `least` bytes) must fit into a reserved segment, or into the rest of
         // the last one.
         let segment_bytes = u64::from(self.sizes.segment_bytes);
-        let least = match (self.is_short, around.kept.segments) {
+        let least = match (self.is_short, conditions.kept.segments) {
             (true, 0) => segment_bytes / 2,
             (true, _) => segment_bytes,
             (false, _) => self.schedule.threshold().max(self.sizes.reclaim_bytes),
@@ -437,7 +437,7 @@ impl Engine {
                 bytes,
             }) => {
                 self.schedule.installed(index, position, bytes);
-                self.early = 0;
+                self.forced_checkpoints = 0;
             }
             // The older checkpoints may contain the wrong state.
             _ => self.free_early(),

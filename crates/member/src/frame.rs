@@ -15,12 +15,12 @@ pub(crate) const HEAD: usize = 9;
 const RAFT: u8 = 1;
 const FORWARD: u8 = 2;
 const NOT_DONE: u8 = 3;
-const ASK_READ: u8 = 4;
-const READ_AT: u8 = 5;
-const WANT_STATE: u8 = 9;
+const READ_INDEX_REQUEST: u8 = 4;
+const READ_INDEX_RESPONSE: u8 = 5;
+const STATE_REQUEST: u8 = 9;
 // Change these numbers whenever `Store::digest` returns another result for the same state, so that members that
 // compute it differently do not compare it. 6 to 8 were used by earlier versions.
-const ASK_DIGEST: u8 = 10;
+const DIGEST_REQUEST: u8 = 10;
 const DIGEST: u8 = 11;
 const DIFFERS: u8 = 12;
 
@@ -33,17 +33,17 @@ pub(crate) enum Frame {
     /// Incarnation and counter of a request of the receiver that is not in the log, and the reason.
     NotDone(u64, u64, NotDone),
     /// Asks the leader for a read index, for the read round with this number.
-    AskRead(u64),
+    ReadIndexRequest(u64),
     /// The number of a read round, and its read index.
-    ReadAt(u64, u64),
+    ReadIndexResponse(u64, u64),
     /// Asks for the digest of the receiver's state at this index.
-    AskDigest(u64),
+    DigestRequest(u64),
     /// An index, and the digest of the sender's state there.
     Digest(u64, u64),
     /// An index at which the receiver's state differs from the majority's, and the majority's digest.
     Differs(u64, u64),
     /// Asks for a state that ends with the entry of this term and index, or a later one, to replace the sender's.
-    WantState(u64, u64),
+    StateRequest(u64, u64),
 }
 
 /// Writes the header of a frame that already contains the Raft message.
@@ -69,18 +69,20 @@ impl Frame {
                 out.u32(commands.len() as u32);
                 commands.iter().for_each(|command| out.bytes(command));
             }
-            Self::NotDone(incarnation, counter, why) => {
+            Self::NotDone(incarnation, counter, reason) => {
                 out.u8(NOT_DONE);
                 out.u64(*incarnation);
                 out.u64(*counter);
-                out.u8(*why as u8);
+                out.u8(*reason as u8);
             }
-            Self::AskRead(round) => numbers(&mut out, ASK_READ, &[*round]),
-            Self::ReadAt(round, index) => numbers(&mut out, READ_AT, &[*round, *index]),
-            Self::AskDigest(index) => numbers(&mut out, ASK_DIGEST, &[*index]),
+            Self::ReadIndexRequest(round) => numbers(&mut out, READ_INDEX_REQUEST, &[*round]),
+            Self::ReadIndexResponse(round, index) => {
+                numbers(&mut out, READ_INDEX_RESPONSE, &[*round, *index])
+            }
+            Self::DigestRequest(index) => numbers(&mut out, DIGEST_REQUEST, &[*index]),
             Self::Digest(index, digest) => numbers(&mut out, DIGEST, &[*index, *digest]),
-            Self::Differs(index, most) => numbers(&mut out, DIFFERS, &[*index, *most]),
-            Self::WantState(term, index) => numbers(&mut out, WANT_STATE, &[*term, *index]),
+            Self::Differs(index, majority) => numbers(&mut out, DIFFERS, &[*index, *majority]),
+            Self::StateRequest(term, index) => numbers(&mut out, STATE_REQUEST, &[*term, *index]),
         }
         Bytes::from(out)
     }
@@ -95,12 +97,12 @@ impl Frame {
                 Self::Forward(term, commands.collect::<Result<_, _>>()?)
             }
             NOT_DONE => Self::NotDone(read.u64()?, read.u64()?, NotDone::decode(read.u8()?)?),
-            ASK_READ => Self::AskRead(read.u64()?),
-            READ_AT => Self::ReadAt(read.u64()?, read.u64()?),
-            ASK_DIGEST => Self::AskDigest(read.u64()?),
+            READ_INDEX_REQUEST => Self::ReadIndexRequest(read.u64()?),
+            READ_INDEX_RESPONSE => Self::ReadIndexResponse(read.u64()?, read.u64()?),
+            DIGEST_REQUEST => Self::DigestRequest(read.u64()?),
             DIGEST => Self::Digest(read.u64()?, read.u64()?),
             DIFFERS => Self::Differs(read.u64()?, read.u64()?),
-            WANT_STATE => Self::WantState(read.u64()?, read.u64()?),
+            STATE_REQUEST => Self::StateRequest(read.u64()?, read.u64()?),
             _ => return Err(DecodeError::Bad("kind of frame")),
         };
         read.finish()?;

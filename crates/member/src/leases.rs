@@ -136,11 +136,11 @@ impl LeaseClocks {
                 LeaseEvent::Noted { id, ends, keys } => self.note(id, ends, keys),
                 LeaseEvent::Renewed { id } => {
                     // Another entry for this lease may follow, and then LEASECLOCK-2 still applies.
-                    let is_going = self.in_flight.contains_key(&id);
+                    let is_in_flight = self.in_flight.contains_key(&id);
                     self.change(id, |lease| {
                         lease.logged = None;
                         lease.restart(now);
-                        if is_going {
+                        if is_in_flight {
                             lease.stage = Stage::InFlight;
                         }
                     });

@@ -150,7 +150,7 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
         while let Some(taken) = request {
             match taken {
                 LogRequest::Persist(persist) => persisted.push(self.append(persist)?),
-                LogRequest::Copy(moved, answer) => copied.push((answer, self.copy(&moved)?)),
+                LogRequest::Copy(moved, sender) => copied.push((sender, self.copy(&moved)?)),
                 other => self.manage(other)?,
             }
             let is_full = self.journal.gathered_bytes() >= self.batch_bytes;
@@ -164,7 +164,7 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
         self.is_marked &= persisted.is_empty() && copied.is_empty();
         // Announce the segments before any response reveals a location in them.
         let entries = persisted.iter().flat_map(|done| &done.at).map(|(_, at)| at);
-        for at in entries.chain(copied.iter().flat_map(|(_, places)| places)) {
+        for at in entries.chain(copied.iter().flat_map(|(_, locations)| locations)) {
             self.files.written(at.segment);
             // The journal has prepared this segment itself, perhaps from the reserve. Only a job
             // notices that, and until then more writes would be admitted (ADMISSION-1).
@@ -173,8 +173,8 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
                 self.files.send(FileJob::Reserve(0));
             }
         }
-        for (answer, places) in copied {
-            let _ = answer.send(places);
+        for (sender, locations) in copied {
+            let _ = sender.send(locations);
         }
         self.prepare_ahead();
         Ok(persisted)
@@ -233,8 +233,8 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
                     false => self.journal.install(index, hard)?,
                 });
             }
-            LogRequest::Free(kept) => {
-                let freed = self.journal.free(&kept);
+            LogRequest::Free(checkpoints) => {
+                let freed = self.journal.free(&checkpoints);
                 self.files.send(FileJob::Recycle(freed));
             }
             LogRequest::Reserve(bytes) => self.files.send(FileJob::Reserve(bytes)),
@@ -261,10 +261,10 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
         if self.journal.may_roll(&[], moved) {
             self.await_prepared();
         }
-        let mut places = Vec::with_capacity(moved.len());
-        self.journal.append_copies(moved, &mut places)?;
-        assert!(places.len() == moved.len(), "each copy has a location");
-        Ok(places)
+        let mut locations = Vec::with_capacity(moved.len());
+        self.journal.append_copies(moved, &mut locations)?;
+        assert!(locations.len() == moved.len(), "each copy has a location");
+        Ok(locations)
     }
 
     /// The journal must not prepare a segment that is being prepared.
@@ -276,9 +276,9 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
     fn prepare_ahead(&mut self) {
         let ready = self.files.ready();
         self.use_prepared(ready);
-        let wanted = self.journal.wants_prepared();
+        let next_segment = self.journal.wants_prepared();
         // The journal keeps asking until the segment is ready. Request it only once.
-        if let Some(number) = wanted.filter(|number| *number > self.requested) {
+        if let Some(number) = next_segment.filter(|number| *number > self.requested) {
             self.requested = number;
             self.files.send(FileJob::Prepare(number));
         }

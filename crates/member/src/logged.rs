@@ -18,9 +18,9 @@ pub(crate) const MESSAGE_BYTES: u64 = 1 << 20;
 
 /// Maximum size of the entries that are tracked here, in bytes. A member that is further behind is sent the
 /// state.
-const MOST_BYTES: usize = 256 << 20;
+const MAX_BYTES: usize = 256 << 20;
 /// Bytes counted for each entry besides its data, which limits their number to a million.
-const EACH_BYTES: usize = 256;
+const ENTRY_OVERHEAD_BYTES: usize = 256;
 
 #[derive(Debug)]
 pub(crate) struct LoggedEntries {
@@ -30,16 +30,16 @@ pub(crate) struct LoggedEntries {
     entries: VecDeque<(u64, ValueAt)>,
     bytes: usize,
     /// Requests for entries, by the index of the first.
-    requests: RefCell<BTreeMap<u64, Request>>,
+    requests: RefCell<BTreeMap<u64, FetchRequest>>,
     /// Entries for the request that is being answered.
     fetched: Vec<Entry>,
 }
 
 #[derive(Debug)]
-struct Request {
+struct FetchRequest {
     context: GetEntriesContext,
     /// Whether the owner is reading them.
-    is_out: bool,
+    is_in_flight: bool,
 }
 
 impl LoggedEntries {
@@ -65,18 +65,18 @@ impl LoggedEntries {
     }
 
     /// Adds the next entry.
-    pub(crate) fn push(&mut self, entry: &Entry, place: EntryAt) {
+    pub(crate) fn push(&mut self, entry: &Entry, location: EntryAt) {
         assert_eq!(entry.index, self.end() + 1, "no gap in the log");
         let at = ValueAt {
-            segment: place.segment,
-            offset: place.offset,
+            segment: location.segment,
+            offset: location.offset,
             len: u32::try_from(entry.data.len()).expect("it lies within its segment"),
             // The entry is read back without its batch, so it needs a checksum of its own.
             crc: Blob::new(entry.data.clone()).crc,
         };
-        self.bytes += EACH_BYTES + entry.data.len();
+        self.bytes += ENTRY_OVERHEAD_BYTES + entry.data.len();
         self.entries.push_back((entry.term, at));
-        while self.bytes > MOST_BYTES {
+        while self.bytes > MAX_BYTES {
             self.pop();
         }
     }
@@ -84,7 +84,7 @@ impl LoggedEntries {
     fn pop(&mut self) -> Option<ValueAt> {
         let (term, at) = self.entries.pop_front()?;
         self.start = (self.start.0 + 1, term);
-        self.bytes -= EACH_BYTES + at.len as usize;
+        self.bytes -= ENTRY_OVERHEAD_BYTES + at.len as usize;
         assert!(
             !self.entries.is_empty() || self.bytes == 0,
             "`bytes` is the size of the entries"
@@ -96,11 +96,11 @@ impl LoggedEntries {
         if index == self.start.0 {
             return Ok(self.start.1);
         }
-        let found = self.place(index).and_then(|at| self.entries.get(at));
+        let found = self.slot(index).and_then(|at| self.entries.get(at));
         Ok(found.ok_or(StorageError::Compacted)?.0)
     }
 
-    fn place(&self, index: u64) -> Option<usize> {
+    fn slot(&self, index: u64) -> Option<usize> {
         usize::try_from(index.checked_sub(self.start.0 + 1)?).ok()
     }
 
@@ -124,28 +124,33 @@ impl LoggedEntries {
             return Ok(self.fetched.clone());
         }
         // A request for entries that are already being read is repeated with the next heartbeat.
-        let is_out = false;
+        let is_in_flight = false;
         let mut requests = self.requests.borrow_mut();
-        requests.entry(first).or_insert(Request { context, is_out });
+        requests.entry(first).or_insert(FetchRequest {
+            context,
+            is_in_flight,
+        });
         Err(StorageError::LogTemporarilyUnavailable.into())
     }
 
     /// The entries to read next: the index of the first, and the locations for one message.
-    pub(crate) fn wanted(&mut self) -> Option<(u64, Vec<ValueAt>)> {
+    pub(crate) fn next_fetch(&mut self) -> Option<(u64, Vec<ValueAt>)> {
         let mut requests = self.requests.borrow_mut();
-        let (first, request) = requests.iter_mut().find(|(_, request)| !request.is_out)?;
-        request.is_out = true;
+        let (first, request) = requests
+            .iter_mut()
+            .find(|(_, request)| !request.is_in_flight)?;
+        request.is_in_flight = true;
         let mut bytes = 0;
         // Some may have been dropped meanwhile: then none are read.
-        let from = self.place(*first).unwrap_or(self.entries.len());
-        let places = self.entries.range(from..).map(|(_, at)| *at);
-        let places = places.take_while(|at| {
+        let from = self.slot(*first).unwrap_or(self.entries.len());
+        let locations = self.entries.range(from..).map(|(_, at)| *at);
+        let locations = locations.take_while(|at| {
             // The first entry is always taken, however long it is.
             let is_first = bytes == 0;
             bytes += u64::from(at.len) + 16;
             is_first || bytes <= MESSAGE_BYTES
         });
-        Some((*first, places.collect()))
+        Some((*first, locations.collect()))
     }
 
     /// Takes entries that were read; the library then asks for them again. If the first is missing or
@@ -156,7 +161,7 @@ impl LoggedEntries {
         data: Option<Vec<Bytes>>,
     ) -> Option<GetEntriesContext> {
         let request = self.requests.get_mut().remove(&first)?;
-        let from = self.place(first)?;
+        let from = self.slot(first)?;
         let known = self.entries.range(from..).zip(data.unwrap_or_default());
         let entries = (first..)
             .zip(known)
@@ -194,7 +199,7 @@ mod tests {
         let (mut logged, last) = (LoggedEntries::after((0, 0)), 25_600);
         let mut entry = Entry {
             term: 1,
-            data: vec![0; MOST_BYTES / 256 - EACH_BYTES].into(),
+            data: vec![0; MAX_BYTES / 256 - ENTRY_OVERHEAD_BYTES].into(),
             ..Entry::default()
         };
         for index in 1..=last {

@@ -240,17 +240,17 @@ impl Machine {
             }
             notice.expire_commands += usize::from(matches!(command.body, Body::Expire));
             let changes_members = matches!(command.body, Body::Member { .. });
-            let place = LogPosition {
+            let position = LogPosition {
                 segment: entry.place.segment,
                 offset: entry.place.offset,
             };
-            let outcome = self
-                .store
-                .apply(command, place, values)
-                .map_err(|why| Halt::Value {
-                    index: entry.index,
-                    why,
-                })?;
+            let outcome =
+                self.store
+                    .apply(command, position, values)
+                    .map_err(|why| Halt::Value {
+                        index: entry.index,
+                        why,
+                    })?;
             // The time of leases does not run in a mirror.
             if was_mirror != self.store.mirror().is_some() {
                 let leases = self.store.lease_times();
@@ -288,14 +288,14 @@ impl Machine {
 
     /// Records the new locations of values, once the copies are durable (RECLAIM-1).
     pub fn moved(&mut self, moved: impl IntoIterator<Item = (Wanted, EntryAt)>) {
-        for (wanted, to) in moved {
+        for (value, to) in moved {
             // The copy has the same length and checksum.
             let to = ValueAt {
                 segment: to.segment,
                 offset: to.offset,
-                ..wanted.at
+                ..value.at
             };
-            self.store.moved(&wanted.key, wanted.revision, to);
+            self.store.moved(&value.key, value.revision, to);
         }
     }
 

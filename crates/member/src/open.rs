@@ -197,13 +197,13 @@ impl<D: Disk> Opened<D> {
         let mut take = |entries: Vec<(Entry, EntryAt)>| {
             // The checkpoint already contains some: those are kept for other members only.
             let (applied_index, _) = machine.applied();
-            let held = entries.partition_point(|(entry, _)| entry.index <= applied_index);
-            let behind = &entries[held..];
-            let bytes = behind.iter().map(|(entry, _)| log_bytes(entry));
+            let applied_count = entries.partition_point(|(entry, _)| entry.index <= applied_index);
+            let unapplied = &entries[applied_count..];
+            let bytes = unapplied.iter().map(|(entry, _)| log_bytes(entry));
             replayed_bytes += bytes.sum::<u64>();
             if applied.is_ok() {
-                applied = check_no_gap(&machine, behind, &rejected)
-                    .and_then(|()| Ok(apply(&mut machine, behind, values, seen)?));
+                applied = check_no_gap(&machine, unapplied, &rejected)
+                    .and_then(|()| Ok(apply(&mut machine, unapplied, values, seen)?));
             }
             if applied.is_ok() {
                 for (entry, at) in entries {
@@ -240,11 +240,11 @@ impl<D: Disk> Opened<D> {
             }
             Some(corrupt) => {
                 let opened = open_lost(disk, directory, config, head.as_ref(), &machine)?;
-                let Some((journal, recovered, why)) = opened else {
+                let Some((journal, recovered, reason)) = opened else {
                     return Err(OpenError::Corrupt(corrupt));
                 };
                 rejected.push(corrupt);
-                quarantine = Some(why);
+                quarantine = Some(reason);
                 // The entries after the state are not used.
                 storage = RaftStorage::after(machine.applied(), recent_bytes);
                 (journal, recovered)
@@ -255,9 +255,9 @@ impl<D: Disk> Opened<D> {
         machine.replay_moved(&recovered.moved);
         // Nothing is served yet, so the purge need not be spread over turns.
         while machine.purge(100_000) == Purged::Part {}
-        let behind = recovered.entries.iter().map(|(entry, _)| log_bytes(entry));
+        let unapplied = recovered.entries.iter().map(|(entry, _)| log_bytes(entry));
         Ok(Self {
-            replayed_bytes: replayed_bytes + behind.sum::<u64>(),
+            replayed_bytes: replayed_bytes + unapplied.sum::<u64>(),
             storage,
             journal,
             machine,
@@ -271,11 +271,11 @@ impl<D: Disk> Opened<D> {
 }
 
 impl<D> Opened<D> {
-    /// Schedules checkpoints at least `least_growth` bytes of log apart. Call it before [`Self::boot`].
-    pub fn schedule(&self, least_growth: u64) -> CheckpointSchedule {
+    /// Schedules checkpoints at least `min_growth` bytes of log apart. Call it before [`Self::boot`].
+    pub fn schedule(&self, min_growth: u64) -> CheckpointSchedule {
         // Replayed bytes count: otherwise a member that restarts often would never take a checkpoint.
         let (newest, replayed) = (self.checkpoint, self.replayed_bytes);
-        CheckpointSchedule::new(least_growth, newest, self.position.clone(), replayed)
+        CheckpointSchedule::new(min_growth, newest, self.position.clone(), replayed)
     }
 
     /// As [`Self::boot`], but the member continues as the only one, regardless of the members in its state
@@ -284,14 +284,17 @@ impl<D> Opened<D> {
     ///
     /// [`MemberChange::Alone`]: quorate_store::MemberChange::Alone
     pub fn boot_alone(&mut self, settings: Settings) -> Boot {
-        let is_kept = |(entry, _): &(Entry, EntryAt)| {
+        let keeps_membership = |(entry, _): &(Entry, EntryAt)| {
             let command = Command::decode(&entry.data);
             !command.is_ok_and(|command| matches!(command.body, Body::Member { .. }))
         };
         let entries = &mut self.recovered.entries;
         // `boot` then sees only these entries. The next append replaces the others on disk (LOG-2).
-        let kept = entries.iter().take_while(|entry| is_kept(entry)).count();
-        entries.truncate(kept);
+        let count = entries
+            .iter()
+            .take_while(|entry| keeps_membership(entry))
+            .count();
+        entries.truncate(count);
         let mut boot = self.boot(settings);
         (boot.voters, boot.learners) = (vec![settings.member], Vec::new());
         boot

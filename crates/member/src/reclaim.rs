@@ -40,9 +40,9 @@ impl Wanted {
         let mut data = vec![0; self.at.len as usize];
         let name = segment_name(self.at.segment);
         let read = disk.read_at(&name, self.at.offset.into(), &mut data);
-        let is_whole = read.is_ok_and(|count| count == data.len());
+        let is_complete = read.is_ok_and(|count| count == data.len());
         // A copy gets a new checksum when it is replayed, so corruption must be detected before.
-        (is_whole && Value::verifies(&self.at, &data)).then(|| self.with(data.into()))
+        (is_complete && Value::verifies(&self.at, &data)).then(|| self.with(data.into()))
     }
 
     /// The copy, as it is written to the log.
@@ -56,17 +56,17 @@ impl Wanted {
 }
 
 impl Reclaim {
-    /// Chooses from the segments that are `held` only for their values, each of `segment_bytes` bytes, those
-    /// with the fewest live bytes, until `least` bytes are to be copied. `None` if that frees less than
-    /// `least` bytes.
+    /// Chooses from the segments that are `value_segments` only for their values, each of `segment_bytes` bytes, those
+    /// with the fewest live bytes, until `min_bytes` bytes are to be copied. `None` if that frees less than
+    /// `min_bytes` bytes.
     pub fn choose(
         store: &Store,
-        held: impl Iterator<Item = u32>,
+        value_segments: impl Iterator<Item = u32>,
         segment_bytes: u32,
-        least: u64,
+        min_bytes: u64,
     ) -> Option<Self> {
         let size = u64::from(segment_bytes);
-        let live = held.map(|segment| (store.bytes_in_segment(segment), segment));
+        let live = value_segments.map(|segment| (store.bytes_in_segment(segment), segment));
         // Copying half a segment or more would free less than it writes.
         let mut sparse: Vec<_> = live.filter(|(live, _)| *live < size / 2).collect();
         // The emptiest segments free the most space per copied byte.
@@ -74,7 +74,7 @@ impl Reclaim {
         let (mut left, mut freed) = (0, 0);
         let mut segments = BTreeSet::new();
         for (live, segment) in sparse {
-            if left + live > least && !segments.is_empty() {
+            if left + live > min_bytes && !segments.is_empty() {
                 break;
             }
             left += live;
@@ -82,7 +82,7 @@ impl Reclaim {
             segments.insert(segment);
         }
         // Segments are freed only after two more checkpoints, which a small gain does not justify.
-        (freed >= least).then_some(Self {
+        (freed >= min_bytes).then_some(Self {
             segments,
             after: None,
             left,
@@ -100,7 +100,7 @@ impl Reclaim {
         &mut self,
         store: &Store,
         (max_versions, max_bytes): (usize, u64),
-        wanted: &mut Vec<Wanted>,
+        live_values: &mut Vec<Wanted>,
     ) -> bool {
         let mut bytes = 0;
         if self.left == 0 {
@@ -111,7 +111,7 @@ impl Reclaim {
             store.logged_versions(&mut self.after, max_versions, &mut |key, revision, at| {
                 if self.segments.contains(&at.segment) {
                     bytes += u64::from(at.len);
-                    wanted.push(Wanted {
+                    live_values.push(Wanted {
                         key: key.clone(),
                         revision,
                         at,

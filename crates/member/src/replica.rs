@@ -65,8 +65,8 @@ pub struct Replica {
     /// Whether it led after the last step.
     led: bool,
     /// Commands that cannot be proposed or forwarded yet.
-    held: VecDeque<Draft>,
-    /// Bytes of the held commands that other members forwarded.
+    pending: VecDeque<Draft>,
+    /// Bytes of the pending commands that other members forwarded.
     foreign_bytes: usize,
     /// Last command counter of this member sent in each term (REPLICA-1).
     sent: VecDeque<(u64, u64)>,
@@ -88,14 +88,14 @@ pub struct Replica {
     /// Commit index at the last tick.
     committed_before: u64,
     applied: u64,
-    heard: BTreeMap<u64, Monotonic>,
+    last_contact: BTreeMap<u64, Monotonic>,
     agreement: Agreement,
     next_comparison: u64,
     /// Members without a connection. No commands are forwarded to them, because they would be lost.
     down: BTreeSet<u64>,
     quarantine: Option<Quarantine>,
     /// Term in which a majority of voters had this leader's state at the last comparison, else 0.
-    sound_in: u64,
+    verified_term: u64,
     /// At the last comparison, at least as many voters shared another state as had this leader's (REPAIR-4).
     is_contested: bool,
     /// Members that were denied the state since the last comparison.
@@ -129,7 +129,7 @@ impl Replica {
             last_tick: now.monotonic.0,
             is_strict: boot.settings.strict_reconfig,
             led: false,
-            held: VecDeque::new(),
+            pending: VecDeque::new(),
             foreign_bytes: 0,
             sent: VecDeque::new(),
             reads: Reads {
@@ -148,12 +148,12 @@ impl Replica {
             conf_index: 0,
             committed_before: 0,
             applied: boot.applied,
-            heard: BTreeMap::new(),
+            last_contact: BTreeMap::new(),
             agreement: Agreement::starting_at(boot.applied, boot.digest),
             next_comparison: 0,
             down: BTreeSet::new(),
             quarantine: boot.quarantine.filter(|_| !planted!(NeverQuarantined)),
-            sound_in: 0,
+            verified_term: 0,
             is_contested: false,
             refused: BTreeSet::new(),
             sending: BTreeSet::new(),
@@ -244,20 +244,20 @@ impl Replica {
 
     /// Whether a member was heard from within the last election timeout.
     pub fn heard_from(&self, now: Now, member: u64) -> bool {
-        let heard = self.heard.get(&member);
-        heard.is_some_and(|heard| now.monotonic.0 < heard.0 + self.election_ms)
+        let last_contact = self.last_contact.get(&member);
+        last_contact.is_some_and(|last_contact| now.monotonic.0 < last_contact.0 + self.election_ms)
     }
 
     /// The voters that may take over leadership, most up-to-date first. Members without a connection are
     /// excluded: one that has just stopped was still heard from within the election timeout.
     pub fn successors(&self, now: Now) -> Vec<u64> {
-        let mut able = self.progress();
-        able.retain(|peer| {
+        let mut candidates = self.progress();
+        candidates.retain(|peer| {
             let is_voter = self.voters().any(|voter| voter == peer.member);
             is_voter && self.heard_from(now, peer.member) && !self.down.contains(&peer.member)
         });
-        able.sort_by_key(|peer| Reverse(peer.matched));
-        able.iter().map(|peer| peer.member).collect()
+        candidates.sort_by_key(|peer| Reverse(peer.matched));
+        candidates.iter().map(|peer| peer.member).collect()
     }
 
     /// Index of the last log entry, even if the log cannot be applied.
@@ -316,7 +316,7 @@ impl Replica {
             Input::Tick => self.tick(now, out)?,
             // `process_ready` below sends the appends that are due.
             Input::Flush => {}
-            Input::Propose(drafts) => self.hold(drafts, out),
+            Input::Propose(drafts) => self.enqueue(drafts, out),
             // Read ids ascend, so the last one stands for all reads that wait.
             Input::Read(id) => self.reads.own = Some(id),
             Input::Persisted(Persisted { ready, at }) => {
@@ -354,7 +354,7 @@ impl Replica {
         // Any input may unblock any of these, so all run after each step. The role comes first,
         // because it decides whether commands are proposed or forwarded.
         self.note_role(now, out);
-        self.propose_held(now, out)?;
+        self.propose_pending(now, out)?;
         self.process_ready(now, out)?;
         self.release_reads(out);
         Ok(())
@@ -375,7 +375,7 @@ impl Replica {
         self.core.applied(notice.index);
         self.agreement.applied(notice.index, &notice.digests);
         self.maybe_end_quarantine();
-        self.answer_digest(out);
+        self.send_digest(out);
         let time = self.clock.at(now.monotonic);
         self.follow_expirations(now, notice);
         // Once its own first entry is applied, a new leader knows all leases and their logged
@@ -463,7 +463,7 @@ impl Replica {
         frame: Bytes,
         out: &mut Vec<Effect>,
     ) -> Result<(), Halt> {
-        self.heard.insert(from, now.monotonic);
+        self.last_contact.insert(from, now.monotonic);
         // Peers are not trusted: a malformed frame is dropped.
         let Ok(frame) = Frame::decode(frame) else {
             return Ok(());
@@ -504,31 +504,32 @@ impl Replica {
             Frame::NotDone(..) => {}
             // The read index must be confirmed after this request arrived, so it joins the next
             // round.
-            Frame::AskRead(round) if self.core.is_leader() => {
+            Frame::ReadIndexRequest(round) if self.core.is_leader() => {
                 self.reads.foreign.push((from, round));
                 // The follower can sync these entries during the round.
                 let committed = self.core.committed();
                 self.core.batching.await_commit(from, committed);
             }
-            Frame::ReadAt(number, index) => {
+            Frame::ReadIndexResponse(number, index) => {
                 // A response to an abandoned round, or from another leader, is ignored.
-                let asked = |round: &mut Round| round.number == number && round.leader == from;
-                if let Some(round) = self.reads.out.take_if(asked) {
+                let is_this_round =
+                    |round: &mut Round| round.number == number && round.leader == from;
+                if let Some(round) = self.reads.out.take_if(is_this_round) {
                     self.reads.confirm(round.own, index);
                 }
             }
-            Frame::AskRead(_) => {}
-            Frame::AskDigest(index) => {
-                self.agreement.ask(from, index);
-                self.answer_digest(out);
+            Frame::ReadIndexRequest(_) => {}
+            Frame::DigestRequest(index) => {
+                self.agreement.note_request(from, index);
+                self.send_digest(out);
             }
             Frame::Digest(index, digest) => self.agreement.add_digest(from, index, digest),
             // Only the leader has compared the digests of a majority.
-            Frame::Differs(index, most) if self.core.leader() == Some(from) => {
-                self.accept_difference(index, most);
+            Frame::Differs(index, majority) if self.core.leader() == Some(from) => {
+                self.accept_difference(index, majority);
             }
             Frame::Differs(..) => {}
-            Frame::WantState(term, index) => self.asked_for_state(from, (term, index), out),
+            Frame::StateRequest(term, index) => self.handle_state_request(from, (term, index), out),
         }
         Ok(())
     }
@@ -562,8 +563,8 @@ impl Replica {
                 // Only now is it known which of the delayed appends a request waits for.
                 let delayed = self.core.release_delayed(now.monotonic);
                 self.send(now, delayed, out);
-                let wanted = std::iter::from_fn(|| self.core.wanted());
-                out.extend(wanted.map(|(first, places)| Effect::Fetch { first, places }));
+                let fetches = std::iter::from_fn(|| self.core.next_fetch());
+                out.extend(fetches.map(|(first, places)| Effect::Fetch { first, places }));
                 return Ok(());
             };
             // The write is requested first, so that it runs while frames are sent and entries

@@ -11,37 +11,37 @@ const RECORD_BYTES: u64 = 32;
 /// checkpoints write at most about as many bytes as the log.
 #[derive(Debug)]
 pub struct CheckpointSchedule {
-    least_growth: u64,
+    min_growth: u64,
     grown: u64,
     threshold: u64,
     /// Index of the newest checkpoint, finished or not.
     newest: u64,
     /// Positions of the two newest checkpoints, older first.
-    kept: Vec<Position>,
+    checkpoints: Vec<Position>,
 }
 
 impl CheckpointSchedule {
-    /// `least_growth` is in bytes. `newest` and `position` belong to the checkpoint that the member started
+    /// `min_growth` is in bytes. `newest` and `position` belong to the checkpoint that the member started
     /// from; `replayed` is the length of the log after it, in bytes.
     pub(crate) fn new(
-        least_growth: u64,
+        min_growth: u64,
         newest: u64,
         position: Option<Position>,
         replayed: u64,
     ) -> Self {
         Self {
-            least_growth,
+            min_growth,
             grown: replayed,
-            threshold: least_growth,
+            threshold: min_growth,
             newest,
-            kept: position.into_iter().collect(),
+            checkpoints: position.into_iter().collect(),
         }
     }
 
     /// Restarts with the checkpoint of an installed state.
     pub fn installed(&mut self, index: u64, position: Position, bytes: u64) {
-        *self = Self::new(self.least_growth, index, Some(position), 0);
-        self.threshold = self.least_growth.max(bytes);
+        *self = Self::new(self.min_growth, index, Some(position), 0);
+        self.threshold = self.min_growth.max(bytes);
     }
 
     /// Counts entries that are written to the log.
@@ -77,7 +77,7 @@ impl CheckpointSchedule {
 
     /// The segments that the newest checkpoint needs only for their values.
     pub fn held(&self) -> impl Iterator<Item = u32> + '_ {
-        self.kept.last().into_iter().flat_map(Position::held)
+        self.checkpoints.last().into_iter().flat_map(Position::held)
     }
 
     /// Growth of the log after which a checkpoint is due, in bytes.
@@ -89,12 +89,12 @@ impl CheckpointSchedule {
     /// [`quorate_log::Journal::free`].
     pub fn taken(&mut self, position: Position, bytes: u64) -> Vec<Position> {
         // A larger state takes checkpoints less often.
-        self.threshold = self.least_growth.max(bytes);
-        self.kept.push(position);
-        if self.kept.len() > 2 {
-            self.kept.remove(0);
+        self.threshold = self.min_growth.max(bytes);
+        self.checkpoints.push(position);
+        if self.checkpoints.len() > 2 {
+            self.checkpoints.remove(0);
         }
-        self.kept.clone()
+        self.checkpoints.clone()
     }
 }
 

@@ -14,13 +14,13 @@ use crate::logged::LoggedEntries;
 
 /// Entries to keep in memory until another state is received, in bytes. If more entries follow that state, it
 /// cannot be used.
-const HELD_BYTES: usize = 256 << 20;
+const QUARANTINE_BYTES: usize = 256 << 20;
 
 #[derive(Debug)]
 struct Slot {
     entry: Entry,
     /// Known once the entry is durable.
-    place: Option<EntryAt>,
+    location: Option<EntryAt>,
 }
 
 /// The log, as far back as it can be sent to members that are behind.
@@ -68,7 +68,7 @@ impl RaftStorage {
     }
 
     /// Adds an entry that was recovered at the start. It may precede the state.
-    pub(crate) fn recover(&mut self, entry: quorate_log::Entry, place: EntryAt) {
+    pub(crate) fn recover(&mut self, entry: quorate_log::Entry, location: EntryAt) {
         // Replay began before the checkpoint. Move the start back, so that this entry's successors
         // can be sent to members that are behind.
         if entry.index <= self.start() {
@@ -82,7 +82,7 @@ impl RaftStorage {
             data: entry.data,
             ..Entry::default()
         };
-        self.append(entry, Some(place));
+        self.append(entry, Some(location));
     }
 
     /// Keeps the log after `index` for a member that will need it.
@@ -110,26 +110,26 @@ impl RaftStorage {
     }
 
     /// Appends an entry, and removes those at its index and after it.
-    pub(crate) fn append(&mut self, entry: Entry, place: Option<EntryAt>) {
+    pub(crate) fn append(&mut self, entry: Entry, location: Option<EntryAt>) {
         let at = self
             .slot(entry.index)
             .expect("only entries in memory are replaced");
         assert!(at <= self.slots.len(), "no gap in the log");
         // A new leader's entry replaces the conflicting ones.
-        for gone in self.slots.drain(at..) {
-            self.bytes -= gone.entry.data.len();
+        for replaced in self.slots.drain(at..) {
+            self.bytes -= replaced.entry.data.len();
         }
         self.bytes += entry.data.len();
-        self.slots.push_back(Slot { entry, place });
+        self.slots.push_back(Slot { entry, location });
     }
 
     /// Notes the location of an entry.
-    pub(crate) fn placed(&mut self, index: u64, place: EntryAt) {
+    pub(crate) fn set_location(&mut self, index: u64, location: EntryAt) {
         // The entry may have been replaced while it was written. The write of its replacement then
         // follows, and sets the location again.
         let slot = self.slot(index).and_then(|at| self.slots.get_mut(at));
         if let Some(slot) = slot {
-            slot.place = Some(place);
+            slot.location = Some(location);
         }
     }
 
@@ -139,8 +139,8 @@ impl RaftStorage {
     }
 
     /// Keeps more applied entries in memory, to apply them to a received state.
-    pub(crate) fn hold(&mut self) {
-        self.recent_bytes = HELD_BYTES;
+    pub(crate) fn keep_more_entries(&mut self) {
+        self.recent_bytes = QUARANTINE_BYTES;
     }
 
     /// The entries after `index` that are in memory.
@@ -150,12 +150,12 @@ impl RaftStorage {
     ) -> impl Iterator<Item = (&Entry, Option<EntryAt>)> {
         let slots = self.slots.iter();
         let slots = slots.skip_while(move |slot| slot.entry.index <= index);
-        slots.map(|slot| (&slot.entry, slot.place))
+        slots.map(|slot| (&slot.entry, slot.location))
     }
 
     /// The location of a durable entry.
-    pub(crate) fn place(&self, index: u64) -> Option<EntryAt> {
-        self.slots.get(self.slot(index)?)?.place
+    pub(crate) fn location(&self, index: u64) -> Option<EntryAt> {
+        self.slots.get(self.slot(index)?)?.location
     }
 
     /// Notes the applied index, and drops applied entries that exceed the memory limit. If there is no other
@@ -167,21 +167,21 @@ impl RaftStorage {
             self.applied
         );
         self.applied = applied;
-        let most = if is_alone { 0 } else { self.recent_bytes };
+        let max_bytes = if is_alone { 0 } else { self.recent_bytes };
         while let Some(slot) = self.slots.front() {
             // Unapplied entries always stay, whatever their size.
-            if self.bytes <= most || slot.entry.index > applied {
+            if self.bytes <= max_bytes || slot.entry.index > applied {
                 break;
             }
-            let Slot { entry, place } = self.slots.pop_front().expect("just seen");
+            let Slot { entry, location } = self.slots.pop_front().expect("just seen");
             self.bytes -= entry.data.len();
             assert!(
-                place.is_some(),
+                location.is_some(),
                 "CONSENSUS-1: an applied entry is durable here"
             );
-            match place.filter(|_| !is_alone) {
+            match location.filter(|_| !is_alone) {
                 // From now on, the entry is read back from the disk if a member needs it.
-                Some(place) => self.logged.push(&entry, place),
+                Some(location) => self.logged.push(&entry, location),
                 None => self.logged = LoggedEntries::after((entry.index, entry.term)),
             }
         }
@@ -223,8 +223,8 @@ impl Storage for RaftStorage {
         if high > self.last() + 1 {
             return Err(StorageError::Unavailable.into());
         }
-        let place = |index| self.slot(index).expect("it is behind the older ones");
-        let (from, to) = (place(low), place(high));
+        let slot_of = |index| self.slot(index).expect("it is behind the older ones");
+        let (from, to) = (slot_of(low), slot_of(high));
         let max = max_size.into().unwrap_or(u64::MAX);
         let mut size = 0;
         let fitting = self.slots.range(from..to).take_while(|slot| {
@@ -270,8 +270,8 @@ mod tests {
     #[test]
     fn quarantined_member_keeps_a_bounded_number_of_applied_entries() {
         let (mut storage, data) = (RaftStorage::after((0, 1), 0), Bytes::from(vec![0; 1 << 20]));
-        let limit = HELD_BYTES / data.len();
-        storage.hold();
+        let limit = QUARANTINE_BYTES / data.len();
+        storage.keep_more_entries();
         for index in 1..=10 * limit as u64 {
             let entry = Entry {
                 index,

@@ -57,8 +57,8 @@ impl Sending {
         self.walk.index
     }
 
-    /// Appends the next frame to `out`. It has at most `most` versions, and fewer if their values exceed
-    /// `most_bytes`, but at least one. Returns whether more are left.
+    /// Appends the next frame to `out`. It has at most `max_versions` versions, and fewer if their values exceed
+    /// `max_bytes`, but at least one. Returns whether more are left.
     ///
     /// # Errors
     /// [`ValueError`] if a value cannot be read. The next call tries this frame again.
@@ -66,7 +66,7 @@ impl Sending {
         &mut self,
         machine: &Machine,
         values: &dyn Values,
-        (mut most, most_bytes): (usize, usize),
+        (mut max_versions, max_bytes): (usize, usize),
         out: &mut Vec<u8>,
     ) -> Result<bool, ValueError> {
         loop {
@@ -74,11 +74,11 @@ impl Sending {
             // again.
             let (mut cursor, mut rows) = (self.walk.cursor.clone(), Vec::new());
             let mut take = |row: &[u8]| rows.push(Item::of(Bytes::copy_from_slice(row)));
-            let more = machine.store().walk(&mut cursor, most, &mut take);
+            let more = machine.store().walk(&mut cursor, max_versions, &mut take);
             let bytes: usize = rows.iter().map(Item::value_bytes).sum();
             // The size is known only after the walk. Try again with half as many versions.
-            if most > 1 && bytes > most_bytes {
-                most /= 2;
+            if max_versions > 1 && bytes > max_bytes {
+                max_versions /= 2;
                 continue;
             }
             rows.iter().try_for_each(|row| row.write(values, out))?;
@@ -97,21 +97,21 @@ impl Sending {
     }
 }
 
-/// A row. If it describes a key, `file` has the key and its versions.
+/// A row. If it describes a key, `key_row` has the key and its versions.
 struct Item {
     row: Bytes,
-    file: Option<(Key, Vec<FileVersion>)>,
+    key_row: Option<(Key, Vec<FileVersion>)>,
 }
 
 impl Item {
     fn of(row: Bytes) -> Self {
-        let file = file_versions(&row).expect("a walk's own row");
-        Self { row, file }
+        let key_row = file_versions(&row).expect("a walk's own row");
+        Self { row, key_row }
     }
 
     /// The versions whose values are in the log, and the locations of these.
     fn logged(&self) -> impl Iterator<Item = (&Key, &FileVersion, &ValueAt)> {
-        self.file.iter().flat_map(|(key, versions)| {
+        self.key_row.iter().flat_map(|(key, versions)| {
             versions
                 .iter()
                 .filter_map(move |version| match &version.value {
@@ -148,7 +148,7 @@ pub struct Receiving {
     meta: Bytes,
     loader: Loader,
     /// Locations of received values in the log, for the rows that follow.
-    placed: VecDeque<ValueAt>,
+    value_locations: VecDeque<ValueAt>,
     rows: u64,
     is_whole: bool,
 }
@@ -176,7 +176,7 @@ impl Receiving {
             term,
             meta,
             loader: Loader::default(),
-            placed: VecDeque::new(),
+            value_locations: VecDeque::new(),
             rows: 0,
             is_whole: false,
         })
@@ -233,12 +233,12 @@ impl Receiving {
         Ok(moved)
     }
 
-    /// Takes a frame whose values are now at `places`.
+    /// Takes a frame whose values are now at `locations`.
     ///
     /// # Errors
     /// [`DecodeError`].
-    pub fn take(&mut self, frame: Bytes, places: &[EntryAt]) -> Result<(), DecodeError> {
-        let mut places = places.iter();
+    pub fn take(&mut self, frame: Bytes, locations: &[EntryAt]) -> Result<(), DecodeError> {
+        let mut locations = locations.iter();
         let mut read = Read::new(frame);
         while !read.is_empty() {
             if self.is_whole {
@@ -248,8 +248,8 @@ impl Receiving {
                 VALUE => {
                     let (_, crc) = (read.u64()?, read.u32()?);
                     let (_, data) = (read.bytes()?, read.bytes()?);
-                    let at = places.next().expect("a place for each value");
-                    self.placed.push_back(ValueAt {
+                    let at = locations.next().expect("a place for each value");
+                    self.value_locations.push_back(ValueAt {
                         segment: at.segment,
                         offset: at.offset,
                         len: u32::try_from(data.len()).map_err(|_| DecodeError::Bad("value"))?,
@@ -265,7 +265,7 @@ impl Receiving {
                 _ => return Err(DecodeError::Bad("end of a state")),
             }
         }
-        assert!(places.next().is_none(), "a value for each place");
+        assert!(locations.next().is_none(), "a value for each place");
         Ok(())
     }
 
@@ -279,9 +279,10 @@ impl Receiving {
             if let Value::Logged(at) = &mut version.value {
                 // Replace the sender's locations by ours. Values arrive in the order of the
                 // versions.
-                let placed = self.placed.pop_front();
-                let placed = placed.filter(|placed| (placed.len, placed.crc) == (at.len, at.crc));
-                *at = placed.ok_or(DecodeError::Bad("value of a row"))?;
+                let location = self.value_locations.pop_front();
+                let location =
+                    location.filter(|location| (location.len, location.crc) == (at.len, at.crc));
+                *at = location.ok_or(DecodeError::Bad("value of a row"))?;
             }
         }
         let versions: Vec<&FileVersion> = versions.iter().collect();
@@ -296,7 +297,7 @@ impl Receiving {
     /// [`Halt::State`] if it is incomplete or invalid.
     pub fn finish(self) -> Result<Machine, Halt> {
         // A value that no row has used means that a row is missing.
-        let is_whole = self.is_whole && self.placed.is_empty();
+        let is_whole = self.is_whole && self.value_locations.is_empty();
         if !is_whole && !planted!(InstallsIncomplete) {
             return Err(Halt::State(DecodeError::Bad("end of a state")));
         }

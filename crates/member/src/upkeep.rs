@@ -115,7 +115,7 @@ pub struct Upkeep {
     /// The store's revision at the last check of the quota.
     checked: Revision,
     /// Whether the alarm shall be raised; `None` once that is applied.
-    wanted: Option<bool>,
+    should_raise: Option<bool>,
     next_alarm: Monotonic,
     /// Alarms of members that this leader does not hear from, and when it may clear each.
     orphaned_alarms: BTreeMap<Alarm, Monotonic>,
@@ -145,7 +145,7 @@ impl Upkeep {
             was_short: false,
             refused_bytes: 0,
             checked: Revision::ZERO,
-            wanted: None,
+            should_raise: None,
             next_alarm: now,
             orphaned_alarms: BTreeMap::new(),
             next_history: now,
@@ -229,18 +229,19 @@ impl Upkeep {
         let raised = store.alarms().get(&self.own);
         if raised.is_none() && (is_over || is_overrun || is_short) {
             self.refused_bytes = refused;
-            self.wanted = Some(true);
+            self.should_raise = Some(true);
         } else if raised == Some(&AlarmBy::Member)
             && !space.is_short
             && self.limits.has_space(store, self.refused_bytes)
         {
-            self.wanted = Some(false);
+            self.should_raise = Some(false);
         }
         // UPKEEP-1.
-        self.wanted
-            .take_if(|wanted| *wanted == raised.is_some() || raised == Some(&AlarmBy::Client));
+        self.should_raise.take_if(|should_raise| {
+            *should_raise == raised.is_some() || raised == Some(&AlarmBy::Client)
+        });
         // The decision is proposed again at intervals until the store shows it.
-        let raise = self.wanted.filter(|_| now >= self.next_alarm)?;
+        let raise = self.should_raise.filter(|_| now >= self.next_alarm)?;
         self.next_alarm = after(now, INTERVAL_MS);
         let (alarm, by) = (self.own, AlarmBy::Member);
         Some(Body::Alarm { alarm, raise, by })
@@ -290,8 +291,8 @@ impl Upkeep {
         let limit = self.limits.history_bytes;
         let revision = (bytes > limit).then(|| {
             // Estimate from the average size how many changes fit into three quarters of the limit.
-            let kept = (limit / 4 * 3 / (bytes / changes.max(1))).max(1);
-            store.revision_at(changes.saturating_sub(kept) as usize)
+            let retained_changes = (limit / 4 * 3 / (bytes / changes.max(1))).max(1);
+            store.revision_at(changes.saturating_sub(retained_changes) as usize)
         });
         let revision = revision
             .flatten()
@@ -372,7 +373,7 @@ mod tests {
     fn upkeep_1_only_members_alarms_are_cleared_and_clients_may_clear_them() {
         let mut upkeep = upkeep(MINUTE, 0);
         let mut store = Store::default();
-        let (alarm, short) = (
+        let (alarm, low_on_space) = (
             upkeep.own,
             Space {
                 is_short: true,
@@ -386,15 +387,19 @@ mod tests {
                 by: AlarmBy::Member,
             })
         };
-        assert_eq!(upkeep.alarm(at(0), &store, short), raised(true));
-        assert_eq!(upkeep.alarm(at(0), &store, short), None, "it is proposed");
+        assert_eq!(upkeep.alarm(at(0), &store, low_on_space), raised(true));
         assert_eq!(
-            upkeep.alarm(at(1), &store, short),
+            upkeep.alarm(at(0), &store, low_on_space),
+            None,
+            "it is proposed"
+        );
+        assert_eq!(
+            upkeep.alarm(at(1), &store, low_on_space),
             raised(true),
             "it was lost"
         );
         apply(&mut store, raised(true));
-        assert_eq!(upkeep.alarm(at(2), &store, short), None);
+        assert_eq!(upkeep.alarm(at(2), &store, low_on_space), None);
         apply(
             &mut store,
             Some(Body::Alarm {
@@ -403,10 +408,10 @@ mod tests {
                 by: AlarmBy::Client,
             }),
         );
-        assert_eq!(upkeep.alarm(at(3), &store, short), None);
+        assert_eq!(upkeep.alarm(at(3), &store, low_on_space), None);
         let refused = Space {
             refused_for_disk: true,
-            ..short
+            ..low_on_space
         };
         assert_eq!(upkeep.alarm(at(4), &store, refused), raised(true));
         apply(&mut store, raised(true));

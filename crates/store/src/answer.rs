@@ -54,16 +54,19 @@ impl Store {
         branch(&txn.success).max(branch(&txn.failure))
     }
 
-    fn range_bytes(&self, asked: &Range, puts: &Puts<'_>, max: u64) -> u64 {
+    fn range_bytes(&self, request: &Range, puts: &Puts<'_>, max: u64) -> u64 {
         // A refused range and a count return no keys.
-        let (Ok(revision), false) = (self.revision_asked(asked.revision), asked.count_only) else {
+        let (Ok(revision), false) = (self.revision_asked(request.revision), request.count_only)
+        else {
             return 0;
         };
-        let limit = usize::try_from(asked.limit).ok().filter(|limit| *limit > 0);
+        let limit = usize::try_from(request.limit)
+            .ok()
+            .filter(|limit| *limit > 0);
         let limit = limit.unwrap_or(usize::MAX);
-        let stored = self.bytes_at(&asked.range, revision, limit, asked.keys_only, max);
+        let stored = self.bytes_at(&request.range, revision, limit, request.keys_only, max);
         // The range also sees the keys that the txn itself puts.
-        stored + puts.bytes_in(&asked.range)
+        stored + puts.bytes_in(&request.range)
     }
 
     fn deleted_bytes(&self, delete: &DeleteRange, max: u64) -> u64 {
@@ -129,10 +132,10 @@ mod tests {
             ..Txn::default()
         };
         let row = ROW_BYTES + 2;
-        let whole = store.txn_response_bytes(&txn, u64::MAX);
-        assert_eq!(whole, 3 * row);
+        let total = store.txn_response_bytes(&txn, u64::MAX);
+        assert_eq!(total, 3 * row);
         let deleted = Body::DeleteRange(delete.clone());
-        assert_eq!(store.response_bytes(&deleted, u64::MAX), whole);
+        assert_eq!(store.response_bytes(&deleted, u64::MAX), total);
         let shorter = Txn {
             failure: vec![],
             ..txn.clone()
@@ -143,7 +146,7 @@ mod tests {
             ..Txn::default()
         };
         let nested = Body::Txn(Box::new(nested));
-        assert_eq!(store.response_bytes(&nested, u64::MAX), 2 * whole);
-        assert!((row..whole).contains(&store.response_bytes(&nested, 1)));
+        assert_eq!(store.response_bytes(&nested, u64::MAX), 2 * total);
+        assert!((row..total).contains(&store.response_bytes(&nested, 1)));
     }
 }

@@ -106,12 +106,12 @@ impl Store {
     pub fn apply(
         &mut self,
         command: Command,
-        place: LogPosition,
+        position: LogPosition,
         values: &dyn Values,
     ) -> Result<Outcome, ValueError> {
         let before = self.summary();
         // The batch has the next revision, but the store advances only if something is written.
-        let mut batch = self.begin(command.wall, command.time, place);
+        let mut batch = self.begin(command.wall, command.time, position);
         // Permissions may have changed since the command was proposed.
         let result = match self.permit(&command.requester, &command.body) {
             Err(refusal) if !planted!(SkipsPermissionCheck) => Err(refusal.into()),
@@ -227,16 +227,16 @@ impl Store {
         } else {
             Action::Create
         };
-        let keep = "a put that keeps something was checked";
+        let message = "a put that keeps something was checked";
         let value = if put.ignore_value {
             // The new version refers to the same bytes in the log. Nothing is read or copied.
-            previous.expect(keep).value.clone()
+            previous.expect(message).value.clone()
         } else {
             batch.value(&put.value)
         };
         let expiry = if put.ignore_lease {
             // This also keeps a v2 deadline, which any other put removes.
-            previous.expect(keep).expiry.clone()
+            previous.expect(message).expiry.clone()
         } else {
             Expiry::from_lease(put.lease)
         };
@@ -244,7 +244,7 @@ impl Store {
             value,
             expiry,
             v2_event: V2Event::shown(action),
-            new_life: false,
+            resets_creation: false,
         };
         self.put_file(batch, &key, new);
         Ok(Reply::Put { prev })

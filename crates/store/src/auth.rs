@@ -288,14 +288,14 @@ impl Auth {
     /// Removes a role from all users.
     fn strip_role(&mut self, role: &str) {
         // Collect first: `set_user` changes the map.
-        let having = self
+        let users = self
             .users
             .iter()
             .filter(|(_, user)| user.roles.contains(role));
-        let having: Vec<(String, User)> = having
+        let users: Vec<(String, User)> = users
             .map(|(name, user)| (name.clone(), user.clone()))
             .collect();
-        for (name, mut user) in having {
+        for (name, mut user) in users {
             user.roles.remove(role);
             self.set_user(&name, Some(user));
         }

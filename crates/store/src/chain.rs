@@ -355,16 +355,22 @@ impl<V: Versioned> Chain<V> {
             let newest_counts = usize::from(self.newest.revision() <= compacted);
             let visible = older.partition_point(|version| version.revision() <= compacted);
             // The last version at or before `compacted` stays, in `older` or as the newest.
-            let mut gone = (visible + newest_counts).saturating_sub(1).min(visible);
-            let stays = older
-                .get(gone)
-                .filter(|_| newest_counts == 0 && gone < visible);
+            let mut removed_count = (visible + newest_counts).saturating_sub(1).min(visible);
+            let oldest_visible = older
+                .get(removed_count)
+                .filter(|_| newest_counts == 0 && removed_count < visible);
             // Unless it is an old tombstone: reads find nothing with or without it.
-            gone += usize::from(
-                stays.is_some_and(|last| last.is_tombstone() && last.revision() < compacted),
+            removed_count += usize::from(
+                oldest_visible
+                    .is_some_and(|last| last.is_tombstone() && last.revision() < compacted),
             );
-            assert!(gone <= visible, "newer versions than `compacted` stay");
-            older.drain(..gone).for_each(|version| dropped(&version));
+            assert!(
+                removed_count <= visible,
+                "newer versions than `compacted` stay"
+            );
+            older
+                .drain(..removed_count)
+                .for_each(|version| dropped(&version));
             if older.is_empty() {
                 self.older = None;
             } else if older.capacity() > 4 * older.len() {
@@ -373,13 +379,13 @@ impl<V: Versioned> Chain<V> {
             }
         }
         // The newest version cannot be taken out of the chain, so the caller removes the whole key.
-        let gone = self.older.is_none()
+        let is_empty = self.older.is_none()
             && self.newest.is_tombstone()
             && self.newest.revision() < compacted;
-        if gone {
+        if is_empty {
             dropped(&self.newest);
         }
-        gone
+        is_empty
     }
 
     fn older(&self) -> Option<&VecDeque<V>> {

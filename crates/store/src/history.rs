@@ -55,11 +55,11 @@ impl Position {
 /// The stored changes, in order.
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    /// Only the last piece may be partly filled, and none is empty. The first piece starts with `gone` dropped
+    /// Only the last piece may be partly filled, and none is empty. The first piece starts with `dropped` dropped
     /// changes.
     pieces: VecDeque<Vec<Change>>,
     /// Dropped changes in the first piece.
-    gone: usize,
+    dropped: usize,
     len: usize,
 }
 
@@ -94,21 +94,21 @@ impl History {
 
     /// Drops the oldest change, if it is before `oldest`.
     pub(crate) fn pop_before(&mut self, oldest: Revision) -> Option<Change> {
-        let first = self.pieces.front()?.get(self.gone)?;
+        let first = self.pieces.front()?.get(self.dropped)?;
         if first.revision >= oldest {
             return None;
         }
         // The dropped change stays in the piece, and keeps its key in memory, until the whole piece is freed.
         let change = first.clone();
-        self.gone += 1;
+        self.dropped += 1;
         self.len -= 1;
         if self
             .pieces
             .front()
-            .is_some_and(|piece| piece.len() == self.gone)
+            .is_some_and(|piece| piece.len() == self.dropped)
         {
             self.pieces.pop_front();
-            self.gone = 0;
+            self.dropped = 0;
         }
         assert_eq!(self.len == 0, self.pieces.is_empty(), "no piece is empty");
         Some(change)
@@ -126,16 +126,16 @@ impl History {
             .map_or(0, |piece| piece.partition_point(&before));
         // The last piece may not be full, so the index can exceed `len`.
         (piece * PIECE + within)
-            .saturating_sub(self.gone)
+            .saturating_sub(self.dropped)
             .min(self.len)
     }
 
-    /// The changes from index `place` on.
-    pub(crate) fn range(&self, place: usize) -> impl Iterator<Item = &Change> {
-        assert!(place <= self.len, "no change has index {place}");
+    /// The changes from index `index` on.
+    pub(crate) fn range(&self, index: usize) -> impl Iterator<Item = &Change> {
+        assert!(index <= self.len, "no change has index {index}");
         // All pieces but the last are full, so the index alone gives the piece.
-        let place = place + self.gone;
-        let (piece, within) = (place / PIECE, place % PIECE);
+        let index = index + self.dropped;
+        let (piece, within) = (index / PIECE, index % PIECE);
         let first = self.pieces.get(piece).and_then(|piece| piece.get(within..));
         let rest = self.pieces.range((piece + 1).min(self.pieces.len())..);
         first.into_iter().chain(rest.map(Vec::as_slice)).flatten()
@@ -179,11 +179,11 @@ mod tests {
                 oldest += u64::from(dropped.is_some());
             }
             assert_eq!(history.len() as u64, revision + 1 - oldest);
-            for wanted in [0, 1, oldest, oldest + 1000, revision, revision + 1] {
-                let place = history.partition_point(|c| c.revision < Revision::new(wanted));
-                assert_eq!(place as u64, wanted.clamp(oldest, revision + 1) - oldest);
-                let rest: Vec<u64> = history.range(place).map(|c| c.revision.get()).collect();
-                assert!(rest.iter().copied().eq(wanted.max(oldest)..=revision));
+            for target in [0, 1, oldest, oldest + 1000, revision, revision + 1] {
+                let index = history.partition_point(|c| c.revision < Revision::new(target));
+                assert_eq!(index as u64, target.clamp(oldest, revision + 1) - oldest);
+                let rest: Vec<u64> = history.range(index).map(|c| c.revision.get()).collect();
+                assert!(rest.iter().copied().eq(target.max(oldest)..=revision));
             }
         }
     }

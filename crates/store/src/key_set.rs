@@ -75,7 +75,7 @@ impl KeySet {
         // Touching intervals are merged, so a covered range lies within the one that has its start.
         let covered = |end: &Option<Bytes>| match &range.end {
             KeyEnd::Point => true,
-            KeyEnd::Before(asked) => end.as_ref().is_none_or(|end| asked <= end),
+            KeyEnd::Before(range_end) => end.as_ref().is_none_or(|end| range_end <= end),
             KeyEnd::Open => end.is_none(),
         };
         self.end_of(&range.start).is_some_and(covered)
@@ -90,8 +90,8 @@ impl KeySet {
                 Some(None) => return true,
                 Some(Some(end)) => {
                     // All keys up to the end of this interval are covered. Continue after it.
-                    let behind = (Bound::Included(&end[..]), Bound::Unbounded);
-                    next = keys.range::<[u8], _>(behind).next();
+                    let rest = (Bound::Included(&end[..]), Bound::Unbounded);
+                    next = keys.range::<[u8], _>(rest).next();
                 }
             }
         }
@@ -163,9 +163,9 @@ mod tests {
                 let added = || ranges.iter().cycle().skip(turn).take(count);
                 set.add(added().last().expect("one was added"));
                 for key in keys.split(' ') {
-                    let held = added().any(|range| range.contains(key.as_bytes()));
-                    assert_eq!(set.contains(key.as_bytes()), held, "{key}");
-                    assert_eq!(set.meets(&BTreeSet::from([Bytes::from(key)])), held);
+                    let is_contained = added().any(|range| range.contains(key.as_bytes()));
+                    assert_eq!(set.contains(key.as_bytes()), is_contained, "{key}");
+                    assert_eq!(set.meets(&BTreeSet::from([Bytes::from(key)])), is_contained);
                 }
                 let mut ends = set.0.iter().zip(set.0.keys().skip(1));
                 assert!(ends.all(|((_, end), start)| !reaches(end.as_ref(), start)));

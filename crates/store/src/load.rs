@@ -33,7 +33,7 @@ pub struct Loader {
     store: Store,
     has_head: bool,
     /// The last key and directory. More of their versions may follow.
-    file: Option<(Key, Chain<FileVersion>)>,
+    key: Option<(Key, Chain<FileVersion>)>,
     dir: Option<(Key, Chain<DirVersion>)>,
     history: Changes,
     /// Rows of wall-clock times, by ascending revision, and their last revision.
@@ -46,8 +46,8 @@ pub struct Loader {
 struct Changes {
     /// Changes by revision, in groups of [`PIECE`] revisions. The pieces of [`crate::history::History`] can reuse the
     /// memory of these groups.
-    lots: BTreeMap<u64, Vec<Change>>,
-    /// Changes not yet in `lots`. Many are added at once, so that their cache misses overlap.
+    groups: BTreeMap<u64, Vec<Change>>,
+    /// Changes not yet in `groups`. Many are added at once, so that their cache misses overlap.
     newest: Vec<Change>,
 }
 
@@ -64,17 +64,17 @@ impl Changes {
     fn sort_newest(&mut self) {
         for change in self.newest.drain(..) {
             // Grouping now means that only small groups need sorting at the end.
-            let lot = change.revision.get() / PIECE as u64;
-            self.lots.entry(lot).or_default().push(change);
+            let group = change.revision.get() / PIECE as u64;
+            self.groups.entry(group).or_default().push(change);
         }
     }
 
     /// Returns the changes by revision.
     fn in_order(mut self) -> impl Iterator<Item = Change> {
         self.sort_newest();
-        self.lots.into_values().flat_map(|mut lot| {
-            lot.sort_unstable_by_key(|change| (change.revision, change.sub));
-            lot
+        self.groups.into_values().flat_map(|mut group| {
+            group.sort_unstable_by_key(|change| (change.revision, change.sub));
+            group
         })
     }
 }
@@ -109,7 +109,7 @@ impl Loader {
             AUTH | ROLE | USER => self.store.auth.take_row(kind, &mut read)?,
             CLOCK_TIMES => return self.clock_times(read),
             FILE => {
-                let (last, history) = (&mut self.file, &mut self.history);
+                let (last, history) = (&mut self.key, &mut self.history);
                 let store = &self.store;
                 // A key may have several rows. It is added to the store when the next key begins.
                 let done = versions(store, last, history, &mut read, KeyKind::File, decode_file)?;
@@ -135,8 +135,8 @@ impl Loader {
             return Err(DecodeError::Bad("checkpoint without a head"));
         }
         // No further row will complete the last key and the last directory.
-        let (file, dir) = (self.file.take(), self.dir.take());
-        self.take_file(file)?;
+        let (key, dir) = (self.key.take(), self.dir.take());
+        self.take_file(key)?;
         self.take_dir(dir);
         // The history is not stored: it is rebuilt from the versions. Changes and wall-clock times
         // are both ordered by revision, so one pass joins them.

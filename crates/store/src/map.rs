@@ -8,7 +8,7 @@
 //! MAP-1: blocks and groups are never empty. Their keys are at or after their fence, and before the next fence.
 //! MAP-2: a block stores a revision that is not older than any version of its keys, so a search for newer versions
 //!     can skip it.
-//! MAP-3: a `Row` stores the common prefix of its keys, and the next four bytes of each key in one array, so that a
+//! MAP-3: a `SortedArray` stores the common prefix of its keys, and the next four bytes of each key in one array, so that a
 //!     search rarely loads the keys themselves.
 
 use alloc::boxed::Box;
@@ -21,33 +21,33 @@ use crate::range::Bounds;
 use crate::{Key, Revision};
 
 /// Maximum entries of a block or group.
-const FULL: usize = 128;
+const MAX_ENTRIES: usize = 128;
 /// A block with fewer entries is merged with the next one if both together fill at most half a block.
 const SMALL: usize = 32;
 /// Minimum capacity of a row.
-const LEAST: usize = 16;
+const MIN_CAPACITY: usize = 16;
 
 /// An ordered map from keys to `V`.
 #[derive(Debug)]
 pub(crate) struct KeyMap<V> {
     /// Groups by fence. Their number has no limit: 1 M keys need about a hundred.
-    groups: Row<Group<V>>,
+    groups: SortedArray<Group<V>>,
     len: usize,
 }
 
 /// Blocks by fence.
-type Group<V> = Row<Block<V>>;
+type Group<V> = SortedArray<Block<V>>;
 
 #[derive(Debug)]
 struct Block<V> {
-    keys: Row<V>,
+    keys: SortedArray<V>,
     /// Not older than any version of the block's keys (MAP-2).
     written: Revision,
 }
 
 /// A sorted array: the keys of a block, the blocks of a group, or all groups.
 #[derive(Debug)]
-struct Row<T> {
+struct SortedArray<T> {
     entries: Vec<(Key, T)>,
     /// The common prefix of all keys.
     start: Box<[u8]>,
@@ -64,7 +64,7 @@ pub(crate) struct Slot {
 }
 
 impl Slot {
-    fn behind(self) -> Self {
+    fn successor(self) -> Self {
         let at = self.at + 1;
         Self { at, ..self }
     }
@@ -73,7 +73,7 @@ impl Slot {
 impl<V> Default for KeyMap<V> {
     fn default() -> Self {
         Self {
-            groups: Row::new(Vec::new()),
+            groups: SortedArray::new(Vec::new()),
             len: 0,
         }
     }
@@ -90,8 +90,8 @@ impl<V> KeyMap<V> {
 
     /// The value of `key`, with the stored key, which the caller can share.
     pub(crate) fn get_key_value(&self, key: &[u8]) -> Option<(&Key, &V)> {
-        let place = self.find(key).ok()?;
-        let (key, value) = &self.block(place).keys.entries[place.at];
+        let slot = self.find(key).ok()?;
+        let (key, value) = &self.block(slot).keys.entries[slot.at];
         Some((key, value))
     }
 
@@ -106,41 +106,41 @@ impl<V> KeyMap<V> {
     /// # Errors
     /// Where to insert the key: see [`Self::insert`].
     pub(crate) fn written(&mut self, key: &[u8], revision: Revision) -> Result<&mut V, Slot> {
-        let place = self.find(key)?;
-        let block = self.block_mut(place);
+        let slot = self.find(key)?;
+        let block = self.block_mut(slot);
         block.written = block.written.max(revision);
-        Ok(&mut block.keys.entries[place.at].1)
+        Ok(&mut block.keys.entries[slot.at].1)
     }
 
     /// Inserts a key where [`Self::written`] did not find it.
-    pub(crate) fn insert(&mut self, place: Slot, key: Key, value: V, revision: Revision) {
+    pub(crate) fn insert(&mut self, slot: Slot, key: Key, value: V, revision: Revision) {
         // An empty map has no block that the slot could refer to.
         if self.groups.entries.is_empty() {
             return self.push(key, value, revision);
         }
         self.len += 1;
-        if place.at == 0 {
+        if slot.at == 0 {
             // The key may be lower than the fences.
-            let (_, blocks) = &mut self.groups.entries[place.group];
-            blocks.lower(place.block, &key);
-            self.groups.lower(place.group, &key);
+            let (_, blocks) = &mut self.groups.entries[slot.group];
+            blocks.lower(slot.block, &key);
+            self.groups.lower(slot.group, &key);
         }
-        let block = self.block_mut(place);
+        let block = self.block_mut(slot);
         block.written = block.written.max(revision);
         let written = block.written;
-        if let Some(keys) = block.keys.insert(place.at, key, value) {
+        if let Some(keys) = block.keys.insert(slot.at, key, value) {
             // The block was split. Both parts keep its revision, which is an upper bound (MAP-2).
-            self.insert_block(place.group, place.block + 1, Block { keys, written });
+            self.insert_block(slot.group, slot.block + 1, Block { keys, written });
         }
     }
 
     fn insert_block(&mut self, group: usize, at: usize, block: Block<V>) {
         let fence = block.keys.entries[0].0.clone();
         let (_, blocks) = &mut self.groups.entries[group];
-        if let Some(behind) = blocks.insert(at, fence, block) {
+        if let Some(second_part) = blocks.insert(at, fence, block) {
             // The group was split, too. The row of groups has no limit, so it ends here.
-            let fence = behind.entries[0].0.clone();
-            self.groups.add(group + 1, fence, behind);
+            let fence = second_part.entries[0].0.clone();
+            self.groups.add(group + 1, fence, second_part);
         }
     }
 
@@ -157,18 +157,18 @@ impl<V> KeyMap<V> {
         );
         let next = end.block + usize::from(!is_first);
         // Fill the last block only up to its planned length, then start the next one.
-        let blocks = end.group * FULL + next;
+        let blocks = end.group * MAX_ENTRIES + next;
         if !is_first && end.at < mixed_length(blocks) {
             return self.insert(end, key, value, revision);
         }
         let mut entries = Vec::with_capacity(room::<V>(mixed_length(blocks + 1)));
         entries.push((key.clone(), value));
         let block = Block {
-            keys: Row::new(entries),
+            keys: SortedArray::new(entries),
             written: revision,
         };
         if is_first {
-            self.groups.add(0, key, Row::new(Vec::new()));
+            self.groups.add(0, key, SortedArray::new(Vec::new()));
         }
         self.insert_block(end.group, next, block);
         self.len += 1;
@@ -176,20 +176,20 @@ impl<V> KeyMap<V> {
 
     /// Removes a key and returns its value.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<V> {
-        let place = self.find(key).ok()?;
-        let (_, group) = &mut self.groups.entries[place.group];
-        let keys = &mut group.entries[place.block].1.keys;
-        let value = keys.remove(place.at);
+        let slot = self.find(key).ok()?;
+        let (_, group) = &mut self.groups.entries[slot.group];
+        let keys = &mut group.entries[slot.block].1.keys;
+        let value = keys.remove(slot.at);
         self.len -= 1;
         // MAP-1: remove empty blocks and groups. Fences stay as they are: a lower bound remains
         // one.
         if keys.entries.is_empty() {
-            group.remove(place.block);
+            group.remove(slot.block);
             if group.entries.is_empty() {
-                self.groups.remove(place.group);
+                self.groups.remove(slot.group);
             }
         } else if keys.entries.len() < SMALL {
-            join(group, place.block);
+            join(group, slot.block);
         } else if keys.entries.capacity() > 2 * keys.entries.len() {
             // Release memory after many keys of the block were purged.
             shrink(&mut keys.entries);
@@ -210,15 +210,15 @@ impl<V> KeyMap<V> {
     /// As [`Self::range`], but block by block, each with its revision (MAP-2).
     pub(crate) fn blocks(&self, (start, end): Bounds<'_>) -> Blocks<'_, V> {
         // `find` returns where a missing key would be, which is a valid bound, too.
-        let before = |key| self.find(key).unwrap_or_else(|place| place);
-        let behind = |key| self.find(key).map_or_else(|place| place, Slot::behind);
+        let before = |key| self.find(key).unwrap_or_else(|slot| slot);
+        let after = |key| self.find(key).map_or_else(|slot| slot, Slot::successor);
         let from = match start {
             Bound::Included(key) => before(key),
-            Bound::Excluded(key) => behind(key),
+            Bound::Excluded(key) => after(key),
             Bound::Unbounded => Slot::default(),
         };
         let to = match end {
-            Bound::Included(key) => behind(key),
+            Bound::Included(key) => after(key),
             Bound::Excluded(key) => before(key),
             Bound::Unbounded => self.end(),
         };
@@ -234,14 +234,14 @@ impl<V> KeyMap<V> {
 
     fn find(&self, key: &[u8]) -> Result<Slot, Slot> {
         // One search per level: for the group, the block, and the key.
-        let group = self.groups.under(key);
+        let group = self.groups.covering(key);
         let Some((_, blocks)) = self.groups.entries.get(group) else {
             return Err(Slot::default());
         };
-        let block = blocks.under(key);
-        let at = blocks.entries[block].1.keys.place(key);
-        let place = |at| Slot { group, block, at };
-        at.map(place).map_err(place)
+        let block = blocks.covering(key);
+        let at = blocks.entries[block].1.keys.search(key);
+        let slot = |at| Slot { group, block, at };
+        at.map(slot).map_err(slot)
     }
 
     /// The position after the last key.
@@ -257,12 +257,12 @@ impl<V> KeyMap<V> {
         }
     }
 
-    fn block(&self, place: Slot) -> &Block<V> {
-        &self.groups.entries[place.group].1.entries[place.block].1
+    fn block(&self, slot: Slot) -> &Block<V> {
+        &self.groups.entries[slot.group].1.entries[slot.block].1
     }
 
-    fn block_mut(&mut self, place: Slot) -> &mut Block<V> {
-        &mut self.groups.entries[place.group].1.entries[place.block].1
+    fn block_mut(&mut self, slot: Slot) -> &mut Block<V> {
+        &mut self.groups.entries[slot.group].1.entries[slot.block].1
     }
 }
 
@@ -270,9 +270,9 @@ impl<V> KeyMap<V> {
 fn join<V>(group: &mut Group<V>, block: usize) {
     let next = group.entries.get(block + 1);
     // The last block of a group has no neighbour here. Treating that as a full one skips the merge.
-    let count = next.map_or(FULL, |(_, next)| next.keys.entries.len());
+    let count = next.map_or(MAX_ENTRIES, |(_, next)| next.keys.entries.len());
     // The margin to a full block keeps the next inserts from splitting it again.
-    if SMALL + count > FULL / 2 {
+    if SMALL + count > MAX_ENTRIES / 2 {
         return;
     }
     let mut moved = group.remove(block + 1);
@@ -280,23 +280,26 @@ fn join<V>(group: &mut Group<V>, block: usize) {
     block.written = block.written.max(moved.written);
     block.keys.entries.reserve_exact(count);
     block.keys.entries.append(&mut moved.keys.entries);
-    assert!(block.keys.entries.len() <= FULL / 2, "both were small");
-    block.keys.compare();
+    assert!(
+        block.keys.entries.len() <= MAX_ENTRIES / 2,
+        "both were small"
+    );
+    block.keys.update_prefix();
 }
 
-impl<T> Row<T> {
+impl<T> SortedArray<T> {
     fn new(entries: Vec<(Key, T)>) -> Self {
-        let mut row = Self {
+        let mut array = Self {
             entries,
             start: Box::default(),
             next: Vec::new(),
         };
-        row.compare();
-        row
+        array.update_prefix();
+        array
     }
 
     /// Updates the common prefix: that of the first and last key.
-    fn compare(&mut self) {
+    fn update_prefix(&mut self) {
         let ends = self.entries.first().zip(self.entries.last());
         let is_sorted = ends.is_none_or(|((first, _), (last, _))| first <= last);
         assert!(is_sorted, "MAP-3: keys are sorted");
@@ -307,62 +310,71 @@ impl<T> Row<T> {
         self.next = keys.map(|key| next_four(key, self.start.len())).collect();
     }
 
-    fn place(&self, key: &[u8]) -> Result<usize, usize> {
+    fn search(&self, key: &[u8]) -> Result<usize, usize> {
         // A key without the common prefix is before or after all entries.
         if !key.starts_with(&self.start) {
             let is_before = *key < *self.start;
             return Err(if is_before { 0 } else { self.entries.len() });
         }
         // MAP-3: search the array of numbers, and load only the keys whose four bytes are equal.
-        let wanted = next_four(key, self.start.len());
-        let from = self.next.partition_point(|next| *next < wanted);
-        let behind = self.next[from..].iter();
-        let alike = behind.take_while(|next| **next == wanted).count();
-        let found = self.entries[from..][..alike].binary_search_by(|(each, _)| each[..].cmp(key));
+        let target = next_four(key, self.start.len());
+        let from = self.next.partition_point(|next| *next < target);
+        let rest = self.next[from..].iter();
+        let equal_count = rest.take_while(|next| **next == target).count();
+        let found =
+            self.entries[from..][..equal_count].binary_search_by(|(each, _)| each[..].cmp(key));
         found.map(|at| from + at).map_err(|at| from + at)
     }
 
     /// The last entry whose fence is at or before `key`.
-    fn under(&self, key: &[u8]) -> usize {
+    fn covering(&self, key: &[u8]) -> usize {
         // A key before all fences belongs to the first entry, whose fence is lowered if it is
         // inserted.
-        self.place(key).unwrap_or_else(|at| at.saturating_sub(1))
+        self.search(key).unwrap_or_else(|at| at.saturating_sub(1))
     }
 
     /// Adds an entry. If the row is full, splits it and returns the second part.
     fn insert(&mut self, at: usize, key: Key, value: T) -> Option<Self> {
-        if self.entries.len() < FULL {
+        if self.entries.len() < MAX_ENTRIES {
             self.add(at, key, value);
             return None;
         }
-        assert_eq!(self.entries.len(), FULL, "a row has at most {FULL} entries");
+        assert_eq!(
+            self.entries.len(),
+            MAX_ENTRIES,
+            "a row has at most {MAX_ENTRIES} entries"
+        );
         // If keys are inserted in order, split at the end, so that the first part stays full.
-        let split = if at == FULL { FULL } else { FULL / 2 };
-        let mut behind = self.entries.split_off(split);
-        if split < FULL {
+        let split = if at == MAX_ENTRIES {
+            MAX_ENTRIES
+        } else {
+            MAX_ENTRIES / 2
+        };
+        let mut second_part = self.entries.split_off(split);
+        if split < MAX_ENTRIES {
             // The first part would otherwise keep the capacity of a full one.
             shrink(&mut self.entries);
         }
-        if at > split || split == FULL {
-            push(&mut behind, at - split, (key, value));
+        if at > split || split == MAX_ENTRIES {
+            push(&mut second_part, at - split, (key, value));
         } else {
             push(&mut self.entries, at, (key, value));
         }
-        self.compare();
-        Some(Self::new(behind))
+        self.update_prefix();
+        Some(Self::new(second_part))
     }
 
     fn add(&mut self, at: usize, key: Key, value: T) {
-        let is_alike = !self.entries.is_empty() && key.starts_with(&self.start);
+        let has_prefix = !self.entries.is_empty() && key.starts_with(&self.start);
         push(&mut self.entries, at, (key, value));
-        if !is_alike {
+        if !has_prefix {
             // The common prefix becomes shorter, so the four bytes of every key change.
-            return self.compare();
+            return self.update_prefix();
         }
         let next = next_four(&self.entries[at].0, self.start.len());
         let is_after = self.next[..at].last().is_none_or(|before| *before <= next);
         assert!(is_after, "MAP-3: keys are sorted");
-        let is_before = self.next.get(at).is_none_or(|behind| next <= *behind);
+        let is_before = self.next.get(at).is_none_or(|after| next <= *after);
         assert!(is_before, "MAP-3: keys are sorted");
         // Grow in step with `entries`, and not by doubling.
         let room = self.entries.capacity() - self.next.len();
@@ -381,7 +393,7 @@ impl<T> Row<T> {
         if *key < self.entries[at].0 {
             assert_eq!(at, 0, "MAP-1: other fences are at or before their keys");
             self.entries[at].0 = key.clone();
-            self.compare();
+            self.update_prefix();
         }
     }
 }
@@ -468,9 +480,9 @@ fn shared(one: &[u8], other: &[u8]) -> usize {
     both.take_while(|(one, other)| one == other).count()
 }
 
-/// The four bytes of a key after the first `behind` bytes, as a number. A greater key never has a smaller number.
-fn next_four(key: &[u8], behind: usize) -> u32 {
-    let rest = &key[behind..];
+/// The four bytes of a key after the first `prefix_len` bytes, as a number. A greater key never has a smaller number.
+fn next_four(key: &[u8], prefix_len: usize) -> u32 {
+    let rest = &key[prefix_len..];
     // Big-endian and padded with zeros, so that numbers are ordered like the keys.
     let mut next = [0; 4];
     let count = rest.len().min(next.len());
@@ -479,7 +491,7 @@ fn next_four(key: &[u8], behind: usize) -> u32 {
 }
 
 fn push<V>(block: &mut Vec<(Key, V)>, at: usize, entry: (Key, V)) {
-    if block.len() == block.capacity() && block.len() < FULL {
+    if block.len() == block.capacity() && block.len() < MAX_ENTRIES {
         // `Vec` would double its capacity, and leave up to half of each block unused.
         block.reserve_exact(room::<V>(block.len() + 1) - block.len());
     }
@@ -494,8 +506,11 @@ fn mixed_length(number: usize) -> usize {
     const GOLDEN: u32 = 2_654_435_769;
     let part = u64::from(GOLDEN.wrapping_mul(number as u32));
     // Between half full and full, with shorter blocks more frequent.
-    let length = (((FULL as u64) << 32) / ((2 << 32) - part)) as usize;
-    assert!((FULL / 2..FULL).contains(&length), "at least half full");
+    let length = (((MAX_ENTRIES as u64) << 32) / ((2 << 32) - part)) as usize;
+    assert!(
+        (MAX_ENTRIES / 2..MAX_ENTRIES).contains(&length),
+        "at least half full"
+    );
     length
 }
 
@@ -509,10 +524,13 @@ fn shrink<V>(block: &mut Vec<(Key, V)>) {
 
 /// Capacity for at least `len` entries that fills an allocator's size class. There are four per power of two.
 fn room<V>(len: usize) -> usize {
-    assert!(len <= FULL, "a row has at most {FULL} entries");
+    assert!(
+        len <= MAX_ENTRIES,
+        "a row has at most {MAX_ENTRIES} entries"
+    );
     let entry = size_of::<(Key, V)>();
-    let bytes = len.max(LEAST) * entry;
-    (bytes.next_multiple_of(bytes.next_power_of_two() / 8) / entry).min(FULL)
+    let bytes = len.max(MIN_CAPACITY) * entry;
+    (bytes.next_multiple_of(bytes.next_power_of_two() / 8) / entry).min(MAX_ENTRIES)
 }
 
 #[cfg(test)]
@@ -555,28 +573,28 @@ mod tests {
         }
 
         fn add(&mut self, key: Key, value: V, revision: Revision) {
-            let place = self.written(&key, revision).map(|_| ()).unwrap_err();
-            self.insert(place, key, value, revision);
+            let slot = self.written(&key, revision).map(|_| ()).unwrap_err();
+            self.insert(slot, key, value, revision);
         }
     }
 
     fn check(map: &KeyMap<u64>, model: &BTreeMap<Key, u64>) {
         assert_eq!(map.len(), model.len());
         assert!(map.iter().eq(model.iter()));
-        check_row(&map.groups);
+        check_array(&map.groups);
         let blocks = |number: usize| &map.groups.entries[number].1;
         for (number, (fence, group)) in map.groups.entries.iter().enumerate() {
-            check_row(group);
-            assert!(group.entries.len() <= FULL && *fence <= group.entries[0].0);
+            check_array(group);
+            assert!(group.entries.len() <= MAX_ENTRIES && *fence <= group.entries[0].0);
             let next = map.groups.entries.get(number + 1);
             assert!(next.is_none_or(|(next, _)| blocks(number).entries.last().unwrap().0 < *next));
         }
         let mut all = map.all_blocks().peekable();
         while let Some((fence, block)) = all.next() {
-            check_row(&block.keys);
+            check_array(&block.keys);
             // MAP-1
             let keys = &block.keys.entries;
-            assert!(keys.len() <= FULL && *fence <= keys[0].0);
+            assert!(keys.len() <= MAX_ENTRIES && *fence <= keys[0].0);
             let next = all.peek();
             assert!(next.is_none_or(|(next, _)| keys.last().unwrap().0 < *next));
             // MAP-2
@@ -584,15 +602,15 @@ mod tests {
         }
     }
 
-    fn check_row<T>(row: &Row<T>) {
-        let keys = || row.entries.iter().map(|(key, _)| key);
+    fn check_array<T>(array: &SortedArray<T>) {
+        let keys = || array.entries.iter().map(|(key, _)| key);
         assert!(keys().is_sorted_by(|a, b| a < b));
         // MAP-3
-        assert!(keys().all(|key| key.starts_with(&row.start)));
+        assert!(keys().all(|key| key.starts_with(&array.start)));
         assert!(
             keys()
-                .map(|key| next_four(key, row.start.len()))
-                .eq(row.next.iter().copied())
+                .map(|key| next_four(key, array.start.len()))
+                .eq(array.next.iter().copied())
         );
     }
 
@@ -615,8 +633,8 @@ mod tests {
                 } else {
                     assert_eq!(map.remove(&key), model.remove(&key));
                 }
-                let wanted = rng.key(keys);
-                assert_eq!(map.get(&wanted), model.get(&wanted));
+                let target = rng.key(keys);
+                assert_eq!(map.get(&target), model.get(&target));
                 if step % (steps / 120) == 0 {
                     let (a, b) = (rng.key(keys), rng.key(keys));
                     let (a, b) = if a < b { (a, b) } else { (b, a) };
@@ -649,7 +667,7 @@ mod tests {
                 Revision::ZERO,
             );
         }
-        assert_eq!(map.all_blocks().count(), 6400 / FULL);
+        assert_eq!(map.all_blocks().count(), 6400 / MAX_ENTRIES);
         let mut map = KeyMap::default();
         for number in 0..6400_u64 {
             let number = number * 2_654_435_761 % 100_000_007;
@@ -682,7 +700,7 @@ mod tests {
         let mut lengths = [0; 4];
         for (_, block) in map.all_blocks().take(map.all_blocks().count() - 1) {
             let entries = &block.keys.entries;
-            lengths[(entries.len() - FULL / 2).min(FULL / 2 - 1) / 16] += 1;
+            lengths[(entries.len() - MAX_ENTRIES / 2).min(MAX_ENTRIES / 2 - 1) / 16] += 1;
             assert!(entries.capacity() <= entries.len() * 5 / 4);
         }
         assert!(

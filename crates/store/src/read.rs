@@ -126,16 +126,16 @@ impl Store {
         assert!(oldest <= last, "{last} is compacted");
         // Only the first key continues after a revision. All later ones start with their first
         // version.
-        let (start, mut behind) = self.resume(after.as_ref());
+        let (start, mut resume_after) = self.resume(after.as_ref());
         let start = start.as_ref().map(|key| &key[..]);
         let mut left = max;
         for (key, chain) in self.files.range((start, Bound::Unbounded)) {
-            for version in chain.between(behind.max(chain.removed_up_to(oldest)), last) {
+            for version in chain.between(resume_after.max(chain.removed_up_to(oldest)), last) {
                 if left == 0 {
                     return true;
                 }
-                let stands = chain.at(last).map(|newest| newest.revision);
-                out(key, version, stands == Some(version.revision));
+                let newest_revision = chain.at(last).map(|newest| newest.revision);
+                out(key, version, newest_revision == Some(version.revision));
                 *after = Some((key.clone(), version.revision));
                 left -= 1;
             }
@@ -146,8 +146,8 @@ impl Store {
             *after = Some((key.clone(), last));
             // The key at which this call resumed is not counted again, or a limit of 1 would never
             // advance.
-            left -= usize::from(behind == Revision::ZERO);
-            behind = Revision::ZERO;
+            left -= usize::from(resume_after == Revision::ZERO);
+            resume_after = Revision::ZERO;
         }
         false
     }
@@ -182,23 +182,23 @@ impl Store {
         max: usize,
         out: &mut dyn FnMut(&Key, Revision, ValueAt) -> bool,
     ) -> bool {
-        let (start, mut behind) = self.resume(after.as_ref());
+        let (start, mut resume_after) = self.resume(after.as_ref());
         let start = start.as_ref().map(|key| &key[..]);
         let mut left = max;
         for (key, chain) in self.files.range((start, Bound::Unbounded)) {
-            for version in chain.between(behind, self.revision) {
+            for version in chain.between(resume_after, self.revision) {
                 // Inline values count, too: the limit is on the time of a call, not on its results.
                 left = left.saturating_sub(1);
-                let goes_on = match &version.value {
+                let continues = match &version.value {
                     Value::Logged(at) => out(key, version.revision, *at),
                     Value::Inline(_) => true,
                 };
-                if !goes_on || left == 0 {
+                if !continues || left == 0 {
                     *after = Some((key.clone(), version.revision));
                     return true;
                 }
             }
-            behind = Revision::ZERO;
+            resume_after = Revision::ZERO;
         }
         false
     }
@@ -207,8 +207,8 @@ impl Store {
     fn resume(&self, after: Option<&(Key, Revision)>) -> (Bound<Key>, Revision) {
         match after {
             None => (Bound::Unbounded, Revision::ZERO),
-            Some((key, behind)) if self.files.get(key).is_some() => {
-                (Bound::Included(key.clone()), *behind)
+            Some((key, resume_after)) if self.files.get(key).is_some() => {
+                (Bound::Included(key.clone()), *resume_after)
             }
             Some((key, _)) => (Bound::Excluded(key.clone()), Revision::ZERO),
         }
@@ -220,11 +220,11 @@ impl Store {
     /// [`ReadError`]. A request is refused only for its revision.
     pub fn range<'a>(
         &'a self,
-        asked: &Range,
+        request: &Range,
         values: &dyn Values,
     ) -> Result<RangeRows<'a>, ReadError> {
-        let answer = self.range_within(asked, values, usize::MAX, usize::MAX)?;
-        Ok(answer.expect("no range has so many keys"))
+        let rows = self.range_within(request, values, usize::MAX, usize::MAX)?;
+        Ok(rows.expect("no range has so many keys"))
     }
 
     /// As [`Self::range`], but returns `None` if the range has more than `max_keys` keys, including
@@ -234,15 +234,15 @@ impl Store {
     /// As [`Self::range`].
     pub fn range_within<'a>(
         &'a self,
-        asked: &Range,
+        request: &Range,
         values: &dyn Values,
         max_keys: usize,
         max_bytes: usize,
     ) -> Result<Option<RangeRows<'a>>, ReadError> {
-        let revision = self.revision_asked(asked.revision)?;
+        let revision = self.revision_asked(request.revision)?;
         // A negative limit means none, like 0.
-        let limit = usize::try_from(asked.limit).unwrap_or(0);
-        let by_key = asked.sort.target == SortTarget::Key && !asked.sort.descending;
+        let limit = usize::try_from(request.limit).unwrap_or(0);
+        let by_key = request.sort.target == SortTarget::Key && !request.sort.descending;
         // One row beyond the limit shows that there are more. Other orders need all rows.
         let needed = if limit == 0 || !by_key {
             usize::MAX
@@ -252,7 +252,7 @@ impl Store {
         let mut rows = Vec::new();
         let mut count = 0;
         // The scan continues after the limit, because `count` is of the whole range.
-        for (visited, (key, version)) in self.visit(&asked.range, revision).enumerate() {
+        for (visited, (key, version)) in self.visit(&request.range, revision).enumerate() {
             if visited == max_keys {
                 return Ok(None);
             }
@@ -260,16 +260,16 @@ impl Store {
             let Some(version) = version else { continue };
             count += 1;
             // Revision filters apply before the limit, but do not affect `count`.
-            if !asked.count_only && rows.len() < needed && asked.admits(version) {
+            if !request.count_only && rows.len() < needed && request.admits(version) {
                 rows.push(Row { key, version });
             }
         }
         // Lengths are in the index, so this check reads no value.
         let bytes = rows.iter().map(|row| row.version.value.len());
-        if asked.sort.target == SortTarget::Value && bytes.sum::<usize>() > max_bytes {
+        if request.sort.target == SortTarget::Value && bytes.sum::<usize>() > max_bytes {
             return Ok(None);
         }
-        sort(&mut rows, asked, values)?;
+        sort(&mut rows, request, values)?;
         let more = limit > 0 && rows.len() > limit;
         if more {
             rows.truncate(limit);
@@ -292,8 +292,8 @@ fn within(revision: Revision, min: i64, max: i64) -> bool {
     (min == 0 || revision >= min) && (max == 0 || revision <= max)
 }
 
-fn sort(rows: &mut [Row<'_>], asked: &Range, values: &dyn Values) -> Result<(), ValueError> {
-    let descending = asked.sort.descending;
+fn sort(rows: &mut [Row<'_>], request: &Range, values: &dyn Values) -> Result<(), ValueError> {
+    let descending = request.sort.descending;
     // Stable, so that ties stay in key order in both directions.
     let order = |ordering: Ordering| {
         if descending {
@@ -302,7 +302,7 @@ fn sort(rows: &mut [Row<'_>], asked: &Range, values: &dyn Values) -> Result<(), 
             ordering
         }
     };
-    match asked.sort.target {
+    match request.sort.target {
         // The rows are in key order already, and keys have no ties.
         SortTarget::Key if descending => rows.reverse(),
         SortTarget::Key => {}
@@ -347,7 +347,7 @@ mod tests {
                 value: Value::Logged(at),
                 expiry: Expiry::NONE,
                 v2_event: V2Event::shown(Action::Set),
-                new_life: false,
+                resets_creation: false,
             };
             if alive {
                 store.put_file(&mut writing, &key, new);
@@ -391,18 +391,18 @@ mod tests {
         let names = |keys: Vec<Key>| keys.iter().map(|key| key[0]).collect::<Vec<u8>>();
         let mut store = store();
         store.compacted = 5;
-        let (mut kept, mut after) = (Vec::new(), None);
+        let (mut keys, mut after) = (Vec::new(), None);
         let bounds = (Revision::new(5), Revision::new(5));
         let mut step = |store: &Store| {
             store.kept_versions(&mut after, bounds, 1, &mut |key, _, _| {
-                kept.push(key.clone());
+                keys.push(key.clone());
             })
         };
         assert!(step(&store));
         while store.purge(10) {}
         assert!(store.file(b"b").is_some() && store.files.get(b"a").is_none());
         while step(&store) {}
-        assert_eq!(names(kept), b"bc");
+        assert_eq!(names(keys), b"bc");
     }
 
     #[test]

@@ -15,7 +15,7 @@ use crate::{Change, KeyRange, Position, Revision, Store};
 /// Up to this many changes are read without a search.
 pub(crate) const FEW: usize = 512;
 /// Approximate number of changes per search.
-const WANTED: usize = 1_000;
+const TARGET_CHANGES: usize = 1_000;
 /// Maximum number of blocks, keys and versions visited by a search. Beyond it, reading the whole history is as fast.
 const MAX_VISITED: usize = 16_384;
 
@@ -35,7 +35,7 @@ impl Store {
         let mut found = None;
         // A search costs more than reading a few changes.
         if self.history.len() - start > FEW {
-            let mut search = Search::new(Position::start_of(from), self.revision, WANTED);
+            let mut search = Search::new(Position::start_of(from), self.revision, TARGET_CHANGES);
             let ended = match range.bounds() {
                 Some(bounds) => search.visit(&self.files, bounds),
                 // An empty range has no changes, which is a complete result.
@@ -62,23 +62,23 @@ pub(crate) struct Search {
     /// Later changes are ignored, because enough were found before.
     last: Revision,
     found: Vec<Position>,
-    wanted: usize,
-    /// When this many are found, only about the first `wanted` are kept.
+    target: usize,
+    /// When this many are found, only about the first `target` are kept.
     room: usize,
     visited: usize,
 }
 
 impl Search {
-    /// Searches for about `wanted` changes between a position and a revision.
-    pub(crate) fn new(from: Position, last: Revision, wanted: usize) -> Self {
+    /// Searches for about `target` changes between a position and a revision.
+    pub(crate) fn new(from: Position, last: Revision, target: usize) -> Self {
         assert!(from.revision <= last, "no change is in the future");
-        assert!(wanted > 0, "a search finds at least one change");
+        assert!(target > 0, "a search finds at least one change");
         Self {
             from,
             last,
             found: Vec::new(),
-            wanted,
-            room: 2 * wanted,
+            target,
+            room: 2 * target,
             visited: 0,
         }
     }
@@ -127,10 +127,10 @@ impl Search {
         if self.found.len() == self.room {
             // Keys are visited in key order, so the earliest changes may come last. Keep the
             // earliest so far, and cut at a revision boundary: a revision is delivered whole (P4).
-            let (_, last, _) = self.found.select_nth_unstable(self.wanted - 1);
+            let (_, last, _) = self.found.select_nth_unstable(self.target - 1);
             self.last = last.revision;
             self.found.retain(|at| at.revision <= self.last);
-            assert!(self.found.len() >= self.wanted, "too few are kept");
+            assert!(self.found.len() >= self.target, "too few are kept");
             // A single revision may have very many changes.
             self.room = self.room.max(2 * self.found.len());
         }
@@ -174,7 +174,7 @@ mod tests {
                 cost += 1;
                 assert!((from..=last).contains(&change.revision));
                 if change.kind == KeyKind::File && range.contains(&change.key) {
-                    received.push(place(change));
+                    received.push(position_of(change));
                 }
             }
             from = last.next();
@@ -182,7 +182,7 @@ mod tests {
         (received, cost)
     }
 
-    fn place(change: &Change) -> Position {
+    fn position_of(change: &Change) -> Position {
         let (revision, sub) = (change.revision, change.sub);
         Position { revision, sub }
     }
@@ -216,7 +216,7 @@ mod tests {
                 let walked = store
                     .changes(from)
                     .filter(|change| change.kind == KeyKind::File && range.contains(&change.key));
-                let walked: Vec<Position> = walked.map(place).collect();
+                let walked: Vec<Position> = walked.map(position_of).collect();
                 assert_eq!(
                     received(&store, &range, from).0,
                     walked,
@@ -230,7 +230,7 @@ mod tests {
                 };
                 let matching = store.changes(from);
                 let matching = matching.filter(|change| watch.matches(&store, change));
-                let matching: Vec<Position> = matching.map(place).collect();
+                let matching: Vec<Position> = matching.map(position_of).collect();
                 assert_eq!(
                     scanned(&store, &watch, from).0,
                     matching,
@@ -249,16 +249,16 @@ mod tests {
 
     /// The changes that a v2 watcher receives, and how many were read.
     fn scanned(store: &Store, watch: &Watch, from: Revision) -> (Vec<Position>, usize) {
-        let (mut found, mut shown) = (Vec::new(), 0);
+        let (mut found, mut read_count) = (Vec::new(), 0);
         let mut at = Position::start_of(from);
         loop {
             let mut budget = 2_000;
             let scan = watch.scan(store, &mut at, &mut budget);
-            shown += 2_000 - budget;
+            read_count += 2_000 - budget;
             match scan {
-                Scan::Match(change) => found.push(place(change)),
+                Scan::Match(change) => found.push(position_of(change)),
                 Scan::Pause => {}
-                Scan::End => return (found, shown),
+                Scan::End => return (found, read_count),
             }
         }
     }

@@ -114,19 +114,19 @@ pub(crate) struct WriteBatch {
     pub(crate) revision: Revision,
     pub(crate) wall: UnixMs,
     pub(crate) time: ClusterTime,
-    pub(crate) place: LogPosition,
+    pub(crate) position: LogPosition,
     next_sub: u32,
     took_revision: bool,
 }
 
 impl WriteBatch {
     /// The write `sub` of a revision.
-    pub(crate) fn of(revision: Revision, sub: u32, wall: UnixMs, place: LogPosition) -> Self {
+    pub(crate) fn of(revision: Revision, sub: u32, wall: UnixMs, position: LogPosition) -> Self {
         Self {
             revision,
             wall,
             time: ClusterTime::default(),
-            place,
+            position,
             next_sub: sub,
             took_revision: false,
         }
@@ -154,14 +154,14 @@ impl WriteBatch {
 
     /// A short value is stored inline, a longer one as its position in the log.
     pub(crate) fn value(&self, blob: &Blob) -> Value {
-        if let Some(short) = InlineValue::new(&blob.bytes) {
-            return Value::Inline(short);
+        if let Some(inline) = InlineValue::new(&blob.bytes) {
+            return Value::Inline(inline);
         }
         assert!(blob.at > 0, "COMMAND-2: the value is not in the log");
         // The value is not copied: it stays where the log entry has it.
-        let offset = self.place.offset.checked_add(blob.at);
+        let offset = self.position.offset.checked_add(blob.at);
         Value::Logged(ValueAt {
-            segment: self.place.segment,
+            segment: self.position.segment,
             offset: offset.expect("a segment is smaller than 4 GiB"),
             len: blob.bytes.len() as u32,
             crc: blob.crc,
@@ -176,7 +176,7 @@ pub(crate) struct NewFile {
     pub(crate) expiry: Expiry,
     pub(crate) v2_event: V2Event,
     /// Reset `create` and `count` even if the key exists, as v2's set does (one-store.md M5).
-    pub(crate) new_life: bool,
+    pub(crate) resets_creation: bool,
 }
 
 impl Store {
@@ -272,8 +272,8 @@ impl Store {
 
     /// Ids of the members that do not vote.
     pub fn learners(&self) -> impl Iterator<Item = u64> + '_ {
-        let silent = self.members.values().filter(|m| m.role != Role::Voter);
-        silent.map(|member| member.id)
+        let learners = self.members.values().filter(|m| m.role != Role::Voter);
+        learners.map(|member| member.id)
     }
 
     /// Ids of the members that were removed.
@@ -334,10 +334,10 @@ impl Store {
             + older * size_of::<FileVersion>() as u64
     }
 
-    /// The revision of the change at index `place`, counted from the oldest.
-    pub fn revision_at(&self, place: usize) -> Option<Revision> {
+    /// The revision of the change at index `index`, counted from the oldest.
+    pub fn revision_at(&self, index: usize) -> Option<Revision> {
         self.history
-            .range(place)
+            .range(index)
             .next()
             .map(|change| change.revision)
     }
@@ -390,14 +390,19 @@ impl Store {
         }
     }
 
-    pub(crate) fn begin(&self, wall: UnixMs, time: ClusterTime, place: LogPosition) -> WriteBatch {
+    pub(crate) fn begin(
+        &self,
+        wall: UnixMs,
+        time: ClusterTime,
+        position: LogPosition,
+    ) -> WriteBatch {
         // Only a candidate: `finish` makes it the store's revision if the command writes (STORE-2).
         let revision = self.revision.next();
         WriteBatch {
             revision,
             wall,
             time,
-            place,
+            position,
             next_sub: 0,
             took_revision: false,
         }
@@ -429,7 +434,7 @@ impl Store {
             expiry: new.expiry,
         };
         self.write_file(key, version, |version, previous| {
-            if !new.new_life {
+            if !new.resets_creation {
                 (version.create, version.count) = (previous.create, previous.count + 1);
             }
         });
@@ -484,9 +489,9 @@ impl Store {
         }
         match chain {
             Ok(chain) => chain.push(version),
-            Err(place) => self
+            Err(slot) => self
                 .files
-                .insert(place, key.clone(), Chain::new(version), revision),
+                .insert(slot, key.clone(), Chain::new(version), revision),
         }
         // Detach before attaching: the old and the new version may have the same lease or deadline.
         if let Some((expiry, digest)) = &previous {
@@ -561,9 +566,9 @@ impl Store {
         }
         match self.dirs.written(path, revision) {
             Ok(chain) => chain.push(version),
-            Err(place) => self
+            Err(slot) => self
                 .dirs
-                .insert(place, path.clone(), Chain::new(version), revision),
+                .insert(slot, path.clone(), Chain::new(version), revision),
         }
     }
 
@@ -619,25 +624,27 @@ impl Store {
                     return;
                 };
                 // `uncount` needs the whole store, so it runs after the chain is released.
-                let mut gone = Vec::new();
-                let removed = chain.compact(oldest, |version| gone.push(version.clone()));
+                let mut dropped = Vec::new();
+                let removed = chain.compact(oldest, |version| dropped.push(version.clone()));
                 if removed {
                     assert!(chain.live().is_none(), "a live key is never purged");
                     self.files.remove(key);
                 }
-                gone.iter().for_each(|version| self.uncount(key, version));
+                dropped
+                    .iter()
+                    .for_each(|version| self.uncount(key, version));
             }
             KeyKind::Dir => {
                 let Some(chain) = self.dirs.get_mut(key) else {
                     return;
                 };
-                let mut gone = 0;
-                let removed = chain.compact(oldest, |_| gone += dir_bytes(key));
+                let mut dropped = 0;
+                let removed = chain.compact(oldest, |_| dropped += dir_bytes(key));
                 if removed {
                     assert!(chain.live().is_none(), "a live directory is never purged");
                     self.dirs.remove(key);
                 }
-                self.subtract_bytes(gone);
+                self.subtract_bytes(dropped);
             }
         }
         let is_empty = self.files.len() + self.dirs.len() + self.leases.len() == 0;

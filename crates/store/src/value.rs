@@ -109,7 +109,7 @@ pub trait Values {
     fn read<'a>(&'a self, at: &ValueAt) -> Result<Cow<'a, [u8]>, BytesError>;
 
     /// Called for a value that is missing or corrupt.
-    fn corrupt(&self, _rotten: &CorruptValue) {}
+    fn corrupt(&self, _value: &CorruptValue) {}
 }
 
 /// Why a value's bytes cannot be read.

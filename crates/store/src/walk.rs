@@ -112,11 +112,13 @@ impl Store {
                 cursor.head.rows(out);
                 Stage::ClockTimes(Revision::ZERO)
             }
-            Stage::ClockTimes(behind) => match self.clock_times(behind, revision, max, out) {
-                Some(last) => Stage::ClockTimes(last),
-                None if cursor.one_stage => Stage::Done,
-                None => Stage::Files(None),
-            },
+            Stage::ClockTimes(resume_after) => {
+                match self.clock_times(resume_after, revision, max, out) {
+                    Some(last) => Stage::ClockTimes(last),
+                    None if cursor.one_stage => Stage::Done,
+                    None => Stage::Files(None),
+                }
+            }
             Stage::Files(after) => {
                 match walk_map(&self.files, after, (oldest, revision), max, out, file_row) {
                     Some(last) => Stage::Files(Some(last)),
@@ -134,16 +136,16 @@ impl Store {
         !matches!(cursor.stage, Stage::Done)
     }
 
-    /// Emits a row of the wall-clock times of up to `max` revisions after `behind`. Returns the last
+    /// Emits a row of the wall-clock times of up to `max` revisions after `resume_after`. Returns the last
     /// one if there may be more.
     fn clock_times(
         &self,
-        behind: Revision,
+        resume_after: Revision,
         last: Revision,
         max: usize,
         out: &mut dyn FnMut(&[u8]),
     ) -> Option<Revision> {
-        let changes = self.changes(behind.next());
+        let changes = self.changes(resume_after.next());
         let mut left = max;
         let mut row = Vec::new();
         row.u8(CLOCK_TIMES);
@@ -181,25 +183,25 @@ fn walk_map<V: Versioned>(
     out: &mut dyn FnMut(&[u8]),
     encode: impl Fn(&Key, &[&V], &mut Vec<u8>),
 ) -> Option<(Key, Revision)> {
-    let (start, mut behind) = match &after {
+    let (start, mut resume_after) = match &after {
         None => (Bound::Unbounded, Revision::ZERO),
-        Some((key, behind)) => (Bound::Included(&key[..]), *behind),
+        Some((key, resume_after)) => (Bound::Included(&key[..]), *resume_after),
     };
     let mut left = max;
     let mut row = Vec::new();
     for (key, chain) in map.range((start, Bound::Unbounded)) {
         // The previous call stopped within this key, and has counted it already.
-        let goes_on = behind > Revision::ZERO;
+        let is_resumed = resume_after > Revision::ZERO;
         // Versions that were written after the walk began are left out.
         let versions: Vec<&V> = chain
-            .between(behind.max(chain.removed_up_to(oldest)), revision)
+            .between(resume_after.max(chain.removed_up_to(oldest)), revision)
             .take(left)
             .collect();
-        behind = Revision::ZERO;
+        resume_after = Revision::ZERO;
         if !versions.is_empty() {
             encode(key, &versions, &mut row);
             out(&row);
-        } else if goes_on {
+        } else if is_resumed {
             continue;
         }
         // Keys without versions count too: visiting them takes time.

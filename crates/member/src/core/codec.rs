@@ -10,26 +10,26 @@ use quorate_store::codec::{DecodeError, Read, Write};
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
 const APPEND: u8 = 1;
-const APPEND_ANSWER: u8 = 2;
+const APPEND_RESPONSE: u8 = 2;
 const HEARTBEAT: u8 = 3;
-const HEARTBEAT_ANSWER: u8 = 4;
+const HEARTBEAT_RESPONSE: u8 = 4;
 const VOTE: u8 = 5;
-const VOTE_ANSWER: u8 = 6;
+const VOTE_RESPONSE: u8 = 6;
 const PRE_VOTE: u8 = 7;
-const PRE_VOTE_ANSWER: u8 = 8;
+const PRE_VOTE_RESPONSE: u8 = 8;
 const TIMEOUT_NOW: u8 = 9;
 
 /// Encodes a message after `head` reserved bytes; `None` for a kind that is not sent.
 pub(super) fn encode(message: &Message, head: usize) -> Option<Vec<u8>> {
     let kind = match message.get_msg_type() {
         MessageType::MsgAppend => APPEND,
-        MessageType::MsgAppendResponse => APPEND_ANSWER,
+        MessageType::MsgAppendResponse => APPEND_RESPONSE,
         MessageType::MsgHeartbeat => HEARTBEAT,
-        MessageType::MsgHeartbeatResponse => HEARTBEAT_ANSWER,
+        MessageType::MsgHeartbeatResponse => HEARTBEAT_RESPONSE,
         MessageType::MsgRequestVote => VOTE,
-        MessageType::MsgRequestVoteResponse => VOTE_ANSWER,
+        MessageType::MsgRequestVoteResponse => VOTE_RESPONSE,
         MessageType::MsgRequestPreVote => PRE_VOTE,
-        MessageType::MsgRequestPreVoteResponse => PRE_VOTE_ANSWER,
+        MessageType::MsgRequestPreVoteResponse => PRE_VOTE_RESPONSE,
         MessageType::MsgTimeoutNow => TIMEOUT_NOW,
         _ => return None,
     };
@@ -63,13 +63,13 @@ pub(super) fn decode(from: u64, to: u64, frame: Bytes) -> Result<Message, Decode
     let mut read = Read::new(frame);
     let kind = match read.u8()? {
         APPEND => MessageType::MsgAppend,
-        APPEND_ANSWER => MessageType::MsgAppendResponse,
+        APPEND_RESPONSE => MessageType::MsgAppendResponse,
         HEARTBEAT => MessageType::MsgHeartbeat,
-        HEARTBEAT_ANSWER => MessageType::MsgHeartbeatResponse,
+        HEARTBEAT_RESPONSE => MessageType::MsgHeartbeatResponse,
         VOTE => MessageType::MsgRequestVote,
-        VOTE_ANSWER => MessageType::MsgRequestVoteResponse,
+        VOTE_RESPONSE => MessageType::MsgRequestVoteResponse,
         PRE_VOTE => MessageType::MsgRequestPreVote,
-        PRE_VOTE_ANSWER => MessageType::MsgRequestPreVoteResponse,
+        PRE_VOTE_RESPONSE => MessageType::MsgRequestPreVoteResponse,
         TIMEOUT_NOW => MessageType::MsgTimeoutNow,
         _ => return Err(DecodeError::Bad("kind of message")),
     };
@@ -102,8 +102,8 @@ pub(super) fn decode(from: u64, to: u64, frame: Bytes) -> Result<Message, Decode
     let count = read.varint()?;
     let is_append = kind == MessageType::MsgAppend;
     // The library treats an append after an entry of term 0 as one after a gap in the log.
-    let is_behind_nothing = is_append && message.log_term == 0;
-    if message.term == 0 || is_behind_nothing || count > 0 && !is_append {
+    let follows_term_zero = is_append && message.log_term == 0;
+    if message.term == 0 || follows_term_zero || count > 0 && !is_append {
         return Err(DecodeError::Bad("message"));
     }
     let mut term = message.log_term;
@@ -111,7 +111,7 @@ pub(super) fn decode(from: u64, to: u64, frame: Bytes) -> Result<Message, Decode
     for at in 0..count {
         let entry = Entry {
             entry_type: EntryType::EntryNormal,
-            index: index_behind(message.index, at)?,
+            index: index_after(message.index, at)?,
             term: read.varint()?,
             data: read.bytes()?,
             ..Entry::default()
@@ -127,9 +127,9 @@ pub(super) fn decode(from: u64, to: u64, frame: Bytes) -> Result<Message, Decode
     Ok(message)
 }
 
-fn index_behind(index: u64, at: u64) -> Result<u64, DecodeError> {
-    let behind = index.checked_add(at).and_then(|sum| sum.checked_add(1));
-    behind.ok_or(DecodeError::Bad("index of an entry"))
+fn index_after(index: u64, at: u64) -> Result<u64, DecodeError> {
+    let next = index.checked_add(at).and_then(|sum| sum.checked_add(1));
+    next.ok_or(DecodeError::Bad("index of an entry"))
 }
 
 #[cfg(test)]

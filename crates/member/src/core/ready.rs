@@ -48,8 +48,8 @@ impl Core {
         assert_eq!(done.ready, ready, "RAFT-1: the disk answers in order");
         // Committed entries are applied with their locations, so record these before the library
         // can report a commit.
-        for (index, place) in at {
-            self.node.mut_store().placed(*index, *place);
+        for (index, location) in at {
+            self.node.mut_store().set_location(*index, *location);
         }
         // RAFT-1.
         // Readys that needed no sync are durable once no earlier write is in flight.
@@ -98,9 +98,9 @@ impl Core {
             entries: entries.into_iter().map(from_raft).collect(),
             commit: self.committed(),
         });
-        let promised = hard.map_or(self.promised, |hard| (hard.term, hard.vote));
-        let changes_term_or_vote = promised != self.promised;
-        self.promised = promised;
+        let term_and_vote = hard.map_or(self.term_and_vote, |hard| (hard.term, hard.vote));
+        let changes_term_or_vote = term_and_vote != self.term_and_vote;
+        self.term_and_vote = term_and_vote;
         assert!(
             !changes_term_or_vote || must_sync,
             "RAFT-3: a new term or vote is synced"
@@ -221,8 +221,8 @@ impl Core {
     }
 
     fn commit(&self, entry: Entry) -> Committed {
-        let place = self.node.store().place(entry.index);
-        let place = place.expect("what is committed here is durable here");
+        let location = self.node.store().location(entry.index);
+        let place = location.expect("what is committed here is durable here");
         assert_eq!(entry.get_entry_type(), EntryType::EntryNormal, "RAFT-4");
         Committed {
             index: entry.index,

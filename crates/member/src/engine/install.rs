@@ -21,9 +21,9 @@ pub(super) enum Install {
     #[default]
     None,
     /// Waits until other background work has ended. Has the index and term of the received state.
-    Waits(u64, u64),
+    Waiting(u64, u64),
     /// Its checkpoint is being written.
-    Saves,
+    Saving,
     /// Its checkpoint is durable.
     Saved(Checkpoint),
 }
@@ -43,18 +43,18 @@ impl Engine {
     /// Takes a complete received state that ends with this entry. [`Effect::ReplaceState`] or
     /// [`Effect::DropState`] will follow.
     pub fn received_state(&mut self, (index, term): (u64, u64)) {
-        self.install = Install::Waits(index, term);
+        self.install = Install::Waiting(index, term);
     }
 
     pub(super) fn advance_install(&mut self, now: Now, out: &mut Vec<Effect>) -> Result<(), Halt> {
         match self.install {
-            Install::Waits(index, term) => self.begin_install(now, (index, term), out),
+            Install::Waiting(index, term) => self.begin_install(now, (index, term), out),
             // ENGINE-1.
             Install::Saved(_) if self.persisting == 0 => {
                 out.push(Effect::ReplaceState);
                 Ok(())
             }
-            Install::None | Install::Saves | Install::Saved(_) => Ok(()),
+            Install::None | Install::Saving | Install::Saved(_) => Ok(()),
         }
     }
 
@@ -83,7 +83,7 @@ impl Engine {
                 // The log is intact and its entries are applied again, so it need not be changed.
                 out.push(Effect::ReplaceState);
             } else {
-                self.install = Install::Saves;
+                self.install = Install::Saving;
                 let hard = self.replica.hard();
                 out.push(Effect::Start(Task::SaveState { hard }));
             }

@@ -25,7 +25,7 @@ const FOREIGN_BYTES: usize = 64 << 20;
 impl Replica {
     pub(super) fn forget(&mut self, counter: u64) {
         let member = self.member;
-        self.held.retain(|draft| {
+        self.pending.retain(|draft| {
             let id = draft.id();
             // Forwarded commands stay, and so do those that the leader has created (counter 0).
             id.member != member || id.counter == 0 || id.counter > counter
@@ -36,23 +36,23 @@ impl Replica {
     /// those that other members forwarded (REPLICA-1).
     pub(super) fn drop_on_step_down(&mut self, out: &mut Vec<Effect>) {
         let member = self.member;
-        for draft in std::mem::take(&mut self.held) {
+        for draft in std::mem::take(&mut self.pending) {
             let id = draft.id();
             if id.member != member {
                 self.refuse(id, NotDone::LeaderChanged, out);
             } else if id.counter > 0 {
                 // A client's command that was never sent can go to the next leader.
-                self.held.push_back(draft);
+                self.pending.push_back(draft);
             }
         }
         self.foreign_bytes = 0;
     }
 
     /// Queues commands of this member's clients. Refuses those that not every member understands.
-    pub(super) fn hold(&mut self, drafts: Vec<Draft>, out: &mut Vec<Effect>) {
+    pub(super) fn enqueue(&mut self, drafts: Vec<Draft>, out: &mut Vec<Effect>) {
         for draft in drafts {
             match self.is_understood(&draft) {
-                true => self.held.push_back(draft),
+                true => self.pending.push_back(draft),
                 false => self.refuse(draft.id(), NotDone::NotUnderstood, out),
             }
         }
@@ -85,18 +85,18 @@ impl Replica {
         });
     }
 
-    pub(super) fn propose_held(&mut self, now: Now, out: &mut Vec<Effect>) -> Result<(), Halt> {
+    pub(super) fn propose_pending(&mut self, now: Now, out: &mut Vec<Effect>) -> Result<(), Halt> {
         if !self.core.is_leader() {
-            self.forward_held(out);
+            self.forward_pending(out);
             return Ok(());
         }
         // During a leader transfer, commands wait, so that the successor can catch up.
-        while !self.held.is_empty() && !self.core.is_transferring() {
+        while !self.pending.is_empty() && !self.core.is_transferring() {
             // CONSENSUS-2: stamps never fall, even if the clock was set back to a leader's time.
             let time = self.clock.at(now.monotonic).max(self.last_stamp);
             let (mut batch, mut bytes) = (Vec::new(), 0);
             let conf_before = self.conf_index;
-            while let Some(draft) = self.held.front() {
+            while let Some(draft) = self.pending.front() {
                 bytes += draft.len();
                 if !batch.is_empty() && bytes > BATCH_BYTES {
                     break;
@@ -107,7 +107,7 @@ impl Replica {
                     // One change of the configuration at a time.
                     break;
                 }
-                let draft = self.held.pop_front().expect("just seen");
+                let draft = self.pending.pop_front().expect("just seen");
                 if let Some((id, change)) = changes {
                     if let Err(why) = self.may_change(now, id, &change) {
                         let id = draft.id();
@@ -157,7 +157,7 @@ impl Replica {
             // again.
             for entry in entries.iter().rev() {
                 let draft = Draft::received(entry).expect("it was a draft");
-                self.held.push_front(draft);
+                self.pending.push_front(draft);
             }
             return Ok(false);
         }
@@ -227,21 +227,21 @@ impl Replica {
     }
 
     /// Forwards the commands of a follower's clients to the leader, in order.
-    fn forward_held(&mut self, out: &mut Vec<Effect>) {
+    fn forward_pending(&mut self, out: &mut Vec<Effect>) {
         let leader = self.core.leader().filter(|id| *id != self.member);
         // Without a reachable leader, the commands wait here. Once sent, they are never sent again,
         // because they might be applied twice.
         let Some(leader) = leader.filter(|id| !self.down.contains(id)) else {
             return;
         };
-        while !self.held.is_empty() {
+        while !self.pending.is_empty() {
             let (mut commands, mut bytes, mut last) = (Vec::new(), 0, 0);
-            while let Some(draft) = self.held.front() {
+            while let Some(draft) = self.pending.front() {
                 bytes += draft.len();
                 if !commands.is_empty() && bytes > FORWARD_BYTES {
                     break;
                 }
-                let draft = self.held.pop_front().expect("just seen");
+                let draft = self.pending.pop_front().expect("just seen");
                 last = draft.id().counter;
                 assert!(
                     last > 0 && self.is_own(&draft),
@@ -258,7 +258,7 @@ impl Replica {
 
     fn may_change(&self, now: Now, id: u64, change: &MemberChange) -> Result<(), NotDone> {
         let active: Vec<u64> = self
-            .heard
+            .last_contact
             .keys()
             .copied()
             .filter(|member| self.heard_from(now, *member) && !self.down.contains(member))
@@ -302,7 +302,7 @@ impl Replica {
                 self.refuse(id, NotDone::TooMany, out);
             } else {
                 self.foreign_bytes += draft.len();
-                self.held.push_back(draft);
+                self.pending.push_back(draft);
             }
         }
     }

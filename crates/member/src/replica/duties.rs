@@ -25,7 +25,7 @@ impl Replica {
         }
         self.repeat_read_request(out);
         self.compare(now, out);
-        self.ask_for_state(now, out);
+        self.request_state(now, out);
         // The rest acts on the clock or the state, which only an established leader may do.
         if !self.leads() {
             return Ok(());
@@ -63,7 +63,7 @@ impl Replica {
 
     pub(super) fn propose_own(&mut self, now: Now, body: &Body) {
         let draft = self.own_draft(now, body);
-        self.held.push_back(draft);
+        self.pending.push_back(draft);
     }
 
     pub(super) fn own_draft(&self, now: Now, body: &Body) -> Draft {

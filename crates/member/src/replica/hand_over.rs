@@ -11,7 +11,7 @@ use crate::clocks::{Monotonic, Now};
 #[derive(Debug, Default)]
 pub(super) struct HandOver {
     /// Members that were asked to take over.
-    asked: BTreeSet<u64>,
+    tried: BTreeSet<u64>,
     /// When the next one is asked.
     next: Monotonic,
 }
@@ -25,12 +25,12 @@ impl Replica {
         let Some(attempt) = &mut self.hand_over else {
             return;
         };
-        let is_asked = |id: &u64| attempt.asked.contains(id);
-        let next = successors.iter().copied().find(|id| !is_asked(id));
-        let has_asked = planted!(AsksOneSuccessor) && !attempt.asked.is_empty();
+        let is_tried = |id: &u64| attempt.tried.contains(id);
+        let next = successors.iter().copied().find(|id| !is_tried(id));
+        let has_tried = planted!(AsksOneSuccessor) && !attempt.tried.is_empty();
         // Give each successor its share of the timeout before the next one is tried.
-        if let Some(member) = next.filter(|_| now.monotonic >= attempt.next && !has_asked) {
-            attempt.asked.insert(member);
+        if let Some(member) = next.filter(|_| now.monotonic >= attempt.next && !has_tried) {
+            attempt.tried.insert(member);
             attempt.next = Monotonic(now.monotonic.0 + share_ms);
             self.core.transfer(member);
         }

@@ -54,7 +54,7 @@ impl Replica {
         if let Some(round) = &self.reads.out
             && round.leader != self.member
         {
-            let frame = Frame::AskRead(round.number).encode();
+            let frame = Frame::ReadIndexRequest(round.number).encode();
             let member = round.leader;
             out.push(Effect::Send { member, frame });
         }
@@ -65,8 +65,8 @@ impl Replica {
         let reads = &mut self.reads;
         // A read that arrives during a round waits for the next one: the index of the running round
         // may be older than a write that the client has seen (CONSENSUS-3).
-        let is_asked = reads.own.is_some() || !reads.foreign.is_empty();
-        if reads.out.is_some() || !is_asked && self.unconfirmed.is_none() {
+        let has_reads = reads.own.is_some() || !reads.foreign.is_empty();
+        if reads.out.is_some() || !has_reads && self.unconfirmed.is_none() {
             return;
         }
         let Some(leader) = self.core.leader() else {
@@ -74,13 +74,13 @@ impl Replica {
         };
         let leads = leader == self.member;
         // Always false without a planted bug.
-        let answers = leads
+        let skips_confirmation = leads
             && match self.core.knows_commit() {
                 true => planted!(ReadsUnconfirmed),
                 false => planted!(ReadsBeforeCommit),
             };
         // A new leader knows the commit index only after it has committed an entry of its own term.
-        if leads && !self.core.knows_commit() && !answers || !leads && !is_asked {
+        if leads && !self.core.knows_commit() && !skips_confirmation || !leads && !has_reads {
             return;
         }
         reads.last += 1;
@@ -91,13 +91,13 @@ impl Replica {
             own: reads.own.take(),
             foreign: std::mem::take(&mut reads.foreign),
         });
-        if answers {
+        if skips_confirmation {
             self.confirmed(number, self.core.committed(), out);
         } else if leads {
             // The library confirms the leadership with a round of heartbeats.
             self.core.read_index(number);
         } else {
-            let frame = Frame::AskRead(number).encode();
+            let frame = Frame::ReadIndexRequest(number).encode();
             let member = leader;
             out.push(Effect::Send { member, frame });
         }
@@ -121,7 +121,7 @@ impl Replica {
             // The follower's read waits until it has applied this index, so do not delay its
             // appends.
             self.core.batching.await_commit(member, index);
-            let frame = Frame::ReadAt(number, index).encode();
+            let frame = Frame::ReadIndexResponse(number, index).encode();
             out.push(Effect::Send { member, frame });
         }
     }

@@ -65,25 +65,25 @@ impl Replica {
             let until = self.applied;
             boot.quarantine = (until > index).then_some(Quarantine::Rebuilt { until });
         }
-        let mut anew = Self::new(boot)?;
+        let mut restarted = Self::new(boot)?;
         // Late answers to earlier rounds must not match (CONSENSUS-3).
-        anew.reads.last = self.reads.last;
+        restarted.reads.last = self.reads.last;
         // Waiting reads start again with a new round.
-        anew.reads.own = self.reads.last_own();
+        restarted.reads.own = self.reads.last_own();
         // The owner reports only changes of connections, so the new instance must inherit them.
-        anew.heard = std::mem::take(&mut self.heard);
-        anew.down = std::mem::take(&mut self.down);
-        anew.formats = std::mem::take(&mut self.formats);
-        *self = anew;
+        restarted.last_contact = std::mem::take(&mut self.last_contact);
+        restarted.down = std::mem::take(&mut self.down);
+        restarted.formats = std::mem::take(&mut self.formats);
+        *self = restarted;
         Ok(())
     }
 
     /// Puts this member into quarantine (REPAIR-1).
-    fn enter_quarantine(&mut self, why: Quarantine, differing: &[u64]) {
+    fn enter_quarantine(&mut self, reason: Quarantine, differing: &[u64]) {
         if planted!(NeverQuarantined) {
             return;
         }
-        self.quarantine = Some(why);
+        self.quarantine = Some(reason);
         // The timer of comparisons also paces the requests for a state. Send the first one now.
         self.next_comparison = 0;
         let voters = self.voters().filter(|id| !differing.contains(id));
@@ -106,14 +106,14 @@ impl Replica {
     pub(super) fn maybe_end_quarantine(&mut self) {
         let applied = self.applied;
         self.quarantine
-            .take_if(|why| matches!(why, Quarantine::Rebuilt { until } if *until <= applied));
+            .take_if(|reason| matches!(reason, Quarantine::Rebuilt { until } if *until <= applied));
     }
 
     /// A step of a member whose log cannot be applied (REPAIR-2). It ignores Raft messages: the state is received
     /// separately.
     pub(super) fn step_lost(&mut self, now: Now, input: &Input, out: &mut Vec<Effect>) {
         match input {
-            Input::Tick => self.ask_for_state(now, out),
+            Input::Tick => self.request_state(now, out),
             // The read round starts once another state is installed.
             Input::Read(id) => self.reads.own = Some(*id),
             _ => {}
@@ -121,7 +121,7 @@ impl Replica {
     }
 
     /// Asks all others for their state, about once per election timeout; only a leader answers.
-    pub(super) fn ask_for_state(&mut self, now: Now, out: &mut Vec<Effect>) {
+    pub(super) fn request_state(&mut self, now: Now, out: &mut Vec<Effect>) {
         let (term, index) = match self.quarantine {
             // The log is intact, so any state is new enough.
             Some(Quarantine::Differs { .. }) => (0, 0),
@@ -130,21 +130,26 @@ impl Replica {
         };
         if now.monotonic.0 >= self.next_comparison {
             self.next_comparison = now.monotonic.0 + self.election_ms;
-            self.send_to_others(&Frame::WantState(term, index), out);
+            self.send_to_others(&Frame::StateRequest(term, index), out);
         }
     }
 
     /// Handles a member's request for a state at least as new as this entry.
-    pub(super) fn asked_for_state(&mut self, from: u64, entry: (u64, u64), out: &mut Vec<Effect>) {
+    pub(super) fn handle_state_request(
+        &mut self,
+        from: u64,
+        entry: (u64, u64),
+        out: &mut Vec<Effect>,
+    ) {
         // REPAIR-3.
-        let is_sound = self.leads() && self.sound_in == self.core.term();
+        let is_verified = self.leads() && self.verified_term == self.core.term();
         // REPAIR-2: tuples compare by term first, then by index.
         let is_new = (self.core.term_of(self.applied), self.applied) >= entry;
         let progress = self.core.progress();
         let mut others = progress.iter();
         // Raft may be sending it the state already, because it is behind.
         let waits = others.any(|peer| peer.member == from && !peer.gets_state);
-        if is_sound && is_new && waits && self.sending.insert(from) {
+        if is_verified && is_new && waits && self.sending.insert(from) {
             out.push(Effect::SendState { member: from });
         }
     }
@@ -157,7 +162,7 @@ impl Replica {
     /// Compares the members' states, about once per election timeout.
     pub(super) fn compare(&mut self, now: Now, out: &mut Vec<Effect>) {
         if !self.leads() {
-            self.agreement.give_up();
+            self.agreement.cancel();
             self.is_contested = false;
             self.refused.clear();
             return;
@@ -170,15 +175,16 @@ impl Replica {
         // Each call ends the previous comparison and starts the next. A member that has not
         // responded within that time counts as silent.
         let progress = self.core.progress().into_iter();
-        let behind = progress.filter(|peer| peer.gets_state || self.refused.contains(&peer.member));
-        let behind: Vec<u64> = behind.map(|peer| peer.member).collect();
-        if let Some((index, result)) = self.agreement.end(self.member, &voters, &behind) {
+        let lagging =
+            progress.filter(|peer| peer.gets_state || self.refused.contains(&peer.member));
+        let lagging: Vec<u64> = lagging.map(|peer| peer.member).collect();
+        if let Some((index, result)) = self.agreement.end(self.member, &voters, &lagging) {
             self.handle_comparison(index, result, out);
         }
         if self.quarantine.is_none()
             && let Some(index) = self.agreement.begin(self.member)
         {
-            self.send_to_others(&Frame::AskDigest(index), out);
+            self.send_to_others(&Frame::DigestRequest(index), out);
         }
     }
 
@@ -191,7 +197,7 @@ impl Replica {
             is_outnumbered,
         } = result;
         let is_differing = differing.contains(&self.member);
-        self.sound_in = match majority {
+        self.verified_term = match majority {
             Some(_) if !is_differing => self.core.term(),
             _ => 0,
         };
@@ -224,10 +230,10 @@ impl Replica {
         }
     }
 
-    pub(super) fn answer_digest(&mut self, out: &mut Vec<Effect>) {
+    pub(super) fn send_digest(&mut self, out: &mut Vec<Effect>) {
         // A member that knows that its state is wrong does not take part.
         if self.quarantine.is_none()
-            && let Some((member, index, digest)) = self.agreement.answer()
+            && let Some((member, index, digest)) = self.agreement.take_response()
         {
             let frame = Frame::Digest(index, digest).encode();
             out.push(Effect::Send { member, frame });

@@ -77,14 +77,14 @@ impl Replica {
         );
         let voters = self.voters().count();
         let others = self.core.progress().into_iter();
-        let able = others.filter(|peer| {
+        let candidates = others.filter(|peer| {
             let votes = self.voters().any(|id| id == peer.member);
             votes && peer.matched >= self.stall.first && self.heard_from(now, peer.member)
         });
-        let able: Vec<_> = able.collect();
-        let best = able.iter().max_by_key(|peer| peer.matched)?;
+        let candidates: Vec<_> = candidates.collect();
+        let best = candidates.iter().max_by_key(|peer| peer.matched)?;
         // STALL-1: `progress` excludes this member, so this is a quorum without it.
-        let may = able.len() >= quorum(voters) && now.monotonic >= self.stall.not_before;
+        let may = candidates.len() >= quorum(voters) && now.monotonic >= self.stall.not_before;
         may.then_some(best.member)
     }
 }

@@ -34,7 +34,7 @@ impl Replica {
         if !planted!(LeaseTimesNotLogged) {
             for leases in unlogged.chunks(LEASE_NOTES).map(<[_]>::to_vec) {
                 let draft = self.own_draft(now, &Body::LeaseEnds { leases });
-                self.held.push_front(draft);
+                self.pending.push_front(draft);
             }
         }
         self.revoke_expired(now);
@@ -74,7 +74,7 @@ impl Replica {
         // In reverse, so that they end up at the front in the order of their expiration.
         for id in expired.into_iter().rev() {
             let draft = self.own_draft(now, &Body::LeaseRevoke { id });
-            self.held.push_front(draft);
+            self.pending.push_front(draft);
         }
     }
 
@@ -97,9 +97,13 @@ impl Replica {
     /// Starts the lease clocks, because this member now leads. A lone voter needs no grace period: no other
     /// member led before.
     pub(super) fn take_leases_over(&mut self, time: ClusterTime) {
-        let bears = !planted!(NoGracePeriod) && !self.core.is_lone_voter();
+        let needs_grace_period = !planted!(NoGracePeriod) && !self.core.is_lone_voter();
         // The previous leader may renew leases for two more election timeouts: see `leads_at`.
-        let grace_ms = if bears { 2 * self.election_ms } else { 0 };
+        let grace_ms = if needs_grace_period {
+            2 * self.election_ms
+        } else {
+            0
+        };
         self.leases.take_over(time, grace_ms);
     }
 }

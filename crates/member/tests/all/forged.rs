@@ -88,7 +88,7 @@ fn forged_numbers_reach_neither_raft_nor_the_disk() {
         ..Now::default()
     };
     let mut replica = crate::common::replica(3);
-    let mut hear = |frame| {
+    let mut receive = |frame| {
         let mut effects = Vec::new();
         let from = UNKNOWN;
         let stepped = replica.step(now, Input::Peer { from, frame }, &mut effects);
@@ -103,25 +103,25 @@ fn forged_numbers_reach_neither_raft_nor_the_disk() {
         (0, 2, 1_000),
         (u64::MAX, 2, 0),
     ] {
-        let heard = hear(heartbeat(time, term, commit));
+        let result = receive(heartbeat(time, term, commit));
         assert_eq!(
-            heard,
+            result,
             (1, false),
             "time {time}, term {term}, commit {commit}"
         );
     }
     // After many elections, a member may lead that was offline while this one was added.
-    assert_eq!(hear(heartbeat(0, 1_000_000, 1)), (1_000_000, true));
+    assert_eq!(receive(heartbeat(0, 1_000_000, 1)), (1_000_000, true));
 }
 
 #[test]
 fn no_member_raises_the_term_by_more_elections_than_there_can_be() {
     let mut replica = crate::common::replica(3);
-    for (term, kept) in [((1 << 62) - 1, 1), (1_000_000, 1_000_000)] {
+    for (term, expected) in [((1 << 62) - 1, 1), (1_000_000, 1_000_000)] {
         let (from, frame) = (2, heartbeat(0, term, 1));
         let stepped = replica.step(Now::default(), Input::Peer { from, frame }, &mut Vec::new());
         stepped.expect("nobody stops a member by a message");
-        assert_eq!(replica.status().term, kept, "term {term}");
+        assert_eq!(replica.status().term, expected, "term {term}");
     }
 }
 
@@ -129,7 +129,7 @@ fn no_member_raises_the_term_by_more_elections_than_there_can_be() {
 fn entries_that_no_member_could_apply_do_not_reach_the_log() {
     let mut newer = command(5).to_vec();
     newer[0] = u8::MAX;
-    let hear = |replica: &mut Replica, frame| {
+    let receive = |replica: &mut Replica, frame| {
         let mut effects = Vec::new();
         let from = UNKNOWN;
         let stepped = replica.step(Now::default(), Input::Peer { from, frame }, &mut effects);
@@ -142,16 +142,19 @@ fn entries_that_no_member_could_apply_do_not_reach_the_log() {
         ("a time in a thousand years", (1, 1), &command(1 << 45)),
         ("behind a gap", (100, 0), &command(5)),
     ] {
-        let heard = hear(&mut crate::common::replica(3), append(2, after, entry));
-        assert_eq!(heard, (1, 1), "{what}");
+        let result = receive(&mut crate::common::replica(3), append(2, after, entry));
+        assert_eq!(result, (1, 1), "{what}");
     }
     let mut replica = crate::common::replica(3);
-    assert_eq!(hear(&mut replica, append(2, (1, 1), &command(5))), (2, 2));
+    assert_eq!(
+        receive(&mut replica, append(2, (1, 1), &command(5))),
+        (2, 2)
+    );
     let stepped_back = append(3, (2, 2), &command(4));
-    assert_eq!(hear(&mut replica, stepped_back), (2, 2));
+    assert_eq!(receive(&mut replica, stepped_back), (2, 2));
     // A leader with a different log gets an answer, whatever it stamped.
     let elsewhere = append(3, (2, 1), &command(4));
-    assert_eq!(hear(&mut replica, elsewhere), (2, 3));
+    assert_eq!(receive(&mut replica, elsewhere), (2, 3));
 }
 
 #[test]

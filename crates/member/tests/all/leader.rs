@@ -8,9 +8,9 @@ use quorate_store::codec::{Read, Write as _};
 use quorate_store::command::{Blob, Body, Draft, Put, RequestId};
 
 const APPEND: u8 = 1;
-const APPEND_ANSWER: u8 = 2;
-const VOTE_ANSWER: u8 = 6;
-const PRE_VOTE_ANSWER: u8 = 8;
+const APPEND_RESPONSE: u8 = 2;
+const VOTE_RESPONSE: u8 = 6;
+const PRE_VOTE_RESPONSE: u8 = 8;
 
 /// Performs an input, and the writes to disk that it causes. Returns the appends that are sent.
 fn step(replica: &mut Replica, now: Now, input: Input) -> Vec<String> {
@@ -50,7 +50,7 @@ fn describe_append(to: u64, frame: Bytes) -> Option<String> {
 }
 
 /// An answer of a member in term 2: a vote, or that its log reaches `index`.
-fn answer(from: u64, kind: u8, index: u64) -> Input {
+fn response(from: u64, kind: u8, index: u64) -> Input {
     let mut frame = Vec::new();
     frame.u8(1);
     frame.u64(0);
@@ -82,11 +82,11 @@ fn campaigning(voters: u64) -> (Replica, Now) {
 fn a_candidate_that_installs_a_state_does_not_lead() {
     let (mut replica, now) = campaigning(4);
     for from in [2, 3] {
-        step(&mut replica, now, answer(from, PRE_VOTE_ANSWER, 0));
+        step(&mut replica, now, response(from, PRE_VOTE_RESPONSE, 0));
     }
     step(&mut replica, now, Input::Installing(true));
     for from in [2, 3] {
-        step(&mut replica, now, answer(from, VOTE_ANSWER, 0));
+        step(&mut replica, now, response(from, VOTE_RESPONSE, 0));
     }
     let last = replica.last_index();
     assert_eq!((replica.status().leader, last), (None, 1));
@@ -95,14 +95,14 @@ fn a_candidate_that_installs_a_state_does_not_lead() {
 #[test]
 fn a_member_whose_connection_is_closed_does_not_take_over() {
     let (mut replica, now) = campaigning(4);
-    for kind in [PRE_VOTE_ANSWER, VOTE_ANSWER] {
+    for kind in [PRE_VOTE_RESPONSE, VOTE_RESPONSE] {
         for from in [2, 3] {
-            step(&mut replica, now, answer(from, kind, 0));
+            step(&mut replica, now, response(from, kind, 0));
         }
     }
     assert_eq!(replica.status().leader, Some(1));
-    step(&mut replica, now, answer(2, APPEND_ANSWER, 1));
-    step(&mut replica, now, answer(3, APPEND_ANSWER, 2));
+    step(&mut replica, now, response(2, APPEND_RESPONSE, 1));
+    step(&mut replica, now, response(3, APPEND_RESPONSE, 2));
     // Member 4 has not been heard from.
     assert_eq!(replica.successors(now), [3, 2]);
     step(&mut replica, now, Input::Unreachable { member: 3 });
@@ -112,9 +112,13 @@ fn a_member_whose_connection_is_closed_does_not_take_over() {
 /// A leader that has committed its first entry, 2, and told all followers. They delay appends by 10 ms.
 fn leading(voters: u64) -> (Replica, Now) {
     let (mut replica, now) = campaigning(voters);
-    for (kind, index) in [(PRE_VOTE_ANSWER, 0), (VOTE_ANSWER, 0), (APPEND_ANSWER, 2)] {
+    for (kind, index) in [
+        (PRE_VOTE_RESPONSE, 0),
+        (VOTE_RESPONSE, 0),
+        (APPEND_RESPONSE, 2),
+    ] {
         for from in 2..=voters {
-            step(&mut replica, now, answer(from, kind, index));
+            step(&mut replica, now, response(from, kind, index));
         }
     }
     let now = after(now, 10);
@@ -154,12 +158,12 @@ fn a_follower_outside_the_quorum_gets_one_append_after_the_delay() {
     let (mut replica, now) = leading(3);
     let mut at = |ms, input| step(&mut replica, after(now, ms), input);
     assert_eq!(at(0, write(1)), ["to 3: [3], commit 2"]);
-    assert_eq!(at(1, answer(3, APPEND_ANSWER, 3)), NOTHING);
+    assert_eq!(at(1, response(3, APPEND_RESPONSE, 3)), NOTHING);
     assert_eq!(at(2, write(1)), ["to 3: [4], commit 3"]);
     assert_eq!(at(9, Input::Flush), NOTHING);
     assert_eq!(at(10, Input::Flush), ["to 2: [3, 4], commit 3"]);
     // Member 3 is slow, so the quorum changes.
-    at(11, answer(2, APPEND_ANSWER, 4));
+    at(11, response(2, APPEND_RESPONSE, 4));
     assert_eq!(at(12, write(1)), ["to 2: [5], commit 4"]);
     assert_eq!(replica.flush_due(), Some(after(now, 21).monotonic));
 }
@@ -172,7 +176,7 @@ fn a_follower_gets_the_writes_of_its_clients_and_their_commit_at_once() {
     assert_eq!(at_once(write(2)), ["to 2: [3], commit 2"]);
     assert_eq!(at_once(write(3)), ["to 3: [3, 4], commit 2"]);
     assert_eq!(
-        at_once(answer(3, APPEND_ANSWER, 4)),
+        at_once(response(3, APPEND_RESPONSE, 4)),
         ["to 2: [], commit 3", "to 3: [], commit 4"]
     );
     assert_eq!(at_once(write(2)), ["to 2: [4, 5], commit 4"]);
@@ -182,7 +186,7 @@ fn a_follower_gets_the_writes_of_its_clients_and_their_commit_at_once() {
 fn a_linearizable_read_ends_the_delay() {
     let (mut replica, now) = leading(3);
     step(&mut replica, now, write(3));
-    step(&mut replica, now, answer(3, APPEND_ANSWER, 3));
+    step(&mut replica, now, response(3, APPEND_RESPONSE, 3));
     let mut frame = vec![4];
     frame.u64(1);
     let (from, frame) = (2, frame.into());
@@ -235,12 +239,12 @@ fn delayed_appends_stay_complete_and_in_order_under_load() {
     let (mut sent, last) = (Vec::new(), 1_602);
     for index in 3..=last {
         let mut appends = step(&mut replica, now, write(1));
-        appends.extend(step(&mut replica, now, answer(3, APPEND_ANSWER, index)));
+        appends.extend(step(&mut replica, now, response(3, APPEND_RESPONSE, index)));
         for append in appends.iter().filter(|append| append.starts_with("to 2")) {
             let indexes = append.split(['[', ']']).nth(1).expect("a list");
             sent.extend(indexes.split(", ").flat_map(str::parse::<u64>));
             let newest = sent.last().copied().unwrap_or(2);
-            step(&mut replica, now, answer(2, APPEND_ANSWER, newest));
+            step(&mut replica, now, response(2, APPEND_RESPONSE, newest));
         }
     }
     assert!(sent.iter().copied().eq(3..3 + sent.len() as u64));
@@ -280,7 +284,7 @@ fn commands_beyond_one_batch_are_appended_as_the_log_commits() {
     step(&mut replica, now, Input::Propose(drafts));
     assert!(replica.last_index() <= 2 + 64);
     for index in 3..=162 {
-        step(&mut replica, now, answer(3, APPEND_ANSWER, index));
+        step(&mut replica, now, response(3, APPEND_RESPONSE, index));
     }
     assert_eq!(replica.status().committed, 162);
 }

@@ -201,7 +201,7 @@ impl Store {
                 true => UnixMs(0),
                 false => first.wall,
             };
-            self.repeat_write(write, wall, first.place);
+            self.repeat_write(write, wall, first.position);
         }
         // The source may have revisions without writes, or whose writes it has compacted.
         self.revision = batch.revision;
@@ -243,9 +243,9 @@ impl Store {
         Ok(())
     }
 
-    fn repeat_write(&mut self, write: Write, wall: UnixMs, place: LogPosition) {
+    fn repeat_write(&mut self, write: Write, wall: UnixMs, position: LogPosition) {
         // MIRROR-1: revision and order are the source's, not the next ones of this store.
-        let mut batch = WriteBatch::of(write.revision, write.sub, wall, place);
+        let mut batch = WriteBatch::of(write.revision, write.sub, wall, position);
         // Only an update or a deletion can share the name with a live key.
         let found = (write.version != 1)
             .then(|| self.files.get_key_value(&write.key[..]))

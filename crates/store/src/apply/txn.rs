@@ -125,9 +125,9 @@ impl Store {
     /// # Errors
     /// As [`Store::range`].
     pub fn range_reply(&self, range: &Range, values: &dyn Values) -> Result<RangeReply, ReadError> {
-        let answer = self.range(range, values)?;
-        let mut kvs = Vec::with_capacity(answer.rows.len());
-        for row in &answer.rows {
+        let result = self.range(range, values)?;
+        let mut kvs = Vec::with_capacity(result.rows.len());
+        for row in &result.rows {
             let mut kv = Self::without_value(row.key, row.version);
             if !range.keys_only {
                 kv.value = Bytes::from(row.version.read(row.key, values)?.into_owned());
@@ -136,8 +136,8 @@ impl Store {
         }
         Ok(RangeReply {
             kvs,
-            more: answer.more,
-            count: answer.count,
+            more: result.more,
+            count: result.count,
         })
     }
 
@@ -220,15 +220,15 @@ impl Compare {
     ) -> Result<bool, ValueError> {
         let number = |of: fn(&FileVersion) -> i64| found.map_or(0, |(_, version)| of(version));
         let ordering = match &self.operand {
-            Operand::Version(wanted) => number(|v| v.count as i64).cmp(wanted),
-            Operand::Create(wanted) => number(|v| v.create.to_wire()).cmp(wanted),
-            Operand::Mod(wanted) => number(|v| v.revision.to_wire()).cmp(wanted),
-            Operand::Lease(wanted) => number(|v| v.expiry.lease()).cmp(wanted),
-            Operand::Value(wanted) => {
+            Operand::Version(operand) => number(|v| v.count as i64).cmp(operand),
+            Operand::Create(operand) => number(|v| v.create.to_wire()).cmp(operand),
+            Operand::Mod(operand) => number(|v| v.revision.to_wire()).cmp(operand),
+            Operand::Lease(operand) => number(|v| v.expiry.lease()).cmp(operand),
+            Operand::Value(operand) => {
                 let Some((key, version)) = found else {
                     return Ok(false);
                 };
-                version.read(key, values)?.as_ref().cmp(&wanted[..])
+                version.read(key, values)?.as_ref().cmp(&operand[..])
             }
         };
         Ok(match self.relation {

@@ -104,11 +104,11 @@ impl Auth {
                     self.update_user(name, password, grant, revoke)?
                 } else {
                     // `roles` is only valid for a new user, so this is a failed creation.
-                    let why = match password {
+                    let refusal = match password {
                         Some(_) => Refusal::UserExists(name),
                         None => Refusal::NoPassword(name),
                     };
-                    return Err(why.into());
+                    return Err(refusal.into());
                 }
             }
             Write::DeleteUser { name } => {

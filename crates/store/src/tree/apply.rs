@@ -72,7 +72,7 @@ pub(crate) fn apply(
 /// Expires the nodes that are due at the entry's cluster time, in the order of deadline and path,
 /// each at its own revision.
 pub(crate) fn expire(store: &mut Store, batch: &mut WriteBatch) {
-    let (time, wall, place) = (batch.time, batch.wall, batch.place);
+    let (time, wall, position) = (batch.time, batch.wall, batch.position);
     let first = store.history.len();
     // The limit keeps one command short. The leader proposes another if nodes are left.
     while store.history.len() - first < EXPIRE_MAX {
@@ -98,7 +98,7 @@ pub(crate) fn expire(store: &mut Store, batch: &mut WriteBatch) {
         }
         // Each expiration is an event of its own, so it needs its own revision.
         store.finish(batch);
-        *batch = store.begin(wall, time, place);
+        *batch = store.begin(wall, time, position);
     }
 }
 
@@ -121,7 +121,7 @@ pub(crate) fn import(store: &mut Store, v2: V2Tree, first: &WriteBatch) -> Resul
     // In-order keys are named by their index, so new ones must sort after the imported ones.
     store.revision = store.revision.max(Revision::new(v2.index));
     for node in v2.nodes {
-        let batch = &mut store.begin(first.wall, first.time, first.place);
+        let batch = &mut store.begin(first.wall, first.time, first.position);
         let write = Write {
             value: node.value,
             ttl_s: node.ttl_s,
@@ -139,7 +139,7 @@ pub(crate) fn repeat(store: &mut Store, writes: &[V2Write], first: &WriteBatch) 
     for writes in writes.chunk_by(|one, next| one.revision == next.revision) {
         // Skip to just before the source's index, so that the batch gets exactly that one.
         store.revision = writes[0].revision.previous();
-        let batch = &mut store.begin(first.wall, first.time, first.place);
+        let batch = &mut store.begin(first.wall, first.time, first.position);
         for write in writes {
             Tree { store, batch }.repeat(write);
         }
@@ -371,7 +371,7 @@ impl Tree<'_> {
                 expiry,
                 v2_event,
                 // v2's set gives the key a new `createdIndex`, even if it existed.
-                new_life: true,
+                resets_creation: true,
             };
             self.store.put_file(self.batch, &key, new);
         }
@@ -389,7 +389,7 @@ impl Tree<'_> {
                 refresh: write.refresh,
                 ..V2Event::shown(action)
             },
-            new_life: false,
+            resets_creation: false,
         };
         self.store.put_file(self.batch, key, new);
     }
@@ -450,10 +450,10 @@ impl Tree<'_> {
         };
         // Both conditions are evaluated, because the error names each one that fails.
         let mut value = None;
-        if let Some(wanted) = &condition.value {
+        if let Some(expected) = &condition.value {
             let actual = version.read(path.as_bytes(), values)?;
-            if *actual != wanted[..] {
-                value = Some((wanted.clone(), actual.into_owned()));
+            if *actual != expected[..] {
+                value = Some((expected.clone(), actual.into_owned()));
             }
         }
         let differs = condition.index != 0 && condition.index != version.revision.get();

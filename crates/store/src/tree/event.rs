@@ -221,8 +221,8 @@ impl Watch {
         budget: &mut usize,
     ) -> Scan<'a> {
         // The state before a change is read, too.
-        let is_kept = position.revision > store.oldest();
-        assert!(is_kept, "{} is compacted", position.revision);
+        let is_readable = position.revision > store.oldest();
+        assert!(is_readable, "{} is compacted", position.revision);
         for (walked, change) in store.changes_from(*position).enumerate() {
             if *budget == 0 {
                 return Scan::Pause;

@@ -202,11 +202,11 @@ impl<'a> Walk<'_, 'a> {
     ) -> Option<(&'a Key, Option<&'a FileVersion>, Option<&'a DirVersion>)> {
         let at = self.lister.at;
         let store = self.store;
-        let search = |from: &[u8]| store.files.range(behind(from));
+        let search = |from: &[u8]| store.files.range(starting_at(from));
         let file = self
             .files
             .first(from, prefix, search, |chain| chain.live_at(at));
-        let search = |from: &[u8]| store.dirs.range(behind(from));
+        let search = |from: &[u8]| store.dirs.range(starting_at(from));
         let dir = self
             .dirs
             .first(from, prefix, search, |chain| chain.live_at(at));
@@ -230,7 +230,7 @@ fn first_element(relative: &[u8]) -> &[u8] {
         .unwrap_or_default()
 }
 
-fn behind(from: &[u8]) -> (Bound<&[u8]>, Bound<&[u8]>) {
+fn starting_at(from: &[u8]) -> (Bound<&[u8]>, Bound<&[u8]>) {
     (Bound::Included(from), Bound::Unbounded)
 }
 

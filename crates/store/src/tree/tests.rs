@@ -206,7 +206,7 @@ fn requests_are_read_back_as_written_and_never_from_a_part() {
         let Body::Tree(mut decoded) = Command::decode(&entry).unwrap().body else {
             panic!()
         };
-        forget_places(&mut decoded);
+        clear_offsets(&mut decoded);
         assert_eq!(decoded, request);
 
         let mut bytes = Vec::new();
@@ -222,7 +222,7 @@ fn requests_are_read_back_as_written_and_never_from_a_part() {
     }
 }
 
-fn forget_places(request: &mut Request) {
+fn clear_offsets(request: &mut Request) {
     if let Op::Set { write, .. }
     | Op::Create { write, .. }
     | Op::Update { write }
@@ -240,14 +240,14 @@ fn image(store: &Store, at: Revision) -> Vec<String> {
     loop {
         match walk.step() {
             Step::Open { path, found } => {
-                let shown = path.escape_ascii();
+                let name = path.escape_ascii();
                 lines.push(match found {
                     FileOrDir::File(file) => {
                         let value = file.read(&path, &NoLog).unwrap();
                         let value = value.escape_ascii();
-                        format!("{shown} = {value} {} {}", file.revision, file.create)
+                        format!("{name} = {value} {} {}", file.revision, file.create)
                     }
-                    FileOrDir::Dir(dir) => format!("{shown}/ {} {}", dir.modified, dir.created),
+                    FileOrDir::Dir(dir) => format!("{name}/ {} {}", dir.modified, dir.created),
                 });
             }
             Step::Close => {}
@@ -318,7 +318,7 @@ fn every_revision_keeps_its_meaning() {
         let mut draw = Draw(seed);
         let mut store = Store::default();
         let mut seen: Vec<(Revision, Vec<String>)> = Vec::new();
-        let mut told = Vec::new();
+        let mut delivered = Vec::new();
         for step in 0..150 {
             let before = store.revision();
             let body = random_body(&mut draw);
@@ -335,7 +335,7 @@ fn every_revision_keeps_its_meaning() {
                     "TREE-2: a write has one event, its answer"
                 );
             }
-            told.extend(events);
+            delivered.extend(events);
             assert_entries_have_parents(&store);
             seen.push((store.revision(), image(&store, store.revision())));
         }
@@ -350,7 +350,7 @@ fn every_revision_keeps_its_meaning() {
         let replayed: Vec<Event> = replayed
             .filter_map(|change| Event::of(&store, change, &NoLog).unwrap())
             .collect();
-        assert_eq!(replayed, told, "seed {seed}");
+        assert_eq!(replayed, delivered, "seed {seed}");
 
         let compacted = Revision::new(store.revision().get() / 2);
         apply_at(
@@ -372,8 +372,8 @@ fn every_revision_keeps_its_meaning() {
         let replayed: Vec<Event> = replayed
             .filter_map(|change| Event::of(&store, change, &NoLog).unwrap())
             .collect();
-        told.retain(|event| event.revision > compacted);
-        assert_eq!(replayed, told, "seed {seed} after compaction");
+        delivered.retain(|event| event.revision > compacted);
+        assert_eq!(replayed, delivered, "seed {seed} after compaction");
     }
 }
 

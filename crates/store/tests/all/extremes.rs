@@ -71,7 +71,7 @@ fn put(key: &'static str) -> Body {
 }
 
 /// A store with a key and a lease.
-fn plain() -> World {
+fn ordinary_world() -> World {
     let mut world = World::default();
     world.apply(&Body::LeaseGrant { id: -7, ttl_s: 60 });
     world.apply(&put("key"));
@@ -152,7 +152,7 @@ fn extreme_integers_in_commands_are_applied_or_refused() {
             for entry in entries {
                 let worlds = match name.contains("mirror") {
                     true => vec![mirror_at(2), mirror_at(300)],
-                    false => vec![plain()],
+                    false => vec![ordinary_world()],
                 };
                 for mut world in worlds {
                     if apply(&mut world, &entry) {

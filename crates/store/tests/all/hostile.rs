@@ -213,10 +213,10 @@ fn use_up(mut world: World) {
         prev_kv: false,
     }));
     for body in &bodies {
-        let (place, entry) = world.append(body);
+        let (position, entry) = world.append(body);
         let command = Command::decode(&entry).expect("a command");
         // A reference may be bad: that is told, not read.
-        let _ = world.store.apply(command, place, &world.log);
+        let _ = world.store.apply(command, position, &world.log);
     }
     let again = load(&rows(&world.store, 3)).expect("a walk's rows");
     assert_eq!(again.live_bytes() > 0, again.key_count() > 0);
@@ -269,13 +269,13 @@ fn nested(depth: usize) -> Body {
 /// A log whose values came back with a bit flipped, or too short.
 struct CorruptValue<'a> {
     log: &'a FakeLog,
-    short: bool,
+    is_truncated: bool,
 }
 
 impl Values for CorruptValue<'_> {
     fn read<'a>(&'a self, at: &ValueAt) -> Result<Cow<'a, [u8]>, BytesError> {
         let mut bytes = self.log.read(at)?.into_owned();
-        if self.short {
+        if self.is_truncated {
             bytes.pop();
         } else {
             bytes[7] ^= 0x10;
@@ -317,13 +317,13 @@ fn rotten_values_are_never_an_answer() {
         })),
     ];
     for body in &needs_it {
-        let (place, entry) = world.append(body);
-        for short in [false, true] {
+        let (position, entry) = world.append(body);
+        for is_truncated in [false, true] {
             let log = &world.log;
-            let corrupt = CorruptValue { log, short };
+            let corrupt = CorruptValue { log, is_truncated };
             let command = Command::decode(&entry).expect("a command");
             let mut store = world.reloaded(1);
-            let refused = store.apply(command, place, &corrupt);
+            let refused = store.apply(command, position, &corrupt);
             assert!(matches!(refused, Err(ValueError::Corrupt(_))), "{body:?}");
             let refused = world.store.range(&sorted, &corrupt).map(drop);
             assert!(matches!(refused, Err(ReadError::Value(_))), "{refused:?}");

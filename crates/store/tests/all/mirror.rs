@@ -29,7 +29,7 @@ fn a_mirror_answers_like_its_source() {
             gaps += usize::from(catch_up(&source, &mut copy, &mut rng));
             copy.store = copy.reloaded(3);
             // MIRROR-1
-            let [old, new] = [&source, &copy].map(answers);
+            let [old, new] = [&source, &copy].map(all_reads);
             assert_eq!(old, new, "seed {seed}, round {round}");
         }
         let revision = source.store.revision();
@@ -134,10 +134,10 @@ fn catch_up(source: &World, copy: &mut World, rng: &mut Rng) -> bool {
     let compacted = store.compacted();
     let has_gap = after.to_wire() < compacted;
     let mut writes = versions(source);
-    let kept = writes
+    let retained = writes
         .iter()
         .filter(|write| write.revision.to_wire() <= compacted);
-    let kept: BTreeSet<Bytes> = kept.map(|write| write.key.clone()).collect();
+    let retained: BTreeSet<Bytes> = retained.map(|write| write.key.clone()).collect();
     writes.retain(|write| write.revision > after);
     if has_gap || copy.store.mirror().is_none() {
         let begin = Change::Begin {
@@ -145,11 +145,11 @@ fn catch_up(source: &World, copy: &mut World, rng: &mut Rng) -> bool {
             complete_at: store.revision(),
             attempt: 0,
         };
-        let gone = live(&copy.store).into_iter();
+        let deleted = live(&copy.store).into_iter();
         mirror(copy, begin);
-        let gone = gone.filter(|key| !kept.contains(&key[..]));
+        let deleted = deleted.filter(|key| !retained.contains(&key[..]));
         let revision = after.next();
-        let mut all: Vec<Write> = gone
+        let mut all: Vec<Write> = deleted
             .zip(1000..)
             .map(|(key, sub)| deletion(&key, revision, sub))
             .collect();
@@ -256,7 +256,7 @@ fn all_keys(revision: i64) -> Range {
 }
 
 /// All that v3 clients can see, as text.
-fn answers(world: &World) -> String {
+fn all_reads(world: &World) -> String {
     let World { store, log, .. } = world;
     let mut out = format!("{} compacted {}\n", store.revision(), store.compacted());
     for revision in store.oldest().get().max(1)..=store.revision().get() {

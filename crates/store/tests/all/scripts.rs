@@ -68,10 +68,10 @@ fn run(script: &str, path: &Path) -> String {
             .by_ref()
             .take_while(|line| !line.is_empty())
             .for_each(drop);
-        let answers = session
+        let output = session
             .run(&commands)
-            .unwrap_or_else(|why| panic!("{path:?}: {why}"));
-        blocks.push(format!("{}\n---\n{answers}", commands.join("\n")));
+            .unwrap_or_else(|reason| panic!("{path:?}: {reason}"));
+        blocks.push(format!("{}\n---\n{output}", commands.join("\n")));
     }
     printed.push_str(&blocks.join("\n"));
     session.reload(1);

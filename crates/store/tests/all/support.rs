@@ -36,12 +36,12 @@ impl FakeLog {
         let number = self.segments.len() as u32;
         let segment = self.segments.last_mut().and_then(Option::as_mut);
         let segment = segment.expect("one was pushed if there was none");
-        let place = LogPosition {
+        let position = LogPosition {
             segment: number,
             offset: segment.len() as u32,
         };
         segment.extend_from_slice(entry);
-        place
+        position
     }
 
     /// The numbers of all segments, freed ones too.
@@ -51,8 +51,8 @@ impl FakeLog {
 
     /// Frees what `store` does not need; the last one still takes entries.
     pub(crate) fn free(&mut self, store: &Store) {
-        let kept = self.segments.len().saturating_sub(1);
-        for (segment, number) in self.segments[..kept].iter_mut().zip(1..) {
+        let full_segments = self.segments.len().saturating_sub(1);
+        for (segment, number) in self.segments[..full_segments].iter_mut().zip(1..) {
             if !store.needs_segment(number) {
                 *segment = None;
             }
@@ -118,11 +118,11 @@ impl World {
     }
 }
 
-pub(crate) fn apply(store: &mut Store, (place, bytes): &Entry, values: &FakeLog) -> Outcome {
+pub(crate) fn apply(store: &mut Store, (position, bytes): &Entry, values: &FakeLog) -> Outcome {
     let command = Command::decode(bytes).expect("it was decoded before");
     let before = store.revision();
     let outcome = store
-        .apply(command, *place, values)
+        .apply(command, *position, values)
         .expect("values of the log");
     assert_eq!(outcome.revision, store.revision());
     assert!(
@@ -155,14 +155,14 @@ pub(crate) fn everything(store: &Store, log: &FakeLog) -> String {
     let (oldest, latest) = (store.oldest(), store.revision());
     let _ = writeln!(out, "revision {latest}, compacted {}", store.compacted());
     for revision in oldest.get().max(1)..=latest.get() {
-        let asked = Range {
+        let request = Range {
             revision: revision as i64,
             ..Range::all(KeyRange::from_parts(
                 Bytes::new(),
                 Bytes::from_static(b"\0"),
             ))
         };
-        let found = store.range_reply(&asked, log).expect("a kept revision");
+        let found = store.range_reply(&request, log).expect("a kept revision");
         let _ = writeln!(out, "at {revision}: {}", found.count);
         for kv in &found.kvs {
             let _ = writeln!(out, "  {}", print::key_value(kv));

@@ -46,29 +46,29 @@ pub(crate) fn everything(world: &World, model: &Model, segments: &Segments, purg
     }
     history(world, model);
     // The store has at least what must be kept, and at most what is not purged. After a purge they are equal.
-    let least = kept(model, segments, model.compacted);
-    let most = kept(model, segments, purged_to);
+    let min = retained(model, segments, model.compacted);
+    let max = retained(model, segments, purged_to);
     let store = &world.store;
     let leases = 64 * model.leases.len() as u64;
-    assert!((least.bytes..=most.bytes).contains(&(store.live_bytes() - leases)));
-    assert!((least.keys..=most.keys).contains(&store.key_count()));
+    assert!((min.bytes..=max.bytes).contains(&(store.live_bytes() - leases)));
+    assert!((min.keys..=max.keys).contains(&store.key_count()));
     for segment in world.log.numbers() {
         let needed = store.needs_segment(segment);
-        assert!(needed || !least.segments.contains(&segment));
-        assert!(!needed || most.segments.contains(&segment));
+        assert!(needed || !min.segments.contains(&segment));
+        assert!(!needed || max.segments.contains(&segment));
     }
 }
 
 fn at(world: &World, model: &Model, revision: i64) {
     let all = KeyRange::from_parts(Bytes::new(), Bytes::from_static(b"\0"));
-    let asked = Range {
+    let request = Range {
         revision,
         ..Range::all(all)
     };
-    let found = world.store.range_reply(&asked, &world.log);
+    let found = world.store.range_reply(&request, &world.log);
     assert_eq!(
         found,
-        Ok(model.range(&asked).expect("it is kept")),
+        Ok(model.range(&request).expect("it is kept")),
         "at {revision}"
     );
 }
@@ -77,12 +77,12 @@ fn at(world: &World, model: &Model, revision: i64) {
 pub(crate) fn reads(world: &World, model: &Model, rng: &mut Rng) {
     for _ in 0..50 {
         let revision = model.revision as i64;
-        let asked = Generator { rng, revision }.range();
-        let found = world.store.range_reply(&asked, &world.log);
+        let request = Generator { rng, revision }.range();
+        let found = world.store.range_reply(&request, &world.log);
         assert_eq!(
             found,
-            model.range(&asked).map_err(ReadError::Refused),
-            "{asked:?}"
+            model.range(&request).map_err(ReadError::Refused),
+            "{request:?}"
         );
     }
 }
@@ -117,19 +117,19 @@ fn history(world: &World, model: &Model) {
 
 /// What a store contains that was purged up to a compaction.
 #[derive(Default)]
-struct Kept {
+struct Retained {
     bytes: u64,
     keys: usize,
     segments: BTreeSet<u32>,
 }
 
-fn kept(model: &Model, segments: &Segments, compacted: i64) -> Kept {
+fn retained(model: &Model, segments: &Segments, compacted: i64) -> Retained {
     let mut versions: BTreeMap<&Name, Vec<(i64, Option<&File>)>> = BTreeMap::new();
     for (revision, key, file) in model.file_log.iter() {
         let versions = versions.entry(key).or_default();
         versions.push((*revision as i64, file.as_ref()));
     }
-    let mut kept = Kept::default();
+    let mut retained = Retained::default();
     for (key, versions) in versions {
         let newest = versions
             .iter()
@@ -140,14 +140,16 @@ fn kept(model: &Model, segments: &Segments, compacted: i64) -> Kept {
         {
             versions = later;
         }
-        kept.keys += usize::from(!versions.is_empty());
+        retained.keys += usize::from(!versions.is_empty());
         for (_, file) in versions {
-            kept.bytes += 256 + key.len() as u64 + file.map_or(0, |file| file.value.len() as u64);
+            retained.bytes +=
+                256 + key.len() as u64 + file.map_or(0, |file| file.value.len() as u64);
             // Longer values are in the log only.
             let logged = file.filter(|file| file.value.len() > 22);
-            kept.segments
+            retained
+                .segments
                 .extend(logged.map(|file| segments[&file.value_from]));
         }
     }
-    kept
+    retained
 }

@@ -77,8 +77,8 @@ impl From<Refusal> for ParseError {
     }
 }
 
-pub(crate) fn wrong<T>(why: impl Into<String>) -> Read<T> {
-    Err(ParseError::Script(why.into()))
+pub(crate) fn wrong<T>(reason: impl Into<String>) -> Read<T> {
+    Err(ParseError::Script(reason.into()))
 }
 
 /// Reads a block of commands.
@@ -95,7 +95,7 @@ pub(crate) fn block(lines: &[&str]) -> Result<Vec<Parsed>, String> {
                 rest = &rest[rest.iter().take_while(|line| line.starts_with(' ')).count()..];
                 Err(refusal)
             }
-            Err(ParseError::Script(why)) => return Err(format!("{text:?}: {why}")),
+            Err(ParseError::Script(reason)) => return Err(format!("{text:?}: {reason}")),
         };
         parsed.push(Parsed {
             text,

@@ -42,11 +42,11 @@ impl Session {
         {
             match (self.perform(command), refused) {
                 (Ok(printed), false) => out.push_str(&printed),
-                (Err(why), true) => {
-                    let _ = write!(out, "Error: {why}");
+                (Err(reason), true) => {
+                    let _ = write!(out, "Error: {reason}");
                 }
                 (Ok(_), true) => return Err(format!("{text:?} was not refused")),
-                (Err(why), false) => return Err(format!("{text:?} was refused: {why}")),
+                (Err(reason), false) => return Err(format!("{text:?} was refused: {reason}")),
             }
         }
         Ok(out)
@@ -66,14 +66,14 @@ impl Session {
             }
             Command::Get(range) => {
                 let reply = world.store.range_reply(&range, &world.log);
-                let reply = reply.map_err(|why| format!("{why}\n"))?;
+                let reply = reply.map_err(|reason| format!("{reason}\n"))?;
                 let mut out = String::new();
                 print::range(&mut out, "", world.store.revision(), &reply);
                 Ok(out)
             }
             Command::ReadTxn(txn) => {
                 let reply = world.store.read_txn(&txn, &world.log);
-                let reply = reply.map_err(|why| format!("{why}\n"))?;
+                let reply = reply.map_err(|reason| format!("{reason}\n"))?;
                 print::outcome(&quorate_store::Outcome {
                     revision: world.store.revision(),
                     result: Ok(quorate_store::Reply::Txn(reply)),
@@ -85,7 +85,7 @@ impl Session {
             }
             Command::May(range, write) => {
                 let rights = world.store.auth().rights(&world.requester);
-                let rights = rights.map_err(|why| format!("{why}\n"))?;
+                let rights = rights.map_err(|reason| format!("{reason}\n"))?;
                 let may = if write {
                     rights.may_write(&range)
                 } else {
@@ -126,7 +126,7 @@ impl Session {
                 if more || missing > 0 {
                     return Err("the walk is not done\n".to_owned());
                 }
-                world.store = load(&rows).map_err(|why| format!("{why}\n"))?;
+                world.store = load(&rows).map_err(|reason| format!("{reason}\n"))?;
                 Ok(format!("load: revision {}\n", world.store.revision()))
             }
         }

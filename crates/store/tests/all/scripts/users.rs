@@ -158,7 +158,7 @@ pub(crate) fn show(auth: &Auth) -> String {
         for (range, access) in role {
             let read = if access.read { "r" } else { "" };
             let write = if access.write { "w" } else { "" };
-            let _ = write!(out, " {read}{write} {}", shown(range));
+            let _ = write!(out, " {read}{write} {}", format_range(range));
         }
         let _ = writeln!(out, "  (v2 {:?})", Patterns::of(role));
     }
@@ -174,7 +174,7 @@ pub(crate) fn show(auth: &Auth) -> String {
     out
 }
 
-fn shown(range: &KeyRange) -> String {
+fn format_range(range: &KeyRange) -> String {
     let start = print::bytes(&range.start);
     match &range.end {
         KeyEnd::Point => start,

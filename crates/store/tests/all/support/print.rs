@@ -13,7 +13,7 @@ pub(crate) fn bytes(bytes: &[u8]) -> String {
         [first, rest @ ..] if rest.len() > 8 && rest.iter().all(|byte| byte == first) => {
             format!("{}{{{}}}", byte(*first), bytes.len())
         }
-        _ => bytes.iter().map(|&shown| byte(shown)).collect(),
+        _ => bytes.iter().map(|&each| byte(each)).collect(),
     }
 }
 
