@@ -143,7 +143,6 @@ extern crate alloc;
 extern crate std;
 
 mod alarm;
-mod answer;
 mod apply;
 pub mod auth;
 mod chain;
@@ -164,6 +163,7 @@ mod quota;
 mod range;
 mod read;
 mod refusal;
+mod response_size;
 mod revision;
 mod since;
 mod store;
