@@ -15,7 +15,7 @@ use quorate_planted::planted;
 
 use crate::chain::Chain;
 use crate::command::{Body, Command, DeleteRange, Put};
-use crate::store::{NewFile, WriteBatch};
+use crate::store::{NewVersion, WriteBatch};
 use crate::{
     Action, Alarm, Expiry, FileVersion, Key, KeyRange, KeyValue, LeaseTime, LogPosition, Refusal,
     Revision, Store, V2Event, ValueError, Values, auth, tree,
@@ -214,7 +214,7 @@ impl Store {
         values: &dyn Values,
     ) -> Result<Reply, ValueError> {
         // Share the stored key's allocation, if there is one.
-        let found = self.files.get_key_value(&put.key[..]);
+        let found = self.keys.get_key_value(&put.key[..]);
         let key: Key = found.map_or_else(|| Key::from(&put.key[..]), |(key, _)| key.clone());
         let previous = found.and_then(|(_, chain)| chain.live());
         // Read the previous value before anything is written: this is the only step that can fail.
@@ -240,13 +240,13 @@ impl Store {
         } else {
             Expiry::from_lease(put.lease)
         };
-        let new = NewFile {
+        let new = NewVersion {
             value,
             expiry,
             v2_event: V2Event::shown(action),
             resets_creation: false,
         };
-        self.put_file(batch, &key, new);
+        self.put_key(batch, &key, new);
         Ok(Reply::Put { prev })
     }
 
@@ -269,7 +269,7 @@ impl Store {
         for key in &keys {
             // All tombstones get the batch's revision. If the range is empty, no revision is used
             // (STORE-2).
-            self.delete_file(batch, key, V2Event::shown(Action::Delete));
+            self.delete_key(batch, key, V2Event::shown(Action::Delete));
         }
         Ok(Reply::Deleted {
             count: keys.len() as u64,
@@ -282,7 +282,7 @@ impl Store {
         &'a self,
         range: &KeyRange,
     ) -> impl Iterator<Item = (&'a Key, &'a FileVersion)> + use<'a> {
-        let found = range.bounds().map(|bounds| self.files.range(bounds));
+        let found = range.bounds().map(|bounds| self.keys.range(bounds));
         found
             .into_iter()
             .flatten()
@@ -329,7 +329,7 @@ impl Store {
                 .file(key)
                 .is_some_and(|version| version.expiry.lease() == id);
             assert!(named, "each key of a lease names it");
-            self.delete_file(batch, key, V2Event::shown(Action::Expire));
+            self.delete_key(batch, key, V2Event::shown(Action::Expire));
         }
         Ok(Reply::LeaseRevoked)
     }

@@ -12,7 +12,7 @@ pub(crate) mod row {
     pub(crate) const HEAD: u8 = 1;
     pub(crate) const LEASE: u8 = 2;
     pub(crate) const MEMBER: u8 = 3;
-    pub(crate) const FILE: u8 = 4;
+    pub(crate) const KEY: u8 = 4;
     pub(crate) const DIR: u8 = 5;
     pub(crate) const ALARM: u8 = 6;
     pub(crate) const CLOCK_TIMES: u8 = 7;

@@ -2,7 +2,7 @@
 
 use crate::{DirVersion, ExpiresBy, FileVersion, Key, Value};
 
-pub(crate) fn of_file(key: &Key, version: &FileVersion) -> u64 {
+pub(crate) fn of_key(key: &Key, version: &FileVersion) -> u64 {
     // Only length and checksum of a value count. Its location differs between members, and reading
     // its bytes would need the disk.
     let (len, value) = match &version.value {

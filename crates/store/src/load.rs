@@ -11,7 +11,7 @@ use quorate_planted::planted;
 
 use crate::chain::{Chain, Versioned};
 use crate::codec::row::{
-    ALARM, AUTH, CLOCK_TIMES, DIR, FILE, HEAD, LEASE, MEMBER, MIRROR, REMOVED, ROLE, USER,
+    ALARM, AUTH, CLOCK_TIMES, DIR, HEAD, KEY, LEASE, MEMBER, MIRROR, REMOVED, ROLE, USER,
 };
 use crate::codec::{DecodeError, Read};
 use crate::digest;
@@ -108,12 +108,19 @@ impl Loader {
             MIRROR => self.store.mirror = Some(Mirror::decode(&mut read)?),
             AUTH | ROLE | USER => self.store.auth.take_row(kind, &mut read)?,
             CLOCK_TIMES => return self.clock_times(read),
-            FILE => {
+            KEY => {
                 let (last, history) = (&mut self.key, &mut self.history);
                 let store = &self.store;
                 // A key may have several rows. It is added to the store when the next key begins.
-                let done = versions(store, last, history, &mut read, KeyKind::File, decode_file)?;
-                self.take_file(done)?;
+                let done = versions(
+                    store,
+                    last,
+                    history,
+                    &mut read,
+                    KeyKind::File,
+                    decode_key_version,
+                )?;
+                self.take_key(done)?;
             }
             DIR => {
                 let (last, history) = (&mut self.dir, &mut self.history);
@@ -136,7 +143,7 @@ impl Loader {
         }
         // No further row will complete the last key and the last directory.
         let (key, dir) = (self.key.take(), self.dir.take());
-        self.take_file(key)?;
+        self.take_key(key)?;
         self.take_dir(dir);
         // The history is not stored: it is rebuilt from the versions. Changes and wall-clock times
         // are both ordered by revision, so one pass joins them.
@@ -161,10 +168,10 @@ impl Loader {
         let last = self.store.history.last().map(|last| last.revision);
         assert!(last <= Some(self.store.revision), "versions were checked");
         if planted!(RevisionOfKeys) {
-            let files = &self.store.files;
+            let keys = &self.store.keys;
             let changes = self.store.history.range(0);
             let alive =
-                changes.filter(|change| files.get(&change.key).is_some_and(|c| c.live().is_some()));
+                changes.filter(|change| keys.get(&change.key).is_some_and(|c| c.live().is_some()));
             let newest = alive.map(|change| change.revision).max();
             self.store.revision = newest.unwrap_or(Revision::FIRST);
         }
@@ -173,7 +180,7 @@ impl Loader {
 
     /// Adds a key whose versions are complete, without compacted ones that were not purged when the
     /// walk began.
-    fn take_file(&mut self, done: Option<(Key, Chain<FileVersion>)>) -> Result<(), DecodeError> {
+    fn take_key(&mut self, done: Option<(Key, Chain<FileVersion>)>) -> Result<(), DecodeError> {
         let Some((key, mut chain)) = done else {
             return Ok(());
         };
@@ -194,11 +201,11 @@ impl Loader {
                 return Err(DecodeError::Bad("lease of a key"));
             }
             store.add_expiry(&key, &live.expiry);
-            store.digest = store.digest.wrapping_add(digest::of_file(&key, live));
+            store.digest = store.digest.wrapping_add(digest::of_key(&key, live));
         }
         let written = chain.newest().revision();
         // Keys arrive in order, so they are appended without a search.
-        store.files.push(key, chain, written);
+        store.keys.push(key, chain, written);
         Ok(())
     }
 
@@ -363,7 +370,7 @@ fn versions<V: Versioned>(
 /// [`DecodeError`].
 pub fn file_versions(row: &Bytes) -> Result<Option<(Key, Vec<FileVersion>)>, DecodeError> {
     let mut read = Read::new(row.clone());
-    if read.u8()? != FILE {
+    if read.u8()? != KEY {
         return Ok(None);
     }
     let key = read.short_bytes(|bytes| Key::from(bytes))?;
@@ -371,13 +378,13 @@ pub fn file_versions(row: &Bytes) -> Result<Option<(Key, Vec<FileVersion>)>, Dec
     let mut versions: Vec<FileVersion> = Vec::new();
     for _ in 0..count {
         let before = versions.last().map_or(Revision::ZERO, |last| last.revision);
-        versions.push(decode_file(&mut read, before)?);
+        versions.push(decode_key_version(&mut read, before)?);
     }
     read.finish()?;
     Ok(Some((key, versions)))
 }
 
-fn decode_file(read: &mut Read, before: Revision) -> Result<FileVersion, DecodeError> {
+fn decode_key_version(read: &mut Read, before: Revision) -> Result<FileVersion, DecodeError> {
     let (revision, sub, v2_event) = decode_stamp(read, before)?;
     let flags = read.u8()?;
     // The creation is stored as its distance from this version, which is usually small.

@@ -9,14 +9,14 @@ pub(crate) const VERSION_BYTES: u64 = 256;
 pub(crate) const LEASE_BYTES: u64 = 64;
 
 /// Bytes of a key's version.
-pub(crate) fn file_bytes(key: &Key, version: &FileVersion) -> u64 {
+pub(crate) fn key_bytes(key: &Key, version: &FileVersion) -> u64 {
     VERSION_BYTES + key.len() as u64 + version.value.len() as u64
 }
 
 impl FileVersion {
     /// The bytes that this version of `key` counts against the quota.
     pub fn quota_bytes(&self, key: &Key) -> u64 {
-        file_bytes(key, self)
+        key_bytes(key, self)
     }
 }
 

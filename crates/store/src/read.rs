@@ -100,9 +100,9 @@ impl Store {
         assert!(revision >= self.unpurged, "{revision} is purged");
         // Finding a single key takes half as long as finding both ends of a range.
         let (one, many) = match range.end {
-            KeyEnd::Point => (self.files.get_key_value(&range.start), None),
+            KeyEnd::Point => (self.keys.get_key_value(&range.start), None),
             KeyEnd::Before(_) | KeyEnd::Open => {
-                (None, range.bounds().map(|bounds| self.files.range(bounds)))
+                (None, range.bounds().map(|bounds| self.keys.range(bounds)))
             }
         };
         let chains = one.into_iter().chain(many.into_iter().flatten());
@@ -129,7 +129,7 @@ impl Store {
         let (start, mut resume_after) = self.resume(after.as_ref());
         let start = start.as_ref().map(|key| &key[..]);
         let mut left = max;
-        for (key, chain) in self.files.range((start, Bound::Unbounded)) {
+        for (key, chain) in self.keys.range((start, Bound::Unbounded)) {
             for version in chain.between(resume_after.max(chain.removed_up_to(oldest)), last) {
                 if left == 0 {
                     return true;
@@ -159,7 +159,7 @@ impl Store {
         key: &[u8],
         before: Revision,
     ) -> impl Iterator<Item = &FileVersion> + use<'_> {
-        let (chain, oldest) = (self.files.get(key), self.oldest());
+        let (chain, oldest) = (self.keys.get(key), self.oldest());
         let up_to = move |revision: Revision| chain?.at(revision);
         // The version that was current at the compaction is the oldest visible one. Older ones may
         // still be stored, but the result must not depend on how far the purge is.
@@ -185,7 +185,7 @@ impl Store {
         let (start, mut resume_after) = self.resume(after.as_ref());
         let start = start.as_ref().map(|key| &key[..]);
         let mut left = max;
-        for (key, chain) in self.files.range((start, Bound::Unbounded)) {
+        for (key, chain) in self.keys.range((start, Bound::Unbounded)) {
             for version in chain.between(resume_after, self.revision) {
                 // Inline values count, too: the limit is on the time of a call, not on its results.
                 left = left.saturating_sub(1);
@@ -207,7 +207,7 @@ impl Store {
     fn resume(&self, after: Option<&(Key, Revision)>) -> (Bound<Key>, Revision) {
         match after {
             None => (Bound::Unbounded, Revision::ZERO),
-            Some((key, resume_after)) if self.files.get(key).is_some() => {
+            Some((key, resume_after)) if self.keys.get(key).is_some() => {
                 (Bound::Included(key.clone()), *resume_after)
             }
             Some((key, _)) => (Bound::Excluded(key.clone()), Revision::ZERO),
@@ -328,7 +328,7 @@ fn sort(rows: &mut [Row<'_>], request: &Range, values: &dyn Values) -> Result<()
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::NewFile;
+    use crate::store::NewVersion;
     use crate::{Action, ClusterTime, Expiry, LogPosition, UnixMs, V2Event};
 
     /// `a` exists only at revision 2, `b` from revision 4 on, `c` from revision 5 on.
@@ -343,16 +343,16 @@ mod tests {
                 len: 100,
                 crc: 0,
             };
-            let new = NewFile {
+            let new = NewVersion {
                 value: Value::Logged(at),
                 expiry: Expiry::NONE,
                 v2_event: V2Event::shown(Action::Set),
                 resets_creation: false,
             };
             if alive {
-                store.put_file(&mut writing, &key, new);
+                store.put_key(&mut writing, &key, new);
             } else {
-                store.delete_file(&mut writing, &key, V2Event::shown(Action::Delete));
+                store.delete_key(&mut writing, &key, V2Event::shown(Action::Delete));
             }
             store.finish(&writing);
         }
@@ -400,7 +400,7 @@ mod tests {
         };
         assert!(step(&store));
         while store.purge(10) {}
-        assert!(store.file(b"b").is_some() && store.files.get(b"a").is_none());
+        assert!(store.file(b"b").is_some() && store.keys.get(b"a").is_none());
         while step(&store) {}
         assert_eq!(names(keys), b"bc");
     }

@@ -37,7 +37,7 @@ impl Store {
         if self.history.len() - start > FEW {
             let mut search = Search::new(Position::start_of(from), self.revision, TARGET_CHANGES);
             let ended = match range.bounds() {
-                Some(bounds) => search.visit(&self.files, bounds),
+                Some(bounds) => search.visit(&self.keys, bounds),
                 // An empty range has no changes, which is a complete result.
                 None => Some(()),
             };

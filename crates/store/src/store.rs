@@ -1,6 +1,6 @@
 //! The replicated state, and the functions that change it.
 //!
-//! All writes of both APIs use [`Store::put_file`], [`Store::delete_file`], [`Store::put_dir`] or
+//! All writes of both APIs use [`Store::put_key`], [`Store::delete_key`], [`Store::put_dir`] or
 //! [`Store::delete_dir`], which keep versions, history, leases, deadlines and byte counts consistent.
 
 mod history_digest;
@@ -21,7 +21,7 @@ use crate::digest::{self, mix};
 use crate::history::History;
 use crate::map::KeyMap;
 use crate::mirror::Mirror;
-use crate::quota::{dir_bytes, file_bytes};
+use crate::quota::{dir_bytes, key_bytes};
 use crate::{
     Alarm, AlarmBy, AlarmKind, Change, ClusterTime, Deadline, DirVersion, ExpiresBy, Expiry,
     FileVersion, InlineValue, Key, KeyKind, Lease, LogPosition, Member, Position, Revision, Role,
@@ -48,7 +48,7 @@ pub struct KeyValue {
 /// The replicated state.
 #[derive(Debug)]
 pub struct Store {
-    pub(crate) files: KeyMap<Chain<FileVersion>>,
+    pub(crate) keys: KeyMap<Chain<FileVersion>>,
     pub(crate) dirs: KeyMap<Chain<DirVersion>>,
     pub(crate) history: History,
     pub(crate) revision: Revision,
@@ -84,7 +84,7 @@ pub struct Store {
 impl Default for Store {
     fn default() -> Self {
         Self {
-            files: KeyMap::default(),
+            keys: KeyMap::default(),
             dirs: KeyMap::default(),
             history: History::default(),
             revision: Revision::FIRST,
@@ -171,7 +171,7 @@ impl WriteBatch {
 
 /// The new version of a key.
 #[derive(Debug)]
-pub(crate) struct NewFile {
+pub(crate) struct NewVersion {
     pub(crate) value: Value,
     pub(crate) expiry: Expiry,
     pub(crate) v2_event: V2Event,
@@ -242,7 +242,7 @@ impl Store {
     /// length or checksum of `to` differs.
     pub fn moved(&mut self, key: &[u8], revision: Revision, to: ValueAt) {
         let Some(version) = self
-            .files
+            .keys
             .get_mut(key)
             .and_then(|c| c.written_at_mut(revision))
         else {
@@ -309,7 +309,7 @@ impl Store {
 
     /// Number of keys, including deleted ones still in history.
     pub fn key_count(&self) -> usize {
-        self.files.len()
+        self.keys.len()
     }
 
     /// Changes at or after `from`, in order.
@@ -326,7 +326,7 @@ impl Store {
     /// Approximate memory used by history, in bytes: its changes, and all versions but the newest
     /// of each key. Longer values are not in memory.
     pub fn history_bytes(&self) -> u64 {
-        let keys = self.files.len() as u64;
+        let keys = self.keys.len() as u64;
         assert!(self.versions >= keys, "each key has a version");
         // The newest version of each key is the state itself, and no compaction frees it.
         let older = self.versions - keys;
@@ -349,17 +349,17 @@ impl Store {
 
     /// The version of `key` written exactly at `revision`; may be a tombstone.
     pub fn file_written_at(&self, key: &[u8], revision: Revision) -> Option<&FileVersion> {
-        self.files.get(key)?.written_at(revision)
+        self.keys.get(key)?.written_at(revision)
     }
 
     /// The version of `key` at `revision`, if the key existed then.
     pub fn file_at(&self, key: &[u8], revision: Revision) -> Option<&FileVersion> {
-        self.files.get(key)?.live_at(revision)
+        self.keys.get(key)?.live_at(revision)
     }
 
     /// The current version of `key`, if the key exists.
     pub fn file(&self, key: &[u8]) -> Option<&FileVersion> {
-        self.files.get(key)?.live()
+        self.keys.get(key)?.live()
     }
 
     /// A version with its value.
@@ -421,7 +421,7 @@ impl Store {
         }
     }
 
-    pub(crate) fn put_file(&mut self, batch: &mut WriteBatch, key: &Key, new: NewFile) {
+    pub(crate) fn put_key(&mut self, batch: &mut WriteBatch, key: &Key, new: NewVersion) {
         assert!(!key.is_empty(), "requests without a key are refused");
         // Start as a new key. If the key exists, the closure continues its creation and count.
         let version = FileVersion {
@@ -433,7 +433,7 @@ impl Store {
             value: new.value,
             expiry: new.expiry,
         };
-        self.write_file(key, version, |version, previous| {
+        self.write_key(key, version, |version, previous| {
             if !new.resets_creation {
                 (version.create, version.count) = (previous.create, previous.count + 1);
             }
@@ -441,7 +441,7 @@ impl Store {
     }
 
     /// Deletes a key, which must exist.
-    pub(crate) fn delete_file(&mut self, batch: &mut WriteBatch, key: &Key, v2_event: V2Event) {
+    pub(crate) fn delete_key(&mut self, batch: &mut WriteBatch, key: &Key, v2_event: V2Event) {
         let version = FileVersion {
             revision: batch.revision,
             create: batch.revision,
@@ -452,7 +452,7 @@ impl Store {
             expiry: Expiry::NONE,
         };
         // A tombstone keeps the creation, because v2's delete event reports it.
-        let was_alive = self.write_file(key, version, |version, previous| {
+        let was_alive = self.write_key(key, version, |version, previous| {
             version.create = previous.create;
         });
         assert!(was_alive, "only what is alive is deleted");
@@ -460,7 +460,7 @@ impl Store {
 
     /// Adds a version; `inherit` copies fields from the live previous one. Returns whether the key existed. Searches
     /// for the key only once, because a delete may cover a million keys.
-    pub(crate) fn write_file(
+    pub(crate) fn write_key(
         &mut self,
         key: &Key,
         mut version: FileVersion,
@@ -470,10 +470,10 @@ impl Store {
         self.count(key, &version);
         let revision = version.revision;
         // The search returns the chain, or where to insert the key.
-        let chain = self.files.written(key, revision);
+        let chain = self.keys.written(key, revision);
         let previous = chain.as_deref().ok().and_then(Chain::live).map(|previous| {
             inherit(&mut version, previous);
-            (previous.expiry.clone(), digest::of_file(key, previous))
+            (previous.expiry.clone(), digest::of_key(key, previous))
         });
         // A checkpoint with a higher count would be refused.
         assert!(version.count <= revision.get(), "one write per revision");
@@ -481,7 +481,7 @@ impl Store {
         let is_last = last.is_some_and(|last| (last.revision, last.sub) == (revision, version.sub));
         assert!(is_last, "CHANGE-2: each version has its change");
         let expiry = version.expiry.clone();
-        let digest = digest::of_file(key, &version);
+        let digest = digest::of_key(key, &version);
         // `written` sums all versions ever written, and `digest` only the live ones.
         self.written = self.written.map(|sum| sum.wrapping_add(digest));
         if !version.is_tombstone() {
@@ -490,7 +490,7 @@ impl Store {
         match chain {
             Ok(chain) => chain.push(version),
             Err(slot) => self
-                .files
+                .keys
                 .insert(slot, key.clone(), Chain::new(version), revision),
         }
         // Detach before attaching: the old and the new version may have the same lease or deadline.
@@ -620,7 +620,7 @@ impl Store {
         match kind {
             KeyKind::File => {
                 // An earlier step of the purge may have removed the whole key.
-                let Some(chain) = self.files.get_mut(key) else {
+                let Some(chain) = self.keys.get_mut(key) else {
                     return;
                 };
                 // `uncount` needs the whole store, so it runs after the chain is released.
@@ -628,7 +628,7 @@ impl Store {
                 let removed = chain.compact(oldest, |version| dropped.push(version.clone()));
                 if removed {
                     assert!(chain.live().is_none(), "a live key is never purged");
-                    self.files.remove(key);
+                    self.keys.remove(key);
                 }
                 dropped
                     .iter()
@@ -647,7 +647,7 @@ impl Store {
                 self.subtract_bytes(dropped);
             }
         }
-        let is_empty = self.files.len() + self.dirs.len() + self.leases.len() == 0;
+        let is_empty = self.keys.len() + self.dirs.len() + self.leases.len() == 0;
         assert_eq!(is_empty, self.live_bytes == 0, "all bytes are counted");
         assert!(!is_empty || self.digest == 0, "an empty store has digest 0");
     }
@@ -666,7 +666,7 @@ impl Store {
     }
 
     pub(crate) fn count(&mut self, key: &Key, version: &FileVersion) {
-        self.live_bytes += file_bytes(key, version);
+        self.live_bytes += key_bytes(key, version);
         self.versions += 1;
         // These counts decide which segments a checkpoint keeps, and which are worth reclaiming.
         if let Value::Logged(at) = &version.value {
@@ -675,7 +675,7 @@ impl Store {
     }
 
     fn uncount(&mut self, key: &Key, version: &FileVersion) {
-        self.subtract_bytes(file_bytes(key, version));
+        self.subtract_bytes(key_bytes(key, version));
         assert!(self.versions > 0, "each version was counted");
         self.versions -= 1;
         if let Value::Logged(at) = &version.value {

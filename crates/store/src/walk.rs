@@ -12,7 +12,7 @@ use core::ops::Bound;
 use crate::auth::Auth;
 use crate::chain::{Chain, Versioned};
 use crate::codec::Write;
-use crate::codec::row::{ALARM, CLOCK_TIMES, DIR, FILE, HEAD, LEASE, MEMBER, MIRROR, REMOVED};
+use crate::codec::row::{ALARM, CLOCK_TIMES, DIR, HEAD, KEY, LEASE, MEMBER, MIRROR, REMOVED};
 use crate::map::KeyMap;
 use crate::mirror::Mirror;
 use crate::{
@@ -66,7 +66,7 @@ enum Stage {
     /// Wall-clock times of the revisions after this one.
     ClockTimes(Revision),
     /// The versions after this one of this key.
-    Files(Option<(Key, Revision)>),
+    Keys(Option<(Key, Revision)>),
     Dirs(Option<(Key, Revision)>),
     Done,
 }
@@ -116,12 +116,12 @@ impl Store {
                 match self.clock_times(resume_after, revision, max, out) {
                     Some(last) => Stage::ClockTimes(last),
                     None if cursor.one_stage => Stage::Done,
-                    None => Stage::Files(None),
+                    None => Stage::Keys(None),
                 }
             }
-            Stage::Files(after) => {
-                match walk_map(&self.files, after, (oldest, revision), max, out, file_row) {
-                    Some(last) => Stage::Files(Some(last)),
+            Stage::Keys(after) => {
+                match walk_map(&self.keys, after, (oldest, revision), max, out, file_row) {
+                    Some(last) => Stage::Keys(Some(last)),
                     None => Stage::Dirs(None),
                 }
             }
@@ -311,7 +311,7 @@ impl Head {
 
 /// Encodes a key and some of its versions, oldest first.
 pub fn file_row(key: &Key, versions: &[&FileVersion], row: &mut Vec<u8>) {
-    begin_row(FILE, key, versions.len(), row);
+    begin_row(KEY, key, versions.len(), row);
     let mut before = Revision::ZERO;
     for version in versions {
         let (value, expiry) = (&version.value, version.expiry.ends());

@@ -32,7 +32,7 @@ impl Store {
             return false;
         }
         // One pass over the whole store is always allowed: a single range may need that.
-        let limit = max_keys.saturating_add(self.files.len() as u64);
+        let limit = max_keys.saturating_add(self.keys.len() as u64);
         let (puts, mut keys) = (Puts::of(txn), 0);
         for scan in scans {
             // Such a scan is not executed.

@@ -121,9 +121,9 @@ impl Store {
         let Some(mirror) = self.mirror.filter(|mirror| mirror.has_paused_ttls) else {
             return;
         };
-        let (files, dirs) = (&self.files, &self.dirs);
+        let (keys, dirs) = (&self.keys, &self.dirs);
         let written_at = |key: &Key, kind: KeyKind| match kind {
-            KeyKind::File => Some(files.get(key)?.live()?.revision),
+            KeyKind::File => Some(keys.get(key)?.live()?.revision),
             KeyKind::Dir => Some(dirs.get(key)?.live()?.revision),
         };
         let deadlines = core::mem::take(&mut self.deadlines).into_iter();
@@ -248,7 +248,7 @@ impl Store {
         let mut batch = WriteBatch::of(write.revision, write.sub, wall, position);
         // Only an update or a deletion can share the name with a live key.
         let found = (write.version != 1)
-            .then(|| self.files.get_key_value(&write.key[..]))
+            .then(|| self.keys.get_key_value(&write.key[..]))
             .flatten();
         let key: Key = found.map_or_else(|| Key::from(&write.key[..]), |(key, _)| key.clone());
         let is_deletion = write.version == 0;
@@ -270,7 +270,7 @@ impl Store {
             value: batch.value(&write.value),
             expiry: Expiry::from_lease(write.lease),
         };
-        self.write_file(&key, version, |version, previous| {
+        self.write_key(&key, version, |version, previous| {
             // The source's delete event lacks the revision that created the key.
             if is_deletion {
                 version.create = previous.create;

@@ -9,7 +9,7 @@ use core::fmt::Write as _;
 
 use crate::command::mirror::{V2Node, V2Tree, V2Write};
 use crate::path;
-use crate::store::{NewFile, WriteBatch};
+use crate::store::{NewVersion, WriteBatch};
 use crate::{
     Action, ClusterTime, Deadline, Expiry, FileVersion, Key, Revision, Store, UnixMs, V2Event,
     Value, ValueError, Values,
@@ -85,7 +85,7 @@ pub(crate) fn expire(store: &mut Store, batch: &mut WriteBatch) {
         match kind {
             crate::KeyKind::File => {
                 tree.store
-                    .delete_file(tree.batch, &key, V2Event::shown(Action::Expire));
+                    .delete_key(tree.batch, &key, V2Event::shown(Action::Expire));
             }
             crate::KeyKind::Dir => {
                 let image = tree.view().dir(&key).expect("a deadline's directory");
@@ -270,7 +270,7 @@ impl Tree<'_> {
         Ok(self.expected(path, condition, values)?.map(|_| {
             let key = Key::from(path.as_bytes());
             self.store
-                .delete_file(self.batch, &key, V2Event::shown(Action::CompareAndDelete));
+                .delete_key(self.batch, &key, V2Event::shown(Action::CompareAndDelete));
         }))
     }
 
@@ -286,7 +286,7 @@ impl Tree<'_> {
                 // recursive delete removes them, too.
                 let below = self.view().dir(&key).filter(|_| recursive);
                 let below = below.map(|image| (image.created, image.modified));
-                self.store.delete_file(self.batch, &key, v2_event);
+                self.store.delete_key(self.batch, &key, v2_event);
                 if let Some(image) = below {
                     self.delete_below(&key, Action::Delete);
                     let v2_event = V2Event::covered(Action::Delete);
@@ -322,7 +322,7 @@ impl Tree<'_> {
         if node.is_dir {
             if self.view().file(&key).is_some() {
                 self.store
-                    .delete_file(self.batch, &key, V2Event::covered(Action::Set));
+                    .delete_key(self.batch, &key, V2Event::covered(Action::Set));
             }
             self.store
                 .put_dir(self.batch, &key, v2_event, (*create, *create), deadline);
@@ -338,7 +338,7 @@ impl Tree<'_> {
                 expiry: Expiry::from_deadline(deadline),
             };
             // The source's `createdIndex` is used as it is: nothing is inherited.
-            self.store.write_file(&key, version, |_, _| {});
+            self.store.write_key(&key, version, |_, _| {});
         }
         self.make_ancestors(&key);
     }
@@ -358,7 +358,7 @@ impl Tree<'_> {
             if old.is_some() {
                 // The directory replaces the file. Watchers get one event, that of the directory.
                 self.store
-                    .delete_file(self.batch, &key, V2Event::covered(v2_event.action));
+                    .delete_key(self.batch, &key, V2Event::covered(v2_event.action));
             }
             let revision = self.batch.revision;
             self.store
@@ -366,14 +366,14 @@ impl Tree<'_> {
         } else {
             let value = self.value(write, old);
             let expiry = Expiry::from_deadline(deadline);
-            let new = NewFile {
+            let new = NewVersion {
                 value,
                 expiry,
                 v2_event,
                 // v2's set gives the key a new `createdIndex`, even if it existed.
                 resets_creation: true,
             };
-            self.store.put_file(self.batch, &key, new);
+            self.store.put_key(self.batch, &key, new);
         }
         // Last, so that the node's own change precedes those of its new ancestors.
         self.make_ancestors(&key);
@@ -381,7 +381,7 @@ impl Tree<'_> {
 
     /// Replaces the content of an existing file and keeps its `createdIndex`.
     fn rewrite(&mut self, key: &Key, old: &FileVersion, write: &Write, action: Action) {
-        let new = NewFile {
+        let new = NewVersion {
             value: self.value(write, Some(old)),
             // The TTL is replaced, too: an update without one makes the file permanent.
             expiry: Expiry::from_deadline(self.deadline(write.ttl_s)),
@@ -391,7 +391,7 @@ impl Tree<'_> {
             },
             resets_creation: false,
         };
-        self.store.put_file(self.batch, key, new);
+        self.store.put_key(self.batch, key, new);
     }
 
     /// Adds the directory entries that TREE-1 requires.
@@ -419,14 +419,14 @@ impl Tree<'_> {
     fn delete_below(&mut self, path: &[u8], action: Action) {
         // Collect first: the maps cannot change while they are scanned.
         let view = self.view();
-        let files: Vec<Key> = view.files_below(path).map(|(key, _)| key.clone()).collect();
+        let keys: Vec<Key> = view.keys_below(path).map(|(key, _)| key.clone()).collect();
         let dirs = view.entries_below(path);
         let dirs: Vec<(Key, Revision, Revision)> = dirs
             .map(|(key, dir)| (key.clone(), dir.created, dir.modified))
             .collect();
         let v2_event = V2Event::covered(action);
-        for key in &files {
-            self.store.delete_file(self.batch, key, v2_event);
+        for key in &keys {
+            self.store.delete_key(self.batch, key, v2_event);
         }
         for (key, created, modified) in &dirs {
             self.store

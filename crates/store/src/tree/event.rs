@@ -258,13 +258,13 @@ impl Watch {
         // The deletion of an ancestor also concerns the watcher.
         for key in path::ancestors(path).chain([path]) {
             let key = (Bound::Included(key), Bound::Included(key));
-            search.visit(&store.files, key)?;
+            search.visit(&store.keys, key)?;
             search.visit(&store.dirs, key)?;
         }
         if self.recursive {
             let [start, end] = bounds_below(path);
             let below = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
-            search.visit(&store.files, below)?;
+            search.visit(&store.keys, below)?;
             search.visit(&store.dirs, below)?;
         }
         let end = Position::start_of(store.revision.next());

@@ -84,7 +84,7 @@ impl Lister {
             lister: self,
             store,
             view,
-            files: Near::default(),
+            keys: Near::default(),
             dirs: Near::default(),
         }
     }
@@ -105,7 +105,7 @@ pub struct Walk<'l, 'a> {
     lister: &'l mut Lister,
     store: &'a Store,
     view: View<'a>,
-    files: Near<'a, FileVersion>,
+    keys: Near<'a, FileVersion>,
     dirs: Near<'a, DirVersion>,
 }
 
@@ -171,10 +171,7 @@ impl<'a> Walk<'_, 'a> {
         // followed by a byte below `/` may be an earlier directory that has not been found yet.
         let earlier = (1..name.len()).filter(|&at| name[at] < b'/' && name[..at] > last[..]);
         let mut implied = earlier.map(|at| &name[..at]).filter_map(|name| {
-            let (_, first) = self
-                .view
-                .files_below(&[&prefix[..], name].concat())
-                .next()?;
+            let (_, first) = self.view.keys_below(&[&prefix[..], name].concat()).next()?;
             Some((name, first))
         });
         if let Some((name, first)) = implied.next() {
@@ -202,9 +199,9 @@ impl<'a> Walk<'_, 'a> {
     ) -> Option<(&'a Key, Option<&'a FileVersion>, Option<&'a DirVersion>)> {
         let at = self.lister.at;
         let store = self.store;
-        let search = |from: &[u8]| store.files.range(starting_at(from));
+        let search = |from: &[u8]| store.keys.range(starting_at(from));
         let file = self
-            .files
+            .keys
             .first(from, prefix, search, |chain| chain.live_at(at));
         let search = |from: &[u8]| store.dirs.range(starting_at(from));
         let dir = self

@@ -62,7 +62,7 @@ impl<'a> View<'a> {
 
     /// The file at a path or key.
     pub fn file(&self, path: &[u8]) -> Option<&'a FileVersion> {
-        self.store.files.get(path)?.live_at(self.at)
+        self.store.keys.get(path)?.live_at(self.at)
     }
 
     /// The directory entry at a path.
@@ -85,7 +85,7 @@ impl<'a> View<'a> {
             return Some(DirImage::of(entry));
         }
         // v3 writes no directory entries, so a directory also exists if any key is below it.
-        self.files_below(path)
+        self.keys_below(path)
             .next()
             .map(|(_, first)| DirImage::implied(first))
     }
@@ -127,14 +127,14 @@ impl<'a> View<'a> {
     }
 
     /// Live keys below a path, including invalid paths.
-    pub(super) fn files_below(
+    pub(super) fn keys_below(
         &self,
         path: &[u8],
     ) -> impl Iterator<Item = (&'a Key, &'a FileVersion)> + use<'a> {
         let at = self.at;
         let [start, end] = bounds_below(path);
         let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
-        let chains = self.store.files.range(range);
+        let chains = self.store.keys.range(range);
         chains.filter_map(move |(key, chain)| Some((key, chain.live_at(at)?)))
     }
 
@@ -152,7 +152,7 @@ impl<'a> View<'a> {
 
     /// Whether anything is below a path, including hidden and invalid names.
     pub(super) fn has_content(&self, path: &[u8]) -> bool {
-        self.files_below(path).next().is_some() || self.entries_below(path).next().is_some()
+        self.keys_below(path).next().is_some() || self.entries_below(path).next().is_some()
     }
 }
 
