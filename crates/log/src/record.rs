@@ -267,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_term_that_no_election_leads_to_is_refused() {
+    fn terms_from_the_maximum_on_are_refused() {
         for (term, refused) in [(MAX_NUMBER - 1, None), (u64::MAX - 1, Some(u64::MAX - 1))] {
             let mut bytes = Vec::new();
             let hard = HardState {
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn an_index_without_a_next_one_is_malformed() {
+    fn entries_at_index_zero_or_u64_max_are_malformed() {
         for (index, is_good) in [
             (0, false),
             (1, true),

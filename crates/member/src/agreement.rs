@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn who_leads_knows_how_many_contradict_before_there_is_a_majority() {
+    fn rival_group_is_reported_before_a_majority_agrees() {
         let rival_group = |responses: &[(u64, u64)], lagging: &[u64]| {
             let responses = responses.iter().copied().collect();
             let result = compare(&responses, 1, &[1, 2, 3, 4, 5], lagging);
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn the_odd_one_is_found_by_a_majority_of_voters_and_by_nothing_less() {
+    fn only_a_majority_of_voters_declares_a_member_diverged() {
         let voters = [1, 2, 3];
         assert_eq!(result(&[(1, 7), (2, 7), (3, 7)], &voters), (vec![], false));
         assert_eq!(result(&[(1, 7), (2, 8), (3, 7)], &voters), (vec![2], false));
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_is_told_once_it_is_there_and_not_when_it_is_forgotten() {
+    fn digest_is_sent_once_after_its_index_is_applied() {
         let mut agreement = Agreement::starting_at(9, 1);
         agreement.applied(10, &[2]);
         agreement.note_request(5, 11);

@@ -348,19 +348,19 @@ mod tests {
     }
 
     #[test]
-    fn a_short_retention_is_kept_after_each_of_itself() {
+    fn periodic_compaction_runs_once_per_retention_period() {
         let done = compactions(10 * MINUTE, 0, 35);
         assert_eq!(done, [(10, 0), (20, 10), (30, 20)]);
     }
 
     #[test]
-    fn a_long_retention_is_kept_every_hour() {
+    fn periodic_compaction_runs_hourly_if_the_retention_is_longer() {
         let done = compactions(180 * MINUTE, 0, 310);
         assert_eq!(done, [(180, 0), (240, 60), (300, 120)]);
     }
 
     #[test]
-    fn by_default_an_hour_stays_and_the_newest_thousand_revisions_whatever_their_age() {
+    fn default_compaction_keeps_one_hour_and_at_least_1000_revisions() {
         assert_eq!(compactions(60 * MINUTE, 1000, 130), [(60, 0), (120, 60)]);
         let mut upkeep = upkeep(60 * MINUTE, 1000);
         assert_eq!(upkeep.scheduled_compaction(at(0), 900), None);
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn upkeep_1_only_members_alarms_are_cleared_and_clients_may_clear_them() {
+    fn upkeep_1_member_neither_clears_a_clients_alarm_nor_undoes_its_clearing() {
         let mut upkeep = upkeep(MINUTE, 0);
         let mut store = Store::default();
         let (alarm, low_on_space) = (

@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_pushed_is_found_by_revision_until_it_is_dropped() {
+    fn changes_are_found_by_revision_until_they_are_dropped() {
         let mut history = History::default();
         let mut oldest = 1;
         for revision in 1..=5000 {

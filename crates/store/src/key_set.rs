@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn intervals_hold_what_their_ranges_hold() {
+    fn set_contains_exactly_the_keys_of_its_ranges() {
         let ranges = [
             range("b", ""),
             range("d", "f"),
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_covered_by_ranges_that_join() {
+    fn adjacent_ranges_together_cover_a_range() {
         let mut set = KeySet::default();
         for part in [
             range("a", "c"),

@@ -615,7 +615,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_a_map_in_order_whatever_comes_and_goes() {
+    fn map_matches_a_btree_under_random_inserts_and_removals() {
         // The last run has several groups.
         let small = (0..20).map(|seed| (seed, [20, 300, 5000][seed as usize % 3], 6000));
         for (seed, keys, steps) in small.chain([(20, 60_000, 180_000)]) {
@@ -658,7 +658,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_in_order_leave_full_blocks_and_keys_in_disorder_leave_them_two_thirds_full() {
+    fn sequential_inserts_fill_blocks_and_random_inserts_fill_two_thirds() {
         let mut map = KeyMap::default();
         for number in 0..6400_u64 {
             map.add(
@@ -688,7 +688,7 @@ mod tests {
 
     /// Otherwise the memory of a restarted member would grow by a third with the next few keys.
     #[test]
-    fn keys_that_come_at_once_leave_blocks_of_all_lengths_with_little_room() {
+    fn bulk_load_varies_block_lengths_and_wastes_little_capacity() {
         let mut map = KeyMap::default();
         for number in 0..64_000_u64 {
             map.push(

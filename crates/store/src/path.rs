@@ -114,7 +114,7 @@ mod tests {
     use std::vec::Vec;
 
     #[test]
-    fn clean_paths_are_taken_and_others_refused() {
+    fn only_clean_paths_are_accepted() {
         for good in ["", "/", "/a", "/a/b", "/...", "/a../_b", "/ \u{e9}"] {
             assert!(Path::parse(Bytes::from(good)).is_ok(), "{good}");
         }
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn hidden_elements_are_found_below_only() {
+    fn only_elements_below_the_base_path_count_as_hidden() {
         assert_eq!(below(b"/a/_b/c", b"/a/_b"), Some(b"c".as_slice()));
         assert_eq!(below(b"/ab", b"/a"), None);
         assert!(has_hidden(b"x/_y"));

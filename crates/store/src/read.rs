@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn a_walk_whose_key_is_purged_goes_on_with_all_of_the_next_one() {
+    fn walk_resumes_at_the_next_key_if_its_key_was_purged() {
         let names = |keys: Vec<Key>| keys.iter().map(|key| key[0]).collect::<Vec<u8>>();
         let mut store = store();
         store.compacted = 5;
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn a_walk_of_logged_values_whose_key_is_purged_misses_none() {
+    fn walk_of_logged_values_skips_nothing_if_its_key_was_purged() {
         let mut store = store();
         let (mut found, mut after) = (Vec::new(), Some((Key::from(&b"a"[..]), Revision::new(9))));
         store.compacted = 5;

@@ -112,7 +112,7 @@ mod tests {
     use crate::tree::tests::put;
 
     #[test]
-    fn the_longer_branch_counts_up_to_the_bound() {
+    fn estimate_uses_the_larger_branch_and_stops_at_the_limit() {
         let mut store = Store::default();
         let _ = ["/a", "/b", "/c"].map(|key| put(&mut store, key));
         let range = KeyRange::from_parts(Bytes::from_static(b"/a"), Bytes::from_static(b"/z"));

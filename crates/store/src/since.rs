@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn since_1_a_search_finds_what_a_walk_of_the_history_finds() {
+    fn since_1_search_by_key_matches_a_scan_of_the_history() {
         for seed in 0..6 {
             let (mut draw, mut store) = (Draw(seed), Store::default());
             for step in 0..3_000 {
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn very_many_that_were_away_cost_one_walk_of_history_and_not_one_each() {
+    fn resuming_watchers_do_not_each_scan_the_history() {
         let store = busy_store();
         let from = Revision::new(KEYS as u64 + 2);
         let (mut events, mut cost) = (0, 0);
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_rest_are_passed_over_by_the_hundred() {
+    fn search_skips_blocks_without_new_versions() {
         let mut store = busy_store();
         let from = store.revision().next();
         for _ in 0..2 * FEW {

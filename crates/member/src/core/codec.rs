@@ -159,13 +159,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_encoded_is_decoded() {
+    fn append_round_trips() {
         let bytes = encode(&append(), 0).expect("it is sent");
         assert_eq!(decode(3, 4, bytes.into()), Ok(append()));
     }
 
     #[test]
-    fn every_cut_is_refused() {
+    fn truncated_messages_are_refused() {
         let bytes = encode(&append(), 0).expect("it is sent");
         for length in 0..bytes.len() {
             let cut = Bytes::copy_from_slice(&bytes[..length]);
@@ -186,7 +186,7 @@ mod tests {
 
     // CODEC-1.
     #[test]
-    fn proposals_and_reads_do_not_travel() {
+    fn local_message_types_are_not_encoded() {
         for kind in [
             MessageType::MsgPropose,
             MessageType::MsgReadIndex,

@@ -115,7 +115,7 @@ fn forged_numbers_reach_neither_raft_nor_the_disk() {
 }
 
 #[test]
-fn no_member_raises_the_term_by_more_elections_than_there_can_be() {
+fn message_with_an_implausibly_high_term_is_ignored() {
     let mut replica = crate::common::replica(3);
     for (term, expected) in [((1 << 62) - 1, 1), (1_000_000, 1_000_000)] {
         let (from, frame) = (2, heartbeat(0, term, 1));
@@ -158,7 +158,7 @@ fn entries_that_no_member_could_apply_do_not_reach_the_log() {
 }
 
 #[test]
-fn an_unknown_leader_does_not_move_the_time_by_which_leases_end() {
+fn unknown_leader_does_not_advance_the_cluster_time() {
     let mut replica = crate::common::replica(3);
     let (from, frame) = (UNKNOWN, heartbeat(1 << 35, 2, 1));
     let stepped = replica.step(Now::default(), Input::Peer { from, frame }, &mut Vec::new());
@@ -207,7 +207,7 @@ fn an_append_that_only_commits_is_answered_only_if_it_is_repeated() {
 
 // TRANSFER-1.
 #[test]
-fn a_state_behind_which_no_log_can_go_on_is_refused() {
+fn received_state_with_too_high_an_index_or_term_is_refused() {
     for (index, term, is_good) in [(5, 2, true), (u64::MAX, 2, false), (5, 1 << 62, false)] {
         let mut head = vec![1];
         head.u64(index);

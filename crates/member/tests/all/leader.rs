@@ -195,7 +195,7 @@ fn a_linearizable_read_ends_the_delay() {
 }
 
 #[test]
-fn the_quorum_has_no_member_without_a_connection() {
+fn disconnected_follower_is_not_chosen_for_the_quorum() {
     let (mut replica, now) = leading(5);
     step(&mut replica, now, Input::Unreachable { member: 5 });
     let mut sent = step(&mut replica, now, write(2));

@@ -369,7 +369,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_are_ranges_and_ranges_patterns() {
+    fn patterns_round_trip_through_ranges() {
         for pattern in ["/a", "/a/*", "/a*", "*", "", "/\u{ff}*"] {
             assert_eq!(pattern_of(&range_of(pattern)).as_deref(), Some(pattern));
         }

@@ -347,7 +347,7 @@ mod tests {
     use crate::ClusterTime;
 
     #[test]
-    fn what_is_left_of_a_ttl_depends_on_no_wall_clock() {
+    fn remaining_ttl_does_not_depend_on_wall_clocks() {
         let node = |at, shown| Node {
             path: Key::from(&b"/a"[..]),
             value: None,

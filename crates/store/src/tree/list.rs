@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_in_order_though_keys_are_not() {
+    fn children_are_sorted_by_name_and_not_by_key() {
         let mut store = Store::default();
         for key in [
             "/d/a-b",

@@ -116,7 +116,7 @@ fn ended_since(store: &Store, from: Revision) -> Vec<String> {
 }
 
 #[test]
-fn what_is_due_ends_in_order_of_deadline_and_path() {
+fn nodes_expire_in_order_of_deadline_and_path() {
     let mut store = Store::default();
     for (path, dir, ttl_s) in [
         ("/late", false, 2),
@@ -140,7 +140,7 @@ fn what_is_due_ends_in_order_of_deadline_and_path() {
 }
 
 #[test]
-fn one_entry_ends_a_bounded_number_but_a_directory_whole() {
+fn expire_is_bounded_but_never_splits_a_directory() {
     let mut store = Store::default();
     for number in 0..1500 {
         set_with_ttl(&mut store, &format!("/f{number:04}"), false, 1);
@@ -162,7 +162,7 @@ fn one_entry_ends_a_bounded_number_but_a_directory_whole() {
 }
 
 #[test]
-fn requests_are_read_back_as_written_and_never_from_a_part() {
+fn requests_round_trip_and_truncated_ones_are_refused() {
     let refresh = Write {
         refresh: true,
         ..write("", Some(5))
@@ -313,7 +313,7 @@ pub(crate) fn random_body(draw: &mut Draw) -> Body {
 
 /// STORE-3
 #[test]
-fn every_revision_keeps_its_meaning() {
+fn past_revisions_and_their_events_never_change() {
     for seed in 0..40 {
         let mut draw = Draw(seed);
         let mut store = Store::default();

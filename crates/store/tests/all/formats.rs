@@ -31,7 +31,7 @@ const WALL: UnixMs = UnixMs(1_800_000_000_000);
 const TIME: ClusterTime = ClusterTime(60_000);
 
 #[test]
-fn commands_have_their_bytes() {
+fn command_encoding_is_stable() {
     commands_are(Golden::open("golden_v1/commands"), bodies());
     let (id, ends) = (-7, ClusterTime(90_000));
     let leases = vec![(7, TIME), (id, ends)];
@@ -69,8 +69,8 @@ fn commands_are(mut golden: Golden, bodies: Vec<(&'static str, Body)>) {
 }
 
 #[test]
-fn who_asks_has_his_bytes() {
-    let mut golden = Golden::open("golden_v1/askers");
+fn requester_encoding_is_stable() {
+    let mut golden = Golden::open("golden_v1/requesters");
     let (revision, name) = (7, "al".into());
     for (who, requester) in [
         ("a member", Requester::Member),
@@ -87,7 +87,7 @@ fn who_asks_has_his_bytes() {
 }
 
 #[test]
-fn users_have_their_rows() {
+fn user_rows_are_stable() {
     let mut world = World::default();
     for (_, change) in user_changes() {
         world.requester = Requester::Member;
@@ -97,7 +97,7 @@ fn users_have_their_rows() {
 }
 
 #[test]
-fn rows_have_their_bytes() {
+fn state_rows_are_stable() {
     rows_are("state", &lived());
 }
 
@@ -275,7 +275,7 @@ fn alarm(kind: AlarmKind, raise: bool, by: AlarmBy) -> Body {
 }
 
 #[test]
-fn an_alarm_has_its_row() {
+fn alarm_row_is_stable() {
     let mut world = World::default();
     world.apply(&alarm(AlarmKind::Corrupt, true, AlarmBy::Member));
     let rows = rows(&world.store, 1);
@@ -285,7 +285,7 @@ fn an_alarm_has_its_row() {
 }
 
 #[test]
-fn a_lease_whose_end_is_logged_has_its_row() {
+fn row_of_a_lease_with_a_logged_end_is_stable() {
     let mut world = World::default();
     let (id, ttl_s) = (7, 60);
     world.apply(&Body::LeaseGrant { id, ttl_s });
@@ -440,7 +440,7 @@ fn mirror_bodies() -> Vec<(&'static str, Body)> {
 }
 
 #[test]
-fn a_mirror_has_its_row() {
+fn mirror_row_is_stable() {
     let mut world = World::default();
     world.apply(&mirror_bodies()[0].1);
     let rows = rows(&world.store, 1);

@@ -165,7 +165,7 @@ fn rows_are_loaded_or_refused() {
 }
 
 #[test]
-fn what_was_loaded_goes_on_working() {
+fn state_loaded_from_mutated_rows_still_applies_commands() {
     let mut rng = Rng(3);
     let mut loaded = 0;
     for case in 0..3000 {
@@ -285,7 +285,7 @@ impl Values for CorruptValue<'_> {
 }
 
 #[test]
-fn rotten_values_are_never_an_answer() {
+fn corrupt_values_are_never_returned() {
     let value = Bytes::from(vec![b'v'; 100]);
     let mut large = put("k");
     large.value = Blob::new(value.clone());
@@ -348,7 +348,7 @@ fn deepest_txn_fits_a_thread_and_deeper_ones_are_refused() {
 }
 
 #[test]
-fn newer_formats_ask_for_an_upgrade() {
+fn newer_formats_are_refused_as_needing_an_upgrade() {
     let entry = Draft::new(RequestId::default(), UnixMs(0), &Body::Tick).stamp(ClusterTime(0));
     for (at, newer) in [(0, FORMAT + 1), (2, 1), (3, 1)] {
         let mut bytes = entry.to_vec();

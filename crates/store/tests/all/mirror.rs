@@ -17,7 +17,7 @@ const SEEDS: u64 = 100;
 const ROUNDS: usize = 12;
 
 #[test]
-fn a_mirror_answers_like_its_source() {
+fn mirror_returns_the_same_reads_as_its_source() {
     let mut gaps = 0;
     for seed in 0..SEEDS {
         let mut rng = Rng(seed);

@@ -23,7 +23,7 @@ const COMMANDS: usize = 300;
 const LIMITS: Limits = Limits { max_txn_ops: 6 };
 
 #[test]
-fn store_does_what_the_model_does() {
+fn store_matches_the_model() {
     let replayed = std::env::var("SEED").map(|seed| seed.parse().expect("SEED is a number"));
     let seeds = replayed.map_or(0..SEEDS, |seed: u64| seed..seed + 1);
     let mut seen = Seen::default();
