@@ -20,7 +20,7 @@ pub(crate) struct Sim {
 impl Sim {
     pub(crate) fn run(self) -> Result<()> {
         if self.coverage {
-            return coverage::run();
+            return coverage::run(command("build"));
         }
         run(command("run").arg("--").args(self.options))
     }

@@ -11,21 +11,21 @@ pub mod client;
 pub mod completion;
 mod discovery;
 pub mod failure;
+mod notes;
 pub mod session;
 pub mod settings;
 pub mod terminal;
 pub mod watcher;
 
-use std::io::{Write as _, stderr};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate_net::RecentErrors;
 pub use quorate_recipes::prefix_end;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::runtime::{Builder, Runtime};
 
 use failure::Failure;
+pub use notes::note;
 
 /// Maximum number of threads that wait for child processes or files.
 const MAX_BLOCKING_THREADS: usize = 1 << 14;
@@ -39,22 +39,6 @@ pub fn runtime() -> Result<Runtime, Failure> {
     builder.max_blocking_threads(MAX_BLOCKING_THREADS);
     let runtime = builder.enable_all().build();
     runtime.map_err(|error| Failure::error(format!("cannot create the runtime: {error}")))
-}
-
-/// Writes a line to standard error as `eprintln!` does, but see [`note()`].
-#[macro_export]
-macro_rules! note {
-    ($($text:tt)*) => { $crate::note(format_args!($($text)*)) };
-}
-
-/// Writes a line to standard error, or drops it if that would block or fail: a program that keeps a lease alive
-/// must neither wait for a full pipe nor exit because of a closed one.
-pub fn note(line: std::fmt::Arguments<'_>) {
-    let stderr = stderr();
-    let mut descriptors = [PollFd::new(&stderr, PollFlags::OUT)];
-    if poll(&mut descriptors, Some(&Timespec::default())) == Ok(1) {
-        let _ = stderr.lock().write_all(format!("{line}\n").as_bytes());
-    }
 }
 
 /// How long the same error of a retried request is not written again.

@@ -11,7 +11,8 @@ use quorate_client::client::Client;
 use quorate_client::failure::Failure;
 use quorate_client::settings::{flags_from_variables, with_global_flags};
 
-use crate::commands::{self, Context, Globals};
+use crate::commands;
+use crate::context::{Context, Globals};
 use crate::extra_arguments;
 use crate::print::{Format, Printer};
 

@@ -9,8 +9,10 @@
 
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
+mod arguments;
 mod cli;
 mod commands;
+mod context;
 mod extra_arguments;
 mod message;
 mod metrics;

@@ -8,12 +8,13 @@
 //! Format: docs/formats/etcd.md.
 
 mod snapshot;
+mod values;
 
 use bytes::Bytes;
 use prost::Message;
 use quorate_store::auth::{Change, tree as auth};
 use quorate_store::command::Blob;
-use quorate_store::tree::{self, Condition, Op, Path, View, Write};
+use quorate_store::tree::{self, Condition, Op, View, Write};
 use quorate_store::{
     Auth, Body, ClusterTime, Deadline, DirVersion, Expiry, FileVersion, Key, Requester, Revision,
     UnixMs, Value,
@@ -26,12 +27,9 @@ use super::replay::Replay;
 use super::request::{Action, Request, V2Request};
 use super::wal::Entry;
 use snapshot::{Nodes, Snapshot, directory};
+use values::{FIRST_EXPIRATION_NS, MS_NS, SECOND_NS, invalid, path};
 
 const KEYS: &str = "/1";
-/// 2000-01-01. A node with an earlier expiration never expires.
-const FIRST_EXPIRATION_NS: i64 = 946_684_800_000_000_000;
-const SECOND_NS: u64 = 1_000_000_000;
-const MS_NS: u64 = 1_000_000;
 /// Versions from v2 have subs from this one on, so that they differ from v3's versions of the same revision.
 const FIRST_SUB: u32 = 1 << 31;
 
@@ -66,10 +64,6 @@ pub(crate) struct V2Contents {
     /// In the order of their paths.
     pub(crate) directories: Vec<(Key, DirVersion)>,
     pub(crate) auth: Auth,
-}
-
-fn invalid(problem: impl ToString) -> ImportError {
-    ImportError::V2(problem.to_string())
 }
 
 impl V2Store {
@@ -361,18 +355,4 @@ impl V2Store {
         let range = auth::below(directory.as_bytes());
         store.scan(&range, store.revision()).map(read).collect()
     }
-}
-
-/// Normalises a path as etcd does.
-fn path(path: &[u8]) -> Result<Path, ImportError> {
-    let mut elements = Vec::new();
-    for element in path.split(|byte| *byte == b'/') {
-        match element {
-            b"" | b"." => {}
-            b".." => drop(elements.pop()),
-            _ => elements.push([b"/", element].concat()),
-        }
-    }
-    let parsed = Path::parse(elements.concat().into());
-    parsed.map_err(|error| invalid(format!("{}: {error}", path.escape_ascii())))
 }

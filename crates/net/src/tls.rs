@@ -11,6 +11,7 @@ mod address;
 mod certificate;
 mod client;
 mod endpoint;
+mod error;
 mod files;
 mod handshake;
 mod self_signed;
@@ -22,7 +23,7 @@ mod verify;
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use rustls::pki_types::ServerName;
@@ -30,7 +31,10 @@ use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
+pub use certificate::ClientCertificate;
 pub use client::{client_certificates, client_config};
+pub use error::TlsError;
+pub use files::CertificateFile;
 pub use handshake::MAX_HANDSHAKES;
 pub(crate) use handshake::{HandshakeError, TLS_TO_HTTP_PORT, detect_scheme};
 pub(crate) use stream::split;
@@ -44,53 +48,6 @@ use crate::{ListenUrl, Url, unix};
 use endpoint::Endpoint;
 use handshake::Thread;
 
-/// The TLS settings cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum TlsError {
-    /// A flag names an invalid file.
-    #[error("--{flag}: {path}: {reason}", path = path.display())]
-    File {
-        /// Without dashes.
-        flag: String,
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with it.
-        reason: String,
-    },
-    /// The private key does not belong to the certificate.
-    #[error(
-        "--{key_flag} and --{cert_flag}: tls: private key does not match public key ({key} is not the key of {cert})",
-        key = key.display(), cert = cert.display()
-    )]
-    OtherKey {
-        /// The flag that names the key.
-        key_flag: String,
-        /// The key.
-        key: PathBuf,
-        /// The flag that names the certificate.
-        cert_flag: String,
-        /// The certificate.
-        cert: PathBuf,
-    },
-    /// A self-signed certificate could not be created or written.
-    #[error("cannot make a certificate in {directory}: {reason}", directory = directory.display())]
-    SelfSigned {
-        /// The directory for the certificate.
-        directory: PathBuf,
-        /// The cause.
-        reason: String,
-    },
-    /// No flag names a file of authorities, and the system has none.
-    #[error("the system has no list of trusted authorities")]
-    NoAuthorities,
-    /// The file of authorities is empty.
-    #[error(transparent)]
-    Verifier(#[from] rustls::server::VerifierBuilderError),
-    /// The TLS versions and cipher suites are incompatible.
-    #[error(transparent)]
-    Protocol(#[from] rustls::Error),
-}
-
 /// TLS on a member's ports, and for its connections to other members.
 pub struct Tls {
     /// For client URLs and metrics URLs, if there is a certificate.
@@ -99,24 +56,6 @@ pub struct Tls {
     /// Limits the number of concurrent handshakes with clients.
     room: Arc<Semaphore>,
     thread: Thread,
-}
-
-/// A file with certificates that this process presents or trusts.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct CertificateFile {
-    /// The flag that names its file, without dashes.
-    pub flag: String,
-    /// Its file.
-    pub path: PathBuf,
-    /// When the first certificate that is still needed expires, in seconds since 1970.
-    pub expires_at_s: i64,
-}
-
-/// Request extension: the certificate of the client.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct ClientCertificate {
-    /// Empty if there is none.
-    pub common_name: Arc<str>,
 }
 
 /// Request extension: the request arrived over TLS.
@@ -203,7 +142,9 @@ impl Tls {
     ) -> Result<Accepted, HandshakeError> {
         let stream = stream.into_std()?;
         let tls = self.clone();
-        let work = async move { handshake::accept(&tls, stream, from, role).await };
+        let work = async move {
+            handshake::accept(tls.endpoint(role), &tls.room, stream, from, role).await
+        };
         let (mut stream, socket, client) = self.thread.run(work).await??;
         stream.get_mut().0.join(socket)?;
         Ok(Accepted {
@@ -224,7 +165,7 @@ impl Tls {
         let name = ServerName::try_from(url.server_name().to_owned()).map_err(io::Error::other)?;
         let stream = stream.into_std()?;
         let tls = self.clone();
-        let work = async move { handshake::connect(&tls, stream, name).await };
+        let work = async move { handshake::connect(&tls.peers, stream, name).await };
         let (mut stream, socket) = self.thread.run(work).await??;
         stream.get_mut().0.join(socket)?;
         Ok(Stream::Right(Box::new(stream.into())))

@@ -15,8 +15,10 @@ mod backup;
 mod cluster;
 mod completion;
 mod demo;
+mod error;
 mod flags;
 mod help;
+mod invocation;
 #[cfg(test)]
 mod reference;
 mod rules;
@@ -25,145 +27,34 @@ mod settings;
 mod syntax;
 mod table;
 mod traces;
+mod usage;
 mod util;
+mod values;
 mod yaml;
 
 use std::ffi::OsString;
-use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quorate_net::{ListenUrl, UrlError, tls};
-use quorate_proto::duration::DurationError;
-use quorate_proto::inspect::Listener;
-use settings::Settings;
-use tracing::Level;
+use settings::{Query, Settings};
 
 pub use backup::RestoreBackup;
 pub use cluster::{
     ClusterState, InitialCluster, KeyRegistry, PeerUrls, parse_peer_urls, peer_urls_text,
 };
 pub use completion::command_line;
-pub use demo::Demo;
+pub use error::SettingError;
 pub use flags::{Flag, Kind};
+pub use invocation::{Demo, Invocation};
 pub use quorate_api::{AllowList, Console, version};
 pub use quorate_member::AutoCompaction;
 pub use quorate_migrate::Migrate;
 pub use quorate_node::config::{JwtKeys, LoginConfig, TokenKind};
 pub use table::flags;
 pub use traces::Traces;
+pub use usage::UsageError;
 pub use util::{Import, Restore, SnapshotCommand, Subject, UtilCommand, WriteOut};
-
-/// All settings of a server.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Config {
-    /// The settings of the member.
-    pub member: quorate_node::Config,
-    /// URLs to listen on for clients; not empty.
-    pub listen_client_urls: Vec<ListenUrl>,
-    /// URLs to listen on for other members; not empty.
-    pub listen_peer_urls: Vec<ListenUrl>,
-    /// Additional URLs for `/metrics` and `/health`.
-    pub listen_metrics_urls: Vec<ListenUrl>,
-    /// Where a member without data finds the other members.
-    pub initial_cluster: InitialCluster,
-    /// Whether a member without data creates a cluster or joins one.
-    pub initial_cluster_state: ClusterState,
-    /// Join a full discovered cluster as a learner, instead of exiting.
-    pub learner_if_full: bool,
-    /// TLS of all URLs and of the connections to other members.
-    pub tls: tls::Settings,
-    /// Hashed into the ids of the cluster and its initial members.
-    pub initial_cluster_token: String,
-    /// Allow other processes to listen on the same ports.
-    pub socket_reuse_port: bool,
-    /// Number of threads that serve clients. If there are none, the thread that runs Raft does.
-    pub client_threads: usize,
-    /// Whether `/v2` is served.
-    pub enable_v2: bool,
-    /// Whether v3 is also served as JSON over HTTP.
-    pub enable_grpc_gateway: bool,
-    /// Who may use the console, and for what.
-    pub console: Console,
-    /// Allowed origins of web pages.
-    pub cors: AllowList,
-    /// Allowed host names of HTTP requests. If empty, they depend on the address of the port.
-    pub host_whitelist: AllowList,
-    /// The lowest level that is logged.
-    pub log_level: Level,
-    /// The format of log messages.
-    pub log_format: LogFormat,
-    /// Where to log; not empty.
-    pub log_outputs: Vec<LogOutput>,
-    /// Where to send traces of requests; `None`: nowhere.
-    pub traces: Option<Traces>,
-}
-
-/// The format of log messages.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum LogFormat {
-    /// One JSON object per line, with etcd's fields.
-    Json,
-    /// Columns separated by tabs.
-    Console,
-}
-
-/// A destination of log messages.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub enum LogOutput {
-    /// Standard error, which systemd hands to its journal.
-    Stderr,
-    /// Standard output.
-    Stdout,
-    /// Appended to a file.
-    File(PathBuf),
-}
-
-/// What to do, according to the command line.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Invocation {
-    /// Run a server. The warnings are about settings without the expected effect. Log them once the log is open.
-    Serve(Box<Config>, Vec<String>),
-    /// Print [`version::text`].
-    Version,
-    /// Print this text.
-    Help(String),
-    /// Execute a command of `quorate util`.
-    Util(UtilCommand),
-    /// Copy a running etcd.
-    Migrate(Box<Migrate>),
-    /// Restore a continuous backup.
-    Restore(Box<RestoreBackup>),
-    /// Run a cluster of three to try out.
-    Demo(Demo),
-}
-
-/// Why a setting is invalid. The text is etcd's if etcd has one.
-#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-pub enum SettingError {
-    /// Any other reason.
-    #[error("{0}")]
-    Invalid(String),
-    /// An invalid URL.
-    #[error(transparent)]
-    Url(#[from] UrlError),
-    /// An invalid duration.
-    #[error(transparent)]
-    Duration(#[from] DurationError),
-}
-
-/// Returns a [`SettingError`].
-fn invalid<T>(text: impl Into<String>) -> Result<T, SettingError> {
-    Err(SettingError::Invalid(text.into()))
-}
-
-/// Why a command line is invalid. The text for standard error ends with a newline.
-#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("{text}")]
-pub struct UsageError {
-    text: String,
-    exit_code: u8,
-}
+pub use values::{Config, LogFormat, LogOutput};
 
 /// Reads the command line and the environment. `args` does not contain the name of the program.
 ///
@@ -204,8 +95,10 @@ pub fn parse(
     }
 
     let mut settings = Settings::default();
-    if let Some(other) = settings.read_command_line(args)? {
-        return Ok(other);
+    match settings.read_command_line(args)? {
+        Some(Query::Help) => return Ok(Invocation::Help(help::text())),
+        Some(Query::Version) => return Ok(Invocation::Version),
+        None => {}
     }
     let env = Vec::from_iter(env);
     let misspelt = env.iter();
@@ -273,53 +166,9 @@ fn parse_command<C: clap::Parser>(args: Vec<String>) -> Result<Result<C, String>
     }
 }
 
-impl Config {
-    /// The client and peer listeners that other machines can connect to.
-    pub(crate) fn network_listeners(&self) -> Vec<Listener> {
-        let ports = [
-            (&self.listen_client_urls, &self.tls.clients, false),
-            (&self.listen_peer_urls, &self.tls.peers, true),
-        ];
-        let listeners = ports.into_iter().flat_map(|(urls, tls, is_for_peers)| {
-            let is_local = |listen: &ListenUrl| listen.address.ip().to_canonical().is_loopback();
-            let urls = urls.iter().filter(move |listen| !is_local(listen));
-            urls.map(move |ListenUrl { url, .. }| Listener {
-                url: url.to_string(),
-                is_for_peers,
-                requires_certificate: url.scheme.is_secure() && tls.asks_for_certificates(),
-            })
-        });
-        listeners.collect()
-    }
-}
-
 impl Default for Config {
     /// The defaults of all flags.
     fn default() -> Self {
         rules::config(&mut Settings::default()).expect("the defaults are valid")
-    }
-}
-
-impl UsageError {
-    /// An unknown flag or an invalid value. As in Go, the usage follows, and the exit code is 2.
-    fn flags(text: String) -> Self {
-        Self {
-            text: format!("{text}\n{}", help::usage()),
-            exit_code: 2,
-        }
-    }
-
-    /// Any other error in the settings. The exit code is 1.
-    fn config(text: impl fmt::Display) -> Self {
-        Self {
-            text: format!("error verifying flags, {text}. See 'quorate --help'.\n"),
-            exit_code: 1,
-        }
-    }
-
-    /// The exit code of the process.
-    #[must_use]
-    pub fn exit_code(&self) -> u8 {
-        self.exit_code
     }
 }

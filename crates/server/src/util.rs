@@ -1,11 +1,10 @@
 //! `quorate util`: commands on snapshots and on the data directories of stopped members, and certificates for new ones.
 
 mod certificates;
+mod output;
 
 use std::error::Error;
-use std::fmt::Display;
 use std::fs::File;
-use std::io::{self, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -15,6 +14,8 @@ use quorate_log::{Config as JournalConfig, Identity, LogError};
 
 use crate::bootstrap;
 use crate::config::{self, Import, Restore, SnapshotCommand, UtilCommand, WriteOut};
+use output::named;
+pub use output::{Done, finish, note, print};
 use quorate_member::handshake::restored_cluster_id;
 use quorate_node::disk::{DirLock, FsDisk};
 use quorate_node::{data_dir, random};
@@ -55,39 +56,6 @@ fn execute(command: &UtilCommand) -> Done {
             print(String::from_utf8_lossy(&script))
         }
     }
-}
-
-/// Whether the command succeeded, or the error to print.
-pub type Done = Result<bool, Box<dyn Error>>;
-
-/// Prints the error, if any, and returns the exit code.
-pub fn finish(done: Done) -> ExitCode {
-    if let Err(error) = &done {
-        note(error);
-    }
-    ExitCode::from(u8::from(!done.unwrap_or(false)))
-}
-
-/// Prints a line.
-///
-/// # Errors
-/// Errors of standard output, except a closed pipe, since readers such as `head` stop early.
-pub fn print(line: impl Display) -> Done {
-    match writeln!(io::stdout(), "{line}") {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(format!("standard output: {error}").into())
-        }
-        _ => Ok(true),
-    }
-}
-
-/// Prints a line to standard error; failures are ignored.
-pub fn note(text: impl Display) {
-    let _ = writeln!(
-        io::stderr(),
-        "quorate: {}",
-        quorate_net::redact(&text.to_string())
-    );
 }
 
 /// Checks every record of a data directory.
@@ -207,10 +175,6 @@ fn export(data_dir: &Path, file: &Path) -> Done {
         exported.revision,
         exported.bytes
     ))
-}
-
-fn named(file: &Path, error: &dyn Display) -> String {
-    format!("{}: {error}", file.display())
 }
 
 #[cfg(test)]

@@ -13,8 +13,10 @@
 //! Source: docs/spec/v3-api.md §2.10, one-store.md M12.
 
 mod change;
+mod reply;
 mod rights;
 pub mod tree;
+mod update;
 mod wire;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -25,7 +27,8 @@ use alloc::vec::Vec;
 use crate::{KeyRange, KeySet};
 
 pub use crate::refusal::AuthRefusal as Refusal;
-pub use change::{Change, Login, Reply};
+pub use change::Change;
+pub use reply::{Login, Reply};
 
 /// The name of the user and of the role with all permissions.
 pub const ROOT: &str = "root";
@@ -232,41 +235,6 @@ impl Auth {
     /// Bytes that count against the quota.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
-    }
-
-    /// Replaces or removes a user. Returns true, because the users have changed.
-    fn set_user(&mut self, name: &str, user: Option<User>) -> bool {
-        if let Some(old) = self.users.remove(name) {
-            self.remove_row(&wire::user_row(name, &old));
-        }
-        if let Some(mut user) = user {
-            // Rights are computed at each change, so that a request needs only a lookup (USER-2).
-            user.rights = Rights::of(&self.roles, user.roles.iter().map(String::as_str));
-            self.add_row(&wire::user_row(name, &user));
-            self.users.insert(name.into(), user);
-        }
-        true
-    }
-
-    /// Replaces or removes a role. Returns true, because the roles have changed.
-    fn set_role(&mut self, name: &str, role: Option<Role>) -> bool {
-        if let Some(old) = self.roles.remove(name) {
-            self.remove_row(&wire::role_row(name, &old));
-        }
-        if let Some(role) = role {
-            self.add_row(&wire::role_row(name, &role));
-            self.roles.insert(name.into(), role);
-        }
-        // USER-2: the users of this role get its new permissions at once.
-        for user in self.users.values_mut() {
-            if user.roles.contains(name) {
-                user.rights = Rights::of(&self.roles, user.roles.iter().map(String::as_str));
-            }
-        }
-        if name == GUEST {
-            self.guest = Rights::of(&self.roles, [GUEST]);
-        }
-        true
     }
 
     fn add_row(&mut self, row: &[u8]) {

@@ -3,6 +3,7 @@
 //! Every [`Command`] in the log is valid: [`Body::check`] is called where requests enter. The layout of the envelope
 //! (format, request id, cluster time, wall clock) never changes: see docs/formats/command.md.
 
+mod blob;
 mod check;
 mod growth;
 pub mod mirror;
@@ -10,6 +11,7 @@ pub mod tree;
 mod wire;
 mod writes;
 
+pub use blob::Blob;
 pub use check::Limits;
 pub use wire::{DecodeError, Draft, FORMAT};
 
@@ -112,28 +114,6 @@ pub enum Body {
     Auth(auth::Change),
     /// Repeats what another cluster did.
     Mirror(mirror::Change),
-}
-
-/// A value and its checksum.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Blob {
-    /// The bytes.
-    pub bytes: Bytes,
-    /// CRC32C of them.
-    pub crc: u32,
-    /// Offset of the bytes in a decoded command; else 0.
-    pub at: u32,
-}
-
-impl Blob {
-    /// A value to encode.
-    pub fn new(bytes: Bytes) -> Self {
-        Self {
-            crc: crc_fast::crc32_iscsi(&bytes),
-            bytes,
-            at: 0,
-        }
-    }
 }
 
 /// Writes one key.

@@ -26,8 +26,7 @@ mod targets;
 mod train;
 mod watch;
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -345,10 +344,4 @@ fn start(programs: &[(&'static str, PathBuf)], members: usize) -> Result<Vec<Sid
 fn commit() -> Result<String> {
     let commit = output(&mut git(&["describe", "--always", "--dirty"]))?;
     Ok(commit.trim().to_owned())
-}
-
-fn version(program: &Path) -> Result<String> {
-    let text = output(Command::new(program).arg("--version"))?;
-    let first = text.lines().next().unwrap_or_default();
-    Ok(first.replace("etcd Version: ", "etcd "))
 }

@@ -2,12 +2,14 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use anyhow::{Context, Result};
+use quorate_tools::output;
 
 use super::cases::CASES;
 use super::results::{Figures, Results};
-use super::{plot, targets, version};
+use super::{plot, targets};
 
 /// The report on one build of Quorate.
 pub(super) struct Page<'a> {
@@ -195,7 +197,7 @@ impl<'a> Page<'a> {
     }
 
     pub(super) fn save(&self, docs: &Path) -> Result<()> {
-        let date = quorate_tools::output(std::process::Command::new("date").arg("+%F"))?;
+        let date = output(Command::new("date").arg("+%F"))?;
         let text = format!(
             "# Performance\n\nThe last run of `cargo xtask bench --save`: Quorate, {}, beside {}; {}.\n\n\
              ![Quorate's share of etcd's](performance.svg)\n\n{EXPLAINED}\n{}",
@@ -220,10 +222,10 @@ fn machine() -> Result<String> {
         .find_map(|line| line.strip_prefix("model name\t: "));
     let count = std::thread::available_parallelism()?;
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease")?;
-    let mut disk = std::process::Command::new("df");
+    let mut disk = Command::new("df");
     disk.arg("--output=source,fstype")
         .arg(tempfile::env::temp_dir());
-    let disk = quorate_tools::output(&mut disk)?;
+    let disk = output(&mut disk)?;
     let disk = disk.lines().last().context("df printed nothing")?;
     Ok(format!(
         "{count} cores of {}, Linux {}, {}",
@@ -231,4 +233,10 @@ fn machine() -> Result<String> {
         kernel.trim(),
         disk.split_whitespace().collect::<Vec<_>>().join(" ")
     ))
+}
+
+fn version(program: &Path) -> Result<String> {
+    let text = output(Command::new(program).arg("--version"))?;
+    let first = text.lines().next().unwrap_or_default();
+    Ok(first.replace("etcd Version: ", "etcd "))
 }

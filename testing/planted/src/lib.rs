@@ -236,34 +236,28 @@ pub fn without<T>(work: impl FnOnce() -> T) -> T {
 }
 
 #[cfg(feature = "planted")]
-pub use planted::{has, plant, without};
+thread_local! {
+    static PLANTED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
+}
 
+/// Whether this thread's runs have the bug.
 #[cfg(feature = "planted")]
-mod planted {
-    use std::cell::Cell;
+#[must_use]
+pub fn has(bug: Bug) -> bool {
+    PLANTED.get() == Some(bug)
+}
 
-    use super::Bug;
+/// Plants a bug in this thread's runs, and removes the previous one.
+#[cfg(feature = "planted")]
+pub fn plant(bug: Option<Bug>) {
+    PLANTED.set(bug);
+}
 
-    thread_local! {
-        static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
-    }
-
-    /// Whether this thread's runs have the bug.
-    #[must_use]
-    pub fn has(bug: Bug) -> bool {
-        PLANTED.get() == Some(bug)
-    }
-
-    /// Plants a bug in this thread's runs, and removes the previous one.
-    pub fn plant(bug: Option<Bug>) {
-        PLANTED.set(bug);
-    }
-
-    /// Runs `work` without planted bugs.
-    pub fn without<T>(work: impl FnOnce() -> T) -> T {
-        let bug = PLANTED.take();
-        let done = work();
-        PLANTED.set(bug);
-        done
-    }
+/// Runs `work` without planted bugs.
+#[cfg(feature = "planted")]
+pub fn without<T>(work: impl FnOnce() -> T) -> T {
+    let bug = PLANTED.take();
+    let done = work();
+    PLANTED.set(bug);
+    done
 }

@@ -46,7 +46,6 @@ use crate::requests::{ReadKey, Requests};
 use crate::rng::Rng;
 use crate::tally::{Fault, Tally};
 use crate::trace::Trace;
-use leases::Wanted;
 use network::{Network, NetworkEvent, Pair};
 use streams::Streams;
 use watches::Watching;
@@ -82,6 +81,13 @@ pub struct ClusterStats {
     pub refused_unlocked: u64,
     /// Statistics of the run.
     pub tally: Tally,
+}
+
+/// A client's request to renew a lease.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Wanted {
+    pub(crate) lease: i64,
+    pub(crate) asked_ms: u64,
 }
 
 /// The members of a cluster in their simulated environment.

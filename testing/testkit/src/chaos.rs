@@ -15,6 +15,7 @@ mod namespaces;
 mod network;
 mod proxy;
 mod round;
+mod shared;
 mod stall;
 mod v2;
 mod v3;

@@ -7,6 +7,7 @@
 //! Formats: docs/spec/v2-api.md §6, docs/spec/v3-api.md §5.
 
 mod client;
+mod json;
 #[cfg(test)]
 mod tests;
 mod v2;
@@ -18,6 +19,7 @@ use serde_json::Value;
 
 use crate::{Member, wait_until};
 use client::Client;
+use json::{items, string, strings};
 
 /// A response that takes longer shows that the machine is too busy for the recorded timing.
 const STALL: Duration = Duration::from_millis(200);
@@ -150,58 +152,4 @@ fn replay_scenario(api: Api, scenario: &Value, client: &mut Client, report: &mut
     }
     report.scenarios.push(name.into());
     report.steps += number;
-}
-
-/// Decides whether an actual value matches a recorded string. Its first argument is the actual
-/// object or array that contains the value.
-type Matcher<'a> = dyn FnMut(&Value, &str, &Value) -> bool + 'a;
-
-/// Returns the differences between two JSON values. Additional fields are differences, too.
-fn compare(path: &str, expected: &Value, actual: &Value, matcher: &mut Matcher) -> Vec<String> {
-    let mut differences = Vec::new();
-    let mut pending = vec![(path.to_owned(), expected, actual, &Value::Null)];
-    while let Some((path, expected, actual, parent)) = pending.pop() {
-        match (expected, actual) {
-            (Value::Object(recorded), Value::Object(fields)) => {
-                for (name, expected) in recorded {
-                    let path = format!("{path}.{name}");
-                    match fields.get(name) {
-                        Some(field) => pending.push((path, expected, field, actual)),
-                        None => differences.push(format!("{path}: missing")),
-                    }
-                }
-                for name in fields.keys().filter(|name| !recorded.contains_key(*name)) {
-                    differences.push(format!("{path}.{name}: unexpected {}", fields[name]));
-                }
-            }
-            (Value::Array(recorded), Value::Array(items)) if recorded.len() == items.len() => {
-                for (index, (expected, item)) in recorded.iter().zip(items).enumerate() {
-                    pending.push((format!("{path}[{index}]"), expected, item, actual));
-                }
-            }
-            (Value::String(pattern), _) if matcher(parent, pattern, actual) => {}
-            _ if !expected.is_string() && expected == actual => {}
-            _ => differences.push(format!("{path}: expected {expected}, got {actual}")),
-        }
-    }
-    differences
-}
-
-fn string(value: &Value) -> &str {
-    value.as_str().expect("a string in the recording")
-}
-
-/// Returns the items of an array. A missing array is empty.
-fn items(array: &Value) -> &[Value] {
-    array.as_array().map_or(&[], Vec::as_slice)
-}
-
-fn strings(array: &Value) -> impl Iterator<Item = &str> {
-    items(array).iter().map(string)
-}
-
-/// Returns the fields of an object of strings. A missing object is empty.
-fn fields(object: &Value) -> impl Iterator<Item = (&str, &str)> {
-    let fields = object.as_object().into_iter().flatten();
-    fields.map(|(name, value)| (name.as_str(), string(value)))
 }

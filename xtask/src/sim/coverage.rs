@@ -14,11 +14,10 @@ const SEEDS: &str = "0..400";
 const LLVM: &str = "19";
 
 /// Prints the coverage of each file, and writes the source with the counts of its lines as HTML.
-pub(super) fn run() -> Result<()> {
+pub(super) fn run(mut build: Command) -> Result<()> {
     let (cov, profdata) = (format!("llvm-cov-{LLVM}"), format!("llvm-profdata-{LLVM}"));
     LLVM_COV.install()?;
     let dir = workspace::target().join("coverage");
-    let mut build = super::command("build");
     build.arg("--target-dir").arg(&dir);
     build.env("RUSTFLAGS", "-C instrument-coverage");
     // Build scripts would write their profiles next to the sources.

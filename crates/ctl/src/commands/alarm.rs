@@ -3,7 +3,7 @@ use quorate_client::failure::Failure;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmRequest, AlarmResponse};
 
-use super::Context;
+use crate::context::Context;
 
 /// List and clear alarms.
 #[derive(clap::Subcommand)]

@@ -4,7 +4,7 @@ use quorate_proto::etcdserverpb::{
     AuthUserGrantRoleRequest,
 };
 
-use super::Context;
+use crate::context::Context;
 
 /// Enable or disable authentication.
 #[derive(clap::Subcommand)]

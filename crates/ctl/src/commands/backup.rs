@@ -7,8 +7,8 @@ use quorate_proto::etcdserverpb::StatusRequest;
 use quorate_proto::inspect::{BackupCopy, BackupsRequest, BackupsResponse, Member, MembersRequest};
 use quorate_proto::time::rfc3339;
 
-use super::Context;
 use super::doctor::checks;
+use crate::context::Context;
 use crate::print::{Format, Text, columns, size};
 
 /// Listing and verifying a large backup take much longer than other requests.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate_client::client::Client;
 use quorate_client::failure::Failure;
+use quorate_client::prefix_end;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest,
 };
@@ -16,7 +17,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::defrag::defragment;
 use super::work::Signals;
-use super::{Context, prefix_end};
+use crate::context::Context;
 use crate::metrics::Metrics;
 use crate::progress::Progress;
 

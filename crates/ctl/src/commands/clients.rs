@@ -2,7 +2,8 @@ use quorate_client::failure::Failure;
 use quorate_proto::inspect::{Client, ClientsRequest, CloseClientRequest};
 use quorate_proto::time::rfc1123;
 
-use super::{Context, number};
+use crate::arguments::number;
+use crate::context::Context;
 use crate::print::size;
 
 /// Print the connections of clients to a member, those with the most requests first.

@@ -1,7 +1,8 @@
 use quorate_client::failure::Failure;
 use quorate_proto::etcdserverpb::CompactionRequest;
 
-use super::{Context, number, required};
+use crate::arguments::{number, required};
+use crate::context::Context;
 
 /// Discard the history before a revision. The latest values at it stay readable.
 #[derive(clap::Args)]

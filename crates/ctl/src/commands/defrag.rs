@@ -4,8 +4,8 @@ use quorate_client::failure::Failure;
 use quorate_client::note;
 use quorate_proto::etcdserverpb::DefragmentRequest;
 
-use super::Context;
 use super::endpoint::Targets;
+use crate::context::Context;
 use crate::print::duration;
 use crate::progress::Progress;
 

@@ -4,7 +4,8 @@ use quorate_client::failure::Failure;
 use quorate_client::note;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse};
 
-use super::{Context, Keys};
+use crate::arguments::Keys;
+use crate::context::Context;
 use crate::message::quoted;
 use crate::print::Text;
 

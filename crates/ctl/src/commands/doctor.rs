@@ -15,7 +15,8 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::inspect::{Certificate, MembersRequest};
 use serde_json::json;
 
-use super::{Context, alarm, is_unknown_service, member::members};
+use super::{alarm, member::members};
+use crate::context::{Context, is_unknown_service};
 use crate::metrics::Metrics;
 use crate::print::{Format, Printer};
 use checks::{Cluster, Finding, Member, NEEDS_QUORATE};

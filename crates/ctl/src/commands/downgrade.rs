@@ -2,7 +2,8 @@ use quorate_client::failure::Failure;
 use quorate_proto::etcdserverpb::DowngradeRequest;
 use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
 
-use super::{Context, required};
+use crate::arguments::required;
+use crate::context::Context;
 
 /// Prepare a cluster for an older server version.
 #[derive(clap::Subcommand)]

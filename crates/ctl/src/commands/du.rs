@@ -3,7 +3,8 @@ use std::ffi::OsString;
 use quorate_client::failure::Failure;
 use quorate_proto::inspect::{Usage, UsageRequest};
 
-use super::{Context, bytes};
+use crate::arguments::bytes;
+use crate::context::Context;
 use crate::print::{key, size};
 
 /// Print the space that keys take, by prefix, the largest first.

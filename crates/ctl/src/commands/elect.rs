@@ -9,7 +9,9 @@ use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::mvccpb::event::EventType;
 use quorate_recipes::{Contender, LeaderStatus, leader};
 
-use super::{Context, bytes, get, work};
+use super::{get, work};
+use crate::arguments::bytes;
+use crate::context::Context;
 
 /// Campaign in an election, or print the leader.
 ///

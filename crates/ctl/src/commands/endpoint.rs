@@ -10,7 +10,8 @@ use quorate_proto::etcdserverpb::{
     HashKvRequest, HashKvResponse, RangeRequest, StatusRequest, StatusResponse,
 };
 
-use super::{Context, alarm, member::members};
+use super::{alarm, member::members};
+use crate::context::Context;
 use crate::message::{json, quoted, string};
 use crate::print::{Format, Printer, duration, size};
 

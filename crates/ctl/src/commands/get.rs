@@ -4,7 +4,8 @@ use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
-use super::{Context, Keys, is_serializable};
+use crate::arguments::{Keys, is_serializable};
+use crate::context::Context;
 use crate::print::{Format, Text};
 
 /// Read a key, or a range of keys.

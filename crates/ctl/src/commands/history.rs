@@ -5,7 +5,8 @@ use quorate_proto::inspect::{HistoryRequest, HistoryResponse, Version};
 use quorate_proto::time::rfc1123;
 use similar::{ChangeTag, TextDiff};
 
-use super::{Context, bytes};
+use crate::arguments::bytes;
+use crate::context::Context;
 use crate::print::{Text, key, size};
 
 /// Values up to this length are compared, in bytes.

@@ -7,7 +7,8 @@ use quorate_proto::etcdserverpb::{
     ResponseHeader,
 };
 
-use super::{Context, lease_id, number, required};
+use crate::arguments::{lease_id, number, required};
+use crate::context::Context;
 use crate::message::{base64, json, lease_hex};
 use crate::print::Format;
 

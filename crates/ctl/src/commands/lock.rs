@@ -3,7 +3,9 @@ use std::ffi::OsString;
 use quorate_client::failure::Failure;
 use quorate_recipes::Contender;
 
-use super::{Context, bytes, required, work};
+use super::work;
+use crate::arguments::{bytes, required};
+use crate::context::Context;
 
 /// Hold a lock, until interrupted or while a command runs.
 ///

@@ -17,7 +17,8 @@ use quorate_proto::mvccpb::event::EventType;
 use tokio::time::{Instant, interval_at};
 
 use super::watch::COMPACTED;
-use super::{Context, bytes, open_range, required};
+use crate::arguments::{bytes, open_range, required};
+use crate::context::Context;
 use crate::progress::Progress;
 
 /// Maximum keys per read.

@@ -5,7 +5,8 @@ use quorate_proto::etcdserverpb::{
     MemberRemoveRequest, MemberUpdateRequest, ResponseHeader,
 };
 
-use super::{Context, is_serializable, member_id, required};
+use crate::arguments::{is_serializable, member_id, required};
+use crate::context::Context;
 use crate::message::quoted;
 use crate::print::Format;
 

@@ -1,7 +1,9 @@
 use quorate_client::failure::Failure;
 use quorate_proto::etcdserverpb::{MoveLeaderRequest, StatusRequest};
 
-use super::{Context, member, member_id, required};
+use super::member;
+use crate::arguments::{member_id, required};
+use crate::context::Context;
 
 /// Transfer the leadership.
 #[derive(clap::Args)]

@@ -3,7 +3,7 @@
 use clap::Command;
 use quorate_client::failure::Failure;
 
-use super::Globals;
+use crate::context::Globals;
 use crate::print::Printer;
 
 /// The release of etcdctl that this program matches.

@@ -5,7 +5,8 @@ use bytes::Bytes;
 use quorate_client::failure::Failure;
 use quorate_proto::etcdserverpb::{PutRequest, PutResponse};
 
-use super::{Context, bytes, number, required};
+use crate::arguments::{bytes, number, required};
+use crate::context::Context;
 use crate::print::Text;
 
 /// Write a key.

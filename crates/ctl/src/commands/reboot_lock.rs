@@ -13,8 +13,8 @@ use quorate_proto::etcdserverpb::WatchCreateRequest;
 use quorate_proto::time::rfc1123;
 use quorate_recipes::{Semaphore, SemaphoreError, TxnResponse};
 
-use super::Context;
 use super::work::{self, Signals};
+use crate::context::Context;
 
 /// Limit how many machines reboot at once.
 ///

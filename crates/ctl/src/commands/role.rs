@@ -10,7 +10,8 @@ use quorate_proto::etcdserverpb::{
     AuthRoleListRequest, AuthRoleRevokePermissionRequest,
 };
 
-use super::{Context, Keys, named, required};
+use crate::arguments::{Keys, named, required};
+use crate::context::Context;
 
 /// Manage roles.
 #[derive(clap::Subcommand)]

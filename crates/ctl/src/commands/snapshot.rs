@@ -10,7 +10,8 @@ use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use sha2::{Digest as _, Sha256};
 
-use super::{Context, required};
+use crate::arguments::required;
+use crate::context::Context;
 use crate::print::size;
 use crate::progress::Progress;
 

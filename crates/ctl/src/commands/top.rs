@@ -8,7 +8,8 @@ use quorate_proto::duration;
 use quorate_proto::inspect::{ClientsRequest, Writes, WritesRequest};
 use serde_json::json;
 
-use super::{Context, clients};
+use super::clients;
+use crate::context::Context;
 use crate::metrics::{Metrics, quantile};
 use crate::print::{Format, columns, key, size};
 

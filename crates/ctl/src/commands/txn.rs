@@ -7,7 +7,9 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{Compare, RequestOp, TxnRequest, TxnResponse};
 
-use super::{Context, del, get, number, put, words};
+use super::{del, get, put, words};
+use crate::arguments::number;
+use crate::context::Context;
 use crate::print::Text;
 
 /// Run several operations as one transaction if all conditions hold.

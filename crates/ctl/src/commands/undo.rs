@@ -4,7 +4,8 @@ use quorate_client::failure::Failure;
 use quorate_proto::inspect::{KeyDifference, UndoRequest, UndoResponse, Version};
 
 use super::history::changes;
-use super::{Context, Keys};
+use crate::arguments::Keys;
+use crate::context::Context;
 use crate::print::{Format, Text, key};
 
 /// Put back what a mistaken delete or script has changed, in one transaction.

@@ -5,8 +5,8 @@
 use quorate_client::failure::Failure;
 use serde_json::json;
 
-use super::Context;
 use super::doctor::checks::{Cluster, Member};
+use crate::context::Context;
 use crate::print::Format;
 
 /// A released version.

@@ -6,7 +6,9 @@ use quorate_proto::etcdserverpb::{
     AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest,
 };
 
-use super::{Context, named, required, role};
+use super::role;
+use crate::arguments::{named, required};
+use crate::context::Context;
 
 /// Manage users.
 #[derive(clap::Subcommand)]

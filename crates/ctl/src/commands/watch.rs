@@ -9,7 +9,9 @@ use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use quorate_proto::mvccpb::Event;
 use quorate_proto::mvccpb::event::EventType;
 
-use super::{Context, bytes, open_range, words};
+use super::words;
+use crate::arguments::{bytes, open_range};
+use crate::context::Context;
 use crate::message::{json, quoted, string};
 use crate::print::{Format, Printer, Text};
 

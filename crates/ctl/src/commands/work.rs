@@ -18,7 +18,7 @@ use quorate_client::session::Session;
 use quorate_recipes::{Contender, Held};
 use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};
 
-use super::Context;
+use crate::context::Context;
 
 const LOST: &str = "the lock is lost: its key was deleted or its lease expired";
 

@@ -12,7 +12,7 @@ use serde::Deserialize;
 
 use super::super::error::ImportError;
 use super::super::replay::Replay;
-use super::{FIRST_EXPIRATION_NS, MS_NS, SECOND_NS, invalid, path};
+use super::values::{FIRST_EXPIRATION_NS, MS_NS, SECOND_NS, invalid, path};
 
 const LAST_INDEX: u64 = Revision::MAX_ASSIGNED.get();
 

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use rustls::client::verify_server_name;
 use rustls::pki_types::pem::PemObject as _;
@@ -138,6 +139,13 @@ fn read<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
 fn significant(serial: &[u8]) -> &[u8] {
     let zeros = serial.iter().take_while(|byte| **byte == 0).count();
     &serial[zeros..]
+}
+
+/// Request extension: the certificate of the client.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct ClientCertificate {
+    /// Empty if there is none.
+    pub common_name: Arc<str>,
 }
 
 #[cfg(test)]

@@ -19,8 +19,8 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, TrustAnchor};
 use rustls::sign::CertifiedKey;
 
+use super::TlsError;
 use super::certificate::{self, Validity};
-use super::{CertificateFile, TlsError};
 
 /// A file that a flag names.
 #[derive(Clone, Debug)]
@@ -292,4 +292,15 @@ pub(super) fn certificates(file: &FlagFile) -> Result<Vec<CertificateDer<'static
         Ok(all) => Ok(all),
         Err(error) => Err(file.invalid(format!("it is not PEM: {error}"))),
     }
+}
+
+/// A file with certificates that this process presents or trusts.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct CertificateFile {
+    /// The flag that names its file, without dashes.
+    pub flag: String,
+    /// Its file.
+    pub path: PathBuf,
+    /// When the first certificate that is still needed expires, in seconds since 1970.
+    pub expires_at_s: i64,
 }

@@ -4,7 +4,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use rustls::pki_types::ServerName;
@@ -14,8 +14,9 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
+use super::endpoint::Endpoint;
 use super::stream::Socket;
-use super::{ClientCertificate, Tls, TlsError, address, authority_error, certificate};
+use super::{ClientCertificate, TlsError, address, authority_error, certificate};
 use crate::Scheme;
 use crate::limits::Role;
 use crate::protocol::TLS_HANDSHAKE;
@@ -129,7 +130,8 @@ pub(crate) async fn detect_scheme(stream: &TcpStream) -> Scheme {
 
 /// Accepts a connection. Runs on the thread for handshakes.
 pub(super) async fn accept(
-    tls: &Tls,
+    endpoint: &Endpoint,
+    permits: &Semaphore,
     stream: std::net::TcpStream,
     from: SocketAddr,
     role: Role,
@@ -154,14 +156,13 @@ pub(super) async fn accept(
         }
         // Members do not wait behind clients. Connections to the peer port are limited by `limits::Unauthenticated`.
         let place = match role {
-            Role::Client | Role::Metrics => Some(tls.room.acquire().await),
+            Role::Client | Role::Metrics => Some(permits.acquire().await),
             Role::Peer => None,
         };
-        let endpoint = tls.endpoint(role);
         let acceptor = TlsAcceptor::from(endpoint.server()?);
         let mut stream = tokio::select! {
             accepted = acceptor.accept(Socket::new(stream)) => accepted?,
-            () = others_wait(&tls.room), if place.is_some() => return Err(HandshakeError::TimedOut),
+            () = others_wait(permits), if place.is_some() => return Err(HandshakeError::TimedOut),
         };
         let client = check_client(&stream, from, role, endpoint.checks_address()).await?;
         let socket = stream.get_mut().0.leave()?;
@@ -205,13 +206,13 @@ async fn check_client(
 
 /// Connects to a member. Runs on the thread for handshakes.
 pub(super) async fn connect(
-    tls: &Arc<Tls>,
+    endpoint: &Endpoint,
     stream: std::net::TcpStream,
     name: ServerName<'static>,
 ) -> Result<(client::TlsStream<Socket>, std::net::TcpStream), HandshakeError> {
     let stream = TcpStream::from_std(stream)?;
     let steps = async {
-        let connector = TlsConnector::from(tls.peers.client()?);
+        let connector = TlsConnector::from(endpoint.client()?);
         let mut stream = connector.connect(name, Socket::new(stream)).await?;
         let socket = stream.get_mut().0.leave()?;
         Ok((stream, socket))

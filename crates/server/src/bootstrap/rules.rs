@@ -117,3 +117,32 @@ pub(super) fn texts(urls: &[Url]) -> Vec<String> {
 fn settings<T>(text: String) -> Result<T, BootError> {
     Err(BootError::Settings(text))
 }
+
+/// See [`import_flags`](super::import_flags).
+pub(super) fn flags_of(plan: &Plan) -> String {
+    let own = own(plan);
+    if plan.members.len() == 1
+        && own.name == "default"
+        && own.peer_urls == ["http://localhost:2380"]
+    {
+        return String::new();
+    }
+    let pairs = |one: &Member| {
+        let urls = one.peer_urls.iter();
+        Vec::from_iter(urls.map(|url| format!("{}={url}", one.name)))
+    };
+    let mut all: Vec<String> = plan.members.iter().flat_map(pairs).collect();
+    all.sort();
+    format!(
+        " --name={} --initial-cluster={} --initial-advertise-peer-urls={}",
+        own.name,
+        all.join(","),
+        own.peer_urls.join(",")
+    )
+}
+
+/// This member.
+pub(super) fn own(plan: &Plan) -> &Member {
+    let own = plan.members.iter().find(|one| one.id == plan.member_id);
+    own.expect("BOOT-1: this member is in the plan")
+}

@@ -11,9 +11,9 @@ use quorate_node::config::BackupConfig;
 use quorate_proto::duration;
 use quorate_store::UnixMs;
 
+use super::error::{SettingError, invalid};
 use super::settings::Settings;
 use super::util::Restore;
-use super::{SettingError, invalid};
 
 /// Make a data directory from a continuous backup (--backup-to), at any of its revisions or times.
 ///

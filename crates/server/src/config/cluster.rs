@@ -6,8 +6,8 @@ use std::fmt;
 use quorate_net::Url;
 use quorate_net::tls::Transport;
 
+use super::error::{SettingError, invalid};
 use super::syntax::list;
-use super::{SettingError, invalid};
 
 /// Names of members with their peer URLs, sorted as text. Duplicate URLs are kept, so that they can be refused.
 pub type PeerUrls = BTreeMap<String, Vec<Url>>;

@@ -2,9 +2,9 @@
 
 use std::ffi::OsString;
 
-use super::settings::{self, Settings};
+use super::settings::{self, Query, Settings};
 use super::table::GROUPS;
-use super::{Invocation, UsageError, flags, rules};
+use super::{Demo, Invocation, UsageError, flags, rules};
 
 const HELP: &str = "\
 Run three members with sample data on this machine, until you press q.
@@ -15,13 +15,6 @@ All members get the flags, such as --quota-backend-bytes=1000000. 'quorate --hel
 The demo sets the names, data directories, URLs and initial cluster itself. Its console may write,
 unless you set --console.
 ";
-
-/// The settings of `quorate demo`.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Demo {
-    /// Flags for all members, including those that were set as variables.
-    pub flags: Vec<String>,
-}
 
 /// Whether a flag would give a member another identity, other data, or other addresses.
 fn is_reserved(flag: &str) -> bool {
@@ -38,8 +31,8 @@ pub(super) fn parse(
 ) -> Result<Invocation, UsageError> {
     let mut settings = Settings::default();
     match settings.read_command_line(args)? {
-        Some(Invocation::Help(_)) => return Ok(Invocation::Help(HELP.to_owned())),
-        Some(other) => return Ok(other),
+        Some(Query::Help) => return Ok(Invocation::Help(HELP.to_owned())),
+        Some(Query::Version) => return Ok(Invocation::Version),
         None => {}
     }
     if let Some(flag) = settings.command_line.iter().find(|flag| is_reserved(flag)) {

@@ -6,8 +6,8 @@
 use quorate_net::Url;
 use quorate_proto::duration;
 
+use super::error::{SettingError, invalid};
 use super::syntax::{boolean, integer};
-use super::{SettingError, invalid};
 
 /// One flag of the server.
 #[derive(Clone, Copy, Debug)]

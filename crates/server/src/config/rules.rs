@@ -8,11 +8,14 @@ use quorate_proto::duration;
 use tracing::Level;
 
 use super::cluster::parse_peer_urls;
+use super::error::{SettingError, invalid};
 use super::settings::Settings;
 use super::syntax::{client_threads, log_level, tls_version, tokens};
+use super::table::find;
+use super::util::Restore;
 use super::{
     AllowList, AutoCompaction, ClusterState, Config, Console, InitialCluster, KeyRegistry,
-    LogFormat, LogOutput, LoginConfig, PeerUrls, SettingError, Traces, backup, invalid, security,
+    LogFormat, LogOutput, LoginConfig, PeerUrls, Traces, backup, security,
 };
 
 /// The longest election timeout, in milliseconds.
@@ -350,5 +353,31 @@ fn log_outputs(names: &[String]) -> Result<Vec<LogOutput>, SettingError> {
     match outputs.is_empty() {
         true => invalid("no log output given"),
         false => Ok(outputs),
+    }
+}
+
+impl Restore {
+    /// The settings with which the new member starts.
+    ///
+    /// # Errors
+    /// As [`super::parse`].
+    pub fn config(&self) -> Result<Config, SettingError> {
+        let mut settings = Settings::default();
+        for (flag, value) in [
+            ("name", Some(&self.name)),
+            ("data-dir", self.data_dir.as_ref()),
+            ("initial-cluster", self.initial_cluster.as_ref()),
+            ("initial-cluster-token", self.initial_cluster_token.as_ref()),
+            (
+                "initial-advertise-peer-urls",
+                self.initial_advertise_peer_urls.as_ref(),
+            ),
+        ] {
+            if let Some(value) = value {
+                let flag = find(flag).expect("a row of the table");
+                settings.set(flag, value)?;
+            }
+        }
+        config(&mut settings)
     }
 }

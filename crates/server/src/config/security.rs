@@ -8,8 +8,9 @@ use std::path::Path;
 use quorate_net::Url;
 use quorate_net::tls::{SUITES, TlsVersion, Transport};
 
+use super::Config;
+use super::error::{SettingError, invalid};
 use super::settings::Settings;
-use super::{Config, SettingError, invalid};
 
 /// The settings for clients, whose flags have no prefix, or for members (`peer-`).
 pub(super) fn transport(settings: &Settings, prefix: &str) -> Transport {

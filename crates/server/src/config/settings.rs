@@ -6,13 +6,20 @@ use std::str::FromStr;
 
 use quorate_net::Url;
 
+use super::UsageError;
+use super::error::SettingError;
 use super::flags::{Flag, Kind, variable};
 use super::syntax::list;
 use super::table::{self, flag};
-use super::{Invocation, SettingError, UsageError, help};
 
 /// Not in the table, because it is not a setting: it has no environment variable.
 const VERSION: Flag = flag("version", Kind::Bool, "false", "Print the versions.");
+
+/// A flag that prints something instead of running the command.
+pub(super) enum Query {
+    Help,
+    Version,
+}
 
 /// The values of flags.
 #[derive(Default)]
@@ -91,14 +98,14 @@ impl Settings {
         Url::parse_list(self.text(name)).expect("its kind has checked them")
     }
 
-    /// Reads the command line. Returns what to do, unless it is to run a server.
+    /// Reads the command line. Returns `None` if the command is to be run.
     ///
     /// A flag starts with one dash or two. Its value follows after `=` or, except for a boolean, as the next argument. The
     /// flags end at `--` or at the first argument without a dash. Error texts are those of Go and etcd.
     pub(super) fn read_command_line(
         &mut self,
         args: Vec<String>,
-    ) -> Result<Option<Invocation>, UsageError> {
+    ) -> Result<Option<Query>, UsageError> {
         let mut args = args.into_iter().peekable();
         while let Some(arg) = args.next_if(|arg| arg.len() >= 2 && arg.starts_with('-')) {
             if arg == "--" {
@@ -113,7 +120,7 @@ impl Settings {
                 None => (body, None),
             };
             let flag = match name {
-                "help" | "h" => return Ok(Some(Invocation::Help(help::text()))),
+                "help" | "h" => return Ok(Some(Query::Help)),
                 "version" => Some(&VERSION),
                 _ => table::find(name),
             };
@@ -141,7 +148,7 @@ impl Settings {
             .get(VERSION.name)
             .is_some_and(|value| value == "true")
         {
-            return Ok(Some(Invocation::Version));
+            return Ok(Some(Query::Version));
         }
         for older in &self.command_line {
             let newer = older.strip_prefix("experimental-");

@@ -10,7 +10,8 @@ use quorate_net::tls::TlsVersion;
 use quorate_proto::duration;
 use tracing::Level;
 
-use super::{JwtKeys, SettingError, TokenKind, invalid};
+use super::error::{SettingError, invalid};
+use super::{JwtKeys, TokenKind};
 
 /// The largest `--client-threads`.
 const MAX_CLIENT_THREADS: usize = 1024;

@@ -4,8 +4,8 @@
 
 use quorate_net::Url;
 
+use super::error::{SettingError, invalid};
 use super::settings::Settings;
-use super::{SettingError, invalid};
 
 const PER_MILLION: i64 = 1_000_000;
 /// The flags that only have an effect if traces are enabled.

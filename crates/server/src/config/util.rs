@@ -8,10 +8,6 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use quorate_etcd_files::Options;
 
-use super::settings::Settings;
-use super::table::find;
-use super::{Config, SettingError, rules};
-
 /// Tools for snapshots and the data directories of stopped members.
 #[derive(Debug, Parser)]
 #[command(
@@ -200,29 +196,5 @@ impl Restore {
             bump_revision: self.bump_revision,
             mark_compacted: self.mark_compacted,
         }
-    }
-
-    /// The settings with which the new member starts.
-    ///
-    /// # Errors
-    /// As [`super::parse`].
-    pub fn config(&self) -> Result<Config, SettingError> {
-        let mut settings = Settings::default();
-        for (flag, value) in [
-            ("name", Some(&self.name)),
-            ("data-dir", self.data_dir.as_ref()),
-            ("initial-cluster", self.initial_cluster.as_ref()),
-            ("initial-cluster-token", self.initial_cluster_token.as_ref()),
-            (
-                "initial-advertise-peer-urls",
-                self.initial_advertise_peer_urls.as_ref(),
-            ),
-        ] {
-            if let Some(value) = value {
-                let flag = find(flag).expect("a row of the table");
-                settings.set(flag, value)?;
-            }
-        }
-        rules::config(&mut settings)
     }
 }

@@ -9,10 +9,11 @@ use std::collections::BTreeSet;
 use saphyr::{ScalarStyle, Yaml, YamlLoader};
 use saphyr_parser::Parser;
 
+use super::error::{SettingError, invalid};
 use super::flags::{Flag, Kind};
 use super::settings::Settings;
 use super::syntax::integer;
-use super::{SettingError, invalid, table};
+use super::table;
 
 /// The sections of etcd's file.
 const SECTIONS: [&str; 7] = [

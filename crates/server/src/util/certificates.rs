@@ -18,7 +18,7 @@ use rcgen::{
     Issuer, KeyPair, KeyUsagePurpose,
 };
 
-use super::{Done, named, note, print};
+use super::output::{Done, named, note, print};
 use crate::config::Subject;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;

@@ -1,10 +1,8 @@
 //! Changes of users and roles by v3.
 
 use alloc::string::String;
-use alloc::sync::Arc;
-use alloc::vec::Vec;
 
-use super::{Access, Auth, ROOT, Role, User, tree};
+use super::{Access, Auth, Login, ROOT, Reply, Role, User, tree};
 use crate::KeyRange;
 use crate::refusal::AuthRefusal as Refusal;
 
@@ -78,35 +76,6 @@ pub enum Change {
     },
     /// A change through v2.
     Tree(tree::Write),
-}
-
-/// A login, replicated to every member.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Login {
-    /// The user.
-    pub user: Arc<str>,
-    /// The token for the user's requests.
-    pub token: Arc<str>,
-    /// The auth revision at which the password was checked.
-    pub revision: u64,
-}
-
-/// The reply to a change.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Reply {
-    /// The change has no result.
-    Done,
-    /// To a login.
-    Login(Login),
-    /// For v2: a created or updated user.
-    User {
-        /// Whether the user is new.
-        created: bool,
-        /// The user's roles.
-        roles: Vec<String>,
-    },
-    /// For v2: an updated role.
-    Role(Role),
 }
 
 impl Auth {

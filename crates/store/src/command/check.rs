@@ -2,7 +2,6 @@
 //!
 //! Source: docs/spec/v3-api.md §2.2 to §2.5.
 
-use super::wire::MAX_DEPTH;
 use super::writes::Writes;
 use super::{Body, Op, Put, Txn};
 use crate::Refusal;
@@ -11,6 +10,8 @@ use crate::Refusal;
 ///
 /// Source: etcd, `MaxLeaseTTL`.
 const MAX_TTL_S: i64 = 9_000_000_000;
+/// Maximum depth of nested txns, so that recursion cannot overflow the stack. [`Body::check`] refuses deeper ones.
+pub(super) const MAX_DEPTH: usize = 128;
 
 /// Configured limits on a request.
 #[derive(Clone, Copy, Debug)]

@@ -11,6 +11,7 @@ pub use crate::codec::DecodeError;
 use crate::codec::{Read, Write};
 use crate::{Alarm, AlarmBy, ClusterTime, KeyEnd, KeyRange, MemberChange, Requester, UnixMs, auth};
 
+use super::check::MAX_DEPTH;
 use super::{
     Blob, Body, Command, Compare, DeleteRange, Limits, Op, Operand, Put, Range, Relation,
     RequestId, Sort, SortTarget, Txn, mirror, tree,
@@ -22,8 +23,6 @@ pub const FORMAT: u8 = 3;
 /// Offset of the request id, after the format, the kind and the required cluster version.
 const ID_AT: usize = 1 + 1 + 2;
 const TIME_AT: usize = ID_AT + 24;
-/// Maximum depth of nested txns, so that recursion cannot overflow the stack. [`Body::check`] refuses deeper ones.
-pub(super) const MAX_DEPTH: usize = 128;
 
 /// An encoded command without its cluster time.
 #[derive(Debug)]

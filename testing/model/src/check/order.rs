@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use super::replay::Replayed;
-use super::{Kind, Violations};
+use super::violation::{Kind, Violations};
 use crate::history::{Call, History, Nanos, Request};
 
 /// A call or event with its revision.

@@ -11,8 +11,8 @@ use quorate_store::command::{Body, Op, Range};
 
 use super::index::{Index, puts, ranges};
 use super::shown::{are_shown, changes, list, perform, shown};
+use super::violation::{Kind, Violations};
 use super::watches::Log;
-use super::{Kind, Violations};
 use crate::history::{
     Call, Change, Event, History, Nanos, Nodes, Observation, ObservedNode, Outcome, Request,
 };

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Kind, Violations};
+use super::violation::{Kind, Violations};
 use crate::history::{Api, Event, History, Watch};
 
 type Events<'a> = BTreeMap<u64, Vec<&'a Event>>;

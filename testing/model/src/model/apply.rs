@@ -2,9 +2,10 @@
 
 use quorate_store::command::{Body, Command, DeleteRange, Op, Put};
 use quorate_store::{
-    Action, AlarmBy, AlarmKind, KeyRange, KeyValue, Refusal, Reply, Revision, tree,
+    Action, AlarmBy, AlarmKind, KeyRange, KeyValue, Outcome, Refusal, Reply, Revision, tree,
 };
 
+use super::records::contains;
 use super::{Due, File, Lease, Model, Name, Times, key_value};
 
 pub(super) struct Apply<'a> {
@@ -254,6 +255,35 @@ impl Apply<'_> {
 }
 
 impl Model {
+    /// Applies a command and returns the expected response.
+    ///
+    /// # Panics
+    /// If a lease or TTL expires too early (P5).
+    pub fn apply(&mut self, command: &Command, times: Times) -> Outcome {
+        let written = self.file_log.len() + self.dir_log.len();
+        let mut apply = Apply {
+            revision: self.revision + 1,
+            command,
+            times,
+            written,
+            model: self,
+        };
+        let result = apply.perform(&command.body);
+        if self.file_log.len() + self.dir_log.len() > written {
+            assert!(result.is_ok(), "a refused command changes nothing");
+            self.revision = self
+                .file_log
+                .last_revision()
+                .max(self.dir_log.last_revision());
+            self.file_log.index();
+            self.dir_log.index();
+        }
+        Outcome {
+            revision: Revision::new(self.revision),
+            result,
+        }
+    }
+
     fn check_compaction(&self, asked: i64) -> Result<(), Refusal> {
         if asked <= self.compacted {
             let oldest = Revision::new(self.oldest());
@@ -268,14 +298,5 @@ impl Model {
             return Err(Refusal::Future { asked, latest });
         }
         Ok(())
-    }
-}
-
-pub(super) fn contains(range: &KeyRange, key: &[u8]) -> bool {
-    use quorate_store::KeyEnd::{Before, Open, Point};
-    match &range.end {
-        Point => key == range.start,
-        Before(end) => range.start <= key && key < &end[..],
-        Open => range.start <= key,
     }
 }

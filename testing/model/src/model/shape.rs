@@ -3,7 +3,7 @@
 use quorate_store::Refusal;
 use quorate_store::command::{Body, Limits, Op, Txn};
 
-use super::apply::contains;
+use super::records::contains;
 
 /// Returns the expected result of [`Body::check`] if only a transaction's structure can be invalid.
 ///

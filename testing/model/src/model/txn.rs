@@ -6,7 +6,8 @@ use bytes::Bytes;
 use quorate_store::command::{Compare, Op, Operand, Range, Relation, SortTarget, Txn};
 use quorate_store::{KeyValue, RangeReply, Refusal, Reply, Revision, TxnReply};
 
-use super::apply::{Apply, contains};
+use super::apply::Apply;
+use super::records::contains;
 use super::{File, Model, Name, key_value};
 
 impl Apply<'_> {

@@ -7,7 +7,7 @@ use quorate_store::auth::{Access, Change, Refusal, Reply};
 use quorate_store::command::{Body, DeleteRange, Op, Put, Txn};
 use quorate_store::{KeyEnd, KeyRange, Requester};
 
-use super::apply::contains;
+use super::records::contains;
 use super::{File, Name};
 
 #[derive(Clone, Debug, Default)]

@@ -5,7 +5,7 @@ use quorate_store::command::{Body, RequestId};
 use quorate_store::{MemberChange, Role, StorageId};
 
 use super::Cluster;
-use super::leases::Wanted;
+use super::Wanted;
 use crate::compare::READS;
 use crate::member::SimMember;
 use crate::requests::ReadKey;

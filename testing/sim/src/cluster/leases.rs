@@ -3,7 +3,7 @@
 use quorate_member::Renewal;
 use quorate_store::command::Body;
 
-use super::{Cluster, ClusterPlan, ClusterStats};
+use super::{Cluster, ClusterPlan, ClusterStats, Wanted};
 use crate::trace::Trace;
 
 /// A lease that is never renewed. Clients use other ids.
@@ -14,13 +14,6 @@ const ABANDONED_S: i64 = 20;
 const CHANGE_MS: u64 = 10_000 + 2000;
 /// Allowance for a tick, a log entry, and clocks that are 1 % slow, in milliseconds.
 const LATE_MS: u64 = 1500;
-
-/// A client's request to renew a lease.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Wanted {
-    pub(crate) lease: i64,
-    pub(crate) asked_ms: u64,
-}
 
 /// Grants a lease that is never renewed, and crashes the leader or all members. It must expire in time.
 ///

@@ -13,7 +13,7 @@ use quorate_recipes::{Contender, Held, Next, Op, Txn, TxnResponse};
 use quorate_store::command::{Body, RequestId};
 use quorate_store::{Outcome, Reply};
 
-use super::leases::Wanted;
+use super::Wanted;
 use super::{Cluster, ClusterPlan, ClusterStats};
 use crate::trace::Trace;
 use quorate_model::is_below;

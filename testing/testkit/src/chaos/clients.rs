@@ -1,31 +1,20 @@
 //! The clients of a round: they draw, send and record requests.
 
-use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
-use bytes::Bytes;
 use fastrand::Rng;
-use quorate_model::Name;
-use quorate_model::history::{Api, Call, Member, Nanos, Observation, Outcome, Request};
+use quorate_model::history::{Api, Call, Member, Outcome, Request};
 
 use super::draw::{self, Drawn};
 use super::http::Http;
-use super::members::Endpoint;
+use super::shared::{PREFIX, Shared};
 use super::v3::V3;
 use super::{endpoints, v2};
 
-/// Client timeout. Longer than the server's own request timeout (5 s plus two election timeouts).
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
 /// Delay before a retry if the member is not available.
 const RETRY: Duration = Duration::from_millis(50);
-
-/// The keys of the test.
-pub(super) const PREFIX: &str = "/chaos/";
-/// The end of the key range.
-pub(super) const PREFIX_END: &str = "/chaos0";
 
 /// The load of a round, without its fault.
 #[derive(Clone, Copy, Debug)]
@@ -53,71 +42,6 @@ impl Default for Load {
             roams: false,
             longest_pause_ms: 20,
             longest_value: 0,
-        }
-    }
-}
-
-/// State shared by all clients.
-pub(super) struct Shared {
-    pub(super) endpoints: Arc<Vec<Endpoint>>,
-    pub(super) base_revision: u64,
-    started: Instant,
-    stopped: AtomicBool,
-    /// Recent values, for comparisons.
-    values: Mutex<HashMap<Name, Bytes>>,
-    newest: AtomicU64,
-}
-
-impl Shared {
-    pub(super) fn new(
-        endpoints: Arc<Vec<Endpoint>>,
-        base_revision: u64,
-        started: Instant,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            endpoints,
-            base_revision,
-            started,
-            stopped: AtomicBool::new(false),
-            values: Mutex::default(),
-            newest: AtomicU64::new(base_revision),
-        })
-    }
-
-    pub(super) fn now(&self) -> Nanos {
-        let elapsed = self.started.elapsed().as_nanos();
-        Nanos::try_from(elapsed).expect("no run takes centuries")
-    }
-
-    pub(super) fn stop(&self) {
-        self.stopped.store(true, Ordering::SeqCst);
-    }
-
-    pub(super) fn is_stopped(&self) -> bool {
-        self.stopped.load(Ordering::SeqCst)
-    }
-
-    /// Number of the member's current process.
-    pub(super) fn run(&self, member: Member) -> u32 {
-        self.endpoints[member].run.load(Ordering::SeqCst)
-    }
-
-    /// The newest revision in any response.
-    pub(super) fn newest(&self) -> u64 {
-        self.newest.load(Ordering::SeqCst)
-    }
-
-    /// A recent value of the key.
-    pub(super) fn value(&self, key: &str) -> Option<Bytes> {
-        let values = self.values.lock().expect("no task panics with it");
-        values.get(key.as_bytes()).cloned()
-    }
-
-    fn learn(&self, answer: &Observation) {
-        self.newest.fetch_max(answer.revision, Ordering::SeqCst);
-        let mut values = self.values.lock().expect("no task panics with it");
-        for (key, shown) in answer.results.iter().flatten() {
-            values.extend(shown.value.clone().map(|value| (key.clone(), value)));
         }
     }
 }

@@ -11,7 +11,7 @@ use quorate_store::command::{
 };
 use quorate_store::{KeyRange, tree};
 
-use super::clients::{PREFIX, PREFIX_END, Shared};
+use super::shared::{PREFIX, PREFIX_END, Shared};
 
 /// Few keys, so that clients conflict.
 const KEYS: usize = 10;

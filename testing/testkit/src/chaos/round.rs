@@ -15,10 +15,11 @@ use quorate_store::command::Body;
 use tokio::sync::watch as signal;
 use tokio::task::JoinSet;
 
-use super::clients::{Client, Load, PREFIX, Shared};
+use super::clients::{Client, Load};
 use super::draw::{self, DIRECTORIES};
 use super::fault::Fault;
 use super::members::Cluster;
+use super::shared::{PREFIX, Shared};
 use super::watchers::{LAST, Watcher};
 use crate::grpc;
 

@@ -10,8 +10,8 @@ use quorate_store::command::Body;
 use quorate_store::tree;
 use serde_json::Value;
 
-use super::clients::REQUEST_TIMEOUT;
 use super::http::Http;
+use super::shared::REQUEST_TIMEOUT;
 use crate::http::HttpResponse;
 
 /// Errors after which the request was certainly not executed.

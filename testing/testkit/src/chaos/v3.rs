@@ -20,7 +20,7 @@ use quorate_store::{KeyEnd, KeyRange};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::clients::REQUEST_TIMEOUT;
+use super::shared::REQUEST_TIMEOUT;
 use crate::grpc;
 
 /// One client of one member.

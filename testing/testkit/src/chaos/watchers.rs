@@ -15,8 +15,8 @@ use quorate_proto::mvccpb::event::EventType;
 use serde_json::Value;
 use tokio::sync::watch as signal;
 
-use super::clients::{PREFIX, PREFIX_END, Shared};
 use super::http::Http;
+use super::shared::{PREFIX, PREFIX_END, Shared};
 use super::{v2, v3};
 use crate::grpc;
 

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde_json::{Value, json};
 
 use super::client::{Client, Next, Request, Response};
-use super::{compare, fields, items, string, strings};
+use super::json::{compare, fields, items, string, strings};
 use crate::{TIMEOUT, base64};
 
 /// How long a watch must send nothing to count as silent.

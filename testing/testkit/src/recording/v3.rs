@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::client::{Client, Next, Request, is_timeout};
-use super::{compare, fields, items, string};
+use super::json::{compare, fields, items, string};
 use crate::{TIMEOUT, base64, int};
 
 /// The values of the placeholders.

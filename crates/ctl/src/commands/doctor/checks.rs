@@ -1,16 +1,17 @@
 //! Finds problems in what the members of a cluster report. Sends no requests.
 
 mod exposure;
+mod facts;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_client::failure::Failure;
-use quorate_proto::etcdserverpb::{AlarmMember, StatusResponse};
 use quorate_proto::inspect::{Certificate, MemberStatus, MembersResponse};
 
 use crate::commands::endpoint::different_clusters;
-use crate::metrics::{Metrics, quantile};
+use crate::metrics::quantile;
 use crate::print::size;
+pub(crate) use facts::{Cluster, Finding, Member};
+use facts::{finding, is_local};
 
 /// The checks that etcd does not report enough for.
 pub(crate) const NEEDS_QUORATE: &[&str] = &[
@@ -35,57 +36,6 @@ const MIN_CERTIFICATE_DAYS: i64 = 30;
 const MIN_FREE_BYTES: u64 = 1 << 30;
 /// Part of the quota that should be free.
 const MIN_FREE_QUOTA: f64 = 0.2;
-
-/// A problem.
-#[derive(Debug, Eq, PartialEq)]
-pub(crate) struct Finding {
-    pub(crate) check: &'static str,
-    pub(crate) problem: String,
-    /// What to do.
-    pub(crate) action: String,
-}
-
-/// What a cluster reports.
-pub(crate) struct Cluster {
-    /// The endpoints that the user has named, with the ids of their clusters.
-    pub(crate) endpoints: Vec<(String, u64)>,
-    pub(crate) members: Vec<Member>,
-    /// Empty if the servers are etcd.
-    pub(crate) inspected: MembersResponse,
-    pub(crate) alarms: Result<Vec<AlarmMember>, Failure>,
-    /// Whether authentication is enabled; `None` if that is unknown.
-    pub(crate) has_users: Option<bool>,
-    /// Whether v2 clients need no login, although authentication is enabled.
-    pub(crate) has_guests: bool,
-}
-
-pub(crate) struct Member {
-    pub(crate) member: quorate_proto::etcdserverpb::Member,
-    /// Its status, or why it does not respond.
-    pub(crate) status: Result<StatusResponse, String>,
-    pub(crate) metrics: Metrics,
-    /// Why its advertised URLs do not work, if its status is from one of the user's endpoints.
-    pub(crate) url_error: Option<String>,
-}
-
-fn finding(check: &'static str, problem: String, action: impl Into<String>) -> Finding {
-    Finding {
-        check,
-        problem,
-        action: action.into(),
-    }
-}
-
-impl Member {
-    /// Its name; before it has published one, its peer URL.
-    pub(crate) fn name(&self) -> String {
-        match (&self.member.name[..], self.member.peer_ur_ls.first()) {
-            ("", Some(url)) => format!("the member at {url}"),
-            ("", None) => format!("{:x}", self.member.id),
-            (name, _) => name.to_owned(),
-        }
-    }
-}
 
 impl Cluster {
     /// Runs all checks.
@@ -422,13 +372,6 @@ fn full_quota(member: &Member) -> Option<Finding> {
     })
 }
 
-fn is_local(url: &str) -> bool {
-    let host = url.split_once("://").map_or(url, |(_, host)| host);
-    ["127.", "localhost", "[::1]"]
-        .iter()
-        .any(|local| host.starts_with(local))
-}
-
 /// URLs at which other machines cannot reach a member.
 fn bad_urls(member: &Member) -> Vec<Finding> {
     let own = &member.member;
@@ -503,7 +446,8 @@ pub(crate) fn expiry(owner: &str, certificate: &Certificate) -> Option<Finding> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_proto::etcdserverpb;
+    use crate::metrics::Metrics;
+    use quorate_proto::etcdserverpb::{self, AlarmMember, StatusResponse};
     use quorate_proto::inspect::{self, Alarm};
 
     const SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds_bucket";

@@ -2,7 +2,7 @@
 //!
 //! A cluster that listens only on loopback addresses has none of these problems.
 
-use super::{Cluster, Finding, finding, is_local};
+use super::facts::{Cluster, Finding, finding, is_local};
 
 pub(super) fn check(cluster: &Cluster) -> impl Iterator<Item = Finding> {
     let findings = [

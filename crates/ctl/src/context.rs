@@ -1,0 +1,57 @@
+//! The global flags, and what every command gets: a client and a printer.
+
+use quorate_client::client::Client;
+use quorate_client::failure::Failure;
+use quorate_client::settings::Settings;
+use quorate_proto::Unary;
+
+use crate::print::Printer;
+
+/// Global flags.
+#[derive(clap::Args)]
+#[command(next_help_heading = "Global options")]
+pub(crate) struct Globals {
+    #[command(flatten)]
+    pub(crate) settings: Settings,
+    /// Output format; not every command supports all.
+    #[arg(
+        short,
+        long,
+        default_value = "simple",
+        value_name = "simple|json|fields|table|protobuf"
+    )]
+    pub(crate) write_out: String,
+    /// Print keys and values in hex.
+    #[arg(long)]
+    pub(crate) hex: bool,
+}
+
+/// The environment of a command.
+pub(crate) struct Context {
+    pub(crate) client: Client,
+    pub(crate) print: Printer,
+}
+
+impl Context {
+    /// Sends a write, and prints `text` when it is done.
+    pub(crate) async fn write(&self, request: impl Unary, text: &str) -> Result<(), Failure> {
+        let response = self.client.write(request).await?;
+        self.print.response(&response, |out| out.line(text))
+    }
+
+    /// Sends a request of the Inspect service, which only Quorate has.
+    pub(crate) async fn inspect<R: Unary>(&self, request: R) -> Result<R::Response, Failure> {
+        let response = self.client.read(request).await;
+        response.map_err(|failure| match is_unknown_service(&failure) {
+            true => Failure::feature(
+                "this server does not have this command: it is an etcd, or a Quorate that must be upgraded",
+            ),
+            false => failure,
+        })
+    }
+}
+
+/// Whether the server does not have the Inspect service, or only an older version of it.
+pub(crate) fn is_unknown_service(failure: &Failure) -> bool {
+    failure.text.starts_with("unknown service") || failure.text.starts_with("unknown method")
+}

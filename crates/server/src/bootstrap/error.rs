@@ -1,0 +1,90 @@
+//! Why a new member cannot find or join its cluster.
+
+use quorate_node::peer::EtcdMember;
+
+use super::discovery::DiscoveryError;
+
+/// Why a member without data must not start.
+#[derive(Debug, thiserror::Error)]
+pub enum BootError {
+    /// The settings contradict each other.
+    #[error("{0}")]
+    Settings(String),
+    /// According to the cluster, this member has already started once.
+    #[error(
+        "member {id:x} has already been bootstrapped: the cluster at {url} knows it as started, and \
+         its data directory is empty. If the data is lost, remove the member, add it again, and start \
+         it with --initial-cluster-state=existing"
+    )]
+    Bootstrapped {
+        /// This member.
+        id: u64,
+        /// A peer URL of the cluster.
+        url: String,
+    },
+    /// The cluster no longer has this member.
+    #[error(
+        "member {id:x} was removed from its cluster, according to {url}. Add it again and start it with \
+         --initial-cluster-state=existing"
+    )]
+    Removed {
+        /// This member.
+        id: u64,
+        /// A peer URL of the cluster.
+        url: String,
+    },
+    /// Another cluster is running at the URLs of the other members.
+    #[error(
+        "cluster {theirs:x} is already running at {url}, and this member would create cluster {ours:x}. To join \
+         the running cluster, add this member to it and start with --initial-cluster-state=existing"
+    )]
+    OtherCluster {
+        /// A peer URL of the running cluster.
+        url: String,
+        /// The id of the running cluster.
+        theirs: u64,
+        /// The id of the cluster that the settings describe.
+        ours: u64,
+    },
+    /// The server ran before it was configured, and created a cluster of its own.
+    #[error(
+        "the data in {directory} was created for another cluster, whose only member is {member}, but \
+         --initial-cluster is {setting}. The server probably ran before it was configured. Nothing was written to \
+         this data: to create the new cluster, run `rm -r {directory}`, and start the server again. To keep the old \
+         cluster, correct --initial-cluster"
+    )]
+    OtherData {
+        /// The data directory.
+        directory: String,
+        /// The only member of its cluster.
+        member: String,
+        /// The value of `--initial-cluster`.
+        setting: String,
+    },
+    /// The other members run etcd.
+    #[error(transparent)]
+    Etcd(#[from] EtcdMember),
+    /// No other member answered.
+    #[error("cannot fetch cluster info from peer urls: {0}")]
+    Unreachable(String),
+    /// The cluster to join is not the one of `--initial-cluster`.
+    #[error("error validating peerURLs: {0}")]
+    Mismatch(String),
+    /// The cluster of the discovery token is full and refuses another learner.
+    #[error(
+        "the discovered cluster is full, and {url} refuses this member as a learner: {why}. \
+         Add it to the cluster, and start it with --initial-cluster-state=existing"
+    )]
+    NoLearner {
+        /// The peer URL of the member that refused.
+        url: String,
+        /// Its reason.
+        why: String,
+    },
+    /// The discovery service does not provide a cluster.
+    #[error("failed to join discovery cluster ({0})")]
+    Discovery(#[from] DiscoveryError),
+    /// The DNS does not provide a cluster.
+    #[error("error setting up initial cluster: {0}")]
+    Srv(String),
+}

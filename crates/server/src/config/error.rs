@@ -1,0 +1,23 @@
+//! The error of a single setting, or of a combination of settings.
+
+use quorate_net::UrlError;
+use quorate_proto::duration::DurationError;
+
+/// Why a setting is invalid. The text is etcd's if etcd has one.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+pub enum SettingError {
+    /// Any other reason.
+    #[error("{0}")]
+    Invalid(String),
+    /// An invalid URL.
+    #[error(transparent)]
+    Url(#[from] UrlError),
+    /// An invalid duration.
+    #[error(transparent)]
+    Duration(#[from] DurationError),
+}
+
+/// Returns a [`SettingError`].
+pub(super) fn invalid<T>(text: impl Into<String>) -> Result<T, SettingError> {
+    Err(SettingError::Invalid(text.into()))
+}

@@ -1,0 +1,44 @@
+//! The output and the exit code of a command.
+
+use std::error::Error;
+use std::fmt::Display;
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::process::ExitCode;
+
+/// Whether the command succeeded, or the error to print.
+pub type Done = Result<bool, Box<dyn Error>>;
+
+/// Prints the error, if any, and returns the exit code.
+pub fn finish(done: Done) -> ExitCode {
+    if let Err(error) = &done {
+        note(error);
+    }
+    ExitCode::from(u8::from(!done.unwrap_or(false)))
+}
+
+/// Prints a line.
+///
+/// # Errors
+/// Errors of standard output, except a closed pipe, since readers such as `head` stop early.
+pub fn print(line: impl Display) -> Done {
+    match writeln!(io::stdout(), "{line}") {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(format!("standard output: {error}").into())
+        }
+        _ => Ok(true),
+    }
+}
+
+/// Prints a line to standard error; failures are ignored.
+pub fn note(text: impl Display) {
+    let _ = writeln!(
+        io::stderr(),
+        "quorate: {}",
+        quorate_net::redact(&text.to_string())
+    );
+}
+
+pub(super) fn named(file: &Path, error: &dyn Display) -> String {
+    format!("{}: {error}", file.display())
+}
