@@ -206,12 +206,33 @@ impl<'a> Page<'a> {
             date.trim(),
             self.text()
         );
-        fs::write(docs.join("performance.md"), text)?;
+        fs::write(docs.join("performance.md"), wrap(&text))?;
         Ok(fs::write(
             docs.join("performance.svg"),
             plot::svg(self.results),
         )?)
     }
+}
+
+/// Wraps the paragraphs of Markdown at 100 columns. Each of them is one line of `text`.
+fn wrap(text: &str) -> String {
+    let mut wrapped = String::new();
+    for line in text.lines() {
+        let mut columns = 0;
+        for word in line.split(' ') {
+            let width = word.chars().count();
+            if columns + width > 100 && !line.starts_with('|') {
+                wrapped.pop();
+                wrapped.push('\n');
+                columns = 0;
+            }
+            wrapped.extend([word, " "]);
+            columns += width + 1;
+        }
+        wrapped.pop();
+        wrapped.push('\n');
+    }
+    wrapped
 }
 
 /// CPU, kernel and disk.

@@ -6,15 +6,17 @@ use super::table::{GROUPS, INERT};
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
 
 const INTRODUCTION: &str = "\
-<!-- `UPDATE=1 cargo test -p quorate reference` writes this file from crates/server/src/config/table.rs. -->
+<!-- `UPDATE=1 cargo test -p quorate reference` writes this file from
+crates/server/src/config/table.rs. -->
 
 # Configuration
 
-A setting of the server is either a flag (`--data-dir=/srv/quorate`) or an environment variable (`ETCD_DATA_DIR=/srv/quorate`). The service of
-the packages reads the variables from `/etc/default/quorate`.
+A setting of the server is either a flag (`--data-dir=/srv/quorate`) or an environment variable
+(`ETCD_DATA_DIR=/srv/quorate`). The service of the packages reads the variables from
+`/etc/default/quorate`.
 
-Instead, all settings can be in a YAML or JSON file, which `--config-file` names. Its keys are the names of the flags without `--`, or those of
-etcd's file, such as `client-transport-security`:
+Instead, all settings can be in a YAML or JSON file, which `--config-file` names. Its keys are the
+names of the flags without `--`, or those of etcd's file, such as `client-transport-security`:
 
 ```yaml
 name: m1
@@ -39,8 +41,8 @@ key-file: /etc/quorate/server.key
 const INERT_HEADING: &str = "
 ## Settings of etcd without an effect
 
-Quorate also accepts these flags of etcd 3.4 to 3.7, and their variables, so that you can start it with the settings of an etcd. If a value is not
-etcd's default, it logs a warning with the reason.
+Quorate also accepts these flags of etcd 3.4 to 3.7, and their variables, so that you can start it
+with the settings of an etcd. If a value is not etcd's default, it logs a warning with the reason.
 
 | settings | why Quorate ignores them |
 |---|---|
