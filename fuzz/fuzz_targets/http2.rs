@@ -22,7 +22,7 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
         held.extend_from_slice(piece);
         let mut rest = &held[..];
         while let Ok(Some(event)) = http2.read(&mut rest) {
-            answer(&mut http2, event, how / 64);
+            respond(&mut http2, event, how / 64);
         }
         held = rest.to_vec();
         while let Some(stream) = http2.next_with_room() {
@@ -33,7 +33,7 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     check(&sent, http2.fault().is_some());
 });
 
-fn answer(http2: &mut Connection, event: Event<'_>, how: u8) {
+fn respond(http2: &mut Connection, event: Event<'_>, how: u8) {
     let (stream, ended) = match event {
         Event::Request { stream, ended, .. } => (stream, ended),
         Event::Data {
@@ -53,7 +53,7 @@ fn answer(http2: &mut Connection, event: Event<'_>, how: u8) {
         1 => http2.reset(stream, Reason::Cancel),
         2 if ended => {
             let body = vec![b'x'; 70_000].into();
-            http2.answer(stream, &head, body, Bytes::from_static(b"\x00\x01a\x01b"));
+            http2.respond(stream, &head, body, Bytes::from_static(b"\x00\x01a\x01b"));
         }
         3 if ended => {
             http2.head(stream, &head, false);

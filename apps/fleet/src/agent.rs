@@ -22,7 +22,7 @@ use quorate_client::client::Client;
 use quorate_client::failure::Failure;
 use quorate_client::session::{Session, execute};
 use quorate_client::{machine_id, note, note_retry};
-use quorate_recipes::{Compare, Contender, Held, Op, Txn};
+use quorate_recipes::{Compare, Contender, LockGrant, Op, Txn};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -199,15 +199,15 @@ impl Agent {
     async fn work(&self, session: &Session<'_>, mut job: Job) -> Instance {
         let name = key("runs", &job.instance);
         let lock = || Contender::lock(&name, session.lease());
-        let held = retry(async || session.hold(lock()).await).await;
-        self.keep(session, &held, &mut job).await;
+        let grant = retry(async || session.hold(lock()).await).await;
+        self.keep(session, &grant, &mut job).await;
         // Another machine may run the instance now, because all its processes here have ended.
-        retry(async || execute(&self.client, &held.release()).await).await;
+        retry(async || execute(&self.client, &grant.release()).await).await;
         job.instance
     }
 
     /// Runs an instance's command, and restarts it if the unit requires that.
-    async fn keep(&self, session: &Session<'_>, lock: &Held, job: &mut Job) {
+    async fn keep(&self, session: &Session<'_>, lock: &LockGrant, job: &mut Job) {
         let mut run = Run {
             machine: self.id.clone(),
             token: job.token,
@@ -274,7 +274,7 @@ impl Agent {
     async fn command(
         &self,
         session: &Session<'_>,
-        lock: &Held,
+        lock: &LockGrant,
         job: &mut Job,
         on_running: impl AsyncFnOnce(),
     ) -> io::Result<u8> {

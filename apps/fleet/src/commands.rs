@@ -154,11 +154,11 @@ impl Fleet {
     fn is_settled(&self, name: &str) -> bool {
         let runs = self.runs.iter();
         let runs: Vec<_> = runs.filter(|(instance, _)| instance.unit == name).collect();
-        match self.wanted(name) {
+        match self.desired(name) {
             0 => runs.is_empty(),
-            wanted => {
+            desired => {
                 let mut runs = runs.into_iter();
-                runs.len() >= wanted
+                runs.len() >= desired
                     && runs.all(|(instance, run)| {
                         self.tokens.get(instance) == Some(&run.token)
                             && self.is_current(instance)
@@ -179,7 +179,7 @@ impl Fleet {
     }
 
     /// The minimum number of instances that should run.
-    fn wanted(&self, name: &str) -> usize {
+    fn desired(&self, name: &str) -> usize {
         match self.units.get(name) {
             Some(Some(unit)) if !unit.started => 0,
             Some(Some(unit)) if unit.one_per_machine => 1,
@@ -190,14 +190,14 @@ impl Fleet {
 
     /// Prints the state of each instance, or why it does not run.
     fn print_status(&self, name: &str) -> io::Result<()> {
-        let numbers = 1..=self.wanted(name) as u32;
-        let wanted = numbers.map(|number| Instance {
+        let numbers = 1..=self.desired(name) as u32;
+        let desired = numbers.map(|number| Instance {
             unit: name.to_owned(),
             number,
         });
         let known = self.runs.keys().chain(self.plan.keys());
         let known = known.filter(|instance| instance.unit == name).cloned();
-        let instances: BTreeSet<_> = wanted.chain(known).collect();
+        let instances: BTreeSet<_> = desired.chain(known).collect();
         if instances.is_empty() {
             writeln!(stdout(), "{name} is stopped")?;
         } else if !self.is_led {
@@ -229,16 +229,16 @@ pub(crate) async fn list_units(client: &Client) -> Result<(), Failure> {
         let runs = fleet.runs.iter();
         let runs =
             runs.filter(|(instance, run)| instance.unit == *name && run.state == State::Running);
-        let wanted = match unit {
+        let desired = match unit {
             None => "?".to_owned(),
             Some(unit) if unit.started && unit.one_per_machine => "each".to_owned(),
-            Some(_) => fleet.wanted(name).to_string(),
+            Some(_) => fleet.desired(name).to_string(),
         };
         let command = unit.as_ref().map(|unit| unit.command.join(" "));
         let command = command.unwrap_or_else(|| "invalid: submit it again".to_owned());
         // Keeps multi-line scripts in one row of the table.
         let command = command.replace(char::is_control, " ");
-        rows.push([name.clone(), wanted, runs.count().to_string(), command]);
+        rows.push([name.clone(), desired, runs.count().to_string(), command]);
     }
     Ok(print(&rows)?)
 }

@@ -11,7 +11,7 @@ use quorate_client::client::Client;
 use quorate_client::failure::Failure;
 use quorate_client::session::{Session, execute};
 use quorate_client::{note, note_retry};
-use quorate_recipes::{Compare, Contender, Held, Op, Txn};
+use quorate_recipes::{Compare, Contender, LockGrant, Op, Txn};
 
 use crate::fleet::{Fleet, key, wait_for_change};
 use crate::schedule::schedule;
@@ -35,10 +35,10 @@ async fn lead(client: &Client) -> Result<Infallible, Failure> {
     let session = Session::open(client, TTL_S).await?;
     let contender = Contender::campaign(b"/fleet/engine", session.lease(), Default::default());
     let leads = async {
-        let held = session.hold(contender).await?;
+        let grant = session.hold(contender).await?;
         note!("elected: assigning work");
         loop {
-            assign(client, &held).await?;
+            assign(client, &grant).await?;
         }
     };
     let done = tokio::select! {
@@ -50,7 +50,7 @@ async fn lead(client: &Client) -> Result<Infallible, Failure> {
 }
 
 /// Writes the changed assignments; if there are none, waits for a change.
-async fn assign(client: &Client, held: &Held) -> Result<(), Failure> {
+async fn assign(client: &Client, grant: &LockGrant) -> Result<(), Failure> {
     let started = Instant::now();
     let fleet = Fleet::read(client).await?;
     let plan = schedule(&fleet.units, &fleet.machines, &fleet.plan);
@@ -85,8 +85,8 @@ async fn assign(client: &Client, held: &Held) -> Result<(), Failure> {
     }
     for changes in changes.chunks(MAX_OPS) {
         let (mut when, then): (Vec<_>, Vec<_>) = changes.iter().cloned().unzip();
-        when.push(held.guard());
-        let otherwise = vec![Op::Get(held.key.clone())];
+        when.push(grant.guard());
+        let otherwise = vec![Op::Get(grant.key.clone())];
         let txn = Txn {
             when,
             then,

@@ -43,8 +43,8 @@ pub(crate) async fn endpoints(
 /// Returns the hosts and ports of an SRV record.
 async fn look_up(record: &str) -> io::Result<Vec<String>> {
     let name: Name<Vec<u8>> = record.parse().map_err(io::Error::other)?;
-    let answer = StubResolver::new().query((name, Rtype::SRV)).await?;
-    let records = answer.answer().map_err(io::Error::other)?;
+    let response = StubResolver::new().query((name, Rtype::SRV)).await?;
+    let records = response.answer().map_err(io::Error::other)?;
     let records = records.limit_to::<Srv<ParsedName<_>>>().flatten();
     let targets = records.map(|record| {
         let data = record.data();

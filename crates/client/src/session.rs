@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest,
     TxnRequest, WatchCreateRequest,
 };
-use quorate_recipes::{Contender, Held, Next, Txn, TxnResponse};
+use quorate_recipes::{Contender, LockGrant, Next, Txn, TxnResponse};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 
@@ -86,20 +86,20 @@ impl<'a> Session<'a> {
 
     /// Returns when another client may hold the lock: after [`Self::lease_lost`] or [`Self::key_deleted`] has returned.
     /// The key is also deleted if another client revokes the lease.
-    pub async fn lock_lost(&self, held: &Held) {
+    pub async fn lock_lost(&self, grant: &LockGrant) {
         tokio::select! {
-            () = self.key_deleted(held) => {}
+            () = self.key_deleted(grant) => {}
             () = self.lease_lost() => {}
         }
     }
 
     /// Returns when the lock's key is deleted. Does not renew the lease.
-    pub async fn key_deleted(&self, held: &Held) {
+    pub async fn key_deleted(&self, grant: &LockGrant) {
         loop {
-            match execute(self.client, &held.check()).await {
+            match execute(self.client, &grant.check()).await {
                 Ok(response) if !response.succeeded => return,
                 Ok(response) => {
-                    let key = held.key.clone();
+                    let key = grant.key.clone();
                     let deleted = deleted(self.client, key, response.revision + 1).await;
                     // If the key cannot be watched, only the loss of the lease is detected.
                     if deleted.is_err() {
@@ -112,7 +112,7 @@ impl<'a> Session<'a> {
     }
 
     /// Waits until the lock or election is won.
-    pub async fn hold(&self, mut contender: Contender) -> Result<Held, Failure> {
+    pub async fn hold(&self, mut contender: Contender) -> Result<LockGrant, Failure> {
         let mut next = Next::Send(contender.enter());
         loop {
             next = match next {
@@ -121,7 +121,7 @@ impl<'a> Session<'a> {
                     deleted(self.client, key, from).await?;
                     Next::Send(contender.check())
                 }
-                Next::Held(held) => return Ok(held),
+                Next::Acquired(grant) => return Ok(grant),
                 Next::Lost => return Err(Failure::error("the lease expired while waiting")),
             }
         }

@@ -83,12 +83,12 @@ fn command() -> Command {
 /// Moves a command's flags after its name, as in `--consistency s get k`.
 fn flags_after_command(root: &Command, line: Vec<OsString>) -> Vec<OsString> {
     let mut words = line.into_iter();
-    let mut kept: Vec<OsString> = words.next().into_iter().collect();
+    let mut before_command: Vec<OsString> = words.next().into_iter().collect();
     let mut moved = Vec::new();
     while let Some(word) = words.next() {
         let text = word.to_string_lossy().into_owned();
         if !text.starts_with('-') || text.trim_start_matches('-').is_empty() {
-            kept.push(word);
+            before_command.push(word);
             let commands = root.get_subcommands();
             let mut commands = commands.filter(|command| command.get_name().starts_with(&text));
             // A command of two words, such as `member list`.
@@ -100,7 +100,7 @@ fn flags_after_command(root: &Command, line: Vec<OsString>) -> Vec<OsString> {
         let flag = find_flag(root, &text);
         let is_global = |flag: &Arg| root.get_arguments().any(|arg| std::ptr::eq(arg, flag));
         let to = if flag.is_some_and(is_global) {
-            &mut kept
+            &mut before_command
         } else {
             &mut moved
         };
@@ -113,7 +113,11 @@ fn flags_after_command(root: &Command, line: Vec<OsString>) -> Vec<OsString> {
             to.extend(words.next());
         }
     }
-    kept.into_iter().chain(moved).chain(words).collect()
+    before_command
+        .into_iter()
+        .chain(moved)
+        .chain(words)
+        .collect()
 }
 
 /// Finds the flag that an argument names (`--prefix`, `--rev=3` or `-w`), also in subcommands.
@@ -123,7 +127,7 @@ fn find_flag<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
         Some(long) => arg.get_long() == Some(long),
         None => arg
             .get_short()
-            .is_some_and(|short| name[1..].starts_with(short)),
+            .is_some_and(|letter| name[1..].starts_with(letter)),
     };
     let in_subcommands = || {
         command

@@ -56,9 +56,9 @@ impl Metrics {
     pub(crate) fn buckets(&self, name: &str, labels: &[(&str, &str)]) -> Vec<(f64, f64)> {
         let mut buckets: Vec<(f64, f64)> = Vec::new();
         for sample in self.0.get(&format!("{name}_bucket")).into_iter().flatten() {
-            let is_wanted = |(name, value): &(&str, &str)| sample.label(name) == Some(value);
+            let has_label = |(name, value): &(&str, &str)| sample.label(name) == Some(value);
             let bound = sample.label("le").and_then(|bound| bound.parse().ok());
-            let Some(bound) = bound.filter(|_| labels.iter().all(is_wanted)) else {
+            let Some(bound) = bound.filter(|_| labels.iter().all(has_label)) else {
                 continue;
             };
             match buckets.iter_mut().find(|(known, _)| *known == bound) {

@@ -5,23 +5,26 @@ use std::time::Instant;
 
 /// A progress line on a terminal; prints nothing elsewhere.
 pub(crate) struct Progress {
-    is_shown: bool,
+    is_visible: bool,
     updated: Instant,
 }
 
 impl Progress {
     pub(crate) fn new(text: &str) -> Self {
-        let is_shown = stderr().is_terminal();
-        if is_shown {
+        let is_visible = stderr().is_terminal();
+        if is_visible {
             let _ = write!(stderr(), "{text}");
         }
         let updated = Instant::now();
-        Self { is_shown, updated }
+        Self {
+            is_visible,
+            updated,
+        }
     }
 
     /// Replaces the text, at most five times per second.
     pub(crate) fn update(&mut self, text: impl FnOnce() -> String) {
-        if self.is_shown && self.updated.elapsed().as_millis() >= 200 {
+        if self.is_visible && self.updated.elapsed().as_millis() >= 200 {
             self.updated = Instant::now();
             let _ = write!(stderr(), "\r\x1b[K{}", text());
         }
@@ -30,7 +33,7 @@ impl Progress {
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        if self.is_shown {
+        if self.is_visible {
             let _ = write!(stderr(), "\r\x1b[K");
         }
     }

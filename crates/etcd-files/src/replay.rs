@@ -73,8 +73,8 @@ impl<'a> Replay<'a> {
 
     /// Adds a value for a store that is about to be set.
     pub(crate) fn add_value(&mut self, value: Bytes) -> Value {
-        if let Some(short) = InlineValue::new(&value) {
-            return Value::Inline(short);
+        if let Some(inline) = InlineValue::new(&value) {
+            return Value::Inline(inline);
         }
         let (len, crc) = (value.len() as u32, crc_fast::crc32_iscsi(&value));
         let LogPosition { segment, offset } = self.values.add(value);
@@ -174,13 +174,13 @@ impl<'a> Replay<'a> {
         body: &Body,
         (time, wall): (ClusterTime, UnixMs),
     ) -> Result<Option<Reply>, ValueError> {
-        let draft = Draft::requested_by(requester, RequestId::default(), wall, body);
-        let bytes = draft.stamp(time);
+        let proposal = Draft::requested_by(requester, RequestId::default(), wall, body);
+        let bytes = proposal.stamp(time);
         let Ok(command) = Command::decode(&bytes) else {
             return Ok(None);
         };
-        let place = self.values.add(bytes);
-        let outcome = self.store.apply(command, place, &self.values)?;
+        let position = self.values.add(bytes);
+        let outcome = self.store.apply(command, position, &self.values)?;
         Ok(outcome.result.ok())
     }
 

@@ -119,11 +119,11 @@ fn a_snapshot_of_etcd_keeps_revisions_history_and_leases() {
     assert_eq!((store.revision().get(), store.compacted()), (6, 3));
     assert_eq!(keys_at(store, &values, 3), ["a=1 2/2/1 0", "b=2 3/3/1 0"]);
     assert_eq!(keys_at(store, &values, 4), ["a=3 2/4/2 0", "b=2 3/3/1 0"]);
-    let (lease, held) = store.leases().first_key_value().expect("a lease");
+    let (lease, details) = store.leases().first_key_value().expect("a lease");
     let leased = format!("c=x 6/6/1 {lease:x}");
     assert_eq!(keys_at(store, &values, 6), ["a=3 2/4/2 0", &leased]);
     assert_eq!(
-        (held.ttl_s, held.keys.len(), store.leases().len()),
+        (details.ttl_s, details.keys.len(), store.leases().len()),
         (3_600, 1, 1)
     );
 }
@@ -212,12 +212,12 @@ fn unfinished_compactions_raised_revisions_and_missing_leases_are_imported() {
     let (machine, values) = case.opened().unwrap();
     let store = machine.store();
     assert_eq!((store.revision().get(), store.compacted()), (90, 4));
-    let kept = ["k=2 2/3/2 0", "l=x 4/4/1 0"];
+    let retained = ["k=2 2/3/2 0", "l=x 4/4/1 0"];
     assert_eq!(
         keys_at(store, &values, 4),
-        [kept[0], kept[1], "m=1 2/2/1 0"]
+        [retained[0], retained[1], "m=1 2/2/1 0"]
     );
-    assert_eq!(keys_at(store, &values, 5), kept);
+    assert_eq!(keys_at(store, &values, 5), retained);
 }
 
 #[test]
@@ -314,7 +314,7 @@ fn errors_name_the_bucket_and_the_item() {
         (5_i64.to_be_bytes().to_vec(), row.encode_to_vec())
     };
     let keys = |items: KeyValues| (buckets::KEY, items);
-    for (buckets, wanted) in [
+    for (buckets, expected) in [
         (vec![(buckets::META, Vec::new())], "bucket key: missing"),
         (
             vec![keys(vec![(b"abc".to_vec(), Vec::new())])],
@@ -388,6 +388,6 @@ fn errors_name_the_bucket_and_the_item() {
             .import(&database, Options::default())
             .unwrap_err()
             .to_string();
-        assert!(error.contains(wanted), "{error} instead of {wanted}");
+        assert!(error.contains(expected), "{error} instead of {expected}");
     }
 }

@@ -244,14 +244,14 @@ impl Reading<'_> {
     /// leader sends its state.
     fn push(&mut self, mut entry: Entry) -> Result<(), &'static str> {
         let is_needed = (self.is_needed)(&entry);
-        let Some(place) = entry.index.checked_sub(self.after.saturating_add(1)) else {
+        let Some(offset) = entry.index.checked_sub(self.after.saturating_add(1)) else {
             return Ok(());
         };
         let entries = &mut self.log.entries;
-        if place > entries.len() as u64 {
+        if offset > entries.len() as u64 {
             return Err("a gap before an entry");
         }
-        entries.truncate(place as usize);
+        entries.truncate(offset as usize);
         // A copy, or it would keep the whole file in memory.
         entry.data = match is_needed {
             true => Bytes::copy_from_slice(&entry.data),
@@ -363,7 +363,7 @@ mod tests {
             std::fs::write(dir.path().join(name), bytes).unwrap();
         }
         let log = read(dir.path(), after, &mut |_| true).map_err(|error| error.to_string())?;
-        let shown = |entry: &Entry| {
+        let describe = |entry: &Entry| {
             let data = String::from_utf8_lossy(&entry.data);
             format!(
                 "{}.{} {}",
@@ -373,7 +373,7 @@ mod tests {
             )
         };
         let torn = log.is_torn.then(|| "torn".to_owned());
-        Ok(log.entries.iter().map(shown).chain(torn).collect())
+        Ok(log.entries.iter().map(describe).chain(torn).collect())
     }
 
     #[test]
@@ -405,9 +405,9 @@ mod tests {
     #[test]
     fn only_the_end_of_the_last_file_may_be_torn() {
         let long = "x".repeat(2_000);
-        let whole = |crc: &mut u32| file(crc, &[(1, 1, "a"), (1, 2, &long)]);
+        let complete = |crc: &mut u32| file(crc, &[(1, 1, "a"), (1, 2, &long)]);
         let mut crc = 0;
-        let bytes = whole(&mut crc);
+        let bytes = complete(&mut crc);
         let follows = file(&mut crc, &[(1, 3, "b")]);
         let read_last = |last: Vec<u8>| read_all(&[last], 0);
         for cut in [bytes.len() - 1, bytes.len() - 1_990] {

@@ -68,12 +68,12 @@ pub struct Fault {
     /// The error code sent to the client.
     pub reason: Reason,
     /// What the client did wrong.
-    pub why: &'static str,
+    pub detail: &'static str,
 }
 
 impl std::fmt::Display for Fault {
     fn fmt(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(to, "{} ({:?})", self.why, self.reason)
+        write!(to, "{} ({:?})", self.detail, self.reason)
     }
 }
 
@@ -89,7 +89,7 @@ pub struct Connection {
     /// The highest stream that the client has opened.
     last: u32,
     /// Streams that this side closed before the end of the request: frames may still arrive for them.
-    cut_short: VecDeque<u32>,
+    closed_early: VecDeque<u32>,
     /// The connection's remaining receive window, in bytes.
     receivable: u32,
     /// Released bytes that the client has not been told about yet.
@@ -118,8 +118,8 @@ enum Stage {
 const FIRST_WINDOW: u32 = 65_535;
 /// Limit for `Connection::resets`, against clients that open and cancel requests in a loop.
 const MAX_RESETS: u32 = 1_000;
-/// Maximum length of `Connection::cut_short`.
-const CUT_SHORT: usize = 128;
+/// Maximum length of `Connection::closed_early`.
+const MAX_CLOSED_EARLY: usize = 128;
 /// Payload of the PING that is sent when this side stops.
 const PING: [u8; 8] = *b"stopping";
 
@@ -132,7 +132,7 @@ impl Connection {
             blocks: Blocks::default(),
             streams: BTreeMap::new(),
             last: 0,
-            cut_short: VecDeque::new(),
+            closed_early: VecDeque::new(),
             receivable: limits.connection_window,
             released: 0,
             resets: 0,
@@ -200,10 +200,12 @@ impl Connection {
         let Some(found) = self.streams.get_mut(&stream) else {
             return;
         };
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(found.held);
-        found.held -= bytes;
+        let bytes = u32::try_from(bytes)
+            .unwrap_or(u32::MAX)
+            .min(found.unreleased);
+        found.unreleased -= bytes;
         found.released += bytes;
-        if !found.asked && found.released >= self.limits.stream_window / 2 {
+        if !found.is_half_closed && found.released >= self.limits.stream_window / 2 {
             let released = std::mem::take(&mut found.released);
             found.receivable += released;
             self.put_window(stream, released);
@@ -220,7 +222,7 @@ impl Connection {
             self.stage = Stage::Stopping;
             let fault = Fault {
                 reason: Reason::NoError,
-                why: "",
+                detail: "",
             };
             self.put_goaway(MAX_31_BITS, fault);
             self.put(frame::PING, 0, 0, &PING);
@@ -282,14 +284,14 @@ impl Connection {
         payload",
         ))?;
         self.check_opened(id)?;
-        let too_much = Fault {
+        let limit_exceeded = Fault {
             reason: Reason::FlowControl,
-            why: "the data exceeds the connection's window",
+            detail: "the data exceeds the connection's window",
         };
-        self.receivable = self.receivable.checked_sub(len).ok_or(too_much)?;
+        self.receivable = self.receivable.checked_sub(len).ok_or(limit_exceeded)?;
         let Some(stream) = self.streams.get_mut(&id) else {
             self.release_all(len);
-            if !self.cut_short.contains(&id) {
+            if !self.closed_early.contains(&id) {
                 self.put_reset(id, Reason::StreamClosed);
             }
             return Ok(None);
@@ -299,7 +301,7 @@ impl Connection {
             Some(missing) => missing.checked_sub(data.len() as u64),
             None => Some(0),
         };
-        let wrong = if stream.asked {
+        let wrong = if stream.is_half_closed {
             Some(Reason::StreamClosed)
         } else if len > stream.receivable {
             Some(Reason::FlowControl)
@@ -308,13 +310,13 @@ impl Connection {
         } else {
             None
         };
-        stream.held += len;
+        stream.unreleased += len;
         if let Some(reason) = wrong {
             return self.refuse(id, reason);
         }
         stream.missing = stream.missing.and(missing);
         stream.receivable -= len;
-        stream.asked = ended;
+        stream.is_half_closed = ended;
         let padding = payload.len() - data.len();
         if padding > 0 {
             self.release(id, padding);
@@ -355,7 +357,7 @@ impl Connection {
                 4 if value > MAX_31_BITS => {
                     return Err(Fault {
                         reason: Reason::FlowControl,
-                        why: "INITIAL_WINDOW_SIZE is too large",
+                        detail: "INITIAL_WINDOW_SIZE is too large",
                     });
                 }
                 4 => self.set_first_window(value)?,
@@ -380,7 +382,7 @@ impl Connection {
             self.stage = Stage::Stopped;
             let fault = Fault {
                 reason: Reason::NoError,
-                why: "",
+                detail: "",
             };
             self.put_goaway(self.last, fault);
         }
@@ -414,7 +416,7 @@ impl Connection {
     fn refuse<'a>(&mut self, id: u32, reason: Reason) -> Result<Option<Event<'a>>, Fault> {
         let stream = self.remove(id).expect("the caller has found it");
         self.put_reset(id, reason);
-        self.cut_short(id, stream.asked);
+        self.closed_early(id, stream.is_half_closed);
         self.count_reset(&stream)?;
         Ok(Some(Event::Reset { stream: id }))
     }
@@ -424,13 +426,13 @@ impl Connection {
     fn count_reset(&mut self, stream: &Stream) -> Result<(), Fault> {
         self.resets += u32::from(stream.opened == self.turn);
         if self.resets > MAX_RESETS {
-            return Err(too_much("too many requests were cancelled at once"));
+            return Err(limit_exceeded("too many requests were cancelled at once"));
         }
         Ok(())
     }
 
     /// Counts a response that is starting.
-    pub(crate) fn count_answer(&mut self) {
+    pub(crate) fn count_response(&mut self) {
         self.resets = self.resets.saturating_sub(1);
     }
 
@@ -440,15 +442,15 @@ impl Connection {
         if stream.counts {
             self.sending.waiting -= stream.body.len();
         }
-        self.release_all(stream.held);
+        self.release_all(stream.unreleased);
         Some(stream)
     }
 
     /// Remembers a stream that this side closed, if the client may still send frames on it.
-    pub(crate) fn cut_short(&mut self, id: u32, asked: bool) {
-        if !asked {
-            self.cut_short.truncate(CUT_SHORT - 1);
-            self.cut_short.push_front(id);
+    pub(crate) fn closed_early(&mut self, id: u32, is_half_closed: bool) {
+        if !is_half_closed {
+            self.closed_early.truncate(MAX_CLOSED_EARLY - 1);
+            self.closed_early.push_front(id);
         }
     }
 
@@ -495,23 +497,23 @@ fn check_dependency(stream: u32, priority: &[u8]) -> Result<(), Fault> {
     Ok(())
 }
 
-fn protocol(why: &'static str) -> Fault {
+fn protocol(detail: &'static str) -> Fault {
     Fault {
         reason: Reason::Protocol,
-        why,
+        detail,
     }
 }
 
-fn wrong_size(why: &'static str) -> Fault {
+fn wrong_size(detail: &'static str) -> Fault {
     Fault {
         reason: Reason::FrameSize,
-        why,
+        detail,
     }
 }
 
-fn too_much(why: &'static str) -> Fault {
+fn limit_exceeded(detail: &'static str) -> Fault {
     Fault {
         reason: Reason::Calm,
-        why,
+        detail,
     }
 }

@@ -40,7 +40,7 @@ struct Entry {
 /// The representations of RFC 7541 §6.
 enum Kind {
     Indexed,
-    Literal { kept: bool },
+    Literal { is_indexed: bool },
     TableSize,
 }
 
@@ -72,9 +72,9 @@ impl Decoder {
         while let Some(&first) = block.first() {
             let (kind, bits) = match first {
                 0x80.. => (Kind::Indexed, 7),
-                0x40..=0x7f => (Kind::Literal { kept: true }, 6),
+                0x40..=0x7f => (Kind::Literal { is_indexed: true }, 6),
                 0x20..=0x3f => (Kind::TableSize, 5),
-                0x00..=0x1f => (Kind::Literal { kept: false }, 4),
+                0x00..=0x1f => (Kind::Literal { is_indexed: false }, 4),
             };
             let number = read_integer(&mut block, bits)?;
             match kind {
@@ -92,9 +92,9 @@ impl Decoder {
                         })?;
                     }
                 }
-                Kind::Literal { kept } => {
+                Kind::Literal { is_indexed } => {
                     to.add(|text| self.read_literal(&mut block, number, text))?;
-                    if kept {
+                    if is_indexed {
                         let (name, value) = to.get(to.len() - 1);
                         self.insert(name, value);
                     }
@@ -343,7 +343,7 @@ mod tests {
     #[test]
     fn requests_that_build_on_one_another_are_read() {
         // RFC 7541, C.3 and C.4: the same requests without and with Huffman coding.
-        let plain = [
+        let literal = [
             "8286 8441 0f77 7777 2e65 7861 6d70 6c65 2e63 6f6d",
             "8286 84be 5808 6e6f 2d63 6163 6865",
             "8287 85bf 400a 6375 7374 6f6d 2d6b 6579 0c63 7573 746f 6d2d 7661 6c75 65",
@@ -353,7 +353,7 @@ mod tests {
             "8286 84be 5886 a8eb 1064 9cbf",
             "8287 85bf 4088 25a8 49e9 5ba9 7d7f 8925 a849 e95b b8e8 b4bf",
         ];
-        for blocks in [plain, coded] {
+        for blocks in [literal, coded] {
             let mut decoder = Decoder::default();
             let mut read = |at: usize| read(&mut decoder, &hex(blocks[at])).expect("a block");
             let authority = ":authority=www.example.com";

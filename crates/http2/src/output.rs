@@ -13,7 +13,7 @@ const SHARED_BYTES: usize = 2 << 10;
 const SPENT_BYTES: usize = 32 << 10;
 
 /// A buffer with more capacity than this is not reused.
-const KEPT_BYTES: usize = 256 << 10;
+const MAX_REUSED_BYTES: usize = 256 << 10;
 
 /// Bytes waiting for the socket.
 #[derive(Debug, Default)]
@@ -99,7 +99,7 @@ impl Output {
     pub fn give_back(&mut self, buffer: &mut Vec<u8>) {
         if self.is_empty() {
             let own = std::mem::take(&mut self.buffer);
-            if (buffer.capacity()..=KEPT_BYTES).contains(&own.capacity()) {
+            if (buffer.capacity()..=MAX_REUSED_BYTES).contains(&own.capacity()) {
                 *buffer = own;
             }
         }

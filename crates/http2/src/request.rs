@@ -39,18 +39,18 @@ impl Request {
                 }
                 continue;
             }
-            let place = PSEUDO.iter().position(|known| *known == name)?;
+            let index = PSEUDO.iter().position(|known| *known == name)?;
             // Pseudo-headers must occur at most once and precede all other fields.
             let before = pseudo.iter().flatten().count();
-            if at != before || pseudo[place].replace(at).is_some() || !is_value(value) {
+            if at != before || pseudo[index].replace(at).is_some() || !is_value(value) {
                 return None;
             }
         }
-        let required = [METHOD, SCHEME, PATH].map(|place| pseudo[place]);
-        let is_whole = required
+        let required = [METHOD, SCHEME, PATH].map(|index| pseudo[index]);
+        let is_complete = required
             .iter()
             .all(|at| at.is_some_and(|at| !fields.get(at).1.is_empty()));
-        is_whole.then_some(Self {
+        is_complete.then_some(Self {
             fields,
             pseudo,
             content_length,
@@ -88,8 +88,8 @@ impl Request {
         self.content_length
     }
 
-    fn pseudo(&self, place: usize) -> &[u8] {
-        self.pseudo[place].map_or(b"", |at| self.fields.get(at).1)
+    fn pseudo(&self, index: usize) -> &[u8] {
+        self.pseudo[index].map_or(b"", |at| self.fields.get(at).1)
     }
 }
 

@@ -6,14 +6,14 @@ use bytes::Bytes;
 #[derive(Debug)]
 pub(crate) struct Stream {
     /// Whether the request is complete.
-    pub(crate) asked: bool,
+    pub(crate) is_half_closed: bool,
     pub(crate) opened: u64,
     /// Bytes of the body that are still missing according to `content-length`.
     pub(crate) missing: Option<u64>,
     /// Remaining receive window, in bytes.
     pub(crate) receivable: u32,
     /// Bytes received and not yet released.
-    pub(crate) held: u32,
+    pub(crate) unreleased: u32,
     /// Released bytes that the client has not been told about yet.
     pub(crate) released: u32,
     /// Remaining send window, in bytes; negative if the client has reduced the initial window.
@@ -32,9 +32,9 @@ pub(crate) struct Stream {
 /// Whether the caller waits for room to continue the response.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Room {
-    Unasked,
+    NotAwaited,
     /// It waits until `body` has been moved to the output.
-    Wanted,
+    Awaited,
     /// It is in the list of streams that may continue.
     Listed,
 }

@@ -128,7 +128,7 @@ impl<H: Handler> Connection<H> {
                 request.extensions_mut().insert(client.clone());
             }
             let (port, stage) = (port.clone(), stage.clone());
-            stage.asked();
+            stage.request_received();
             async move {
                 let response = {
                     let response = pin!(port.handler.respond(request));
@@ -136,7 +136,7 @@ impl<H: Handler> Connection<H> {
                 };
                 let response = response.unwrap_or_else(|| panics::response(false));
                 if response.body().size_hint().exact().is_some() {
-                    stage.answered();
+                    stage.response_sent();
                 }
                 Ok::<Response<Body>, _>(response)
             }

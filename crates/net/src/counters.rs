@@ -20,7 +20,7 @@ pub struct Counters {
     /// Requests refused because too many bytes were arriving.
     pub requests_refused: Counter,
     /// Bytes of responses that clients have not read yet; over HTTP/1.1 only long ones.
-    pub buffered_answer_bytes: Counter,
+    pub buffered_response_bytes: Counter,
     /// Requests that failed because their handler panicked.
     pub panics: Counter,
 }

@@ -53,7 +53,7 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin, H: Handler>(
             stage.received();
             match handler.parse_fast(input) {
                 Parsed::Complete(request, length) => {
-                    stage.asked();
+                    stage.request_received();
                     input.advance(length);
                     let response = {
                         let response = pin!(handler.respond_fast(request, client, is_last));
@@ -64,7 +64,7 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin, H: Handler>(
                         return Ok(false);
                     };
                     send(stream, head, body, unread).await?;
-                    stage.answered();
+                    stage.response_sent();
                     deadline = None;
                     if is_last() {
                         return Ok(false);

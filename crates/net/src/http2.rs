@@ -380,13 +380,13 @@ impl<H: Handler> Serving<H> {
     fn in_turn(
         &self,
         method: Option<H::Method>,
-        answering: impl Future<Output = Encoded> + Send + 'static,
+        handling: impl Future<Output = Encoded> + Send + 'static,
     ) -> Answering {
         if !method.is_some_and(H::is_write) {
-            return Box::pin(answering);
+            return Box::pin(handling);
         }
         let writes = self.writes.clone();
-        Box::pin(async move { writes.answer(answering).await })
+        Box::pin(async move { writes.admit(handling).await })
     }
 
     fn start(

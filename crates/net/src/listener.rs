@@ -52,35 +52,35 @@ impl Listener {
     /// [`ListenError`], for the first URL that fails.
     pub fn bind(urls: &[ListenUrl], reuse_port: bool) -> Result<Vec<Self>, ListenError> {
         let mut listeners: Vec<(&ListenUrl, Self)> = Vec::new();
-        for wanted in urls {
+        for listen_url in urls {
             let mut bound = listeners.iter_mut();
-            if let Some((_, listener)) = bound.find(|(url, _)| url.is_at(wanted)) {
-                listener.urls.push(wanted.url.clone());
+            if let Some((_, listener)) = bound.find(|(url, _)| url.is_at(listen_url)) {
+                listener.urls.push(listen_url.url.clone());
                 continue;
             }
-            let listener = Self::bind_one(wanted, reuse_port).map_err(|error| ListenError {
-                url: wanted.url.clone(),
+            let listener = Self::bind_one(listen_url, reuse_port).map_err(|error| ListenError {
+                url: listen_url.url.clone(),
                 error,
             })?;
-            listeners.push((wanted, listener));
+            listeners.push((listen_url, listener));
         }
         let listeners = listeners.into_iter();
         Ok(listeners.map(|(_, listener)| listener).collect())
     }
 
-    fn bind_one(wanted: &ListenUrl, reuse_port: bool) -> io::Result<Self> {
-        let mut url = wanted.url.clone();
+    fn bind_one(listen_url: &ListenUrl, reuse_port: bool) -> io::Result<Self> {
+        let mut url = listen_url.url.clone();
         let socket = if url.scheme.is_unix() {
             Socket::Unix(unix::Listener::bind(Path::new(&url.host))?)
         } else {
-            let socket = bind_tcp(wanted.address, reuse_port)?;
+            let socket = bind_tcp(listen_url.address, reuse_port)?;
             url.port = socket.local_addr()?.port();
             Socket::Tcp(socket)
         };
         Ok(Self {
             socket,
             urls: vec![url],
-            is_loopback: wanted.address.ip().to_canonical().is_loopback(),
+            is_loopback: listen_url.address.ip().to_canonical().is_loopback(),
         })
     }
 

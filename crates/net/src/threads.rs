@@ -214,27 +214,27 @@ mod tests {
         for _ in 0..6 {
             let (client, accepted) = tokio::join!(TcpStream::connect(address), listener.accept());
             let (stream, _) = accepted.expect("a connection");
-            let (ask, mut asked) = mpsc::unbounded_channel::<u32>();
-            let (answer, answers) = mpsc::unbounded_channel();
+            let (request_sender, mut requests) = mpsc::unbounded_channel::<u32>();
+            let (response_sender, responses) = mpsc::unbounded_channel();
             let served = served.clone();
             let serve = async move |stream: TcpStream| {
                 let name = thread::current().name().map(str::to_owned);
                 *served.lock().expect("no panic").entry(name).or_default() += 1;
-                while let Some(number) = asked.recv().await {
-                    answer.send(number).expect("the test waits");
+                while let Some(number) = requests.recv().await {
+                    response_sender.send(number).expect("the test waits");
                 }
                 drop(stream);
             };
             let spawned = threads.spawn(&mut connections, stream, serve);
             spawned.expect("a socket can change its thread");
-            clients.push((client.expect("it listens"), ask, answers));
+            clients.push((client.expect("it listens"), request_sender, responses));
         }
         for number in 0..2_000 {
-            for (_, ask, _) in &clients {
-                ask.send(number).expect("it is served");
+            for (_, request_sender, _) in &clients {
+                request_sender.send(number).expect("it is served");
             }
-            for (_, _, answers) in &mut clients {
-                assert_eq!(answers.recv().await, Some(number));
+            for (_, _, responses) in &mut clients {
+                assert_eq!(responses.recv().await, Some(number));
             }
         }
         drop(clients);

@@ -48,13 +48,13 @@ impl Stage {
     }
 
     /// A request's head is complete.
-    pub(crate) fn asked(&self) {
+    pub(crate) fn request_received(&self) {
         self.requests.add_unshared(1);
         let _ = self.now.compare_exchange(HEAD, RESPONSE, Relaxed, Relaxed);
     }
 
     /// A response is complete.
-    pub(crate) fn answered(&self) {
+    pub(crate) fn response_sent(&self) {
         let _ = self.now.compare_exchange(RESPONSE, IDLE, Relaxed, Relaxed);
     }
 
@@ -135,18 +135,18 @@ mod tests {
         assert_eq!(deadline(), Some(first), "however many pieces it comes in");
         for _ in 0..3 {
             stage.received();
-            stage.asked();
+            stage.request_received();
             assert_eq!(deadline(), None, "a response may take long");
             stage.received();
             assert_eq!(deadline(), None, "so may the body");
-            stage.answered();
+            stage.response_sent();
             assert_eq!(deadline(), None, "silence is allowed");
         }
         stage.received();
         let later = deadline().expect("a later head is timed");
         assert!(later > first);
-        stage.asked();
-        stage.answered();
+        stage.request_received();
+        stage.response_sent();
         stage.received();
         assert!(deadline() > Some(later), "each for itself");
     }
@@ -155,8 +155,8 @@ mod tests {
     async fn silence_between_requests_is_limited_where_anybody_may_connect() {
         let stage = Stage::new();
         let mut timeout = HeadTimeout::with_silence();
-        stage.asked();
-        stage.answered();
+        stage.request_received();
+        stage.response_sent();
         let mut context = Context::from_waker(Waker::noop());
         assert!(timeout.poll(&stage, &mut context).is_pending());
         assert!(timeout.timer.is_some());

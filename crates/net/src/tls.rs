@@ -93,8 +93,8 @@ impl Tls {
     ) -> Result<Arc<Self>, TlsError> {
         let made = |transport: &Transport, whose: &str, urls| {
             let directory = data_dir.join("fixtures").join(whose);
-            let is_wanted = transport.auto && transport.cert_file.is_none();
-            is_wanted
+            let is_needed = transport.auto && transport.cert_file.is_none();
+            is_needed
                 .then(|| self_signed::ensure(&directory, urls, settings.self_signed_years))
                 .transpose()
         };

@@ -122,8 +122,8 @@ mod tests {
 
     #[tokio::test]
     async fn other_tasks_run_between_two_long_reads() {
-        let short = Rc::new(Cell::new(0));
-        let counted = short.clone();
+        let other_polls = Rc::new(Cell::new(0));
+        let counted = other_polls.clone();
         let run = async move {
             spawn_local(async move {
                 loop {
@@ -132,10 +132,10 @@ mod tests {
                 }
             });
             let reads = (0..10).map(|_| {
-                let short = short.clone();
+                let other_polls = other_polls.clone();
                 spawn_local(async move {
                     long_read_turn().await;
-                    short.get()
+                    other_polls.get()
                 })
             });
             let mut seen = Vec::new();

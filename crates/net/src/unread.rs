@@ -45,8 +45,8 @@ impl Unread {
     pub(crate) fn set(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
         if before != bytes {
-            self.counters.buffered_answer_bytes.add(bytes as u64);
-            self.counters.buffered_answer_bytes.take(before as u64);
+            self.counters.buffered_response_bytes.add(bytes as u64);
+            self.counters.buffered_response_bytes.take(before as u64);
         }
         if bytes < before {
             self.stalled = None;
@@ -55,7 +55,7 @@ impl Unread {
 
     /// Whether each connection is limited to one response.
     pub(crate) fn is_limited(&self) -> bool {
-        self.counters.buffered_answer_bytes.get() >= MAX_UNREAD_BYTES
+        self.counters.buffered_response_bytes.get() >= MAX_UNREAD_BYTES
     }
 
     /// Ready if the connection must be closed (UNREAD-1).
@@ -63,7 +63,7 @@ impl Unread {
         if self.bytes < LONG_BYTES {
             return Poll::Pending;
         }
-        while self.counters.buffered_answer_bytes.get() < 2 * MAX_UNREAD_BYTES {
+        while self.counters.buffered_response_bytes.get() < 2 * MAX_UNREAD_BYTES {
             let stalled = self
                 .stalled
                 .get_or_insert_with(|| Box::pin(sleep(STALL_TIMEOUT)));
@@ -73,8 +73,8 @@ impl Unread {
                 break;
             }
         }
-        let why = "the client does not read its responses, and too many wait";
-        Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, why))
+        let reason = "the client does not read its responses, and too many wait";
+        Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, reason))
     }
 }
 
@@ -94,9 +94,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_stalled_connection_is_closed_only_when_too_many_bytes_wait() {
         let counters = Arc::default();
-        let [mut large, mut stalled, mut short] = [(); 3].map(|()| Unread::new(&counters));
+        let [mut large, mut stalled, mut small] = [(); 3].map(|()| Unread::new(&counters));
         stalled.set(LONG_BYTES);
-        short.set(LONG_BYTES - 1);
+        small.set(LONG_BYTES - 1);
         let wait = async |unread: &mut Unread, time| {
             let closed = poll_fn(|context| unread.poll_stalled(context));
             tokio::time::timeout(time, closed).await.is_ok()
@@ -108,11 +108,11 @@ mod tests {
         stalled.set(LONG_BYTES);
         assert!(!wait(&mut stalled, STALL_TIMEOUT / 2).await, "it has read");
         assert!(wait(&mut stalled, STALL_TIMEOUT).await);
-        assert!(!wait(&mut short, 3 * STALL_TIMEOUT).await);
+        assert!(!wait(&mut small, 3 * STALL_TIMEOUT).await);
         large.set(2 * MAX_UNREAD_BYTES as usize);
         let at_once = poll_fn(|context| stalled.poll_stalled(context)).now_or_never();
         assert!(at_once.is_some());
-        drop((large, stalled, short));
-        assert_eq!(counters.buffered_answer_bytes.get(), 0);
+        drop((large, stalled, small));
+        assert_eq!(counters.buffered_response_bytes.get(), 0);
     }
 }

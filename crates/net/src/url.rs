@@ -171,9 +171,9 @@ fn split_host_port(authority: &str) -> Option<(&str, u16)> {
         None if host.contains(':') => return None,
         None => host,
     };
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._:%".contains(c);
+    let is_host_char = |c: char| c.is_ascii_alphanumeric() || "-._:%".contains(c);
     let port_is_digits = port.bytes().all(|byte| byte.is_ascii_digit());
-    (bare.chars().all(is_plain) && port_is_digits).then_some(())?;
+    (bare.chars().all(is_host_char) && port_is_digits).then_some(())?;
     Some((host, port.parse().ok()?))
 }
 
@@ -257,7 +257,7 @@ mod tests {
                 Ok(text.to_owned())
             );
         }
-        for (text, why) in [
+        for (text, reason) in [
             (
                 "127.0.0.1:2379",
                 "URL scheme must be http, https, unix, or unixs",
@@ -295,7 +295,7 @@ mod tests {
             ("unix://", "URL must contain the path of a unix socket"),
         ] {
             let error = Url::parse(text).expect_err("refused").to_string();
-            assert_eq!(error, format!("{why}: {text}"));
+            assert_eq!(error, format!("{reason}: {text}"));
         }
     }
 

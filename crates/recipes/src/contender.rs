@@ -33,14 +33,14 @@ pub enum Next {
         from: i64,
     },
     /// The contender is the holder.
-    Held(Held),
+    Acquired(LockGrant),
     /// Its key is deleted: the lease expired, or a client deleted the key. The contender may start again.
     Lost,
 }
 
 /// Proof that a contender is the holder.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Held {
+pub struct LockGrant {
     /// The holder's key. The lock is held as long as this exists with the same create revision.
     pub key: Bytes,
     /// The key's create revision. It is the fencing token: greater than that of every earlier holder.
@@ -116,7 +116,7 @@ impl Contender {
                 key: before.key.clone(),
                 from: response.revision + 1,
             },
-            _ => Next::Held(self.held()),
+            _ => Next::Acquired(self.grant()),
         }
     }
 
@@ -133,11 +133,11 @@ impl Contender {
         {
             let mut txn = self.check();
             txn.then
-                .insert(0, self.held().put(proposal.clone(), self.lease));
+                .insert(0, self.grant().put(proposal.clone(), self.lease));
             return Next::Send(txn);
         }
         if oldest.key == self.key {
-            Next::Held(self.held())
+            Next::Acquired(self.grant())
         } else {
             Next::Send(self.check())
         }
@@ -157,21 +157,21 @@ impl Contender {
     #[must_use]
     pub fn withdraw(&self, seen: &TxnResponse) -> Option<Txn> {
         let before = seen.rows.last()?.as_ref()?;
-        let mut txn = self.held().release();
+        let mut txn = self.grant().release();
         txn.when
             .push(Compare::Created(before.key.clone(), before.created));
         Some(txn)
     }
 
-    fn held(&self) -> Held {
-        Held {
+    fn grant(&self) -> LockGrant {
+        LockGrant {
             key: self.key.clone(),
             revision: self.created,
         }
     }
 }
 
-impl Held {
+impl LockGrant {
     /// Makes a transaction fail once the lock is lost. Add it to the comparisons of each write that the lock
     /// protects. Then a client whose lease expired while it was paused cannot write.
     #[must_use]

@@ -10,7 +10,7 @@
 //!
 //! RECIPE-1: Of all contenders for a name, the one whose key was created first is the holder.
 //! RECIPE-2: A holder's create revision is its fencing token: greater than that of every earlier holder.
-//! RECIPE-3: A write with [`Held::guard`] takes effect only while the lock is held, even if the client was paused before.
+//! RECIPE-3: A write with [`LockGrant::guard`] takes effect only while the lock is held, even if the client was paused before.
 //!
 //! Source: etcd's `client/v3/concurrency`; docs/spec/v3-api.md §2.9, docs/spec/v2-api.md §5.1.
 
@@ -24,7 +24,7 @@ mod wire;
 
 use bytes::Bytes;
 
-pub use contender::{Contender, Held, Next};
+pub use contender::{Contender, LockGrant, Next};
 pub use election::{LeaderStatus, leader};
 pub use semaphore::{InvalidSemaphore, Semaphore, SemaphoreError};
 #[cfg(feature = "store")]

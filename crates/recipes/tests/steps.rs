@@ -9,7 +9,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use quorate_recipes::{
-    Compare, Contender, Held, LeaderStatus, Next, Op, Row, Semaphore, Txn, TxnResponse, leader,
+    Compare, Contender, LeaderStatus, LockGrant, Next, Op, Row, Semaphore, Txn, TxnResponse, leader,
 };
 
 #[test]
@@ -52,7 +52,7 @@ struct World {
     keys: BTreeMap<Bytes, Row>,
     /// By lease: waiting contenders, and the key that each waits for.
     waiting: BTreeMap<i64, (Contender, Bytes)>,
-    held: BTreeMap<i64, Held>,
+    grant: BTreeMap<i64, LockGrant>,
     semaphore: Option<Semaphore>,
     printed: String,
 }
@@ -79,18 +79,18 @@ impl World {
                 }
             }
             "release" => {
-                let held = self.held[&lease()].clone();
-                self.execute(&held.release());
+                let grant = self.grant[&lease()].clone();
+                self.execute(&grant.release());
             }
             "proclaim" => {
-                let held = self.held[&lease()].clone();
+                let grant = self.grant[&lease()].clone();
                 let value = Bytes::copy_from_slice(words[2].as_bytes());
-                self.execute(&held.proclaim(value, lease()));
+                self.execute(&grant.proclaim(value, lease()));
             }
             "write" => self.write_guarded(lease(), words[2], words[3]),
             "end" => self.end(lease()),
             "leader" => self.leader(words[1]),
-            _ => self.place(&words),
+            _ => self.semaphore_command(&words),
         }
         self.wake();
     }
@@ -112,9 +112,9 @@ impl World {
                 self.print(&format!("{lease:x} waits for {} from {from}", text(&key)));
                 self.waiting.insert(lease, (contender, key));
             }
-            Next::Held(held) => {
-                self.print(&format!("{lease:x} holds, token {}", held.revision));
-                self.held.insert(lease, held);
+            Next::Acquired(grant) => {
+                self.print(&format!("{lease:x} holds, token {}", grant.revision));
+                self.grant.insert(lease, grant);
             }
             Next::Lost => self.print(&format!("{lease:x} has lost its place")),
         }
@@ -138,7 +138,7 @@ impl World {
             value: Bytes::copy_from_slice(value.as_bytes()),
             lease: 0,
         };
-        let when = vec![self.held[&lease].guard()];
+        let when = vec![self.grant[&lease].guard()];
         self.execute(&Txn {
             when,
             then: vec![put],
@@ -166,7 +166,7 @@ impl World {
     }
 
     /// Machines that contend for places; `by hand TEXT` edits the document.
-    fn place(&mut self, words: &[&str]) {
+    fn semaphore_command(&mut self, words: &[&str]) {
         let key = Semaphore::key(None);
         let txn = match words[0] {
             "read" => Semaphore::get(&key),

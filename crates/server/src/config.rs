@@ -128,7 +128,7 @@ fn read_config_file(
     variables: &[(String, String)],
     read_file: impl FnOnce(&Path) -> io::Result<String>,
 ) -> Result<Settings, UsageError> {
-    let refuse = |why: String| UsageError::config(format!("{}: {why}", path.display()));
+    let refuse = |reason: String| UsageError::config(format!("{}: {reason}", path.display()));
     let text = read_file(path).map_err(|error| refuse(error.to_string()))?;
     let mut settings = Settings {
         is_file: true,

@@ -56,7 +56,7 @@ pub(crate) async fn run(flags: &[String], stop: impl Future<Output = ()>) -> Don
     let mut keys = keys();
     let mut stop = std::pin::pin!(stop);
     let mut ticks = tokio::time::interval(WRITE_INTERVAL);
-    let (mut written, mut shown) = (0, String::new());
+    let (mut written, mut last_status) = (0, String::new());
     loop {
         let key = tokio::select! {
             () = &mut stop => return Ok(true),
@@ -66,9 +66,9 @@ pub(crate) async fn run(flags: &[String], stop: impl Future<Output = ()>) -> Don
                 cluster.write(written);
                 written += 1;
                 let status = cluster.status();
-                if status != shown {
+                if status != last_status {
                     print(&status)?;
-                    shown = status;
+                    last_status = status;
                 }
                 continue;
             }

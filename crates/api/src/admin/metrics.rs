@@ -330,7 +330,7 @@ fn limits(out: &mut Text, node: &Node) {
         ("quorate_arriving_bytes_bound", MAX_ARRIVING_BYTES),
         (
             "quorate_buffered_answer_bytes",
-            network.buffered_answer_bytes.get(),
+            network.buffered_response_bytes.get(),
         ),
         ("quorate_buffered_answer_bytes_limit", MAX_UNREAD_BYTES),
     ] {

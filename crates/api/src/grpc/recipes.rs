@@ -23,7 +23,7 @@ use quorate_proto::v3electionpb::{
 };
 use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use quorate_recipes::{
-    Contender, Held, LeaderStatus, Next, Op, Row, Txn, TxnResponse, below, leader,
+    Contender, LeaderStatus, LockGrant, Next, Op, Row, Txn, TxnResponse, below, leader,
 };
 use quorate_store::command::Range;
 use quorate_store::{KeyKind, KeyRange, ReadError, Refusal, Revision};
@@ -44,7 +44,7 @@ const LEASE_S: i64 = 60;
 const RENEW_EVERY: Duration = Duration::from_secs(20);
 
 /// What the caller holds, with the response's header; `None` if it lost its place in the queue.
-type Outcome = Result<Option<(ResponseHeader, Held)>, Status>;
+type Outcome = Result<Option<(ResponseHeader, LockGrant)>, Status>;
 
 impl Api {
     /// Executes a call of the Lock service.
@@ -185,7 +185,7 @@ impl Api {
         caller: &Caller,
         lease: i64,
         contender: impl FnOnce(i64) -> Contender,
-    ) -> Result<(i64, Option<(ResponseHeader, Held)>), Status> {
+    ) -> Result<(i64, Option<(ResponseHeader, LockGrant)>), Status> {
         let is_new = lease == 0;
         let lease = self.lease_or_new(caller, lease).await?;
         let (new, mut contender) = (is_new.then_some(lease), contender(lease));
@@ -259,7 +259,7 @@ impl Api {
                         }
                         contender.check()
                     }
-                    Next::Held(grant) => return Ok(Some((header, grant))),
+                    Next::Acquired(grant) => return Ok(Some((header, grant))),
                     Next::Lost => return Ok(None),
                 };
                 (header, response) = self.run_step(caller, &txn).await?;
@@ -369,12 +369,12 @@ fn point(key: &Bytes) -> KeyRange {
 }
 
 /// Returns the leadership that a client claims, and its lease.
-fn leads(leader: Option<LeaderKey>) -> Result<(Held, i64), Status> {
+fn leads(leader: Option<LeaderKey>) -> Result<(LockGrant, i64), Status> {
     let leader = leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))?;
     let LeaderKey {
         key, rev, lease, ..
     } = leader;
-    let grant = Held { key, revision: rev };
+    let grant = LockGrant { key, revision: rev };
     Ok((grant, lease))
 }
 

@@ -186,14 +186,14 @@ fn endpoints_are_parsed_as_by_etcdctl() {
     ] {
         let endpoints = vec![" ".to_owned(), written.to_owned()];
         let client = client(endpoints, Duration::from_secs(1));
-        let [shown] = &client.settings.endpoints[..] else {
+        let [endpoint] = &client.settings.endpoints[..] else {
             panic!("an empty endpoint is ignored");
         };
-        let url = parse(shown, false).expect("an endpoint");
+        let url = parse(endpoint, false).expect("an endpoint");
         let found = (&url.authority()[..], url.scheme.is_secure());
         assert_eq!(found, (address, is_secure));
         assert!(
-            written.contains(shown.as_str()),
+            written.contains(endpoint.as_str()),
             "as {written:?} is written"
         );
     }

@@ -110,9 +110,9 @@ fn status(
     let no_leader = || Failure::error("there is no leader, and only a leader writes backups");
     let (name, status) = leader.ok_or_else(no_leader)?;
     let Some(backup) = &status.backup else {
-        let why =
+        let reason =
             format!("the leader {name} writes no backups: start all members with --backup-to");
-        return Err(Failure::error(why));
+        return Err(Failure::error(reason));
     };
     if problems.is_empty() && backup.complete_at == 0 {
         problems.push("the backup is not complete yet".to_owned());

@@ -231,9 +231,9 @@ fn show(print: Printer, findings: &[Finding], skipped: Option<&str>) -> Result<(
             {
                 print.line(format_args!("{check}: {problem}\n    {action}"))?;
             }
-            if let Some(why) = skipped {
+            if let Some(reason) = skipped {
                 let checks = NEEDS_QUORATE.join(", ");
-                print.line(format_args!("not checked: {checks} ({why})"))?;
+                print.line(format_args!("not checked: {checks} ({reason})"))?;
             }
             print.line(match findings.len() {
                 0 => "no problems found".to_owned(),

@@ -96,7 +96,7 @@ pub(super) fn changes(before: &[u8], after: &[u8]) -> Vec<String> {
     if before == after && !before.is_empty() {
         return vec!["  (the same value)".to_owned()];
     }
-    let summary = |why: &str| vec![format!("  ({why}, {})", size(after.len() as u64))];
+    let summary = |reason: &str| vec![format!("  ({reason}, {})", size(after.len() as u64))];
     let (Ok(old), Ok(new)) = (str::from_utf8(before), str::from_utf8(after)) else {
         return summary("not text");
     };

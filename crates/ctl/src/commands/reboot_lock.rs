@@ -62,7 +62,7 @@ enum Action {
 impl RebootLock {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let client = &context.client;
-        let places = Places {
+        let group = Group {
             client,
             key: Semaphore::key(self.group.as_deref()),
         };
@@ -71,36 +71,34 @@ impl RebootLock {
             None => machine_id(),
         };
         match self.action {
-            Action::Status => status(context, &places).await,
+            Action::Status => status(context, &group).await,
             Action::SetMax { max } => {
-                let set = |places: &mut Semaphore| {
-                    places.set_max(max);
+                let set = |semaphore: &mut Semaphore| {
+                    semaphore.set_max(max);
                     Ok(())
                 };
-                places.change(set, false).await?;
-                status(context, &places).await
+                group.change(set, false).await?;
+                status(context, &group).await
             }
-            Action::Lock => places.lock(&machine()?, false).await.map(drop),
+            Action::Lock => group.lock(&machine()?, false).await.map(drop),
             Action::Unlock => {
                 let machine = machine()?;
                 let _local_lock = lock_locally(&machine)?;
                 if self.machine.is_some() && !machine_id().is_ok_and(|own| own == machine) {
                     note!("warning: if {machine} is still down, too many machines may reboot");
                 }
-                places.unlock(&machine).await
+                group.unlock(&machine).await
             }
-            Action::Run { stays_up, command } => {
-                run(&places, &machine()?, &command, stays_up).await
-            }
+            Action::Run { stays_up, command } => run(&group, &machine()?, &command, stays_up).await,
         }
     }
 }
 
-async fn status(Context { print, .. }: &Context, places: &Places<'_>) -> Result<(), Failure> {
-    let places = places.read().await?;
-    let (free, max) = (places.free(), places.max());
+async fn status(Context { print, .. }: &Context, group: &Group<'_>) -> Result<(), Failure> {
+    let semaphore = group.read().await?;
+    let (free, max) = (semaphore.free(), semaphore.max());
     print.line(format_args!("Available: {free}\nMax: {max}"))?;
-    let holders = places.holders();
+    let holders = semaphore.holders();
     if !holders.is_empty() {
         print.line("\nMACHINE ID")?;
     }
@@ -115,19 +113,19 @@ async fn status(Context { print, .. }: &Context, places: &Places<'_>) -> Result<
 /// Runs a command with a place, and releases the place only if the machine certainly stays up. A place that the machine
 /// already had is kept, because its first user may be rebooting the machine.
 async fn run(
-    places: &Places<'_>,
+    group: &Group<'_>,
     machine: &str,
     command: &[OsString],
     stays_up: bool,
 ) -> Result<(), Failure> {
     let _local_lock = lock_locally(machine)?;
-    let is_ours = places.lock(machine, true).await?;
+    let is_ours = group.lock(machine, true).await?;
     let mut signals = Signals::new()?;
     let mut job = Command::new(&command[0]);
     job.args(&command[1..]);
     let done = work::run(job, std::future::pending(), &mut signals).await;
     if is_ours && (stays_up || done.is_err() && !signals.is_interrupted) {
-        let released = places.unlock(machine).await;
+        let released = group.unlock(machine).await;
         return done.and(released);
     }
     note!("{machine} keeps its place: run `quoratectl reboot-lock unlock` after the reboot");
@@ -144,21 +142,21 @@ fn lock_locally(machine: &str) -> Result<OwnedFd, Failure> {
 }
 
 /// The places of a group: one document in the cluster, which all machines share.
-struct Places<'a> {
+struct Group<'a> {
     client: &'a Client,
     key: Bytes,
 }
 
-impl Places<'_> {
+impl Group<'_> {
     async fn read(&self) -> Result<Semaphore, Failure> {
         self.parse(&execute(self.client, &Semaphore::get(&self.key)).await?)
     }
 
     /// Takes a place, or waits for it. False if the machine had one.
     async fn lock(&self, machine: &str, waits: bool) -> Result<bool, Failure> {
-        let lock = |places: &mut Semaphore| {
+        let lock = |semaphore: &mut Semaphore| {
             let now = SystemTime::now().duration_since(UNIX_EPOCH);
-            places.lock(machine, now.unwrap_or_default().as_secs())
+            semaphore.lock(machine, now.unwrap_or_default().as_secs())
         };
         let is_new = self.change(lock, waits).await?;
         if !is_new {
@@ -168,7 +166,10 @@ impl Places<'_> {
     }
 
     async fn unlock(&self, machine: &str) -> Result<(), Failure> {
-        if !self.change(|places| places.unlock(machine), false).await? {
+        if !self
+            .change(|semaphore| semaphore.unlock(machine), false)
+            .await?
+        {
             note!("{machine} has no place");
         }
         Ok(())
@@ -183,11 +184,11 @@ impl Places<'_> {
         let mut is_written = false;
         let mut response = execute(self.client, &Semaphore::get(&self.key)).await?;
         loop {
-            let mut places = self.parse(&response)?;
-            match change(&mut places) {
+            let mut semaphore = self.parse(&response)?;
+            match change(&mut semaphore) {
                 Ok(()) => {
                     is_written = true;
-                    response = execute(self.client, &places.write()).await?;
+                    response = execute(self.client, &semaphore.write()).await?;
                     if response.succeeded {
                         return Ok(true);
                     }

@@ -286,8 +286,8 @@ mod tests {
             ))
         };
         let requests = requests(&sample(1_000, 500), &sample(1_200, 501), 2.0);
-        let shown = requests.iter().map(|r| (&r.name[..], r.per_s, r.p99_s));
+        let rows = requests.iter().map(|r| (&r.name[..], r.per_s, r.p99_s));
         let expected = [("Put", 100.0, Some(0.01)), ("v2 GET", 0.5, None)];
-        assert!(shown.eq(expected));
+        assert!(rows.eq(expected));
     }
 }

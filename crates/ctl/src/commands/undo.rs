@@ -150,9 +150,9 @@ fn confirm() -> Result<(), Failure> {
         return Err(Failure::error(text));
     }
     write!(stderr(), "Write this? [y/N] ")?;
-    let mut answer = String::new();
-    stdin().lock().read_line(&mut answer)?;
-    match answer.trim() {
+    let mut input = String::new();
+    stdin().lock().read_line(&mut input)?;
+    match input.trim() {
         "y" | "Y" | "yes" => Ok(()),
         _ => Err(Failure::error("nothing was written")),
     }

@@ -75,7 +75,7 @@ pub(super) fn quoted(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
 fn escape<'a>(text: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
     let (&first, rest) = text.split_first()?;
     let number = |digits, radix| u32::from_str_radix(std::str::from_utf8(digits).ok()?, radix).ok();
-    let plain = match first {
+    let unescaped = match first {
         b'a' => 7,
         b'b' => 8,
         b'f' => 12,
@@ -100,7 +100,7 @@ fn escape<'a>(text: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
         }
         _ => return None,
     };
-    bytes.push(plain);
+    bytes.push(unescaped);
     Some(rest)
 }
 

@@ -15,7 +15,7 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, getpgrp, tcgetpgrp, tcsetpgrp};
 use quorate_client::failure::Failure;
 use quorate_client::session::Session;
-use quorate_recipes::{Contender, Held};
+use quorate_recipes::{Contender, LockGrant};
 use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};
 
 use crate::context::Context;
@@ -35,21 +35,21 @@ pub(crate) async fn hold(
     let mut signals = Signals::new()?;
     let session = Session::open(&context.client, ttl_s).await?;
     let contender = contender(session.lease());
-    let held = tokio::select! {
-        held = session.hold(contender) => held,
+    let grant = tokio::select! {
+        grant = session.hold(contender) => grant,
         () = session.lease_lost() => Err(Failure::error("the lease expired while waiting")),
         _ = signals.next() => Err(Failure::error("context canceled")),
     };
-    let done = match held {
-        Ok(held) if command.is_empty() => {
-            wait_for_signal(context, &session, &held, &mut signals).await
+    let done = match grant {
+        Ok(grant) if command.is_empty() => {
+            wait_for_signal(context, &session, &grant, &mut signals).await
         }
-        Ok(held) => {
+        Ok(grant) => {
             let mut job = Command::new(&command[0]);
             job.args(&command[1..])
-                .env("ETCD_LOCK_KEY", OsStr::from_bytes(&held.key))
-                .env("ETCD_LOCK_REV", held.revision.to_string());
-            let result = run(job, session.lock_lost(&held), &mut signals).await;
+                .env("ETCD_LOCK_KEY", OsStr::from_bytes(&grant.key))
+                .env("ETCD_LOCK_REV", grant.revision.to_string());
+            let result = run(job, session.lock_lost(&grant), &mut signals).await;
             result.map_err(|mut failure| {
                 if failure.text.is_empty() {
                     failure.text = format!("exit status {}", failure.code);
@@ -67,12 +67,12 @@ pub(crate) async fn hold(
 async fn wait_for_signal(
     context: &Context,
     session: &Session<'_>,
-    held: &Held,
+    grant: &LockGrant,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
-    super::get::show(context, &held.key).await?;
+    super::get::show(context, &grant.key).await?;
     tokio::select! {
-        () = session.lock_lost(held) => Err(Failure::error(LOST)),
+        () = session.lock_lost(grant) => Err(Failure::error(LOST)),
         _ = signals.next() => Ok(()),
     }
 }

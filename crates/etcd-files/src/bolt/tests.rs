@@ -65,8 +65,8 @@ fn written_items_are_read_back() {
         ];
         let database = Database::open(written(&buckets)).unwrap();
         let found = read(&database).unwrap();
-        let wanted = buckets.map(|(name, items)| (name.to_vec(), items));
-        assert_eq!(found, wanted, "round {round}");
+        let expected = buckets.map(|(name, items)| (name.to_vec(), items));
+        assert_eq!(found, expected, "round {round}");
         assert!(database.bucket(b"one").unwrap().is_some());
         assert!(database.bucket(b"two").unwrap().is_none());
     }
@@ -101,7 +101,7 @@ fn a_file_of_etcd_is_read() {
         .iter()
         .map(|(name, items)| (String::from_utf8_lossy(name).into_owned(), items.len()))
         .collect();
-    let wanted = [
+    let expected = [
         ("alarm", 0),
         ("auth", 1),
         ("authRoles", 0),
@@ -113,7 +113,10 @@ fn a_file_of_etcd_is_read() {
         ("members_removed", 0),
         ("meta", 3),
     ];
-    assert_eq!(names, wanted.map(|(name, count)| (name.to_owned(), count)));
+    assert_eq!(
+        names,
+        expected.map(|(name, count)| (name.to_owned(), count))
+    );
 }
 
 #[test]
@@ -124,9 +127,9 @@ fn corrupt_bytes_are_refused_or_harmless() {
     let items = random_items(&mut rng, 600, 60);
     let ours = written(&[(b"a", items), (b"b", Vec::new())]);
     let mut refused = 0;
-    for whole in [golden, ours] {
+    for intact in [golden, ours] {
         for _ in 0..3_000 {
-            let mut bytes = whole.clone();
+            let mut bytes = intact.clone();
             for _ in 0..=rng.below(3) {
                 let at = rng.below(bytes.len() as u64) as usize;
                 // Half of the changes hit headers and elements.
@@ -138,7 +141,7 @@ fn corrupt_bytes_are_refused_or_harmless() {
                 bytes[at] = rng.below(256) as u8;
             }
             if rng.below(4) == 0 {
-                bytes.truncate(rng.below(whole.len() as u64) as usize);
+                bytes.truncate(rng.below(intact.len() as u64) as usize);
             }
             refused += usize::from(Database::open(bytes).and_then(|d| read(&d)).is_err());
         }
@@ -151,20 +154,20 @@ fn errors_name_the_page_and_the_kind_of_corruption() {
     let items: KeyValues = (0..500_u32)
         .map(|n| (n.to_be_bytes().to_vec(), vec![3; 50]))
         .collect();
-    let whole = written(&[(b"a", items)]);
-    let pages = whole.len() / 4096;
+    let intact = written(&[(b"a", items)]);
+    let pages = intact.len() / 4096;
     let (bucket_root, root) = (pages - 2, pages - 1);
-    let said = |change: &dyn Fn(&mut Vec<u8>)| {
-        let mut bytes = whole.clone();
+    let read_changed = |change: &dyn Fn(&mut Vec<u8>)| {
+        let mut bytes = intact.clone();
         change(&mut bytes);
         let read = Database::open(bytes).and_then(|database| read(&database));
         read.map(drop).map_err(|error| error.to_string())
     };
     let page = |id: usize, at: usize| id * 4096 + at;
-    assert_eq!(said(&|_| {}), Ok(()));
+    assert_eq!(read_changed(&|_| {}), Ok(()));
     // One meta page of two is enough.
-    assert_eq!(said(&|bytes| bytes[page(0, 30)] ^= 1), Ok(()));
-    for (change, wanted) in [
+    assert_eq!(read_changed(&|bytes| bytes[page(0, 30)] ^= 1), Ok(()));
+    for (change, expected) in [
         (
             &(|bytes: &mut Vec<u8>| bytes.truncate(4096 * 5)) as &dyn Fn(&mut Vec<u8>),
             "the file is truncated: it has 20480 of ",
@@ -222,7 +225,7 @@ fn errors_name_the_page_and_the_kind_of_corruption() {
             "page 255 is corrupt: its number is beyond",
         ),
     ] {
-        let error = said(change).unwrap_err();
-        assert!(error.contains(wanted), "{error} instead of {wanted}");
+        let error = read_changed(change).unwrap_err();
+        assert!(error.contains(expected), "{error} instead of {expected}");
     }
 }

@@ -59,13 +59,13 @@ impl<D: Disk> Keys<D> {
             data: row.value.clone(),
         });
         let records: Vec<CopiedValue> = records.collect();
-        let mut places = Vec::with_capacity(records.len());
-        self.journal.append_copies(&records, &mut places)?;
-        let mut places = places.into_iter();
+        let mut positions = Vec::with_capacity(records.len());
+        self.journal.append_copies(&records, &mut positions)?;
+        let mut positions = positions.into_iter();
         for row in rows {
             let value = match InlineValue::new(&row.value) {
-                Some(short) => Value::Inline(short),
-                None => logged(places.next().expect("one per long value"), &row.value),
+                Some(inline) => Value::Inline(inline),
+                None => logged(positions.next().expect("one per long value"), &row.value),
             };
             let version = FileVersion {
                 value,

@@ -68,7 +68,7 @@ fn v2_keys_keep_their_indexes_directories_and_deadlines() {
     // etcd's X-Etcd-Index was 21.
     assert_eq!((store.revision().get(), store.compacted()), (21, 21));
     let long = "y".repeat(40);
-    let wanted = [
+    let expected = [
         "/a=2 4/9/2 0",
         &format!("/bytes={long} 14/14/1 0"),
         "/d/x=2 5/5/1 0",
@@ -76,7 +76,7 @@ fn v2_keys_keep_their_indexes_directories_and_deadlines() {
         "/q/00000000000000000011=second 11/11/1 0",
         "/three=6 2/7/6 0",
     ];
-    assert_eq!(keys_at(store, &values, 21), wanted);
+    assert_eq!(keys_at(store, &values, 21), expected);
     let view = View::new(store, store.revision());
     let left_s = |path: &str| {
         let deadline = match view.get(path.as_bytes()).unwrap() {

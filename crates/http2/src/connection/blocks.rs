@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::{Connection, Event, Fault, Stage, check_dependency, protocol, too_much};
+use super::{Connection, Event, Fault, Stage, check_dependency, limit_exceeded, protocol};
 use crate::frame::{self, Head, Reason};
 use crate::headers::Fields;
 use crate::hpack::{self, Decoder};
@@ -102,7 +102,7 @@ impl Connection {
         unfinished.block.extend_from_slice(payload);
         let too_long = unfinished.block.len() > 2 * self.limits.header_bytes as usize;
         if too_long || unfinished.frames > MAX_FRAMES {
-            return Err(too_much("a header block is too long"));
+            return Err(limit_exceeded("a header block is too long"));
         }
         if head.has(frame::END_HEADERS) {
             let Unfinished { stream, ended, .. } = unfinished;
@@ -132,7 +132,7 @@ impl Connection {
         let read = self.blocks.decoder.read(block, max_bytes, &mut fields);
         let too_large = read.map_err(|_| Fault {
             reason: Reason::Compression,
-            why: "a header block cannot be decoded",
+            detail: "a header block cannot be decoded",
         })?;
         if !is_new {
             return self.take_trailers(id, ended, &fields);
@@ -171,7 +171,7 @@ impl Connection {
             };
         if let Some(reason) = wrong {
             self.put_reset(id, reason);
-            self.cut_short(id, ended);
+            self.closed_early(id, ended);
             return Ok(None);
         }
         self.streams.insert(id, self.stream(ended, missing));
@@ -184,11 +184,11 @@ impl Connection {
 
     fn stream(&self, ended: bool, missing: Option<u64>) -> Stream {
         Stream {
-            asked: ended,
+            is_half_closed: ended,
             opened: self.turn,
             missing,
             receivable: self.limits.stream_window,
-            held: 0,
+            unreleased: 0,
             released: 0,
             sendable: self.sending.first_window,
             is_being_read: false,
@@ -196,7 +196,7 @@ impl Connection {
             end: BodyEnd::Open,
             counts: true,
             queued: false,
-            room: Room::Unasked,
+            room: Room::NotAwaited,
         }
     }
 
@@ -216,22 +216,22 @@ impl Connection {
         fields: &Fields,
     ) -> Result<Option<Event<'a>>, Fault> {
         let Some(stream) = self.streams.get_mut(&id) else {
-            if self.cut_short.contains(&id) {
+            if self.closed_early.contains(&id) {
                 return Ok(None);
             }
             return Err(Fault {
                 reason: Reason::StreamClosed,
-                why: "HEADERS on a closed stream",
+                detail: "HEADERS on a closed stream",
             });
         };
-        if stream.asked {
+        if stream.is_half_closed {
             return self.refuse(id, Reason::StreamClosed);
         }
-        let is_whole = stream.missing.is_none_or(|missing| missing == 0);
-        if !ended || !is_whole || !request::are_trailers(fields) {
+        let is_complete = stream.missing.is_none_or(|missing| missing == 0);
+        if !ended || !is_complete || !request::are_trailers(fields) {
             return self.refuse(id, Reason::Protocol);
         }
-        stream.asked = true;
+        stream.is_half_closed = true;
         Ok(Some(Event::Data {
             stream: id,
             data: &[],

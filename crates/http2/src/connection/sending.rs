@@ -63,7 +63,7 @@ impl Connection {
         if !self.streams.contains_key(&stream) {
             return;
         }
-        self.count_answer();
+        self.count_response();
         frame::put_headers(&mut self.sending.output.buffer, stream, block, ended);
         if ended {
             self.finish(stream);
@@ -96,13 +96,13 @@ impl Connection {
     }
 
     /// Sends a complete response.
-    pub fn answer(&mut self, stream: u32, head: &[u8], data: Bytes, trailers: Bytes) {
+    pub fn respond(&mut self, stream: u32, head: &[u8], data: Bytes, trailers: Bytes) {
         let Some(found) = self.streams.get_mut(&stream) else {
             return;
         };
         self.sending.waiting += data.len();
         (found.body, found.end) = (data, BodyEnd::Trailers(trailers));
-        self.count_answer();
+        self.count_response();
         frame::put_headers(&mut self.sending.output.buffer, stream, head, false);
         self.write(stream);
     }
@@ -111,7 +111,7 @@ impl Connection {
     pub fn reset(&mut self, stream: u32, reason: Reason) {
         if let Some(found) = self.remove(stream) {
             self.put_reset(stream, reason);
-            self.cut_short(stream, found.asked);
+            self.closed_early(stream, found.is_half_closed);
         }
     }
 
@@ -122,8 +122,8 @@ impl Connection {
             return false;
         };
         if !found.body.is_empty() {
-            if found.room == Room::Unasked {
-                found.room = Room::Wanted;
+            if found.room == Room::NotAwaited {
+                found.room = Room::Awaited;
             }
             return false;
         }
@@ -142,7 +142,7 @@ impl Connection {
         while self.sending.output.len() < ROOM_BYTES {
             let stream = self.sending.roomy.pop_front()?;
             if let Some(found) = self.streams.get_mut(&stream) {
-                found.room = Room::Unasked;
+                found.room = Room::NotAwaited;
                 return Some(stream);
             }
         }
@@ -234,7 +234,7 @@ impl Connection {
         let buffer = &mut sending.output.buffer;
         match &stream.end {
             BodyEnd::Open => {
-                if stream.room == Room::Wanted {
+                if stream.room == Room::Awaited {
                     stream.room = Room::Listed;
                     sending.roomy.push_back(id);
                 }
@@ -250,22 +250,22 @@ impl Connection {
     /// Closes a stream after its response.
     fn finish(&mut self, id: u32) {
         let stream = self.remove(id).expect("the caller has found it");
-        if !stream.asked {
+        if !stream.is_half_closed {
             // Tells the client not to send the rest of the request.
             self.put_reset(id, Reason::NoError);
-            self.cut_short(id, false);
+            self.closed_early(id, false);
         }
     }
 
     /// Enlarges the connection's send window.
     pub(crate) fn widen(&mut self, more: u32) -> Result<(), Fault> {
-        let (reason, why) = match more {
+        let (reason, detail) = match more {
             0 => (Reason::Protocol, "WINDOW_UPDATE of 0"),
             _ => (Reason::FlowControl, "a window is too large"),
         };
         self.sending.window += i64::from(more);
         if more == 0 || self.sending.window > MAX_31_BITS.into() {
-            return Err(Fault { reason, why });
+            return Err(Fault { reason, detail });
         }
         Ok(())
     }
@@ -297,7 +297,7 @@ impl Connection {
         if self.sending.changes > MAX_CHANGES {
             return Err(Fault {
                 reason: Reason::Calm,
-                why: "INITIAL_WINDOW_SIZE was changed too often",
+                detail: "INITIAL_WINDOW_SIZE was changed too often",
             });
         }
         let mut widest = 0;
@@ -308,7 +308,7 @@ impl Connection {
         if widest > MAX_31_BITS.into() {
             return Err(Fault {
                 reason: Reason::FlowControl,
-                why: "a window is too large",
+                detail: "a window is too large",
             });
         }
         let ids: Vec<u32> = self.streams.keys().copied().collect();
@@ -349,7 +349,7 @@ impl Connection {
     pub(crate) fn put_goaway(&mut self, last: u32, fault: Fault) {
         let mut payload = last.to_be_bytes().to_vec();
         payload.extend_from_slice(&(fault.reason as u32).to_be_bytes());
-        payload.extend_from_slice(fault.why.as_bytes());
+        payload.extend_from_slice(fault.detail.as_bytes());
         self.put(frame::GOAWAY, 0, 0, &payload);
     }
 }

@@ -25,7 +25,7 @@ const LONGEST: usize = 30;
 /// Padding must be shorter than a byte.
 const MAX_PADDING: u32 = 7;
 /// Codes up to this length are decoded with one table lookup.
-const SHORT: usize = 8;
+const LOOKUP_BITS: usize = 8;
 
 /// The codes of one length.
 #[derive(Clone, Copy)]
@@ -40,8 +40,8 @@ struct Code {
     rows: [Row; LONGEST + 1],
     /// All characters, ordered by code.
     characters: [u16; BITS.len()],
-    /// Indexed by the next [`SHORT`] bits: a character and its length; length 0 for longer codes.
-    short: [(u8, u8); 1 << SHORT],
+    /// Indexed by the next [`LOOKUP_BITS`] bits: a character and its length; length 0 for longer codes.
+    lookup: [(u8, u8); 1 << LOOKUP_BITS],
 }
 
 static CODE: Code = code();
@@ -55,7 +55,7 @@ const fn code() -> Code {
     let mut code = Code {
         rows: [nothing; LONGEST + 1],
         characters: [0; BITS.len()],
-        short: [(0, 0); 1 << SHORT],
+        lookup: [(0, 0); 1 << LOOKUP_BITS],
     };
     let (mut next, mut at, mut bits) = (0, 0, 1);
     while bits <= LONGEST {
@@ -64,12 +64,12 @@ const fn code() -> Code {
         while character < BITS.len() {
             if BITS[character] as usize == bits {
                 code.characters[at as usize] = character as u16;
-                if bits <= SHORT {
-                    let mut place = (next as usize) << (SHORT - bits);
-                    let end = (next as usize + 1) << (SHORT - bits);
-                    while place < end {
-                        code.short[place] = (character as u8, bits as u8);
-                        place += 1;
+                if bits <= LOOKUP_BITS {
+                    let mut index = (next as usize) << (LOOKUP_BITS - bits);
+                    let end = (next as usize + 1) << (LOOKUP_BITS - bits);
+                    while index < end {
+                        code.lookup[index] = (character as u8, bits as u8);
+                        index += 1;
                     }
                 }
                 next += 1;
@@ -99,7 +99,7 @@ pub(super) fn decode(coded: &[u8], to: &mut Vec<u8>) -> Option<()> {
             count += 8;
             rest = behind;
         }
-        let (character, bits) = match CODE.short[(word >> (64 - SHORT)) as usize] {
+        let (character, bits) = match CODE.lookup[(word >> (64 - LOOKUP_BITS)) as usize] {
             (_, 0) => long(word),
             (character, bits) => (u16::from(character), u32::from(bits)),
         };
@@ -114,13 +114,13 @@ pub(super) fn decode(coded: &[u8], to: &mut Vec<u8>) -> Option<()> {
     }
 }
 
-/// Decodes a character whose code is longer than [`SHORT`].
+/// Decodes a character whose code is longer than [`LOOKUP_BITS`].
 fn long(word: u64) -> (u16, u32) {
-    for bits in SHORT + 1..=LONGEST {
+    for bits in LOOKUP_BITS + 1..=LONGEST {
         let row = &CODE.rows[bits];
-        let place = ((word >> (64 - bits)) as u32).wrapping_sub(row.first);
-        if place < row.count {
-            return (CODE.characters[(row.at + place) as usize], bits as u32);
+        let index = ((word >> (64 - bits)) as u32).wrapping_sub(row.first);
+        if index < row.count {
+            return (CODE.characters[(row.at + index) as usize], bits as u32);
         }
     }
     unreachable!("the code is complete")
@@ -137,10 +137,10 @@ mod tests {
             let len = usize::from(BITS[usize::from(character)]);
             let row = &CODE.rows[len];
             let characters = &CODE.characters[row.at as usize..][..row.count as usize];
-            let place = characters
+            let index = characters
                 .iter()
                 .position(|found| *found == u16::from(character));
-            let code = row.first as usize + place.expect("each character has a code");
+            let code = row.first as usize + index.expect("each character has a code");
             bits.push_str(&format!("{code:0len$b}"));
         }
         let len = bits.len().next_multiple_of(8);

@@ -1,16 +1,16 @@
 //! Runs `testdata/conformance.txt`, and cases that depend on when the server responds.
 
-use crate::server::{ANSWER, Frame, LIMITS, Server, frames, request};
+use crate::server::{Frame, LIMITS, RESPONSE_BODY, Server, frames, request};
 use quorate_http2::{Connection, Event, PREFACE, Reason};
 
 #[derive(Clone, Copy, Debug)]
 enum Expected {
-    Answer(u32),
-    Goes,
+    Response(u32),
+    Continues,
     Reset(u32, Reason),
-    Ends(Reason),
+    Closes(Reason),
 }
-use Expected::{Answer, Ends, Goes, Reset};
+use Expected::{Closes, Continues, Reset, Response};
 
 fn expected(text: &str) -> Expected {
     let reason = |name| match name {
@@ -23,20 +23,20 @@ fn expected(text: &str) -> Expected {
     };
     let words: Vec<&str> = text.split_whitespace().collect();
     match words[..] {
-        ["goes"] => Goes,
-        ["answer", stream] => Answer(stream.parse().expect("a number")),
-        ["reset", stream, why] => Reset(stream.parse().expect("a number"), reason(why)),
-        ["ends", why] => Ends(reason(why)),
+        ["goes"] => Continues,
+        ["answer", stream] => Response(stream.parse().expect("a number")),
+        ["reset", stream, code] => Reset(stream.parse().expect("a number"), reason(code)),
+        ["ends", code] => Closes(reason(code)),
         _ => panic!("nothing to expect: {text}"),
     }
 }
 
 /// Checks the output so far. Sends a PING to find out whether the connection still works.
-fn judge(server: &mut Server, expected: Expected) -> Result<(), String> {
+fn check_outcome(server: &mut Server, expected: Expected) -> Result<(), String> {
     let before = server.sent();
     server.take(&frames("PING 0 'question'"));
     let is_pong = |frame: &Frame| (frame.kind, frame.flags) == (6, 1);
-    let goes_on = server.sent().iter().any(is_pong);
+    let is_open = server.sent().iter().any(is_pong);
     let fault = server.http2.fault();
     let tells = |frame: &Frame, at: usize, reason: Reason| {
         frame.payload[at..at + 4] == (reason as u32).to_be_bytes()
@@ -46,16 +46,16 @@ fn judge(server: &mut Server, expected: Expected) -> Result<(), String> {
         resets.any(|frame| frame.stream == stream && tells(frame, 0, reason))
     };
     let is_right = match expected {
-        Goes => goes_on,
-        Answer(stream) => {
+        Continues => is_open,
+        Response(stream) => {
             let data = before.iter().filter(|f| (f.kind, f.stream) == (0, stream));
             let data: Vec<u8> = data.flat_map(|frame| frame.payload.clone()).collect();
-            goes_on && data == ANSWER && before.iter().all(|frame| frame.kind != 3)
+            is_open && data == RESPONSE_BODY && before.iter().all(|frame| frame.kind != 3)
         }
-        Reset(stream, reason) => goes_on && resets(stream, reason),
-        Ends(reason) => {
+        Reset(stream, reason) => is_open && resets(stream, reason),
+        Closes(reason) => {
             let last = before.last().ok_or("nothing was sent")?;
-            !goes_on && fault.is_some() && last.kind == 7 && tells(last, 4, reason)
+            !is_open && fault.is_some() && last.kind == 7 && tells(last, 4, reason)
         }
     };
     let sent: Vec<_> = before.iter().map(|f| (f.kind, f.flags, f.stream)).collect();
@@ -77,7 +77,7 @@ fn clients_may_do_what_the_standards_say_and_no_more() {
         };
         let mut server = Server::new();
         server.take(&frames(input));
-        if let Err(found) = judge(&mut server, expected(outcome)) {
+        if let Err(found) = check_outcome(&mut server, expected(outcome)) {
             wrong.push(format!("{}: {found}", name.trim()));
         }
         count += 1;
@@ -90,26 +90,26 @@ fn clients_may_do_what_the_standards_say_and_no_more() {
 fn a_request_that_has_ended_takes_no_more_before_it_is_answered() {
     for more in ["DATA 1+end_stream 'x'", "HEADERS 1+whole get"] {
         let mut server = Server::new();
-        server.answers = false;
+        server.auto_responds = false;
         server.take(&frames("HEADERS 1+whole get"));
         server.take(&frames(more));
-        judge(&mut server, Reset(1, Reason::StreamClosed)).expect("as the standard says");
+        check_outcome(&mut server, Reset(1, Reason::StreamClosed)).expect("as the standard says");
     }
 }
 
 #[test]
 fn one_request_more_than_allowed_is_refused_and_can_be_made_again() {
     let mut server = Server::new();
-    server.answers = false;
+    server.auto_responds = false;
     for number in 0..=LIMITS.streams {
         server.take(&request(2 * number + 1));
     }
     let refused = 2 * LIMITS.streams + 1;
-    judge(&mut server, Reset(refused, Reason::Refused)).expect("as the standard says");
+    check_outcome(&mut server, Reset(refused, Reason::Refused)).expect("as the standard says");
     server.take(&frames("RST_STREAM 1 8"));
-    server.answers = true;
+    server.auto_responds = true;
     server.take(&request(refused + 2));
-    judge(&mut server, Answer(refused + 2)).expect("as the standard says");
+    check_outcome(&mut server, Response(refused + 2)).expect("as the standard says");
 }
 
 #[test]
@@ -133,10 +133,10 @@ fn however_input_is_cut_it_means_the_same() {
     .concat();
     for piece in 1..input.len() {
         let mut server = Server::new();
-        let (mut held, mut bodies) = (Vec::new(), Vec::new());
+        let (mut buffered, mut bodies) = (Vec::new(), Vec::new());
         for bytes in input.chunks(piece) {
-            held.extend_from_slice(bytes);
-            let mut rest = &held[..];
+            buffered.extend_from_slice(bytes);
+            let mut rest = &buffered[..];
             while let Some(event) = server.http2.read(&mut rest).expect("no fault") {
                 match event {
                     Event::Data { data, .. } => bodies.extend_from_slice(data),
@@ -144,8 +144,8 @@ fn however_input_is_cut_it_means_the_same() {
                     Event::Reset { .. } => panic!("nobody gave up"),
                 }
             }
-            held = rest.to_vec();
+            buffered = rest.to_vec();
         }
-        assert_eq!((bodies, held), (b"abcd".to_vec(), Vec::new()));
+        assert_eq!((bodies, buffered), (b"abcd".to_vec(), Vec::new()));
     }
 }

@@ -7,7 +7,7 @@ use crate::server::{LIMITS, Server, frames, request};
 /// Repeats frames until the connection fails. Returns the number of repetitions and the reason.
 fn repeated(mut text: impl FnMut(u32) -> String) -> (u32, Reason) {
     let mut server = Server::new();
-    server.answers = false;
+    server.auto_responds = false;
     for count in 0..10_000 {
         server.take(&frames(&text(2 * count + 1)));
         if let Some(fault) = server.http2.fault() {
@@ -42,7 +42,7 @@ fn who_gives_up_now_and_then_is_served() {
 #[test]
 fn who_waited_in_vain_may_give_up() {
     let mut server = Server::new();
-    server.answers = false;
+    server.auto_responds = false;
     for stream in (1..10_000).step_by(2) {
         server.take(&request(stream));
         server.take(&frames(&format!("RST_STREAM {stream} 8")));
@@ -101,7 +101,7 @@ fn headers_that_are_too_large_are_answered_and_leave_the_table_whole() {
 #[test]
 fn a_server_that_stops_answers_what_was_asked() {
     let mut server = Server::new();
-    server.answers = false;
+    server.auto_responds = false;
     server.take(&request(1));
     server.http2.stop();
     server.write();

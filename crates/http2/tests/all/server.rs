@@ -11,12 +11,12 @@ pub(crate) const LIMITS: Limits = Limits {
     connection_window: 2 << 20,
     header_bytes: 16 << 10,
 };
-pub(crate) const ANSWER: &[u8] = b"answer";
+pub(crate) const RESPONSE_BODY: &[u8] = b"answer";
 
 pub(crate) struct Server {
     pub(crate) http2: Connection,
     /// Whether complete requests are answered.
-    pub(crate) answers: bool,
+    pub(crate) auto_responds: bool,
     sent: Vec<u8>,
 }
 
@@ -32,7 +32,7 @@ impl Server {
     pub(crate) fn new() -> Self {
         let mut server = Self {
             http2: Connection::new(LIMITS),
-            answers: true,
+            auto_responds: true,
             sent: Vec::new(),
         };
         server.take(&[&PREFACE[..], &frames("SETTINGS 0")].concat());
@@ -54,11 +54,12 @@ impl Server {
                 }
                 Event::Reset { .. } => continue,
             };
-            if ended && self.answers {
+            if ended && self.auto_responds {
                 let mut head = Vec::new();
                 hpack::put_status(&mut head, 200);
                 self.http2.head(stream, &head, false);
-                self.http2.data(stream, Bytes::from_static(ANSWER), true);
+                self.http2
+                    .data(stream, Bytes::from_static(RESPONSE_BODY), true);
             }
         }
         self.write();

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_http2::{Event, hpack};
 
-use crate::server::{ANSWER, LIMITS, Server, frames, request};
+use crate::server::{LIMITS, RESPONSE_BODY, Server, frames, request};
 
 /// The lengths of the DATA frames sent on a stream, and whether it has ended.
 fn data(server: &mut Server, stream: u32) -> (Vec<usize>, bool) {
@@ -25,9 +25,9 @@ fn begin(server: &mut Server, stream: u32, data: Vec<u8>) {
     server.write();
 }
 
-fn patient() -> Server {
+fn manual_server() -> Server {
     let mut server = Server::new();
-    server.answers = false;
+    server.auto_responds = false;
     server
 }
 
@@ -53,7 +53,7 @@ fn an_answer_waits_for_the_clients_window() {
 /// SENDING-2
 #[test]
 fn all_answers_together_wait_for_the_connections_window_and_take_turns() {
-    let mut server = patient();
+    let mut server = manual_server();
     server.take(&frames("SETTINGS 0 0x0004 1000000"));
     for stream in [1, 3] {
         server.take(&request(stream));
@@ -78,19 +78,19 @@ fn all_answers_together_wait_for_the_connections_window_and_take_turns() {
 
 #[test]
 fn a_short_answer_overtakes_a_long_one_that_waits() {
-    let mut server = patient();
+    let mut server = manual_server();
     server.take(&request(1));
     begin(&mut server, 1, vec![b'x'; 65_535 + 1]);
     assert!(!server.http2.has_room(1));
-    server.answers = true;
+    server.auto_responds = true;
     server.take(&frames("WINDOW_UPDATE 0 100"));
     server.take(&request(3));
-    assert_eq!(data(&mut server, 3), (vec![ANSWER.len()], true));
+    assert_eq!(data(&mut server, 3), (vec![RESPONSE_BODY.len()], true));
 }
 
 #[test]
 fn one_piece_of_an_answer_waits_and_no_more() {
-    let mut server = patient();
+    let mut server = manual_server();
     server.take(&request(1));
     assert!(server.http2.has_room(1));
     begin(&mut server, 1, vec![b'x'; 100_000]);
@@ -109,7 +109,7 @@ fn one_piece_of_an_answer_waits_and_no_more() {
 
 #[test]
 fn a_request_is_held_up_until_it_is_read() {
-    let mut server = patient();
+    let mut server = manual_server();
     server.take(&frames("HEADERS 1+end_headers post"));
     let piece = frames("DATA 1 'x'*16384");
     let pieces = LIMITS.stream_window as usize / 16_384;
@@ -143,7 +143,7 @@ fn what_a_stream_held_of_the_window_comes_back_with_its_end() {
             "HEADERS {stream}+end_headers post; DATA {stream} 'x'*16000; DATA {stream}+end_stream+padded 0xff 'x'*300"
         );
         server.take(&frames(&begun));
-        assert_eq!(data(&mut server, stream), (vec![ANSWER.len()], true));
+        assert_eq!(data(&mut server, stream), (vec![RESPONSE_BODY.len()], true));
     }
     // The same on a closed stream.
     for _ in 0..300 {
@@ -154,7 +154,7 @@ fn what_a_stream_held_of_the_window_comes_back_with_its_end() {
 
 #[test]
 fn who_sends_more_than_there_is_room_for_is_stopped() {
-    let mut server = patient();
+    let mut server = manual_server();
     server.take(&frames("HEADERS 1+end_headers post"));
     let mut reset = false;
     for _ in 0..=LIMITS.stream_window / 16_384 {

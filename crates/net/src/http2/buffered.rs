@@ -61,13 +61,13 @@ impl Writes {
     }
 
     /// Begins a write once there is room for its response.
-    pub(super) async fn answer(&self, answering: impl Future<Output = Encoded>) -> Encoded {
+    pub(super) async fn admit(&self, handling: impl Future<Output = Encoded>) -> Encoded {
         let expected = self.expected.load(Relaxed);
         let room = self.room.acquire_many(expected).await;
         let mut room = Some(room.expect("the semaphore is never closed"));
-        let mut answering = pin!(answering);
+        let mut handling = pin!(handling);
         let response = poll_fn(|context| {
-            let polled = answering.as_mut().poll(context);
+            let polled = handling.as_mut().poll(context);
             if turns::is_paused() {
                 // A txn that only reads. It must not keep writes waiting (CALLS-2).
                 room = None;
@@ -97,13 +97,13 @@ mod tests {
     #[tokio::test]
     async fn a_write_waits_until_there_is_room_for_a_response_like_the_last() {
         let writes = Writes::new();
-        let mut under_way = Box::pin(writes.answer(std::future::pending()));
+        let mut under_way = Box::pin(writes.admit(std::future::pending()));
         assert!(under_way.as_mut().now_or_never().is_none());
-        let small = writes.answer(response(100)).now_or_never();
+        let small = writes.admit(response(100)).now_or_never();
         assert!(small.is_some(), "there is room for some");
-        let large = writes.answer(response(MAX_BYTES)).now_or_never();
+        let large = writes.admit(response(MAX_BYTES)).now_or_never();
         assert!(large.is_some(), "its length is not known in advance");
-        let mut next = Box::pin(writes.answer(response(100)));
+        let mut next = Box::pin(writes.admit(response(100)));
         assert!(next.as_mut().now_or_never().is_none());
         drop(under_way);
         next.await;

@@ -146,7 +146,7 @@ impl Call {
             match answering.as_mut().poll(&mut context) {
                 Poll::Pending => {}
                 Poll::Ready(Encoded::Message(message)) => {
-                    http2.answer(stream, GRPC_HEAD, message, Bytes::from_static(GRPC_OK));
+                    http2.respond(stream, GRPC_HEAD, message, Bytes::from_static(GRPC_OK));
                     return Poll::Ready(());
                 }
                 Poll::Ready(Encoded::Head(head, body)) => {

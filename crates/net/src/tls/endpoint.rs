@@ -138,19 +138,19 @@ impl Endpoint {
     pub(super) fn wrong_hosts(&self, urls: &[Url]) -> Option<String> {
         let state = self.state();
         let identity = state.identity.as_ref()?;
-        let shown = identity.value().cert.first()?;
+        let cert = identity.value().cert.first()?;
         let is_checked = !self.self_signed
             && !self.transport.skip_verify
             && self.transport.allowed_hostnames.is_empty();
         let is_tls = |url: &&Url| url.scheme.is_secure() && !url.scheme.is_unix();
         let urls = urls.iter().filter(|url| is_checked && is_tls(url));
         let hosts = urls.map(Url::server_name);
-        let wrong = hosts.filter(|host| !certificate::is_for(shown, host));
+        let wrong = hosts.filter(|host| !certificate::is_for(cert, host));
         let wrong = BTreeSet::from_iter(wrong);
         let certificate::Subjects {
             mut names,
             addresses,
-        } = certificate::subjects(shown);
+        } = certificate::subjects(cert);
         names.extend(addresses.iter().map(ToString::to_string));
         (!wrong.is_empty()).then(|| {
             let FlagFile { flag, path } = identity.first_file();
@@ -185,8 +185,8 @@ impl Endpoint {
         let identity = SingleCertAndKey::from(CertifiedKey::clone(identity.value()));
         let builder = ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&self.versions)?;
-        let asks = self.transport.asks_for_certificates();
-        let builder = match asks {
+        let verifies_clients = self.transport.requires_certificates();
+        let builder = match verifies_clients {
             false => builder.with_no_client_auth(),
             true => {
                 let rules = self.rules(state)?;
@@ -195,7 +195,7 @@ impl Endpoint {
         };
         let mut config = builder.with_cert_resolver(Arc::new(identity));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        if asks {
+        if verifies_clients {
             // TLS-2.
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;

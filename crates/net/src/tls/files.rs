@@ -257,7 +257,7 @@ pub(super) fn system_authorities(files: &[FlagFile]) -> Result<Authorities, TlsE
 
 /// The file with the authorities that the system trusts.
 pub(super) fn system_file() -> Option<PathBuf> {
-    const PLACES: [&str; 5] = [
+    const PATHS: [&str; 5] = [
         "/etc/ssl/certs/ca-certificates.crt",
         "/etc/pki/tls/certs/ca-bundle.crt",
         "/etc/ssl/ca-bundle.pem",
@@ -265,8 +265,8 @@ pub(super) fn system_file() -> Option<PathBuf> {
         "/etc/ssl/cert.pem",
     ];
     let named = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from);
-    let mut places = named.into_iter().chain(PLACES.map(PathBuf::from));
-    places.find(|path| path.is_file())
+    let mut paths = named.into_iter().chain(PATHS.map(PathBuf::from));
+    paths.find(|path| path.is_file())
 }
 
 /// Reads the serial numbers of revoked certificates. A file may have several lists.

@@ -155,18 +155,18 @@ pub(super) async fn accept(
             Ok(_) => {}
         }
         // Members do not wait behind clients. Connections to the peer port are limited by `limits::Unauthenticated`.
-        let place = match role {
+        let permit = match role {
             Role::Client | Role::Metrics => Some(permits.acquire().await),
             Role::Peer => None,
         };
         let acceptor = TlsAcceptor::from(endpoint.server()?);
         let mut stream = tokio::select! {
             accepted = acceptor.accept(Socket::new(stream)) => accepted?,
-            () = others_wait(permits), if place.is_some() => return Err(HandshakeError::TimedOut),
+            () = others_wait(permits), if permit.is_some() => return Err(HandshakeError::TimedOut),
         };
         let client = check_client(&stream, from, role, endpoint.checks_address()).await?;
         let socket = stream.get_mut().0.leave()?;
-        drop(place);
+        drop(permit);
         Ok((stream, socket, client))
     };
     let in_time = tokio::time::timeout(TIMEOUT, steps).await;
@@ -192,15 +192,15 @@ async fn check_client(
     checks_address: bool,
 ) -> Result<Option<ClientCertificate>, HandshakeError> {
     let (_, session) = stream.get_ref();
-    let Some(shown) = session.peer_certificates().and_then(<[_]>::first) else {
+    let Some(cert) = session.peer_certificates().and_then(<[_]>::first) else {
         return Ok(None);
     };
     if role == Role::Peer && checks_address {
-        let subjects = certificate::subjects(shown);
+        let subjects = certificate::subjects(cert);
         let checked = address::check(&subjects, from.ip()).await;
         checked.map_err(|error| HandshakeError::Failed(error.to_string()))?;
     }
-    let common_name = certificate::common_name(shown).into();
+    let common_name = certificate::common_name(cert).into();
     Ok(Some(ClientCertificate { common_name }))
 }
 

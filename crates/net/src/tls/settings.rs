@@ -49,7 +49,7 @@ pub struct Transport {
 
 impl Transport {
     /// Whether clients must present a certificate.
-    pub fn asks_for_certificates(&self) -> bool {
+    pub fn requires_certificates(&self) -> bool {
         self.client_cert_auth || self.trusted_ca_file.is_some()
     }
 }

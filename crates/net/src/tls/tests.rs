@@ -120,7 +120,10 @@ fn member(peers: Transport) -> Arc<Tls> {
 ///
 /// Returns the common name that the server found in the client's certificate, and whether the client received its bytes
 /// back.
-async fn meet(server: &Arc<Tls>, client: &Arc<Tls>) -> (Result<String, String>, io::Result<()>) {
+async fn handshake(
+    server: &Arc<Tls>,
+    client: &Arc<Tls>,
+) -> (Result<String, String>, io::Result<()>) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let serve = async {
@@ -136,7 +139,7 @@ async fn meet(server: &Arc<Tls>, client: &Arc<Tls>) -> (Result<String, String>, 
         let name = accepted.client.map(|client| client.common_name.to_string());
         Ok(name.unwrap_or_default())
     };
-    let ask = async {
+    let connect = async {
         let url = Url::parse(&format!("https://127.0.0.1:{port}")).unwrap();
         let mut stream = client.connect(&url).await?;
         stream.write_all(b"hello").await?;
@@ -146,14 +149,14 @@ async fn meet(server: &Arc<Tls>, client: &Arc<Tls>) -> (Result<String, String>, 
         assert_eq!(&word, b"hello");
         Ok(())
     };
-    tokio::join!(serve, ask)
+    tokio::join!(serve, connect)
 }
 
-async fn assert_refused(server: &Arc<Tls>, client: &Arc<Tls>, why: &str) {
-    let (served, asked) = meet(server, client).await;
+async fn assert_refused(server: &Arc<Tls>, client: &Arc<Tls>, reason: &str) {
+    let (served, connected) = handshake(server, client).await;
     let error = served.expect_err("refused");
-    assert!(error.contains(why), "{error}");
-    assert!(asked.is_err());
+    assert!(error.contains(reason), "{error}");
+    assert!(connected.is_err());
 }
 
 #[tokio::test]
@@ -161,9 +164,9 @@ async fn members_of_one_authority_meet_and_know_names() {
     let ours = Authority::new("ours");
     let server = member(ours.sign("m1", &["127.0.0.1"], 1));
     let client = member(ours.sign("m2", &["127.0.0.1"], 2));
-    let (served, asked) = meet(&server, &client).await;
+    let (served, connected) = handshake(&server, &client).await;
     assert_eq!(served, Ok("m2".to_owned()));
-    asked.unwrap();
+    connected.unwrap();
 }
 
 /// TLS-1
@@ -185,12 +188,12 @@ async fn untrusted_certificates_are_refused_on_either_side() {
 
     let client = member(ours.sign("m3", &["127.0.0.1"], 3));
     let false_server = member(trusting(theirs.sign("m4", &["127.0.0.1"], 4)));
-    let (_, asked) = meet(&false_server, &client).await;
-    let error = asked.expect_err("not trusted").to_string();
+    let (_, connected) = handshake(&false_server, &client).await;
+    let error = connected.expect_err("not trusted").to_string();
     assert!(error.contains("UnknownIssuer"), "{error}");
     let misnamed = member(ours.sign("m5", &["127.0.0.2"], 5));
-    let (_, asked) = meet(&misnamed, &client).await;
-    let error = asked.expect_err("not for this host").to_string();
+    let (_, connected) = handshake(&misnamed, &client).await;
+    let error = connected.expect_err("not for this host").to_string();
     assert!(
         error.contains("not valid for name \"127.0.0.1\""),
         "{error}"
@@ -216,7 +219,7 @@ async fn an_authority_is_trusted_only_while_it_is_valid() {
     ] {
         std::fs::write(&file, trusted).unwrap();
         assert_refused(&strict, &peer, reason).await;
-        let error = meet(&peer, &strict).await.1.expect_err("refused");
+        let error = handshake(&peer, &strict).await.1.expect_err("refused");
         assert!(error.to_string().contains(reason), "{error}");
     }
     let expires_at_s = || strict.certificates()[1].expires_at_s;
@@ -226,8 +229,8 @@ async fn an_authority_is_trusted_only_while_it_is_valid() {
 
     // The expired certificate of a renewed authority does no harm.
     std::fs::write(&file, expired + &ours.reissued("ours", 2000, 3000)).unwrap();
-    assert_eq!(meet(&strict, &peer).await.0, Ok("m2".to_owned()));
-    assert_eq!(meet(&peer, &strict).await.0, Ok("m1".to_owned()));
+    assert_eq!(handshake(&strict, &peer).await.0, Ok("m2".to_owned()));
+    assert_eq!(handshake(&peer, &strict).await.0, Ok("m1".to_owned()));
     assert_eq!(expires_at_s(), year(3000));
 }
 
@@ -274,7 +277,7 @@ async fn a_certificate_must_have_an_allowed_name() {
         allowing(&["x", "m2"], &[]),
         allowing(&[], &["y", "etcd.example"]),
     ] {
-        assert_eq!(meet(&server, &good).await.0, Ok("m2".to_owned()));
+        assert_eq!(handshake(&server, &good).await.0, Ok("m2".to_owned()));
         assert_refused(&server, &bad, "ApplicationVerificationFailure").await;
     }
 }
@@ -295,11 +298,11 @@ async fn a_member_may_not_come_from_an_address_that_it_does_not_name() {
         "x509: certificate is valid for 10.9.8.7, not 127.0.0.1",
     )
     .await;
-    assert_eq!(meet(&lax, &elsewhere).await.0, Ok("m2".to_owned()));
+    assert_eq!(handshake(&lax, &elsewhere).await.0, Ok("m2".to_owned()));
     let by_name = member(ours.sign("m3", &["10.9.8.7", "localhost"], 3));
-    assert_eq!(meet(&server, &by_name).await.0, Ok("m3".to_owned()));
+    assert_eq!(handshake(&server, &by_name).await.0, Ok("m3".to_owned()));
     let unnamed = member(ours.sign("m4", &[], 4));
-    assert_eq!(meet(&server, &unnamed).await.0, Ok("m4".to_owned()));
+    assert_eq!(handshake(&server, &unnamed).await.0, Ok("m4".to_owned()));
 }
 
 /// CERTFILE-1, CERTFILE-2
@@ -312,33 +315,33 @@ async fn files_are_read_again_when_they_change_and_bad_ones_are_not_used() {
         trusted_ca_file: Some(ours.path("ca.pem")),
         ..next.sign("m3", &["127.0.0.1"], 3)
     });
-    assert_eq!(meet(&server, &old).await.0, Ok("m2".to_owned()));
+    assert_eq!(handshake(&server, &old).await.0, Ok("m2".to_owned()));
     assert_refused(&server, &new, "UnknownIssuer").await;
 
     // The file of authorities is first invalid, then missing, then has both authorities, then only the new one.
     let ca = ours.path("ca.pem");
     std::fs::write(&ca, "nonsense").unwrap();
-    assert_eq!(meet(&server, &old).await.0, Ok("m2".to_owned()));
+    assert_eq!(handshake(&server, &old).await.0, Ok("m2".to_owned()));
     std::fs::remove_file(&ca).unwrap();
-    assert_eq!(meet(&server, &old).await.0, Ok("m2".to_owned()));
+    assert_eq!(handshake(&server, &old).await.0, Ok("m2".to_owned()));
     std::fs::write(&ca, format!("{}{}", ours.pem, next.pem)).unwrap();
-    assert_eq!(meet(&server, &old).await.0, Ok("m2".to_owned()));
-    assert_eq!(meet(&server, &new).await.0, Ok("m3".to_owned()));
+    assert_eq!(handshake(&server, &old).await.0, Ok("m2".to_owned()));
+    assert_eq!(handshake(&server, &new).await.0, Ok("m3".to_owned()));
     std::fs::write(&ca, &next.pem).unwrap();
     let replaced = member(Transport {
         trusted_ca_file: Some(ca.clone()),
         ..next.sign("m4", &["127.0.0.1"], 4)
     });
     // The server's own certificate is still signed by the old authority.
-    let (served, asked) = meet(&server, &replaced).await;
-    assert!(served.is_err() && asked.is_err());
+    let (served, connected) = handshake(&server, &replaced).await;
+    assert!(served.is_err() && connected.is_err());
 
     // First a key that does not belong to the certificate, then a matching pair.
     let (cert, key) = next.signed("m1", &["127.0.0.1"], 5);
     std::fs::write(ours.path("m1.key"), key).unwrap();
-    assert!(meet(&server, &replaced).await.0.is_err());
+    assert!(handshake(&server, &replaced).await.0.is_err());
     std::fs::write(ours.path("m1.crt"), cert).unwrap();
-    assert_eq!(meet(&server, &replaced).await.0, Ok("m4".to_owned()));
+    assert_eq!(handshake(&server, &replaced).await.0, Ok("m4".to_owned()));
     assert_refused(&server, &old, "").await;
 }
 
@@ -351,11 +354,11 @@ async fn a_revoked_certificate_is_refused_from_the_next_handshake_on() {
         ..ours.sign("m1", &["127.0.0.1"], 1)
     });
     let client = member(ours.sign("m2", &["127.0.0.1"], 0x80_01));
-    assert_eq!(meet(&server, &client).await.0, Ok("m2".to_owned()));
+    assert_eq!(handshake(&server, &client).await.0, Ok("m2".to_owned()));
     ours.revoke(&[9, 0x80_01]);
     assert_refused(&server, &client, "Revoked").await;
     ours.revoke(&[]);
-    assert_eq!(meet(&server, &client).await.0, Ok("m2".to_owned()));
+    assert_eq!(handshake(&server, &client).await.0, Ok("m2".to_owned()));
 }
 
 #[tokio::test]
@@ -374,9 +377,9 @@ async fn a_certificate_that_is_trusted_itself_needs_no_authority() {
         trusted_ca_file: Some(alone.path("m.crt")),
         ..Transport::default()
     });
-    let (served, asked) = meet(&both, &both).await;
+    let (served, connected) = handshake(&both, &both).await;
     served.unwrap();
-    asked.unwrap();
+    connected.unwrap();
 }
 
 #[tokio::test]
@@ -394,9 +397,9 @@ async fn members_with_certificates_of_their_own_making_meet() {
     let (one, two) = (start("one"), start("two"));
     let made = |name: &str| std::fs::read(directory.path().join(name)).unwrap();
     let first = made("one/fixtures/peer/cert.pem");
-    let (served, asked) = meet(&one, &two).await;
+    let (served, connected) = handshake(&one, &two).await;
     assert_eq!(served, Ok(String::new()));
-    asked.unwrap();
+    connected.unwrap();
     drop(one);
     start("one");
     assert_eq!(made("one/fixtures/peer/cert.pem"), first, "used again");
@@ -415,7 +418,7 @@ async fn versions_out_of_bounds_are_refused() {
     use TlsVersion::{Tls12, Tls13};
     let (old, new, any) = (of(Tls12, Tls12), of(Tls13, Tls13), of(Tls12, Tls13));
     for server in [&old, &new] {
-        assert_eq!(meet(server, &any).await.0, Ok("m1".to_owned()));
+        assert_eq!(handshake(server, &any).await.0, Ok("m1".to_owned()));
     }
     assert_refused(&new, &old, "peer").await;
 }
@@ -430,18 +433,18 @@ async fn who_speaks_in_clear_is_told() {
         let (stream, from) = listener.accept().await.unwrap();
         server.accept(stream, from, Role::Peer).await.map(drop)
     };
-    let ask = async {
+    let connect = async {
         let mut stream = TcpStream::connect(address).await.unwrap();
         let request = b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n";
         stream.write_all(request).await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        answer
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        response
     };
-    let (served, answer) = tokio::join!(serve, ask);
+    let (served, response) = tokio::join!(serve, connect);
     assert!(matches!(served, Err(HandshakeError::Cleartext)));
-    assert!(answer.starts_with("HTTP/1.0 400 "), "{answer}");
-    assert!(answer.ends_with("Client sent an HTTP request to an HTTPS server.\n"));
+    assert!(response.starts_with("HTTP/1.0 400 "), "{response}");
+    assert!(response.ends_with("Client sent an HTTP request to an HTTPS server.\n"));
 }
 
 #[tokio::test]
@@ -455,15 +458,15 @@ async fn a_handshake_that_is_not_finished_does_not_hold_up_another() {
         .unwrap();
     slow.write_all(&[0x16, 3, 1]).await.unwrap();
     let (stream, from) = listener.accept().await.unwrap();
-    let held = {
+    let stalled = {
         let server = server.clone();
         tokio::spawn(async move { server.accept(stream, from, Role::Peer).await.map(drop) })
     };
-    assert_eq!(meet(&server, &client).await.0, Ok("m2".to_owned()));
-    assert!(!held.is_finished());
+    assert_eq!(handshake(&server, &client).await.0, Ok("m2".to_owned()));
+    assert!(!stalled.is_finished());
     drop(slow);
     assert!(matches!(
-        held.await.unwrap(),
+        stalled.await.unwrap(),
         Err(HandshakeError::Failed(_))
     ));
 }

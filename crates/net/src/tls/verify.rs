@@ -44,9 +44,9 @@ impl Rules {
     }
 
     /// Whether the certificate itself is in the file of authorities, and valid now.
-    fn is_trusted_itself(&self, shown: &CertificateDer<'_>, now: UnixTime) -> Result<bool, Error> {
+    fn is_trusted_itself(&self, cert: &CertificateDer<'_>, now: UnixTime) -> Result<bool, Error> {
         let mut authorities = self.authorities.iter();
-        let Some(authority) = authorities.find(|one| one.certificate == *shown) else {
+        let Some(authority) = authorities.find(|one| one.certificate == *cert) else {
             return Ok(false);
         };
         authority.validity.check(now)?;
@@ -75,26 +75,26 @@ impl Rules {
         })
     }
 
-    fn check(&self, shown: &CertificateDer<'_>, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
+    fn check(&self, cert: &CertificateDer<'_>, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
         if let Some(revoked) = &self.revoked {
-            for shown in std::iter::once(shown).chain(chain) {
-                let serial = certificate::serial(shown).ok_or(CertificateError::BadEncoding)?;
+            for cert in std::iter::once(cert).chain(chain) {
+                let serial = certificate::serial(cert).ok_or(CertificateError::BadEncoding)?;
                 if revoked.contains(&serial) {
                     return Err(CertificateError::Revoked.into());
                 }
             }
         }
         let named = self.allowed_cns.is_empty()
-            || self.allowed_cns.contains(&certificate::common_name(shown));
+            || self.allowed_cns.contains(&certificate::common_name(cert));
         let mut hosts = self.allowed_hostnames.iter();
         let hosted =
-            self.allowed_hostnames.is_empty() || hosts.any(|host| certificate::is_for(shown, host));
+            self.allowed_hostnames.is_empty() || hosts.any(|host| certificate::is_for(cert, host));
         if named && hosted {
             return Ok(());
         }
         // The error cannot contain a text, so the reason is logged here.
         tracing::warn!(
-            common_name = certificate::common_name(shown),
+            common_name = certificate::common_name(cert),
             "a certificate has none of the allowed names"
         );
         // etcd: "client certificate authentication failed".
@@ -155,19 +155,19 @@ impl ClientCertVerifier for ClientVerifier {
 
     fn verify_client_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        cert: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        if !self.rules.is_trusted_itself(shown, now)? {
+        if !self.rules.is_trusted_itself(cert, now)? {
             self.rules.verify_chain(now, |roots| {
                 let provider = self.provider.clone();
                 let webpki = WebPkiClientVerifier::builder_with_provider(roots, provider).build();
                 let webpki = webpki.expect("there is an authority");
-                webpki.verify_client_cert(shown, chain, now).map(drop)
+                webpki.verify_client_cert(cert, chain, now).map(drop)
             })?;
         }
-        self.rules.check(shown, chain)?;
+        self.rules.check(cert, chain)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -230,7 +230,7 @@ impl ServerVerifier {
 impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        cert: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
@@ -239,8 +239,8 @@ impl ServerCertVerifier for ServerVerifier {
         let Some(rules) = &self.rules else {
             return Ok(ServerCertVerified::assertion());
         };
-        if rules.is_trusted_itself(shown, now)? {
-            if !certificate::is_for(shown, &name.to_str()) {
+        if rules.is_trusted_itself(cert, now)? {
+            if !certificate::is_for(cert, &name.to_str()) {
                 return Err(CertificateError::NotValidForName.into());
             }
         } else {
@@ -249,11 +249,11 @@ impl ServerCertVerifier for ServerVerifier {
                 let webpki = WebPkiServerVerifier::builder_with_provider(roots, provider).build();
                 let webpki = webpki.expect("there is an authority");
                 webpki
-                    .verify_server_cert(shown, chain, name, ocsp, now)
+                    .verify_server_cert(cert, chain, name, ocsp, now)
                     .map(drop)
             })?;
         }
-        rules.check(shown, chain)?;
+        rules.check(cert, chain)?;
         Ok(ServerCertVerified::assertion())
     }
 

@@ -16,8 +16,8 @@ pub(super) enum Difference {
     Length(Vec<String>, Vec<String>),
     #[error("resolved urls: {0:?} != {1:?}")]
     Addresses(Vec<String>, Vec<String>),
-    #[error("failed to resolve {url}: {why}")]
-    Unresolved { url: Url, why: String },
+    #[error("failed to resolve {url}: {reason}")]
+    Unresolved { url: Url, reason: String },
     #[error("{0}")]
     Invalid(#[from] UrlError),
 }
@@ -62,7 +62,7 @@ async fn resolve_one(url: Url, deadline: Instant) -> Result<String, Difference> 
         return Ok(url.to_string());
     }
     loop {
-        let why = match lookup_host((bare, url.port))
+        let reason = match lookup_host((bare, url.port))
             .await
             .map(|mut all| all.next())
         {
@@ -71,9 +71,9 @@ async fn resolve_one(url: Url, deadline: Instant) -> Result<String, Difference> 
             Err(error) => error.to_string(),
         };
         if Instant::now() + RETRY_INTERVAL >= deadline {
-            return Err(Difference::Unresolved { url, why });
+            return Err(Difference::Unresolved { url, reason });
         }
-        tracing::warn!("failed to resolve {url}: {why}; retrying");
+        tracing::warn!("failed to resolve {url}: {reason}; retrying");
         sleep(RETRY_INTERVAL).await;
     }
 }

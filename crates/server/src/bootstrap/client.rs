@@ -138,8 +138,11 @@ mod tests {
             ("https://a/token", "https://a:443", "/token/members?a"),
             ("http://:1", "http://127.0.0.1:1", "/members?a"),
         ] {
-            let (server, whole) = target(base, "/members?a").expect(base);
-            assert_eq!((server.to_string().as_str(), whole.as_str()), (url, path));
+            let (server, full_path) = target(base, "/members?a").expect(base);
+            assert_eq!(
+                (server.to_string().as_str(), full_path.as_str()),
+                (url, path)
+            );
         }
     }
 }

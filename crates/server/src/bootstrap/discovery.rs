@@ -203,11 +203,11 @@ impl<R: Registry> Session<R> {
             match attempt().await {
                 Ok(done) => return Ok(done),
                 Err(Failure::Final(error)) => return Err(error),
-                Err(Failure::Unavailable(why)) => {
+                Err(Failure::Unavailable(reason)) => {
                     let delay = self.retry_delay * 2_u32.pow(failures.min(MAX_DOUBLINGS));
                     tracing::warn!(
                         step,
-                        "error connecting to discovery service {}: {why}; retrying in {} s",
+                        "error connecting to discovery service {}: {reason}; retrying in {} s",
                         self.registry.name(),
                         delay.as_secs_f32()
                     );

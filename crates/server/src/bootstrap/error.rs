@@ -72,14 +72,14 @@ pub enum BootError {
     Mismatch(String),
     /// The cluster of the discovery token is full and refuses another learner.
     #[error(
-        "the discovered cluster is full, and {url} refuses this member as a learner: {why}. \
+        "the discovered cluster is full, and {url} refuses this member as a learner: {reason}. \
          Add it to the cluster, and start it with --initial-cluster-state=existing"
     )]
     NoLearner {
         /// The peer URL of the member that refused.
         url: String,
         /// Its reason.
-        why: String,
+        reason: String,
     },
     /// The discovery service does not provide a cluster.
     #[error("failed to join discovery cluster ({0})")]

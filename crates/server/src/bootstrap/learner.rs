@@ -36,8 +36,8 @@ pub(super) async fn join(
                 .await;
             let info = match response {
                 Ok(response) if (400..500).contains(&response.status) => {
-                    let why = String::from_utf8_lossy(&response.body).trim().to_owned();
-                    return Err(BootError::NoLearner { url, why });
+                    let reason = String::from_utf8_lossy(&response.body).trim().to_owned();
+                    return Err(BootError::NoLearner { url, reason });
                 }
                 Ok(response) => read(&url, &response),
                 Err(error) => Err(InfoError::from(error)),
@@ -61,8 +61,8 @@ fn plan(info: ClusterInfo, own: &Plan) -> Result<Plan, BootError> {
     let peer_urls = &super::own(own).peer_urls;
     let url = info.url;
     let Some(member) = info.members.iter().find(|one| one.peer_urls == *peer_urls) else {
-        let why = "it was removed at once".to_owned();
-        return Err(BootError::NoLearner { url, why });
+        let reason = "it was removed at once".to_owned();
+        return Err(BootError::NoLearner { url, reason });
     };
     let member_id = member.id;
     if is_started(member) {

@@ -114,14 +114,14 @@ pub(super) async fn join(client: &Client, listed: &Plan) -> Result<Plan, BootErr
                     Err(error) => refused = refused.or(Some(error)),
                 }
             }
-            Ok((url, Err(why))) => failures.push(format!("{url}: {why}")),
+            Ok((url, Err(reason))) => failures.push(format!("{url}: {reason}")),
             Err(error) => failures.push(error.to_string()),
         }
     }
     if let Some(error) = refused {
         return Err(error);
     }
-    let why = match failures.is_empty() {
+    let reason = match failures.is_empty() {
         true => {
             "--initial-cluster has no other member; it must have all members, as printed by `member add`"
                 .to_owned()
@@ -129,7 +129,7 @@ pub(super) async fn join(client: &Client, listed: &Plan) -> Result<Plan, BootErr
         false => failures.join("; "),
     };
     Err(BootError::Unreachable(format!(
-        "could not retrieve cluster information from the given URLs ({why})"
+        "could not retrieve cluster information from the given URLs ({reason})"
     )))
 }
 

@@ -59,7 +59,7 @@ pub(super) async fn check_advertised(config: &Config, members: &PeerUrls) -> Res
     let (listed, advertised) = both(config, members);
     match address::compare(&advertised, &listed, Instant::now() + LOOKUP_TIMEOUT).await {
         Ok(()) => Ok(()),
-        Err(why) => settings(differ(config, &listed, &advertised, &why.to_string())),
+        Err(reason) => settings(differ(config, &listed, &advertised, &reason.to_string())),
     }
 }
 
@@ -86,7 +86,7 @@ fn both(config: &Config, members: &PeerUrls) -> (Vec<String>, Vec<String>) {
 }
 
 /// The error text if the advertised URLs differ from those in the initial cluster.
-fn differ(config: &Config, listed: &[String], advertised: &[String], why: &str) -> String {
+fn differ(config: &Config, listed: &[String], advertised: &[String], reason: &str) -> String {
     let only_in = |one: &[String], other: &[String], prefix: &str| {
         let urls = one.iter().filter(|url| !other.contains(url));
         urls.map(|url| format!("{prefix}{url}"))
@@ -97,7 +97,7 @@ fn differ(config: &Config, listed: &[String], advertised: &[String], why: &str) 
     let extra = only_in(listed, advertised, &name);
     if !extra.is_empty() {
         return format!(
-            "--initial-cluster has {extra} but missing from --initial-advertise-peer-urls={} ({why})",
+            "--initial-cluster has {extra} but missing from --initial-advertise-peer-urls={} ({reason})",
             advertised.join(",")
         );
     }

@@ -57,9 +57,9 @@ async fn search(
             suffix => format!("{service}-{suffix}"),
         };
         let record = format!("_{service}._tcp.{}.", domain.trim_end_matches('.'));
-        if let Err(why) = search.add_service(scheme, &record).await {
+        if let Err(reason) = search.add_service(scheme, &record).await {
             failures.push(format!(
-                "error querying DNS SRV records for {record} ({why})"
+                "error querying DNS SRV records for {record} ({reason})"
             ));
         }
     }
@@ -67,8 +67,8 @@ async fn search(
     if search.members.is_empty() {
         return Err(BootError::Srv(failures.join("; ")));
     }
-    for why in failures {
-        tracing::info!("{why}");
+    for reason in failures {
+        tracing::info!("{reason}");
     }
     if !search.members.contains_key(name) {
         return Err(BootError::Srv(format!(
@@ -103,8 +103,8 @@ impl Search<'_> {
         for (host, port) in targets {
             let address = match address(&host, port).await {
                 Ok(address) => address,
-                Err(why) => {
-                    tracing::warn!("ignored {host}:{port} of {record}: {why}");
+                Err(reason) => {
+                    tracing::warn!("ignored {host}:{port} of {record}: {reason}");
                     continue;
                 }
             };
@@ -151,15 +151,15 @@ enum QueryError {
 /// Hosts and ports of a service, sorted.
 async fn targets(resolver: &StubResolver, record: &str) -> Result<Vec<(String, u16)>, QueryError> {
     let name: Name<Vec<u8>> = record.parse().map_err(|_| QueryError::Name)?;
-    let answer = timeout(QUERY_TIMEOUT, resolver.query((name, Rtype::SRV))).await;
-    let answer = answer.map_err(|_| QueryError::Timeout)??;
-    match answer.header().rcode() {
+    let response = timeout(QUERY_TIMEOUT, resolver.query((name, Rtype::SRV))).await;
+    let response = response.map_err(|_| QueryError::Timeout)??;
+    match response.header().rcode() {
         Rcode::NOERROR => {}
         Rcode::NXDOMAIN => return Err(QueryError::NoHost),
         other => return Err(QueryError::Refused(other)),
     }
     let mut targets = Vec::new();
-    for record in answer.answer()?.limit_to::<Srv<ParsedName<_>>>() {
+    for record in response.answer()?.limit_to::<Srv<ParsedName<_>>>() {
         let record = record?;
         let srv = record.data();
         targets.push((srv.target().to_string(), srv.port()));
@@ -175,9 +175,9 @@ async fn own_addresses(config: &Config) -> Result<BTreeMap<SocketAddr, &Url>, Bo
     let mut own = BTreeMap::new();
     let urls = config.member.advertise_peer_urls.iter();
     for url in urls.filter(|url| !url.scheme.is_unix()) {
-        let address = address(&url.host, url.port)
-            .await
-            .map_err(|why| BootError::Srv(format!("--initial-advertise-peer-urls={url}: {why}")))?;
+        let address = address(&url.host, url.port).await.map_err(|reason| {
+            BootError::Srv(format!("--initial-advertise-peer-urls={url}: {reason}"))
+        })?;
         own.insert(address, url);
     }
     Ok(own)
@@ -220,14 +220,14 @@ mod tests {
             let mut buffer = [0; 512];
             while let Ok((length, from)) = socket.recv_from(&mut buffer).await {
                 let _ = socket
-                    .send_to(&answer(&buffer[..length], records), from)
+                    .send_to(&response(&buffer[..length], records), from)
                     .await;
             }
         });
         StubResolver::from_conf(conf)
     }
 
-    fn answer(query: &[u8], records: &[(&str, &str, u16)]) -> Vec<u8> {
+    fn response(query: &[u8], records: &[(&str, &str, u16)]) -> Vec<u8> {
         let end = 12
             + query[12..]
                 .iter()
@@ -275,17 +275,17 @@ mod tests {
         })
     }
 
-    const PLAIN: &str = "_etcd-server._tcp.d.example";
+    const CLEARTEXT: &str = "_etcd-server._tcp.d.example";
     const TLS: &str = "_etcd-server-ssl._tcp.d.example";
 
     #[test]
     fn this_member_recognises_its_record_by_the_address() {
         // Addresses are resolved by the system, not by this DNS server.
         let three = &[
-            (PLAIN, "localhost", 2380),
-            (PLAIN, "localhost", 2381),
-            (PLAIN, "nowhere.invalid", 2381),
-            (PLAIN, "localhost", 2382),
+            (CLEARTEXT, "localhost", 2380),
+            (CLEARTEXT, "localhost", 2381),
+            (CLEARTEXT, "nowhere.invalid", 2381),
+            (CLEARTEXT, "localhost", 2382),
             ("_etcd-server-x._tcp.d.example", "localhost", 2383),
         ];
         assert_eq!(
@@ -298,8 +298,8 @@ mod tests {
         );
         let both = &[
             (TLS, "localhost", 1),
-            (PLAIN, "localhost", 2),
-            (PLAIN, "localhost", 1),
+            (CLEARTEXT, "localhost", 2),
+            (CLEARTEXT, "localhost", 1),
         ];
         assert_eq!(
             found(both, "https://localhost:1", "").as_deref(),
@@ -310,7 +310,7 @@ mod tests {
 
     #[test]
     fn records_without_this_member_make_no_cluster() {
-        let error = found(&[(PLAIN, "localhost", 2380)], "http://localhost:1", "");
+        let error = found(&[(CLEARTEXT, "localhost", 2380)], "http://localhost:1", "");
         let error = error.expect_err("it is not in them");
         let start = "error setting up initial cluster: cannot find local etcd member \"me\" in SRV \
                      records";

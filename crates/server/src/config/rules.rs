@@ -249,8 +249,9 @@ fn key_registry(settings: &Settings) -> KeyRegistry {
 }
 
 fn auto_compaction(settings: &mut Settings) -> Result<AutoCompaction, SettingError> {
-    let bad =
-        |why: String| SettingError::Invalid(format!("error parsing CompactionRetention: {why}"));
+    let bad = |reason: String| {
+        SettingError::Invalid(format!("error parsing CompactionRetention: {reason}"))
+    };
     let [mode, text] = ["auto-compaction-mode", "auto-compaction-retention"]
         .map(|flag| settings.text(flag).to_owned());
     let text = text.as_str();

@@ -198,7 +198,7 @@ fn check_url(
              files ({kind}-url {url})"
         ));
     }
-    if transport.asks_for_certificates() && kind != "metrics" {
+    if transport.requires_certificates() && kind != "metrics" {
         settings.warn_once(format!(
             "scheme is HTTP while --{prefix}client-cert-auth is enabled; ignoring client cert auth for this \
              URL ({kind}-url {url})"

@@ -135,10 +135,10 @@ impl Settings {
                     .next()
                     .ok_or_else(|| UsageError::flags(format!("flag needs an argument: -{name}")))?,
             };
-            self.set(flag, &value).map_err(|why| {
+            self.set(flag, &value).map_err(|reason| {
                 UsageError::flags(match flag.is_boolean() {
-                    true => format!("invalid boolean value {value:?} for -{name}: {why}"),
-                    false => format!("invalid value {value:?} for flag -{name}: {why}"),
+                    true => format!("invalid boolean value {value:?} for -{name}: {reason}"),
+                    false => format!("invalid value {value:?} for flag -{name}: {reason}"),
                 })
             })?;
             self.command_line.push(name.to_owned());
@@ -191,8 +191,8 @@ impl Settings {
                      command-line flag (either unset environment variable or disable flag)"
                 )));
             }
-            self.set(flag, value).map_err(|why| {
-                UsageError::config(format!("invalid value {value:?} for {written}: {why}"))
+            self.set(flag, value).map_err(|reason| {
+                UsageError::config(format!("invalid value {value:?} for {written}: {reason}"))
             })?;
         }
         Ok(())

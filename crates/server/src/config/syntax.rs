@@ -35,15 +35,15 @@ pub(super) fn integer<T: TryFrom<i128>>(text: &str) -> Result<T, SettingError> {
         Some(digits) => (-1, digits),
         None => (1, text.strip_prefix('+').unwrap_or(&text)),
     };
-    let (radix, whole) = match digits.to_ascii_lowercase().as_bytes() {
+    let (radix, unsigned) = match digits.to_ascii_lowercase().as_bytes() {
         [b'0', b'x', ..] => (16, &digits[2..]),
         [b'0', b'o', ..] => (8, &digits[2..]),
         [b'0', b'b', ..] => (2, &digits[2..]),
         [b'0', _, ..] => (8, &digits[1..]),
         _ => (10, digits),
     };
-    let magnitude = match u64::from_str_radix(whole, radix) {
-        Ok(whole) => Some(i128::from(whole)),
+    let magnitude = match u64::from_str_radix(unsigned, radix) {
+        Ok(unsigned) => Some(i128::from(unsigned)),
         // Rust prints a float without an exponent, so the text parses as an integer only if the float is integral.
         Err(_) => digits
             .parse::<f64>()

@@ -86,7 +86,7 @@ impl Config {
             urls.map(move |ListenUrl { url, .. }| Listener {
                 url: url.to_string(),
                 is_for_peers,
-                requires_certificate: url.scheme.is_secure() && tls.asks_for_certificates(),
+                requires_certificate: url.scheme.is_secure() && tls.requires_certificates(),
             })
         });
         listeners.collect()

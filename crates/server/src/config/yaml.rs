@@ -83,11 +83,11 @@ fn check_unknown(key: &str, path: &str, settings: &mut Settings) -> Result<(), S
     let sections = std::iter::once("")
         .chain(outer)
         .filter(|section| find(section, key).is_some());
-    let places: Vec<_> = sections.map(|section| join(section, key)).collect();
-    if !places.is_empty() {
-        let places = places.join(" or ");
+    let valid_paths: Vec<_> = sections.map(|section| join(section, key)).collect();
+    if !valid_paths.is_empty() {
+        let valid_paths = valid_paths.join(" or ");
         return invalid(format!(
-            "{path:?} is in the wrong place: write it as {places}"
+            "{path:?} is in the wrong place: write it as {valid_paths}"
         ));
     }
     if key == "config-file" {
@@ -169,7 +169,7 @@ fn set(
         _ => text.clone(),
     };
     let done = settings.set(flag, &value);
-    done.or_else(|why| invalid(format!("invalid value {text:?} for {key}: {why}")))
+    done.or_else(|reason| invalid(format!("invalid value {text:?} for {key}: {reason}")))
 }
 
 fn scalar<'a>(node: &'a Yaml<'_>, key: &str) -> Result<&'a str, SettingError> {

@@ -358,7 +358,7 @@ mod tests {
     #[test]
     fn unsuitable_names_and_hosts_are_refused() {
         let dir = tempfile::tempdir().unwrap();
-        for (subject, why) in [
+        for (subject, reason) in [
             ("../m1=10.0.0.1", "a name has"),
             ("m1=", "a host is"),
             ("m1=10.0.0.1:2380", "without a port"),
@@ -367,7 +367,7 @@ mod tests {
             ("ca", "is reserved"),
         ] {
             let error = created(dir.path(), &[subject]).unwrap_err();
-            assert!(error.contains(why), "{subject}: {error}");
+            assert!(error.contains(reason), "{subject}: {error}");
         }
         assert_eq!(dir.path().read_dir().unwrap().count(), 0);
     }

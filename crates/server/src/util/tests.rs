@@ -100,7 +100,7 @@ fn a_failed_import_names_the_directory_that_is_to_blame() {
         reason: "No space left on device".to_owned(),
     };
     let too_large = LogError::TooLarge { bytes: 2, limit: 1 };
-    for (error, wanted) in [
+    for (error, expected) in [
         (
             LogError::Full(full.clone()),
             "new: cannot allocate 1.spare: No space left on device",
@@ -112,6 +112,6 @@ fn a_failed_import_names_the_directory_that_is_to_blame() {
         (too_large, "old: an entry of 2 bytes exceeds the limit of 1"),
     ] {
         let text = explain(error.into(), Path::new("old"), Path::new("new"));
-        assert_eq!(text, wanted);
+        assert_eq!(text, expected);
     }
 }

@@ -34,23 +34,23 @@ impl Running {
     }
 
     async fn put(&self, key: &str, value: &str) {
-        let answer = self.ask(&format!("PUT /v2/keys{key}?value={value}")).await;
-        assert!(answer.starts_with("HTTP/1.1 201"), "{answer}");
+        let response = self.send(&format!("PUT /v2/keys{key}?value={value}")).await;
+        assert!(response.starts_with("HTTP/1.1 201"), "{response}");
     }
 
     async fn new_token(&self, size: usize) -> String {
-        let answer = self.ask(&format!("GET /new?size={size}")).await;
-        let body = answer.split_once("\r\n\r\n").expect("a body").1;
+        let response = self.send(&format!("GET /new?size={size}")).await;
+        let body = response.split_once("\r\n\r\n").expect("a body").1;
         assert!(
             body.starts_with(&format!("http://{}/", self.client)),
-            "{answer}"
+            "{response}"
         );
         body.to_owned()
     }
 
-    async fn ask(&self, line: &str) -> String {
+    async fn send(&self, line: &str) -> String {
         let stream = TcpStream::connect(self.client).await.expect("it listens");
-        ask(stream, &self.client.to_string(), line).await
+        send(stream, &self.client.to_string(), line).await
     }
 
     /// The v2 URL of a key.
@@ -80,14 +80,14 @@ async fn start(flags: &str) -> Member {
     member.await
 }
 
-async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin, host: &str, line: &str) -> String {
+async fn send(mut stream: impl AsyncRead + AsyncWrite + Unpin, host: &str, line: &str) -> String {
     let request = format!("{line} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
     let written = stream.write_all(request.as_bytes()).await;
     written.expect("it reads");
-    let mut answer = String::new();
-    let read = stream.read_to_string(&mut answer).await;
+    let mut response = String::new();
+    let read = stream.read_to_string(&mut response).await;
     read.expect("it answers");
-    answer
+    response
 }
 
 /// Settings of the member `name`, with its own peer URL, that joins by a token or fails.
@@ -159,12 +159,12 @@ fn three_members_find_one_another_and_a_fourth_one_is_too_late() {
         assert!(matches!(late, Err(DiscoveryError::Full(_))), "{late:?}");
         let again = join(&token, "b", 2).await;
         assert_eq!(again, Err(DiscoveryError::DuplicateId));
-        let cut_short = bootstrap::plan(&member(&token, "b", 2), true, &Tls::anonymous()).await;
+        let resumed = bootstrap::plan(&member(&token, "b", 2), true, &Tls::anonymous()).await;
         // The plans are in the order in which the members finished.
-        let cut_short = cut_short.expect("a plan");
-        let own = cut_short.members.iter().find(|one| one.name == "b");
-        assert_eq!(own.map(|one| one.id), Some(cut_short.member_id));
-        assert!(plans.contains(&cut_short));
+        let resumed = resumed.expect("a plan");
+        let own = resumed.members.iter().find(|one| one.name == "b");
+        assert_eq!(own.map(|one| one.id), Some(resumed.member_id));
+        assert!(plans.contains(&resumed));
     });
 }
 
@@ -188,13 +188,13 @@ fn a_cluster_and_its_clients_may_meet_at_unix_sockets() {
         };
         let (first, second) = (line("a"), line("b"));
         let _running = tokio::join!(start(&first), start(&second));
-        let ask_at = async |file: &str, line: &str| {
+        let send_to = async |file: &str, line: &str| {
             let stream = UnixStream::connect(path(file)).await.expect("it listens");
-            ask(stream, "localhost", line).await
+            send(stream, "localhost", line).await
         };
-        let put = ask_at("a.client", "PUT /v2/keys/x?value=1").await;
+        let put = send_to("a.client", "PUT /v2/keys/x?value=1").await;
         assert!(put.starts_with("HTTP/1.1 201"), "{put}");
-        let read = ask_at("b.client", "GET /v2/keys/x?quorum=true").await;
+        let read = send_to("b.client", "GET /v2/keys/x?quorum=true").await;
         assert!(read.contains("\"value\":\"1\""), "{read}");
     });
 }
@@ -235,8 +235,8 @@ fn members_find_one_another_among_v3_keys() {
             b
         );
         let missing = refused(bootstrap::plan(&member("none", "a", 1), false, &tls).await);
-        let place = "/_etcd/registry/none".to_owned();
-        assert_eq!(missing, DiscoveryError::SizeNotFound(place));
+        let key = "/_etcd/registry/none".to_owned();
+        assert_eq!(missing, DiscoveryError::SizeNotFound(key));
     });
 }
 
@@ -314,8 +314,9 @@ fn only_a_cluster_that_began_by_the_token_takes_in_who_comes_too_late() {
         ));
         let late = bootstrap::plan(&late, false, &Tls::anonymous()).await;
         let text = late.expect_err("refused").to_string();
-        let why = "refuses this member as a learner: the cluster was not created with this token";
-        assert!(text.contains(why), "{text}");
+        let reason =
+            "refuses this member as a learner: the cluster was not created with this token";
+        assert!(text.contains(reason), "{text}");
     });
 }
 

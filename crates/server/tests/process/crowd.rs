@@ -118,12 +118,12 @@ impl Client {
             .header("content-type", "application/grpc")
             .body(())
             .expect("a request");
-        let (answer, mut requests) = sender.send_request(request, false).expect("open");
+        let (response, mut requests) = sender.send_request(request, false).expect("open");
         let left = ids.len();
         for id in ids {
             requests.send_data(creation(id), false).expect("open");
         }
-        let mut body = answer.await.expect("an answer").into_body();
+        let mut body = response.await.expect("an answer").into_body();
         let mut received = BytesMut::new();
         for _ in 0..left {
             assert!(next(&mut body, &mut received).await.created);
@@ -215,8 +215,8 @@ async fn put_all(member: &Member) -> Vec<Vec<i64>> {
                     value: vec![b'v'; VALUE_BYTES].into(),
                     ..PutRequest::default()
                 };
-                let answer = client.put(request).await.expect("a put").into_inner();
-                revisions.push((put, answer.header.expect("a header").revision));
+                let response = client.put(request).await.expect("a put").into_inner();
+                revisions.push((put, response.header.expect("a header").revision));
             }
             revisions
         });

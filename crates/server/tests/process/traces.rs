@@ -154,12 +154,12 @@ fn put() -> PutRequest {
 }
 
 /// Checks a request's place in its trace, and that its steps are within it.
-fn assert_traced((span, steps): &(Span, Vec<Span>), trace: u8, name: &str, wanted: &[&str]) {
+fn assert_traced((span, steps): &(Span, Vec<Span>), trace: u8, name: &str, expected: &[&str]) {
     assert_eq!(span.name, name);
     assert_eq!(span.trace_id, [trace; 16], "{name}");
     assert_eq!(span.parent_span_id, [0xab; 8], "{name}");
     let names: Vec<&str> = steps.iter().map(|step| &step.name[..]).collect();
-    assert_eq!(names, wanted, "{name}");
+    assert_eq!(names, expected, "{name}");
     for step in steps {
         assert_eq!(step.trace_id, span.trace_id);
         assert_eq!(step.parent_span_id, span.span_id);

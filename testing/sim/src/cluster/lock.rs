@@ -9,7 +9,7 @@
 
 use bytes::Bytes;
 use quorate_planted::planted;
-use quorate_recipes::{Contender, Held, Next, Op, Txn, TxnResponse};
+use quorate_recipes::{Contender, LockGrant, Next, Op, Txn, TxnResponse};
 use quorate_store::command::{Body, RequestId};
 use quorate_store::{Outcome, Reply};
 
@@ -50,9 +50,9 @@ enum Step {
     Out,
     /// Waits in the queue or is about to join it. Contains the next request, and when to send it.
     In(Contender, Txn, u64),
-    Holds(Held),
+    Holds(LockGrant),
     /// Has checked its lease and is about to write.
-    Writes(Held),
+    Writes(LockGrant),
 }
 
 /// Workers share a lock while faults are injected.
@@ -88,9 +88,9 @@ impl Workers {
     fn advance(&mut self, worker: &mut Worker) {
         let now_ms = self.cluster.now_ms;
         worker.step = match std::mem::take(&mut worker.step) {
-            Step::Writes(held) => {
-                self.write(&held);
-                Step::Holds(held)
+            Step::Writes(grant) => {
+                self.write(&grant);
+                Step::Holds(grant)
             }
             step => step,
         };
@@ -140,12 +140,12 @@ impl Workers {
                 worker.asked = self.cluster.ask_any(&body(txn));
             }
             Step::In(..) | Step::Writes(_) => {}
-            Step::Holds(held) => match self.cluster.rng.below(40) {
+            Step::Holds(grant) => match self.cluster.rng.below(40) {
                 0 => {
-                    self.cluster.ask_any(&body(&held.release()));
+                    self.cluster.ask_any(&body(&grant.release()));
                     *worker = Worker::default();
                 }
-                1..=4 => worker.step = Step::Writes(held.clone()),
+                1..=4 => worker.step = Step::Writes(grant.clone()),
                 _ => {}
             },
         }
@@ -167,9 +167,9 @@ impl Workers {
                         let look = contender.check();
                         Step::In(contender, look, now_ms + self.cluster.rng.below(300))
                     }
-                    Next::Held(held) => {
+                    Next::Acquired(grant) => {
                         self.cluster.stats.locked += 1;
-                        Step::Holds(held)
+                        Step::Holds(grant)
                     }
                     Next::Lost => Step::Out,
                 }
@@ -179,15 +179,15 @@ impl Workers {
         };
     }
 
-    fn write(&mut self, held: &Held) {
+    fn write(&mut self, grant: &LockGrant) {
         let compares = !planted!(WritesWithoutCompare);
         let put = Op::Put {
             key: Bytes::from_static(DATA),
-            value: held.revision.to_string().into(),
+            value: grant.revision.to_string().into(),
             lease: 0,
         };
         let write = Txn {
-            when: compares.then(|| held.guard()).into_iter().collect(),
+            when: compares.then(|| grant.guard()).into_iter().collect(),
             then: vec![put],
             otherwise: Vec::new(),
         };

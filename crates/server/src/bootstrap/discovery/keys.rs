@@ -49,7 +49,7 @@ impl<'a> Keys<'a> {
                 Err(failure) => Err(failure),
             };
             match response {
-                Err(Failure::Unavailable(why)) => failures.push(format!("{endpoint}: {why}")),
+                Err(Failure::Unavailable(reason)) => failures.push(format!("{endpoint}: {reason}")),
                 response => return response,
             }
         }
@@ -73,7 +73,7 @@ impl<'a> Keys<'a> {
             .send(url, &path, request, body, REQUEST_TIMEOUT)
             .await?;
         let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-        let why = || {
+        let reason = || {
             let message = body["message"]
                 .as_str()
                 .unwrap_or("not a response of etcd's v3 API");
@@ -81,8 +81,8 @@ impl<'a> Keys<'a> {
         };
         match response.status {
             200 => Ok(body),
-            400..500 => Err(Failure::Final(DiscoveryError::BadEndpoint(why()))),
-            _ => Err(Failure::Unavailable(why())),
+            400..500 => Err(Failure::Final(DiscoveryError::BadEndpoint(reason()))),
+            _ => Err(Failure::Unavailable(reason())),
         }
     }
 
@@ -95,8 +95,8 @@ impl<'a> Keys<'a> {
         let request = json!({"name": name, "password": password});
         match self.send_to(url, "auth/authenticate", "", &request).await {
             Ok(response) => Ok(response["token"].as_str().unwrap_or_default().to_owned()),
-            Err(Failure::Final(DiscoveryError::BadEndpoint(why)))
-                if why.ends_with("authentication is not enabled") =>
+            Err(Failure::Final(DiscoveryError::BadEndpoint(reason)))
+                if reason.ends_with("authentication is not enabled") =>
             {
                 Ok(String::new())
             }
@@ -111,8 +111,8 @@ impl<'a> Keys<'a> {
         let kvs = response["kvs"].as_array().into_iter().flatten();
         let entries = kvs.map(entry).collect::<Option<_>>();
         entries.ok_or_else(|| {
-            let why = "invalid response to a range request".to_owned();
-            Failure::Final(DiscoveryError::BadEndpoint(why))
+            let reason = "invalid response to a range request".to_owned();
+            Failure::Final(DiscoveryError::BadEndpoint(reason))
         })
     }
 }

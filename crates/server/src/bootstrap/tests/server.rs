@@ -11,10 +11,10 @@ pub(crate) fn block_on<T>(test: impl Future<Output = T>) -> T {
     runtime.expect("a runtime").block_on(test)
 }
 
-/// Starts a server and returns its URL. `answer` gets that URL and a request line, and returns a status, a header line
+/// Starts a server and returns its URL. `respond` gets that URL and a request line, and returns a status, a header line
 /// and a body, or `None` to close the connection.
 pub(crate) async fn serve(
-    mut answer: impl FnMut(&str, &str) -> Option<(u16, String, String)> + Send + 'static,
+    mut respond: impl FnMut(&str, &str) -> Option<(u16, String, String)> + Send + 'static,
 ) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
@@ -31,7 +31,7 @@ pub(crate) async fn serve(
             }
             let request = String::from_utf8_lossy(&request);
             let line = request.lines().next().unwrap_or_default();
-            let Some((status, header, body)) = answer(&own, line) else {
+            let Some((status, header, body)) = respond(&own, line) else {
                 continue;
             };
             let text = format!(

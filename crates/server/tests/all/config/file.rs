@@ -400,7 +400,7 @@ fn both_tls_sections_have_etcds_keys() {
          [TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384, TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305]\n\
          self-signed-cert-validity: 3\ntls-min-version: TLS1.2\n"
     ));
-    let whole = Transport {
+    let complete = Transport {
         cert_file: Some("c".into()),
         key_file: Some("k".into()),
         client_cert_file: Some("cc".into()),
@@ -414,10 +414,10 @@ fn both_tls_sections_have_etcds_keys() {
         skip_client_san: true,
         skip_verify: false,
     };
-    assert_eq!(config.tls.peers, whole);
+    assert_eq!(config.tls.peers, complete);
     let client = Transport {
         skip_client_san: false,
-        ..whole
+        ..complete
     };
     assert_eq!(config.tls.clients, client);
     assert_eq!(

@@ -129,8 +129,8 @@ fn without_a_suite_for_tls_1_2_only_1_3_is_enabled() {
 fn a_ca_file_implies_client_cert_auth() {
     for flag in ["--trusted-ca-file=a", "--client-cert-auth"] {
         let (config, _) = parse(&[CLIENTS, CERTIFICATE, flag]).expect("served");
-        assert!(config.tls.clients.asks_for_certificates(), "{flag}");
+        assert!(config.tls.clients.requires_certificates(), "{flag}");
     }
     let (config, _) = parse(&[CLIENTS, CERTIFICATE]).expect("served");
-    assert!(!config.tls.clients.asks_for_certificates());
+    assert!(!config.tls.clients.requires_certificates());
 }
