@@ -91,19 +91,19 @@ impl Tls {
         data_dir: &Path,
         [client_urls, peer_urls]: [&[ListenUrl]; 2],
     ) -> Result<Arc<Self>, TlsError> {
-        let made = |transport: &Transport, whose: &str, urls| {
+        let generate = |transport: &Transport, whose: &str, urls| {
             let directory = data_dir.join("fixtures").join(whose);
             let is_needed = transport.auto && transport.cert_file.is_none();
             is_needed
                 .then(|| self_signed::ensure(&directory, urls, settings.self_signed_years))
                 .transpose()
         };
-        let own = made(&settings.clients, "client", client_urls)?;
+        let own = generate(&settings.clients, "client", client_urls)?;
         let has_certificate = own.is_some() || settings.clients.cert_file.is_some();
         let clients = has_certificate
             .then(|| Endpoint::open("", &settings.clients, settings, own))
             .transpose()?;
-        let own = made(&settings.peers, "peer", peer_urls)?;
+        let own = generate(&settings.peers, "peer", peer_urls)?;
         Ok(Arc::new(Self {
             clients,
             peers: Endpoint::open("peer-", &settings.peers, settings, own)?,

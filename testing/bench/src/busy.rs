@@ -28,7 +28,7 @@ const PUTS_PER_SECOND: u32 = 5_000;
 const VALUE_BYTES: usize = 2_048;
 const CHECKPOINT_S: u32 = 10;
 /// Revisions that a compaction keeps.
-const KEPT_REVISIONS: i64 = 1_000;
+const RETAINED_REVISIONS: i64 = 1_000;
 /// Interval between compactions, and between snapshots.
 const EVERY: Duration = Duration::from_secs(1);
 const CHECKPOINTS: &str = "quorate_checkpoints_total";
@@ -113,7 +113,7 @@ async fn compact(channel: Channel, stop: &AtomicBool) -> Result<u32, Status> {
         let status = client.status(StatusRequest {}).await?.into_inner();
         let latest = status.header.map_or(0, |header| header.revision);
         let request = CompactionRequest {
-            revision: latest - KEPT_REVISIONS,
+            revision: latest - RETAINED_REVISIONS,
             physical: false,
         };
         KvClient::new(channel.clone()).compact(request).await?;

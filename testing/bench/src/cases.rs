@@ -123,8 +123,8 @@ pub(super) fn list() -> Template {
         range_end: name(LISTED).into(),
         ..grpc::range(name(0))
     };
-    let wanted = LISTED as usize * VALUE_BYTES;
-    Template::grpc(RANGE, &message.encode_to_vec(), wanted)
+    let min_bytes = LISTED as usize * VALUE_BYTES;
+    Template::grpc(RANGE, &message.encode_to_vec(), min_bytes)
 }
 
 /// A put on the condition that the key exists.

@@ -55,8 +55,8 @@ fn restart(side: &mut Side, count: u32) -> Result<Duration> {
     let work = Work::closed(range(false), Keys::Any(count), Until::Count(1));
     loop {
         // Not listening yet, or without a leader.
-        let answered = side.connect(Spread::single_clients(1), &work.templates[0].1);
-        if answered.is_ok_and(|mut one| one.run(&work).is_ok_and(|report| report.done == 1)) {
+        let connection = side.connect(Spread::single_clients(1), &work.templates[0].1);
+        if connection.is_ok_and(|mut one| one.run(&work).is_ok_and(|report| report.done == 1)) {
             return Ok(start.elapsed());
         }
         let waits = start.elapsed() < START_LIMIT;

@@ -124,9 +124,9 @@ fn connect_until(port: u16, config: &Arc<ClientConfig>, stop: &AtomicBool) -> Re
         let mut socket = http::connect(port)?;
         let mut stream = Stream::new(&mut connection, &mut socket);
         stream.write_all(b"GET /version HTTP/1.0\r\n\r\n")?;
-        let mut answer = [0; 12];
-        stream.read_exact(&mut answer)?;
-        ensure!(answer.ends_with(b" 200"), "{}", answer.escape_ascii());
+        let mut response = [0; 12];
+        stream.read_exact(&mut response)?;
+        ensure!(response.ends_with(b" 200"), "{}", response.escape_ascii());
         done += 1;
     }
     Ok(f64::from(done) / start.elapsed().as_secs_f64())

@@ -142,11 +142,11 @@ impl<'a> Page<'a> {
             Some(format!("{etcd:.digits$} / {ours:.digits$}"))
         };
         let ratio = self.results.ratio(case, "cpu_us")?;
-        let [etcd_least, ours_least] = self.results.both(case, "cpu_us_least")?;
-        let [etcd_most, ours_most] = self.results.both(case, "cpu_us_most")?;
-        let (least, most) = (ours_least / etcd_most, ours_most / etcd_least);
+        let [etcd_min, ours_min] = self.results.both(case, "cpu_us_least")?;
+        let [etcd_max, ours_max] = self.results.both(case, "cpu_us_most")?;
+        let (min, max) = (ours_min / etcd_max, ours_max / etcd_min);
         Some(format!(
-            "| {about} | {} | {} | {} | {} | **{ratio:.2}** ({least:.2} to {most:.2}) | {} |\n",
+            "| {about} | {} | {} | {} | {} | **{ratio:.2}** ({min:.2} to {max:.2}) | {} |\n",
             cell("per_second", 0)?,
             cell("p50_ms", 2)?,
             cell("p99_ms", 2)?,
@@ -163,12 +163,12 @@ impl<'a> Page<'a> {
              | cores | thousand puts/s | thousand ranges of one key/s |\n|---:|---:|---:|\n",
         );
         for cores in [1, 2, 4, 8, 16] {
-            let most = |case| {
+            let max_rate = |case| {
                 let cpu_us = |figure| self.results.get(case, "quorate", figure);
                 let (all, raft) = (cpu_us("cpu_us")?, cpu_us("main_cpu_us")?);
                 Some(1e3 * (f64::from(cores) / all).min(1.0 / raft))
             };
-            let (puts, ranges) = (most("raft-put")?, most("raft-range")?);
+            let (puts, ranges) = (max_rate("raft-put")?, max_rate("raft-range")?);
             text += &format!("| {cores} | {puts:.0} | {ranges:.0} |\n");
         }
         Some(text + "\n")

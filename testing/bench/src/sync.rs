@@ -25,15 +25,15 @@ pub(super) fn measure() -> Result<Figures> {
         .write(true)
         .open(&path)?;
     let block = [7; BLOCK_BYTES];
-    let place = |at: u64| at % BLOCKS * BLOCK_BYTES as u64;
+    let offset = |at: u64| at % BLOCKS * BLOCK_BYTES as u64;
     for at in 0..BLOCKS {
-        file.write_all_at(&block, place(at))?;
+        file.write_all_at(&block, offset(at))?;
     }
     file.sync_all()?;
     let mut times = Histogram::default();
     for at in 0..COUNT {
         let start = Instant::now();
-        file.write_all_at(&block, place(at))?;
+        file.write_all_at(&block, offset(at))?;
         file.sync_data()?;
         times.record(u64::try_from(start.elapsed().as_nanos())?);
     }

@@ -58,14 +58,14 @@ pub(super) fn rows(results: &Results) -> String {
         ("1 M keys: log and checkpoints", 520.0, million("written_mb"), "MB"),
         ("1 M keys: allocated on the disk", 720.0, million("allocated_mb"), "MB"),
     ];
-    let row = |(about, most, measured, unit): (&str, f64, Option<f64>, &str)| {
+    let row = |(about, max, measured, unit): (&str, f64, Option<f64>, &str)| {
         let verdict = match measured {
             None => "not measured",
-            Some(measured) if measured <= most => "met",
+            Some(measured) if measured <= max => "met",
             Some(_) => "MISSED",
         };
         let measured = measured.map_or("-".into(), |measured| format!("{measured:.3}"));
-        format!("| {about} | {most:.2} | {measured} | {unit} | {verdict} |\n")
+        format!("| {about} | {max:.2} | {measured} | {unit} | {verdict} |\n")
     };
     targets.map(row).concat()
 }

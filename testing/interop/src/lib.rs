@@ -68,7 +68,7 @@ impl Installation {
     /// Waits until Debian is installed. `binds` are directories of this machine, with their paths
     /// in the systems.
     pub fn finish(&mut self, binds: &[(&Path, &str)]) {
-        self.process.wait_at_most(Duration::from_mins(20)).success();
+        self.process.wait_timeout(Duration::from_mins(20)).success();
         let binds = binds.iter();
         let binds = binds.map(|(from, to)| format!("--bind-ro={}:{to}", from.display()));
         self.binds = binds.collect();

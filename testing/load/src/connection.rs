@@ -52,17 +52,17 @@ impl Connection {
     ) {
         match (&mut self.protocol, &template.dialect) {
             (Protocol::Http1(http), Dialect::Http) => {
-                http.request(template.wanted_bytes);
+                http.request(template.min_response_bytes);
                 write(&mut self.out);
             }
             (Protocol::Http2(http), Dialect::Grpc { path, .. }) => {
                 let mut body = Vec::with_capacity(512);
                 write(&mut body);
-                let (path, wanted_bytes) = (path.clone(), template.wanted_bytes);
+                let (path, min_response_bytes) = (path.clone(), template.min_response_bytes);
                 let call = Call {
                     slot,
                     path,
-                    wanted_bytes,
+                    min_response_bytes,
                     is_stream,
                 };
                 http.request(call, &body, &mut self.out);
@@ -72,8 +72,8 @@ impl Connection {
     }
 
     /// Whether the connection must be replaced before the next request.
-    pub(crate) fn is_spent(&self) -> bool {
-        matches!(&self.protocol, Protocol::Http2(http) if http.is_spent())
+    pub(crate) fn is_exhausted(&self) -> bool {
+        matches!(&self.protocol, Protocol::Http2(http) if http.is_exhausted())
     }
 
     /// Whether no request is pending.

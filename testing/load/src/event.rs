@@ -17,7 +17,7 @@ pub(crate) enum ResponseError {
     #[error("invalid response: {0}")]
     Invalid(&'static str),
     #[error("the response has only {0} bytes")]
-    Short(usize),
+    TooShort(usize),
     /// The server's status and message.
     #[error("{0}")]
     Refused(String),

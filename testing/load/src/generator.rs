@@ -199,7 +199,7 @@ impl Generator {
     /// Sends the requests that are due, as long as there are idle clients.
     fn issue(&mut self, work: &Work, schedule: &mut Schedule) -> io::Result<()> {
         while let Some(&(at, slot)) = self.idle.last() {
-            if self.connections[at].is_spent() {
+            if self.connections[at].is_exhausted() {
                 // It is replaced after its pending requests are answered.
                 break;
             }
@@ -278,14 +278,18 @@ impl Generator {
                     report.failure.get_or_insert_with(|| error.to_string());
                 }
             }
-            let is_spent = self.connections[at].is_spent();
-            match if is_spent { None } else { schedule.take(now) } {
+            let is_exhausted = self.connections[at].is_exhausted();
+            match if is_exhausted {
+                None
+            } else {
+                schedule.take(now)
+            } {
                 Some(due) => self.request(work, schedule, (at, slot), due),
                 None => self.idle.push((at, slot)),
             }
         }
         self.events = events;
-        if self.connections[at].is_spent() && self.connections[at].is_quiet() {
+        if self.connections[at].is_exhausted() && self.connections[at].is_quiet() {
             self.renew(at, work)?;
         }
         self.connections[at].flush()

@@ -52,11 +52,11 @@ impl Histogram {
 
     /// The quantile `share` (0 to 1), rounded up to the end of its bucket; 0 if the histogram is empty.
     pub fn quantile(&self, share: f64) -> u64 {
-        let wanted = (self.total as f64 * share).ceil().max(1.0) as u64;
+        let rank = (self.total as f64 * share).ceil().max(1.0) as u64;
         let mut seen = 0;
         for (at, count) in self.counts.iter().enumerate() {
             seen += count;
-            if seen >= wanted {
+            if seen >= rank {
                 return last_of(at).min(self.max);
             }
         }

@@ -7,21 +7,23 @@ use crate::event::{Event, ResponseError};
 /// The pending request and the received part of its response.
 #[derive(Default)]
 pub(crate) struct Http1 {
-    wanted_bytes: Option<usize>,
+    min_response_bytes: Option<usize>,
     incoming: Vec<u8>,
 }
 
 impl Http1 {
     /// Records that a request was sent.
-    pub(crate) fn request(&mut self, wanted_bytes: usize) {
+    pub(crate) fn request(&mut self, min_response_bytes: usize) {
         assert!(
-            self.wanted_bytes.replace(wanted_bytes).is_none(),
+            self.min_response_bytes
+                .replace(min_response_bytes)
+                .is_none(),
             "one request at a time"
         );
     }
 
     pub(crate) fn is_quiet(&self) -> bool {
-        self.wanted_bytes.is_none()
+        self.min_response_bytes.is_none()
     }
 
     /// Processes received bytes.
@@ -34,16 +36,16 @@ impl Http1 {
         events: &mut Vec<Event>,
     ) -> Result<(), ResponseError> {
         self.incoming.extend(bytes);
-        let Some((length, answer)) = parse(&self.incoming)? else {
+        let Some((length, response)) = parse(&self.incoming)? else {
             return Ok(());
         };
-        let wanted = self
-            .wanted_bytes
+        let min_bytes = self
+            .min_response_bytes
             .take()
             .ok_or(ResponseError::Invalid("an answer that nobody asked for"))?;
-        let result = match answer.status {
-            200 | 201 if answer.body_bytes >= wanted => Ok(()),
-            200 | 201 => Err(ResponseError::Short(answer.body_bytes)),
+        let result = match response.status {
+            200 | 201 if response.body_bytes >= min_bytes => Ok(()),
+            200 | 201 => Err(ResponseError::TooShort(response.body_bytes)),
             _ => Err(ResponseError::Refused(
                 String::from_utf8_lossy(&self.incoming[..length]).into_owned(),
             )),
@@ -82,8 +84,8 @@ fn parse(bytes: &[u8]) -> Result<Option<(usize, HttpResponse)>, ResponseError> {
     let body_bytes: usize = length
         .parse()
         .map_err(|_| ResponseError::Invalid("a length that is no number"))?;
-    let is_whole = bytes.len() - body >= body_bytes;
-    Ok(is_whole.then_some((body + body_bytes, HttpResponse { status, body_bytes })))
+    let is_complete = bytes.len() - body >= body_bytes;
+    Ok(is_complete.then_some((body + body_bytes, HttpResponse { status, body_bytes })))
 }
 
 /// Returns the length of a chunked body with and without the chunk headers.
@@ -114,10 +116,10 @@ mod tests {
     use crate::event::{Event, ResponseError};
 
     /// The result of a response that arrives byte by byte.
-    fn answer(text: &str, wanted_bytes: usize) -> Result<(), ResponseError> {
+    fn parse_response(text: &str, min_response_bytes: usize) -> Result<(), ResponseError> {
         let mut http = Http1::default();
         let mut events = Vec::new();
-        http.request(wanted_bytes);
+        http.request(min_response_bytes);
         for byte in text.as_bytes() {
             assert!(events.is_empty(), "done too early");
             http.receive(&[*byte], &mut events)?;
@@ -131,19 +133,19 @@ mod tests {
     #[test]
     fn both_kinds_of_length_are_read() {
         assert_eq!(
-            answer("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc", 3),
+            parse_response("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc", 3),
             Ok(())
         );
         let chunked = "HTTP/1.1 201 Created\r\nTransfer-Encoding: chunked\r\n\r\n\
                        a\r\n0123456789\r\n1\r\nx\r\n0\r\n\r\n";
-        assert_eq!(answer(chunked, 11), Ok(()));
-        assert!(answer(chunked, 12).is_err());
+        assert_eq!(parse_response(chunked, 11), Ok(()));
+        assert!(parse_response(chunked, 12).is_err());
     }
 
     #[test]
     fn another_status_is_a_failure_with_its_text() {
-        let text = answer("HTTP/1.1 404 Not Found\r\ncontent-length: 4\r\n\r\nnone", 0);
+        let text = parse_response("HTTP/1.1 404 Not Found\r\ncontent-length: 4\r\n\r\nnone", 0);
         assert!(text.is_err_and(|error| error.to_string().ends_with("none")));
-        assert!(answer("not http at all\r\n\r\n", 0).is_err());
+        assert!(parse_response("not http at all\r\n\r\n", 0).is_err());
     }
 }

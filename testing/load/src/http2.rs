@@ -33,7 +33,7 @@ pub(crate) struct Call {
     pub(crate) slot: usize,
     pub(crate) path: String,
     /// Shorter responses fail; includes the five-byte prefix of the gRPC message.
-    pub(crate) wanted_bytes: usize,
+    pub(crate) min_response_bytes: usize,
     /// Whether it is a stream: its messages are reported, and the client does not end the stream.
     pub(crate) is_stream: bool,
 }
@@ -51,7 +51,7 @@ pub(crate) struct Http2 {
     table: Table,
     next_id: u32,
     window: i64,
-    held: VecDeque<DelayedCall>,
+    delayed: VecDeque<DelayedCall>,
     streams: Vec<Stream>,
     incoming: Vec<u8>,
     /// An incomplete header block, with its first frame.
@@ -80,7 +80,7 @@ impl Http2 {
             table,
             next_id: 1,
             window: FIRST_WINDOW.into(),
-            held: VecDeque::new(),
+            delayed: VecDeque::new(),
             streams: Vec::new(),
             incoming: Vec::new(),
             block: None,
@@ -90,20 +90,20 @@ impl Http2 {
     }
 
     /// Whether all stream ids are used.
-    pub(crate) fn is_spent(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.next_id > LAST_ID
     }
 
     pub(crate) fn is_quiet(&self) -> bool {
-        self.streams.is_empty() && self.held.is_empty()
+        self.streams.is_empty() && self.delayed.is_empty()
     }
 
     /// Starts a call; `body` is its message with the gRPC prefix.
     pub(crate) fn request(&mut self, call: Call, body: &[u8], out: &mut Vec<u8>) {
-        if self.held.is_empty() && self.window >= body.len() as i64 {
+        if self.delayed.is_empty() && self.window >= body.len() as i64 {
             self.send(call, body, out);
         } else {
-            self.held.push_back(DelayedCall {
+            self.delayed.push_back(DelayedCall {
                 call,
                 body: body.to_vec(),
             });
@@ -230,12 +230,12 @@ impl Http2 {
     }
 
     fn release(&mut self, out: &mut Vec<u8>) {
-        while let Some(held) = self.held.pop_front() {
-            if self.window < held.body.len() as i64 {
-                self.held.push_front(held);
+        while let Some(delayed) = self.delayed.pop_front() {
+            if self.window < delayed.body.len() as i64 {
+                self.delayed.push_front(delayed);
                 return;
             }
-            self.send(held.call, &held.body, out);
+            self.send(delayed.call, &delayed.body, out);
         }
     }
 
@@ -311,8 +311,8 @@ impl Stream {
         let result = match self.failure {
             Some(text) => Err(ResponseError::Refused(text)),
             None if !self.has_status => Err(ResponseError::Invalid("an answer without a status")),
-            None if self.received < self.call.wanted_bytes => {
-                Err(ResponseError::Short(self.received))
+            None if self.received < self.call.min_response_bytes => {
+                Err(ResponseError::TooShort(self.received))
             }
             None => Ok(()),
         };

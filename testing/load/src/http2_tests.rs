@@ -19,7 +19,7 @@ fn call(slot: usize, is_stream: bool) -> Call {
     Call {
         slot,
         path: "/S/M".into(),
-        wanted_bytes: 7,
+        min_response_bytes: 7,
         is_stream,
     }
 }
@@ -167,8 +167,8 @@ fn messages_of_a_stream_are_put_together() {
 fn a_connection_is_spent_with_its_stream_ids() {
     let mut http = under_way(false);
     for _ in 1..21 {
-        assert!(!http.is_spent());
+        assert!(!http.is_exhausted());
         http.request(call(0, false), &[], &mut Vec::new());
     }
-    assert!(http.is_spent() && !http.is_quiet());
+    assert!(http.is_exhausted() && !http.is_quiet());
 }

@@ -20,7 +20,7 @@ pub struct Template {
     pub(crate) dialect: Dialect,
     bytes: Vec<u8>,
     placeholders: Vec<Placeholder>,
-    pub(crate) wanted_bytes: usize,
+    pub(crate) min_response_bytes: usize,
 }
 
 /// The protocol of requests.
@@ -47,8 +47,8 @@ enum Kind {
 }
 
 impl Template {
-    /// A gRPC call. It fails if the response's message has fewer than `wanted_bytes`.
-    pub fn grpc(path: &str, message: &[u8], wanted_bytes: usize) -> Self {
+    /// A gRPC call. It fails if the response's message has fewer than `min_response_bytes`.
+    pub fn grpc(path: &str, message: &[u8], min_response_bytes: usize) -> Self {
         assert!(
             message.len() <= MAX_BYTES - FRAME_BYTES,
             "a message larger than a frame"
@@ -61,7 +61,7 @@ impl Template {
             path: path.to_owned(),
             token: String::new(),
         };
-        Self::new(dialect, bytes, wanted_bytes + FRAME_BYTES)
+        Self::new(dialect, bytes, min_response_bytes + FRAME_BYTES)
     }
 
     /// Adds the token of a login to a gRPC call. All calls on a connection must have the same one.
@@ -72,18 +72,18 @@ impl Template {
         self
     }
 
-    /// An HTTP/1.1 request with a form as its body. It fails if the response's body has fewer than `wanted_bytes`.
-    pub fn http(method: &str, path: &str, form: &str, wanted_bytes: usize) -> Self {
+    /// An HTTP/1.1 request with a form as its body. It fails if the response's body has fewer than `min_response_bytes`.
+    pub fn http(method: &str, path: &str, form: &str, min_response_bytes: usize) -> Self {
         let mut text = format!("{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n");
         if !form.is_empty() {
             text += "Content-Type: application/x-www-form-urlencoded\r\n";
             text += &format!("Content-Length: {}\r\n", form.len());
         }
         text += &format!("\r\n{form}");
-        Self::new(Dialect::Http, text.into_bytes(), wanted_bytes)
+        Self::new(Dialect::Http, text.into_bytes(), min_response_bytes)
     }
 
-    fn new(dialect: Dialect, bytes: Vec<u8>, wanted_bytes: usize) -> Self {
+    fn new(dialect: Dialect, bytes: Vec<u8>, min_response_bytes: usize) -> Self {
         let mut placeholders = Vec::new();
         let mut at = 0;
         while let Some(&first) = bytes.get(at) {
@@ -108,7 +108,7 @@ impl Template {
             dialect,
             bytes,
             placeholders,
-            wanted_bytes,
+            min_response_bytes,
         }
     }
 

@@ -33,7 +33,7 @@ fn put(value: &str) -> Template {
     Template::grpc("/etcdserverpb.KV/Put", &message.encode_to_vec(), 2)
 }
 
-fn range(wanted_bytes: usize) -> Template {
+fn range(min_response_bytes: usize) -> Template {
     let message = RangeRequest {
         key: format!("/load/{DIGITS}").into(),
         ..RangeRequest::default()
@@ -41,7 +41,7 @@ fn range(wanted_bytes: usize) -> Template {
     Template::grpc(
         "/etcdserverpb.KV/Range",
         &message.encode_to_vec(),
-        wanted_bytes,
+        min_response_bytes,
     )
 }
 

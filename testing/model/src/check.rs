@@ -16,9 +16,9 @@
 //! Uses no clock and no I/O. The tests add each kind of violation to a correct history.
 
 mod index;
+mod observed;
 mod order;
 mod replay;
-mod shown;
 #[cfg(test)]
 mod tests;
 mod violation;
@@ -32,7 +32,7 @@ pub use violation::{Kind, Violation};
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counts {
     /// Calls with a response.
-    pub answered: usize,
+    pub acknowledged: usize,
     /// Calls with an unknown outcome.
     pub unknown: usize,
     /// Calls with an unknown outcome that were executed.
@@ -45,7 +45,7 @@ pub struct Counts {
 
 impl std::ops::AddAssign for Counts {
     fn add_assign(&mut self, other: Self) {
-        self.answered += other.answered;
+        self.acknowledged += other.acknowledged;
         self.unknown += other.unknown;
         self.unknown_done += other.unknown_done;
         self.revisions += other.revisions;
@@ -73,7 +73,7 @@ pub fn check(history: &History) -> (Vec<Violation>, Counts) {
             .count()
     };
     let counts = Counts {
-        answered: count(|outcome| matches!(outcome, Outcome::Ok(_))),
+        acknowledged: count(|outcome| matches!(outcome, Outcome::Ok(_))),
         unknown: count(|outcome| matches!(outcome, Outcome::Unknown(_))),
         unknown_done: replayed.unknown_done.len(),
         revisions: log.revisions().count(),

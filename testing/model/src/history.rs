@@ -156,9 +156,9 @@ pub struct Call {
 
 impl Call {
     /// The response, if there was one.
-    pub fn answer(&self) -> Option<&Observation> {
+    pub fn response(&self) -> Option<&Observation> {
         match &self.outcome {
-            Outcome::Ok(answer) => Some(answer),
+            Outcome::Ok(response) => Some(response),
             Outcome::NotDone(_) | Outcome::Unknown(_) => None,
         }
     }

@@ -154,7 +154,7 @@ impl Ledger {
         let command = Command::decode(&entry.data).expect("a committed entry is a command");
         assert!(command.time >= before, "P5: cluster time steps back");
         let times = Times {
-            asked: asked_ms(&command),
+            sent: asked_ms(&command),
             now: now_ms,
         };
         let expected = self.model.apply(&command, times);

@@ -30,7 +30,7 @@ pub use clients::Load;
 pub use fault::{Fault, Target};
 pub use members::{Cluster, Setup};
 pub use network::NetworkKind;
-pub use round::{Busy, judge, same_hash};
+pub use round::{Busy, check_history, same_hash};
 
 /// Runs a test on a cluster, with random numbers from [`crate::seed`].
 pub fn with_cluster(

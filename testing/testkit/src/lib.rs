@@ -65,9 +65,9 @@ pub fn soak_time() -> Option<Duration> {
     number_in("QUORATE_SOAK").map(Duration::from_mins)
 }
 
-/// Returns the size of a test: `short`, or `long` in a soak.
-pub fn size<T>(short: T, long: T) -> T {
-    if soak_time().is_some() { long } else { short }
+/// Returns the size of a test: `quick`, or `soak` in a soak.
+pub fn size<T>(quick: T, soak: T) -> T {
+    if soak_time().is_some() { soak } else { quick }
 }
 
 fn number_in(variable: &str) -> Option<u64> {

@@ -263,12 +263,12 @@ impl Process {
     /// Closes the standard input, and waits for the end.
     #[track_caller]
     pub fn wait(&mut self) -> Output {
-        self.wait_at_most(TIMEOUT)
+        self.wait_timeout(TIMEOUT)
     }
 
     /// Like [`Self::wait`], for a program that needs more than [`TIMEOUT`].
     #[track_caller]
-    pub fn wait_at_most(&mut self, timeout: Duration) -> Output {
+    pub fn wait_timeout(&mut self, timeout: Duration) -> Output {
         self.child.stdin = None;
         let Ok(status) = try_wait_for("the end", timeout, || Ok(self.status())) else {
             panic!("{} has not ended after {timeout:?}", self.name);

@@ -38,12 +38,12 @@ fn check_outcome(server: &mut Server, expected: Expected) -> Result<(), String> 
     let is_pong = |frame: &Frame| (frame.kind, frame.flags) == (6, 1);
     let is_open = server.sent().iter().any(is_pong);
     let fault = server.http2.fault();
-    let tells = |frame: &Frame, at: usize, reason: Reason| {
+    let has_code = |frame: &Frame, at: usize, reason: Reason| {
         frame.payload[at..at + 4] == (reason as u32).to_be_bytes()
     };
     let resets = |stream, reason| {
         let mut resets = before.iter().filter(|frame| frame.kind == 3);
-        resets.any(|frame| frame.stream == stream && tells(frame, 0, reason))
+        resets.any(|frame| frame.stream == stream && has_code(frame, 0, reason))
     };
     let is_right = match expected {
         Continues => is_open,
@@ -55,7 +55,7 @@ fn check_outcome(server: &mut Server, expected: Expected) -> Result<(), String> 
         Reset(stream, reason) => is_open && resets(stream, reason),
         Closes(reason) => {
             let last = before.last().ok_or("nothing was sent")?;
-            !is_open && fault.is_some() && last.kind == 7 && tells(last, 4, reason)
+            !is_open && fault.is_some() && last.kind == 7 && has_code(last, 4, reason)
         }
     };
     let sent: Vec<_> = before.iter().map(|f| (f.kind, f.flags, f.stream)).collect();

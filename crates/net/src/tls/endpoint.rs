@@ -43,7 +43,7 @@ struct State {
 }
 
 impl Endpoint {
-    /// Reads all files. The names of their flags begin with `prefix`. `made` is the self-signed certificate, if there
+    /// Reads all files. The names of their flags begin with `prefix`. `generated` is the self-signed certificate, if there
     /// is one.
     ///
     /// # Errors
@@ -52,12 +52,12 @@ impl Endpoint {
         prefix: &str,
         transport: &Transport,
         settings: &Settings,
-        made: Option<Files>,
+        generated: Option<Files>,
     ) -> Result<Self, TlsError> {
-        let self_signed = made.is_some();
+        let self_signed = generated.is_some();
         let flag = |name: &str| format!("{prefix}{name}");
-        let made = made.map(|(cert, key)| (Some(cert), Some(key)));
-        let identity = match &made {
+        let generated = generated.map(|(cert, key)| (Some(cert), Some(key)));
+        let identity = match &generated {
             Some((cert, key)) => [(flag("auto-tls"), cert), (flag("auto-tls"), key)],
             None => [
                 (flag("cert-file"), &transport.cert_file),

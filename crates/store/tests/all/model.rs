@@ -157,7 +157,7 @@ impl Run {
         let revision = self.model.revision;
         let command = Command::decode(&entry.1).expect("it was decoded before");
         let now = command.time.0;
-        let expected = self.model.apply(&command, Times { asked: now, now });
+        let expected = self.model.apply(&command, Times { sent: now, now });
         assert_eq!(outcome, expected, "{body:?}");
         let revisions = revision + 1..=self.model.revision;
         self.segments

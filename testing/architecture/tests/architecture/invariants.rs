@@ -17,7 +17,7 @@ use quorate_tools::workspace::walk;
 
 const DECLARED: &str = r"^//! (?P<label>[A-Z]+-\d+): ";
 /// A label that would not be unique, such as `J2.`
-const SHORT: &str = r"^//! [A-Z]\d+\. ";
+const AMBIGUOUS: &str = r"^//! [A-Z]\d+\. ";
 /// A label in any text. Matches count only if an invariant with the same word is declared, unlike
 /// in UTF-8.
 const LABEL: &str = r"\b(?P<word>[A-Z]+)-\d+\b";
@@ -28,26 +28,26 @@ const NEAR: usize = 3;
 /// Labels that are declared twice, not declared, or declared but never checked.
 pub(super) fn check(root: &Path, dirs: &[&str]) -> Result<BTreeSet<String>> {
     let files = read(root, dirs)?;
-    let (declaration, short) = (Regex::new(DECLARED)?, Regex::new(SHORT)?);
-    let (mut wrong, mut places) = (BTreeSet::new(), BTreeMap::new());
+    let (declaration, ambiguous) = (Regex::new(DECLARED)?, Regex::new(AMBIGUOUS)?);
+    let (mut wrong, mut declarations) = (BTreeSet::new(), BTreeMap::new());
     for (file, text) in &files {
         for (at, line) in text.lines().enumerate() {
-            if short.is_match(line) {
+            if ambiguous.is_match(line) {
                 wrong.insert(format!("{file}:{}: write the label as WORD-1:", at + 1));
             }
             if let Some(found) = declaration.captures(line) {
-                let (label, place) = (&found["label"], format!("{file}:{}", at + 1));
-                if let Some(other) = places.insert(label.to_owned(), place.clone()) {
-                    wrong.insert(format!("{place}: {label} is declared in {other}, too"));
+                let (label, location) = (&found["label"], format!("{file}:{}", at + 1));
+                if let Some(other) = declarations.insert(label.to_owned(), location.clone()) {
+                    wrong.insert(format!("{location}: {label} is declared in {other}, too"));
                 }
             }
         }
     }
-    let checked = checked(&files, &places, &mut wrong)?;
-    for (label, place) in &places {
+    let checked = checked(&files, &declarations, &mut wrong)?;
+    for (label, location) in &declarations {
         let test = format!("fn {}_", label.to_lowercase().replace('-', "_"));
         if !checked.contains(label) && !files.iter().any(|(_, text)| text.contains(&test)) {
-            wrong.insert(format!("{place}: no assertion or test names {label}"));
+            wrong.insert(format!("{location}: no assertion or test names {label}"));
         }
     }
     Ok(wrong)
@@ -56,12 +56,14 @@ pub(super) fn check(root: &Path, dirs: &[&str]) -> Result<BTreeSet<String>> {
 /// The labels next to a check. Adds mentions of labels that are not declared to `wrong`.
 fn checked(
     files: &[(String, String)],
-    places: &BTreeMap<String, String>,
+    declarations: &BTreeMap<String, String>,
     wrong: &mut BTreeSet<String>,
 ) -> Result<BTreeSet<String>> {
     let (declaration, label) = (Regex::new(DECLARED)?, Regex::new(LABEL)?);
     let check = Regex::new(CHECK)?;
-    let words = places.keys().filter_map(|label| label.split('-').next());
+    let words = declarations
+        .keys()
+        .filter_map(|label| label.split('-').next());
     let words: BTreeSet<&str> = words.collect();
     let mut checked = BTreeSet::new();
     for (file, text) in files {
@@ -73,7 +75,7 @@ fn checked(
             let labels = label.captures_iter(line);
             for found in labels.filter(|found| words.contains(&found["word"])) {
                 let label = &found[0];
-                if !places.contains_key(label) {
+                if !declarations.contains_key(label) {
                     wrong.insert(format!("{file}:{}: {label} is not declared", at + 1));
                 } else if is_data(file) || (!line.starts_with("//!") && is_near()) {
                     checked.insert(label.to_owned());

@@ -181,7 +181,7 @@ fn unexplained(packages: &[&Package], reasons: &BTreeMap<String, String>) -> Vec
     let used = packages.iter().flat_map(|package| &package.dependencies);
     let used = used.filter(|one| one.source.is_some());
     let used: BTreeSet<&String> = used.map(|one| &one.name).collect();
-    let has_reason = |name: &&String| reasons.get(*name).is_some_and(|why| !why.is_empty());
+    let has_reason = |name: &&String| reasons.get(*name).is_some_and(|reason| !reason.is_empty());
     let without = used.iter().filter(|name| !has_reason(name));
     let without = without.map(|name| format!("dependencies.md does not say why we use {name}"));
     let unused = reasons.keys().filter(|name| !used.contains(name));

@@ -85,8 +85,8 @@ async fn run(keys: u32) -> Result<()> {
     let bound = left / 1_000_000 * SPARSE_PERCENT / 100 + (SLACK_MIB << 20) / 1_000_000;
     while disk_mb(&dir)? > bound {
         let now = disk_mb(&dir)?;
-        let goes_on = began.elapsed() < ROOM_LIMIT;
-        ensure!(goes_on, "{now} of {before} MB are still there");
+        let may_retry = began.elapsed() < ROOM_LIMIT;
+        ensure!(may_retry, "{now} of {before} MB are still there");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     let (mib, disk) = (checked_mib(&memory, keys)?, disk_mb(&dir)?);
@@ -148,13 +148,13 @@ async fn list(port: u16, keys: u32, stays: impl Fn(u32) -> bool) -> Result<()> {
             limit: PAGE,
             ..grpc::range(from)
         };
-        let answer = client.range(request).await?.into_inner();
-        for kv in &answer.kvs {
+        let response = client.range(request).await?.into_inner();
+        for kv in &response.kvs {
             let number = expected.next().context("a key too many")?;
             let is_right = kv.key == key(number).as_bytes() && kv.value == value(number);
             ensure!(is_right, "{:?} where key {number} should be", kv.key);
         }
-        let Some(last) = answer.kvs.last().filter(|_| answer.more) else {
+        let Some(last) = response.kvs.last().filter(|_| response.more) else {
             break;
         };
         from = [&last.key[..], &[0]].concat();
@@ -171,8 +171,8 @@ async fn delete(port: u16, numbers: impl Iterator<Item = u32>) -> Result<i64> {
     for numbers in numbers.chunks(TXN_DELETES) {
         let delete = |number: &u32| Op::RequestDeleteRange(grpc::delete(key(*number)));
         let txn = grpc::txn(numbers.iter().map(delete));
-        let answer = client.txn(txn).await?.into_inner();
-        revision = answer.header.context("a header")?.revision;
+        let response = client.txn(txn).await?.into_inner();
+        revision = response.header.context("a header")?.revision;
     }
     Ok(revision)
 }

@@ -109,15 +109,15 @@ fn run(cases: &[Case]) -> Result<()> {
     try_wait_for("end of all connections and requests", END_LIMIT, || {
         // Including this connection.
         let open = http::metric(target.client, "quorate_client_connections")?;
-        let held = http::metric(target.client, "quorate_arriving_bytes")?;
-        Ok((open == 1.0 && held == 0.0).then_some(()))
+        let arriving_bytes = http::metric(target.client, "quorate_arriving_bytes")?;
+        Ok((open == 1.0 && arriving_bytes == 0.0).then_some(()))
     })?;
     ensure!(stored(&target)? == before, "what was stored has changed");
     write(&target)?;
     member.restart();
     member.wait_ready();
-    let is_kept = stored(&target)? == before;
-    ensure!(is_kept, "what was stored is gone after a restart");
+    let is_unchanged = stored(&target)? == before;
+    ensure!(is_unchanged, "what was stored is gone after a restart");
     Ok(())
 }
 

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use quorate_testkit::golden::Shell;
-use quorate_testkit::golden::pages::type_all;
+use quorate_testkit::golden::pages::run_all;
 use quorate_testkit::os::use_own_network;
 use quorate_testkit::{Process, ProcessGroup, http, program, scratch, server, wait_until};
 use quorate_tools::needs::{CURL, ETCD, needs};
@@ -61,7 +61,7 @@ fn check(page: &str) -> Result<()> {
         env: &[("PATH", &search_path(&[&programs]))],
         enter: &[],
     };
-    let (commands, differences) = type_all(page, &fs::read_to_string(root().join(page))?, &shell)?;
+    let (commands, differences) = run_all(page, &fs::read_to_string(root().join(page))?, &shell)?;
     ensure!(
         differences == 0,
         "{differences} of {commands} commands do not print what {page} says"

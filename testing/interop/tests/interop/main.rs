@@ -29,7 +29,7 @@ use quorate_testkit::{Member, Port, Process, server};
 #[track_caller]
 fn run_script(command: &mut Command) -> String {
     let text = Process::spawn(command)
-        .wait_at_most(Duration::from_mins(20))
+        .wait_timeout(Duration::from_mins(20))
         .success();
     println!("{text}");
     text

@@ -118,7 +118,7 @@ impl Run {
         self.clients.switch(ports(&self.clusters[ETCD]))?;
 
         let revision = self.clients.await_progress()?;
-        let keys = self.ask(ETCD, async |port| {
+        let keys = self.query(ETCD, async |port| {
             Client::new(port)?.keys_at(revision).await
         })?;
         println!("{} events", self.clients.check(revision, &keys)?);
@@ -183,7 +183,7 @@ impl Run {
 
     /// Sends requests to one member after the other until they succeed, because any member may be
     /// restarting.
-    fn ask<T>(&self, cluster: usize, requests: impl AsyncFn(u16) -> Result<T>) -> Result<T> {
+    fn query<T>(&self, cluster: usize, requests: impl AsyncFn(u16) -> Result<T>) -> Result<T> {
         let mut ports = ports(&self.clusters[cluster]);
         let mut last = String::new();
         let response = try_wait_for("response", LIMIT, || {
@@ -195,7 +195,7 @@ impl Run {
     }
 
     fn revision(&self, cluster: usize) -> Result<i64> {
-        self.ask(cluster, async |port| {
+        self.query(cluster, async |port| {
             if cluster == ETCD {
                 return Client::new(port)?.revision().await;
             }
@@ -209,7 +209,7 @@ impl Run {
     /// Compacts below `limit`, but only what the watcher has received.
     fn compact(&self, cluster: usize, limit: i64) -> Result<()> {
         let request = grpc::compaction(self.clients.watched().min(limit) - 1);
-        self.ask(cluster, async |port| {
+        self.query(cluster, async |port| {
             match grpc::kv(port)?.compact(request).await {
                 Err(error) if !error.message().contains("has been compacted") => Err(error.into()),
                 _ => Ok(()),
@@ -217,10 +217,10 @@ impl Run {
         })
     }
 
-    fn refuses_writes(&self, cluster: usize, why: &str) -> Result<()> {
-        let is_refused = self.ask(cluster, async |port| {
+    fn refuses_writes(&self, cluster: usize, reason: &str) -> Result<()> {
+        let is_refused = self.query(cluster, async |port| {
             match grpc::kv(port)?.put(grpc::put("a", "b")).await {
-                Err(error) if !error.message().contains(why) => Err(error.into()),
+                Err(error) if !error.message().contains(reason) => Err(error.into()),
                 result => Ok(result.is_err()),
             }
         })?;
@@ -230,7 +230,7 @@ impl Run {
 
     /// Returns the key.
     fn put_with_short_lease(&self) -> Result<&'static str> {
-        self.ask(ETCD, async |port| {
+        self.query(ETCD, async |port| {
             let (key, lease) = ("short", Client::new(port)?.grant(4).await?);
             grpc::kv(port)?
                 .put(PutRequest {
@@ -243,7 +243,7 @@ impl Run {
     }
 
     fn await_deletion(&self, key: &'static str) -> Result<()> {
-        self.ask(QUORATE, async |port| {
+        self.query(QUORATE, async |port| {
             tokio::time::sleep(Duration::from_millis(100)).await;
             let found = grpc::kv(port)?.range(grpc::range(key)).await?;
             ensure!(found.get_ref().kvs.is_empty(), "{key} does not expire");
@@ -252,10 +252,10 @@ impl Run {
     }
 
     fn compare(&self) -> Result<()> {
-        let wanted = self.ask(ETCD, async |port| Client::new(port)?.look().await)?;
-        let found = self.ask(QUORATE, async |port| {
+        let expected = self.query(ETCD, async |port| Client::new(port)?.read_state().await)?;
+        let found = self.query(QUORATE, async |port| {
             let mut state = Client::new(port)?
-                .keys_and_hashes(wanted.revisions())
+                .keys_and_hashes(expected.revisions())
                 .await?;
             // A mirror refuses etcd's requests about leases.
             let mut client = MirrorClient::new(grpc::channel(port)?);
@@ -265,6 +265,6 @@ impl Run {
             }
             Ok(state)
         })?;
-        wanted.compare(&found)
+        expected.compare(&found)
     }
 }

@@ -97,15 +97,15 @@ fn start_prometheus(dir: &Path, members: &[Member], port: u16) -> Result<Process
         .current_dir(dir);
     let process = Process::spawn(&mut command);
     try_wait_for("evaluation of all rules", SCRAPE, || {
-        let answer = http::get(port, "/api/v1/rules");
-        let is_evaluated = |answer: http::HttpResponse| {
-            !answer.body.contains(r#""health":"unknown""#) && answer.status == 200
+        let response = http::get(port, "/api/v1/rules");
+        let is_evaluated = |response: http::HttpResponse| {
+            !response.body.contains(r#""health":"unknown""#) && response.status == 200
         };
         let has_scraped = || {
             http::read(port, "/api/v1/targets")
                 .is_ok_and(|body| body.matches(r#""health":"up""#).count() == members.len())
         };
-        Ok((answer.is_ok_and(is_evaluated) && has_scraped()).then_some(()))
+        Ok((response.is_ok_and(is_evaluated) && has_scraped()).then_some(()))
     })?;
     Ok(process)
 }
@@ -116,8 +116,8 @@ fn json(port: u16, path: &str) -> Result<Value> {
 
 /// The expressions of the rules, which Prometheus must have evaluated without an error.
 fn rules(port: u16) -> Result<Vec<String>> {
-    let answer = json(port, "/api/v1/rules")?;
-    let groups = answer["data"]["groups"].as_array().context("no groups")?;
+    let response = json(port, "/api/v1/rules")?;
+    let groups = response["data"]["groups"].as_array().context("no groups")?;
     let rules = groups.iter().flat_map(|group| group["rules"].as_array());
     let rules = rules.flatten().map(|rule| {
         ensure!(rule["health"] == "ok", "{rule}");

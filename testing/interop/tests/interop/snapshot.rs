@@ -64,16 +64,16 @@ impl RoundTrip {
     fn to_etcd(&self) -> Result<PathBuf> {
         let quorate = self.start(&self.quorate, "quorate");
         let file = self.dir.path().join("quorate.db");
-        let wanted = self.work(&quorate, 1, 1_500)?;
+        let expected = self.work(&quorate, 1, 1_500)?;
         save(&quorate, &file)?;
         self.statuses_agree(&file)?;
         drop(quorate);
 
         self.restore_with_etcdctl(&file, "etcd")?;
         let mut etcd = self.start(&self.etcd, "etcd");
-        self.shows(&etcd, &wanted, "an etcd restored from Quorate's snapshot")?;
+        self.check_state(&etcd, &expected, "an etcd restored from Quorate's snapshot")?;
 
-        let wanted = self.work(&etcd, 2, 1_000)?;
+        let expected = self.work(&etcd, 2, 1_000)?;
         let file = self.dir.path().join("etcd.db");
         save(&etcd, &file)?;
         self.statuses_agree(&file)?;
@@ -81,7 +81,7 @@ impl RoundTrip {
         let database = self.data("etcd").join("member/snap/db");
         self.util(&["import", path(&database)?], "bare")?;
         let bare = self.start(&self.quorate, "bare");
-        self.shows(&bare, &wanted, "Quorate on an etcd's member/snap/db")?;
+        self.check_state(&bare, &expected, "Quorate on an etcd's member/snap/db")?;
         Ok(file)
     }
 
@@ -89,10 +89,10 @@ impl RoundTrip {
     fn back_and_away(&self, file: &Path) -> Result<()> {
         self.util(&["snapshot", "restore", path(file)?], "back")?;
         let mut back = self.start(&self.quorate, "back");
-        let bare = self.with(&back, async |client| client.look().await)?;
-        let wanted = self.work(&back, 3, 700)?;
-        let goes_on = wanted.revision() > bare.revision();
-        ensure!(goes_on, "it does not continue from etcd's revision");
+        let bare = self.with(&back, async |client| client.read_state().await)?;
+        let expected = self.work(&back, 3, 700)?;
+        let has_advanced = expected.revision() > bare.revision();
+        ensure!(has_advanced, "it does not continue from etcd's revision");
         back.stop();
         let file = self.dir.path().join("export.db");
         let mut export = Command::new(&self.quorate);
@@ -101,7 +101,7 @@ impl RoundTrip {
         self.statuses_agree(&file)?;
         self.restore_with_etcdctl(&file, "away")?;
         let away = self.start(&self.etcd, "away");
-        self.shows(&away, &wanted, "an etcd restored from Quorate's export")
+        self.check_state(&away, &expected, "an etcd restored from Quorate's export")
     }
 
     /// A snapshot taken during writes and compactions must contain all earlier acknowledged writes.
@@ -115,14 +115,14 @@ impl RoundTrip {
         load.abort();
         saved?;
         let last = status_revision(&self.quorate, &file)?;
-        let mut wanted = self.with(&quorate, async |client| client.keys_at(last).await)?;
+        let mut expected = self.with(&quorate, async |client| client.keys_at(last).await)?;
         drop(quorate);
         self.restore_with_etcdctl(&file, "loaded")?;
         let etcd = self.start(&self.etcd, "loaded");
         let mut found = self.with(&etcd, async |client| client.keys_at(0).await)?;
-        wanted.sort_by(|a, b| a.key.cmp(&b.key));
+        expected.sort_by(|a, b| a.key.cmp(&b.key));
         found.sort_by(|a, b| a.key.cmp(&b.key));
-        let is_same = !wanted.is_empty() && wanted == found;
+        let is_same = !expected.is_empty() && expected == found;
         ensure!(is_same, "a snapshot under load differs at {last}");
         Ok(())
     }
@@ -182,9 +182,9 @@ impl RoundTrip {
     fn with<T>(
         &self,
         member: &Member,
-        ask: impl AsyncFnOnce(&mut Client) -> Result<T>,
+        query: impl AsyncFnOnce(&mut Client) -> Result<T>,
     ) -> Result<T> {
-        let requests = async { ask(&mut Client::new(member.client.number)?).await };
+        let requests = async { query(&mut Client::new(member.client.number)?).await };
         self.runtime.block_on(requests)
     }
 
@@ -192,14 +192,14 @@ impl RoundTrip {
     fn work(&self, member: &Member, seed: u64, writes: usize) -> Result<State> {
         self.with(member, async |client| {
             client.write(seed, writes).await?;
-            client.look().await
+            client.read_state().await
         })
     }
 
-    fn shows(&self, member: &Member, wanted: &State, what: &str) -> Result<()> {
-        let revisions = wanted.revisions();
-        let found = self.with(member, async |client| client.look_at(revisions).await)?;
-        wanted.compare(&found).with_context(|| what.to_owned())?;
+    fn check_state(&self, member: &Member, expected: &State, what: &str) -> Result<()> {
+        let revisions = expected.revisions();
+        let found = self.with(member, async |client| client.read_state_at(revisions).await)?;
+        expected.compare(&found).with_context(|| what.to_owned())?;
         println!("{what}: alike, revision {}", found.revision());
         Ok(())
     }

@@ -9,7 +9,7 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 
 use quorate_interop::Installation;
-use quorate_testkit::golden::pages::{Typist, console_blocks};
+use quorate_testkit::golden::pages::{PageRunner, console_blocks};
 use quorate_tools::workspace::root;
 
 /// The pages, and what happens before each without the user.
@@ -62,7 +62,7 @@ pub(crate) fn run(installation: &Installation) -> Result<(usize, usize)> {
     for (page, before) in PAGES {
         let page = format!("docs/guide/{page}.md");
         let text = fs::read_to_string(root().join(&page)).context(page.clone())?;
-        let (mut typist, began) = (Typist::new(&page), Instant::now());
+        let (mut runner, began) = (PageRunner::new(&page), Instant::now());
         let mut blocks = console_blocks(&page, &text)?;
         blocks.insert(0, before.to_owned());
         for (names, script) in blocks.iter().flat_map(|block| scripts(block)) {
@@ -72,12 +72,12 @@ pub(crate) fn run(installation: &Installation) -> Result<(usize, usize)> {
                 name => system.name == name,
             });
             for system in named {
-                system.with_shell("/root", |shell| typist.run(&script, shell))?;
+                system.with_shell("/root", |shell| runner.run(&script, shell))?;
             }
         }
         println!("{page} took {:.1?}", began.elapsed());
-        commands += typist.commands;
-        differences += typist.differences;
+        commands += runner.commands;
+        differences += runner.differences;
     }
     Ok((commands, differences))
 }

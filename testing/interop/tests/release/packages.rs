@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 
 use quorate_interop::{Installation, System, cluster, create_network};
 use quorate_testkit::golden::Shell;
-use quorate_testkit::golden::pages::type_all;
+use quorate_testkit::golden::pages::run_all;
 use quorate_testkit::{ProcessGroup, scratch, server};
 use quorate_tools::needs::{PACKERS, RELEASE, needs};
 use quorate_tools::output;
@@ -76,7 +76,7 @@ fn the_packages_are_installed_upgraded_and_removed_as_the_guide_says() -> Result
     installation.finish(&[(&old, "/old"), (packages, "/packages"), (&next, "/next")]);
     create_network()?;
     let system = cluster(&installation, 1)?.remove(0);
-    let run = |dir, text| system.with_shell(dir, |shell| type_all(PAGE, text, shell));
+    let run = |dir, text| system.with_shell(dir, |shell| run_all(PAGE, text, shell));
     let mut runs = vec![
         run("/old", first)?,
         run("/packages", upgrade)?,
@@ -153,8 +153,8 @@ fn run_podman(system: &System, dir: &Path, packages: &Path, text: &str) -> Resul
         ],
         enter: &["nsenter", "--net", "--target", &system.init],
     };
-    let done = type_all(PAGE, text, &shell);
+    let done = run_all(PAGE, text, &shell);
     let remove = "```console\n$ podman rm --force quorate\n…\n```";
-    type_all(PAGE, remove, &shell)?;
+    run_all(PAGE, remove, &shell)?;
     done
 }

@@ -52,7 +52,7 @@ async fn run(cluster: &mut Cluster, rng: &mut Rng) -> Result<()> {
         }
     }
     let history = busy.finish(cluster, rng).await?;
-    chaos::judge(&history, cluster).map(drop)
+    chaos::check_history(&history, cluster).map(drop)
 }
 
 /// Waits until `quoratectl upgrade check` allows the next restart. It must list all members except

@@ -11,7 +11,7 @@ use crate::history::{Call, History, Nanos, Request};
 #[derive(Default)]
 pub(super) struct Index<'a> {
     /// Calls by the revision in their response.
-    pub(super) answered: BTreeMap<u64, Vec<usize>>,
+    pub(super) acknowledged: BTreeMap<u64, Vec<usize>>,
     /// Reads that requested a revision, by this revision: the call, the range, and its position in the results.
     pub(super) past: HashMap<u64, Vec<(usize, &'a Range, usize)>>,
     /// Writes by their values.
@@ -51,16 +51,19 @@ impl<'a> Index<'a> {
     }
 
     fn add(&mut self, at: usize, call: &'a Call) {
-        let answer = call.answer();
+        let response = call.response();
         let keep_alive = matches!(call.request, Request::KeepAlive { .. });
-        if let Some(answer) = answer.filter(|_| !keep_alive) {
-            self.answered.entry(answer.revision).or_default().push(at);
-            self.note_seen(answer.revision, call.returned);
+        if let Some(response) = response.filter(|_| !keep_alive) {
+            self.acknowledged
+                .entry(response.revision)
+                .or_default()
+                .push(at);
+            self.note_seen(response.revision, call.returned);
         }
         match &call.request {
             Request::Command(Body::LeaseGrant { id: lease, ttl_s })
             | Request::KeepAlive { lease, ttl_s } => {
-                if answer.is_some() {
+                if response.is_some() {
                     let until = call.invoked + ttl_s.unsigned_abs() * 1_000_000_000;
                     let granted = self.leases.entry(*lease).or_default();
                     *granted = until.max(*granted);
@@ -71,7 +74,7 @@ impl<'a> Index<'a> {
             }
             Request::Command(body) => {
                 let values = values(body);
-                let key = key(body).filter(|_| values.is_empty() && answer.is_none());
+                let key = key(body).filter(|_| values.is_empty() && response.is_none());
                 key.into_iter()
                     .for_each(|key| self.keys.entry(key).or_default().push(at));
                 values
@@ -80,8 +83,8 @@ impl<'a> Index<'a> {
             }
             Request::Range { .. } | Request::List { .. } => {}
         }
-        if let Some(answer) = answer {
-            for (op_at, range) in ranges(&call.request, answer.succeeded) {
+        if let Some(response) = response {
+            for (op_at, range) in ranges(&call.request, response.succeeded) {
                 if let Ok(revision @ 1..) = u64::try_from(range.revision) {
                     self.past
                         .entry(revision)

@@ -29,8 +29,8 @@ impl Span<'_> {
 pub(super) fn real_time(history: &History, replayed: &Replayed, violations: &mut Violations) {
     let mut spans = Vec::new();
     for (at, call) in history.calls.iter().enumerate() {
-        let (revision, returned) = match (call.answer(), replayed.unknown_done.get(&at)) {
-            (Some(answer), _) => (answer.revision, Some(call.returned)),
+        let (revision, returned) = match (call.response(), replayed.unknown_done.get(&at)) {
+            (Some(response), _) => (response.revision, Some(call.returned)),
             (None, Some(revision)) => (*revision, None),
             (None, None) => continue,
         };
@@ -95,7 +95,7 @@ fn find_stale(spans: &[Span<'_>], violations: &mut Violations) {
 pub(super) fn local_reads(history: &History, violations: &mut Violations) {
     let mut runs: HashMap<(usize, u32), Vec<&Call>> = HashMap::new();
     for call in &history.calls {
-        if let (Some(run), Some(_)) = (call.run, call.answer()) {
+        if let (Some(run), Some(_)) = (call.run, call.response()) {
             runs.entry((call.member, run)).or_default().push(call);
         }
     }
@@ -114,7 +114,7 @@ fn local(call: &Call) -> Span<'_> {
     Span {
         invoked: call.invoked,
         returned: Some(call.returned),
-        revision: call.answer().map_or(0, |answer| answer.revision),
+        revision: call.response().map_or(0, |response| response.revision),
         is_write: false,
         may_be_old: !call.is_local(),
         call: Some(call),

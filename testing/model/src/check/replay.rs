@@ -10,7 +10,7 @@ use quorate_store::Reply;
 use quorate_store::command::{Body, Op, Range};
 
 use super::index::{Index, puts, ranges};
-use super::shown::{are_shown, changes, list, perform, shown};
+use super::observed::{changes, list, nodes_match, observed, perform};
 use super::violation::{Kind, Violations};
 use super::watches::Log;
 use crate::history::{
@@ -39,7 +39,7 @@ pub(super) fn replay(history: &History, log: &Log<'_>, violations: &mut Violatio
         done: Replayed::default(),
         violations,
     };
-    let last = index.answered.keys().next_back().copied().unwrap_or(0);
+    let last = index.acknowledged.keys().next_back().copied().unwrap_or(0);
     replay.check_reads(history.base.revision);
     for revision in history.base.revision + 1..=last.max(history.end_revision) {
         replay.write_at(revision, log.at(revision));
@@ -49,12 +49,12 @@ pub(super) fn replay(history: &History, log: &Log<'_>, violations: &mut Violatio
 }
 
 /// Whether a call's response reports a change.
-fn says_it_wrote(call: &Call) -> bool {
-    let (Request::Command(body), Some(answer)) = (&call.request, call.answer()) else {
+fn reports_a_write(call: &Call) -> bool {
+    let (Request::Command(body), Some(response)) = (&call.request, call.response()) else {
         return false;
     };
     let deleted = |at: usize| {
-        answer
+        response
             .results
             .get(at)
             .is_some_and(|before| !before.is_empty())
@@ -62,9 +62,9 @@ fn says_it_wrote(call: &Call) -> bool {
     match body {
         Body::Put(_) => true,
         Body::DeleteRange(_) => deleted(0),
-        Body::Tree(_) => answer.succeeded,
+        Body::Tree(_) => response.succeeded,
         Body::Txn(txn) => {
-            txn.branch(answer.succeeded)
+            txn.branch(response.succeeded)
                 .iter()
                 .enumerate()
                 .any(|(at, op)| match op {
@@ -92,8 +92,8 @@ struct Replay<'a, 'f> {
 impl<'a> Replay<'a, '_> {
     /// Finds the write that created a revision, and applies it.
     fn write_at(&mut self, revision: u64, events: Events<'_, '_>) {
-        let wrote = |at: &usize| says_it_wrote(&self.history.calls[*at]);
-        let writers: Vec<usize> = self.answered_at(revision).filter(wrote).collect();
+        let wrote = |at: &usize| reports_a_write(&self.history.calls[*at]);
+        let writers: Vec<usize> = self.acknowledged_at(revision).filter(wrote).collect();
         self.done.writers.extend(&writers);
         if events.0.is_empty() && events.1.is_none_or(<[_]>::is_empty) {
             for at in writers {
@@ -108,16 +108,16 @@ impl<'a> Replay<'a, '_> {
             self.violations.push(Kind::DuplicateRevision, text);
         }
         let next = match writers.first() {
-            Some(at) => self.answered_write(*at, revision, events),
-            None => self.unanswered_write(revision, events),
+            Some(at) => self.acknowledged_write(*at, revision, events),
+            None => self.unacknowledged_write(revision, events),
         };
-        self.model = next.unwrap_or_else(|| self.as_shown(revision, events));
+        self.model = next.unwrap_or_else(|| self.model_from_events(revision, events));
         self.model.forget_past();
     }
 
-    fn answered_at(&self, revision: u64) -> impl Iterator<Item = usize> + use<'a> {
+    fn acknowledged_at(&self, revision: u64) -> impl Iterator<Item = usize> + use<'a> {
         self.index
-            .answered
+            .acknowledged
             .get(&revision)
             .into_iter()
             .flatten()
@@ -132,11 +132,11 @@ impl<'a> Replay<'a, '_> {
         for lease in leases(body) {
             next.leases.entry(lease).or_insert(Lease::new(1));
         }
-        let answer = perform(&mut next, body);
-        (next, answer)
+        let response = perform(&mut next, body);
+        (next, response)
     }
 
-    fn answered_write(
+    fn acknowledged_write(
         &mut self,
         at: usize,
         revision: u64,
@@ -146,8 +146,8 @@ impl<'a> Replay<'a, '_> {
         let Request::Command(body) = &call.request else {
             unreachable!("only commands write");
         };
-        let (next, answer) = self.apply(body, revision);
-        self.compare_answer(call, &answer);
+        let (next, response) = self.apply(body, revision);
+        self.compare_response(call, &response);
         if are(events, &next) {
             return Some(next);
         }
@@ -157,12 +157,12 @@ impl<'a> Replay<'a, '_> {
     }
 
     /// Finds the cause of a revision that no response names: an expired lease, or a call with an unknown outcome.
-    fn unanswered_write(&mut self, revision: u64, events: Events<'_, '_>) -> Option<Model> {
+    fn unacknowledged_write(&mut self, revision: u64, events: Events<'_, '_>) -> Option<Model> {
         let fits =
             |body: &Body| Some(self.apply(body, revision).0).filter(|next| are(events, next));
         // The response to a revocation does not show whether the lease had keys.
         let revoked =
-            self.answered_at(revision)
+            self.acknowledged_at(revision)
                 .find_map(|at| match &self.history.calls[at].request {
                     Request::Command(body @ Body::LeaseRevoke { .. }) => Some((at, fits(body)?)),
                     _ => None,
@@ -250,18 +250,18 @@ impl<'a> Replay<'a, '_> {
     }
 
     /// Returns the state according to events without a known cause, so that the checks can continue.
-    fn as_shown(&self, revision: u64, (v3, v2): Events<'_, '_>) -> Model {
+    fn model_from_events(&self, revision: u64, (v3, v2): Events<'_, '_>) -> Model {
         let mut next = self.model.clone();
         next.revision = revision;
         for event in v2.into_iter().flatten().chain(v3) {
             let (key, name) = (&event.key, event.key.clone());
             match &event.change {
-                Change::Put(shown) => match shown.file() {
+                Change::Put(observed) => match observed.file() {
                     Some(file) => drop(next.files.insert(name, file)),
                     None => {
                         let dir = Dir {
-                            created: shown.created,
-                            modified: shown.modified,
+                            created: observed.created,
+                            modified: observed.modified,
                             due: None,
                         };
                         next.dirs.insert(name, dir);
@@ -278,7 +278,7 @@ impl<'a> Replay<'a, '_> {
 
     /// Compares the responses at a revision with the state, for calls that changed nothing.
     fn check_reads(&mut self, revision: u64) {
-        for at in self.answered_at(revision) {
+        for at in self.acknowledged_at(revision) {
             let call = &self.history.calls[at];
             if self.done.writers.contains(&at) {
                 continue;
@@ -287,8 +287,8 @@ impl<'a> Replay<'a, '_> {
                 // The checker does not know which leases exist.
                 Request::Command(Body::LeaseGrant { .. }) => {}
                 Request::Command(body) => {
-                    let (next, answer) = self.apply(body, revision + 1);
-                    self.compare_answer(call, &answer);
+                    let (next, response) = self.apply(body, revision + 1);
+                    self.compare_response(call, &response);
                     if let Some((_, key, _)) = next.file_log.first() {
                         let text = format!("it should have changed {}: {call}", key.escape_ascii());
                         self.violations.push(Kind::WrongResponse, text);
@@ -319,30 +319,35 @@ impl<'a> Replay<'a, '_> {
             .model
             .range(&now)
             .expect("the latest revision is never refused");
-        self.compare_results(call, revision, op_at, &shown(&Reply::Range(reply)));
+        self.compare_results(call, revision, op_at, &observed(&Reply::Range(reply)));
     }
 
     fn compare_results(&mut self, call: &Call, revision: u64, at: usize, expected: &Nodes) {
-        let Some(found) = call.answer().and_then(|answer| answer.results.get(at)) else {
+        let Some(found) = call
+            .response()
+            .and_then(|response| response.results.get(at))
+        else {
             return;
         };
-        if !are_shown(found, expected) {
+        if !nodes_match(found, expected) {
             let text = format!("at revision {revision} there is {expected:?}\n    but {call}");
             self.violations.push(Kind::WrongResponse, text);
         }
     }
 
     /// Compares the response to a command with that of the reference store.
-    fn compare_answer(&mut self, call: &Call, expected: &Observation) {
-        let Some(answer) = call.answer() else { return };
-        let past: Vec<usize> = ranges(&call.request, answer.succeeded)
+    fn compare_response(&mut self, call: &Call, expected: &Observation) {
+        let Some(response) = call.response() else {
+            return;
+        };
+        let past: Vec<usize> = ranges(&call.request, response.succeeded)
             .into_iter()
             .filter_map(|(at, range)| (range.revision > 0).then_some(at))
             .collect();
-        let mut results = answer.results.iter().zip(&expected.results).enumerate();
+        let mut results = response.results.iter().zip(&expected.results).enumerate();
         let differs = results
-            .any(|(at, (found, expected))| !past.contains(&at) && !are_shown(found, expected));
-        if answer.succeeded != expected.succeeded || differs {
+            .any(|(at, (found, expected))| !past.contains(&at) && !nodes_match(found, expected));
+        if response.succeeded != expected.succeeded || differs {
             let text = format!("expected {expected:?}\n    but {call}");
             self.violations.push(Kind::WrongResponse, text);
         }

@@ -35,8 +35,8 @@ fn a_correct_history_has_no_violations() {
 #[test]
 fn history_1_members_show_the_same_events() {
     let mut builder = some();
-    if let Change::Put(shown) = &mut builder.history.logs[1].events[0].change {
-        shown.value = Some("other".into());
+    if let Change::Put(observed) = &mut builder.history.logs[1].events[0].change {
+        observed.value = Some("other".into());
     }
     builder.finds(Kind::MembersDiffer);
     let mut builder = some();
@@ -143,7 +143,7 @@ fn history_2_a_refused_write_is_not_performed() {
 #[test]
 fn history_3_a_txn_takes_the_right_branch() {
     let mut builder = some();
-    builder.answer(3).succeeded = true;
+    builder.response(3).succeeded = true;
     builder.finds(Kind::DuplicateRevision);
     let mut builder = some();
     builder.history.calls[2].request = Request::Command(pair("other"));
@@ -154,18 +154,18 @@ fn history_3_a_txn_takes_the_right_branch() {
 fn history_3_a_write_shows_what_it_replaced() {
     let mut builder = some();
     let written = builder.put("/k", "k3");
-    builder.answer(written).results[0].clear();
+    builder.response(written).results[0].clear();
     builder.finds(Kind::WrongResponse);
 }
 
 #[test]
 fn history_3_a_read_shows_the_state_of_its_revision() {
     let mut builder = some();
-    builder.answer(1).results[0].clear();
+    builder.response(1).results[0].clear();
     builder.finds(Kind::WrongResponse);
     // A later state with an earlier revision.
     let mut builder = some();
-    builder.answer(1).revision = BASE;
+    builder.response(1).revision = BASE;
     builder.finds(Kind::WrongResponse);
 }
 
@@ -174,14 +174,14 @@ fn history_3_a_read_of_a_past_revision_shows_its_state() {
     let mut builder = some();
     let read = builder.read_at(BASE + 1, false);
     builder.is_good();
-    builder.answer(read).results[0].clear();
+    builder.response(read).results[0].clear();
     builder.finds(Kind::WrongResponse);
 }
 
 #[test]
 fn history_3_a_revoked_lease_leaves_no_keys() {
     let revoke = || Request::Command(Body::LeaseRevoke { id: 7 });
-    let answer = |revision| {
+    let response = |revision| {
         Outcome::Ok(Observation {
             revision,
             succeeded: true,
@@ -190,10 +190,10 @@ fn history_3_a_revoked_lease_leaves_no_keys() {
     };
     let mut builder = leased();
     builder.apply(&Body::LeaseRevoke { id: 7 });
-    builder.note(revoke(), answer(BASE + 2));
+    builder.note(revoke(), response(BASE + 2));
     builder.is_good();
     let mut builder = leased();
-    builder.note(revoke(), answer(BASE + 1));
+    builder.note(revoke(), response(BASE + 1));
     builder.finds(Kind::WrongResponse);
 }
 

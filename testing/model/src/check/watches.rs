@@ -116,13 +116,13 @@ pub(super) fn compare(watch: &Watch, log: &Log<'_>, end: u64, violations: &mut V
             );
             return violations.push(Kind::WatchSplitsRevision, text);
         }
-        let Some(wanted) = expected.next() else {
+        let Some(expected_event) = expected.next() else {
             let text = format!("{}: after the end: {event:?}", watch.name);
             return violations.push(Kind::WatchRepeats, text);
         };
-        if let Some(kind) = difference(wanted, event) {
+        if let Some(kind) = difference(expected_event, event) {
             let text = format!(
-                "{}:\n    got    {event:?}\n    wanted {wanted:?}\n    after  {last:?}",
+                "{}:\n    got    {event:?}\n    wanted {expected_event:?}\n    after  {last:?}",
                 watch.name
             );
             return violations.push(kind, text);
@@ -135,13 +135,13 @@ pub(super) fn compare(watch: &Watch, log: &Log<'_>, end: u64, violations: &mut V
     }
 }
 
-fn difference(wanted: &Event, got: &Event) -> Option<Kind> {
-    if got.revision > wanted.revision {
+fn difference(expected_event: &Event, actual: &Event) -> Option<Kind> {
+    if actual.revision > expected_event.revision {
         return Some(Kind::WatchGap);
     }
-    if got.revision < wanted.revision {
+    if actual.revision < expected_event.revision {
         return Some(Kind::WatchRepeats);
     }
-    let is_same = got.key == wanted.key && got.change.matches(&wanted.change);
+    let is_same = actual.key == expected_event.key && actual.change.matches(&expected_event.change);
     (!is_same).then_some(Kind::WatchWrongEvent)
 }

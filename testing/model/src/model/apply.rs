@@ -66,8 +66,8 @@ impl Apply<'_> {
                 } else if !stays {
                     self.model.alarms.remove(alarm);
                 }
-                let is_shown = *raise || (raised_by.is_some() && !stays);
-                Reply::Alarm(is_shown.then_some(*alarm))
+                let is_reported = *raise || (raised_by.is_some() && !stays);
+                Reply::Alarm(is_reported.then_some(*alarm))
             }
             Body::Tree(request) => Reply::Tree(Box::new(self.tree(request)?)),
             Body::Expire => {
@@ -248,7 +248,7 @@ impl Apply<'_> {
     }
 
     /// The revision shown in responses within a transaction.
-    pub(super) fn shown_revision(&self) -> Revision {
+    pub(super) fn header_revision(&self) -> Revision {
         let has_written = self.model.file_log.len() + self.model.dir_log.len() > self.written;
         Revision::new(self.revision - u64::from(!has_written))
     }

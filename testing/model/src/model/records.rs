@@ -79,7 +79,7 @@ impl Lease {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Times {
     /// When the client sent the request.
-    pub asked: u64,
+    pub sent: u64,
     /// When the command is applied.
     pub now: u64,
 }

@@ -235,7 +235,7 @@ impl Apply<'_> {
         Some(Due {
             at: self.command.time.0 + ttl_ms,
             shown: self.command.wall.0 + ttl_ms,
-            not_before: self.times.asked + ttl_ms,
+            not_before: self.times.sent + ttl_ms,
         })
     }
 
@@ -283,8 +283,8 @@ fn compare(condition: &Condition, file: &File) -> Result<(), Refusal> {
     let value = condition
         .value
         .as_ref()
-        .filter(|wanted| **wanted != file.value);
-    let value = value.map(|wanted| (wanted.clone(), file.value.to_vec()));
+        .filter(|expected| **expected != file.value);
+    let value = value.map(|expected| (expected.clone(), file.value.to_vec()));
     let differs = condition.index != 0 && condition.index != file.modified;
     let index = differs.then(|| (condition.index, Revision::new(file.modified)));
     if value.is_none() && index.is_none() {

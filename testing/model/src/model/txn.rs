@@ -44,7 +44,7 @@ impl Apply<'_> {
                 Op::DeleteRange(delete) => self.delete_range(delete),
                 Op::Txn(inner) => Reply::Txn(self.txn(inner, before)),
             };
-            responses.push((self.shown_revision(), reply));
+            responses.push((self.header_revision(), reply));
         }
         TxnReply {
             succeeded,
@@ -67,9 +67,9 @@ impl Model {
     ///
     /// # Errors
     /// If the revision is compacted or in the future.
-    pub fn range(&self, asked: &Range) -> Result<RangeReply, Refusal> {
-        self.check_revision(asked.revision)?;
-        let files = match u64::try_from(asked.revision) {
+    pub fn range(&self, request: &Range) -> Result<RangeReply, Refusal> {
+        self.check_revision(request.revision)?;
+        let files = match u64::try_from(request.revision) {
             Ok(revision @ 1..) => self.files_at(revision),
             _ => self
                 .files
@@ -78,37 +78,39 @@ impl Model {
                 .collect(),
         };
         let mut found: Vec<(&[u8], &File)> = files.into_iter().collect();
-        found.retain(|(key, _)| contains(&asked.range, key));
+        found.retain(|(key, _)| contains(&request.range, key));
         let count = found.len() as u64;
         let within = |number: u64, min: i64, max: i64| {
             let number = number as i64;
             (min == 0 || min <= number) && (max == 0 || number <= max)
         };
-        found.retain(|(_, file)| within(file.modified, asked.min_mod, asked.max_mod));
-        found.retain(|(_, file)| within(file.create, asked.min_create, asked.max_create));
+        found.retain(|(_, file)| within(file.modified, request.min_mod, request.max_mod));
+        found.retain(|(_, file)| within(file.create, request.min_create, request.max_create));
         found.sort_by(|(left_key, left), (right_key, right)| {
-            let ordering = match asked.sort.target {
+            let ordering = match request.sort.target {
                 SortTarget::Key => left_key.cmp(right_key),
                 SortTarget::Version => left.version.cmp(&right.version),
                 SortTarget::Create => left.create.cmp(&right.create),
                 SortTarget::Mod => left.modified.cmp(&right.modified),
                 SortTarget::Value => left.value.cmp(&right.value),
             };
-            if asked.sort.descending {
+            if request.sort.descending {
                 ordering.reverse()
             } else {
                 ordering
             }
         });
-        if asked.count_only {
+        if request.count_only {
             found.clear();
         }
-        let limit = usize::try_from(asked.limit).ok().filter(|limit| *limit > 0);
+        let limit = usize::try_from(request.limit)
+            .ok()
+            .filter(|limit| *limit > 0);
         let more = limit.is_some_and(|limit| found.len() > limit);
         found.truncate(limit.unwrap_or(usize::MAX));
         let kvs = found.into_iter().map(|(key, file)| {
             let kv = key_value(key, file);
-            let value = if asked.keys_only {
+            let value = if request.keys_only {
                 Bytes::new()
             } else {
                 kv.value
@@ -138,12 +140,12 @@ fn holds(compare: &Compare, files: &BTreeMap<Name, File>) -> bool {
 fn holds_for(compare: &Compare, file: Option<&File>) -> bool {
     let number = |of: fn(&File) -> u64| file.map_or(0, of) as i64;
     let order = match &compare.operand {
-        Operand::Version(wanted) => number(|file| file.version).cmp(wanted),
-        Operand::Create(wanted) => number(|file| file.create).cmp(wanted),
-        Operand::Mod(wanted) => number(|file| file.modified).cmp(wanted),
-        Operand::Lease(wanted) => file.map_or(0, |file| file.lease).cmp(wanted),
-        Operand::Value(wanted) => match file {
-            Some(file) => file.value.cmp(wanted),
+        Operand::Version(expected) => number(|file| file.version).cmp(expected),
+        Operand::Create(expected) => number(|file| file.create).cmp(expected),
+        Operand::Mod(expected) => number(|file| file.modified).cmp(expected),
+        Operand::Lease(expected) => file.map_or(0, |file| file.lease).cmp(expected),
+        Operand::Value(expected) => match file {
+            Some(file) => file.value.cmp(expected),
             None => return false,
         },
     };

@@ -107,7 +107,7 @@ fn execute(state: &mut State, body: &Body) -> Bytes {
     let entry = encode(state, body);
     let command = Command::decode(&entry).expect("a valid command");
     let now = command.time.0;
-    state.model.apply(&command, Times { asked: now, now });
+    state.model.apply(&command, Times { sent: now, now });
     entry
 }
 

@@ -122,8 +122,8 @@ impl Client {
             Dialect::V2(http) => v2::call(http, &request).await?,
         };
         let returned = self.shared.now();
-        if let Outcome::Ok(answer) = &outcome {
-            self.shared.learn(answer);
+        if let Outcome::Ok(response) = &outcome {
+            self.shared.learn(response);
         }
         self.calls.push(Call {
             client: self.name.clone(),

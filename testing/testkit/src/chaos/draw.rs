@@ -70,7 +70,7 @@ impl Drawn {
             }
             (Request::Command(Body::LeaseRevoke { id: lease }), _)
             | (Request::KeepAlive { lease, .. }, Outcome::NotDone(_)) => {
-                self.leases.retain(|(held, _)| held != lease);
+                self.leases.retain(|(known, _)| known != lease);
             }
             _ => {}
         }

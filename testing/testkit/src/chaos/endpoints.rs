@@ -14,12 +14,12 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The client ports of the voting members, from the one at `port`; empty on errors.
 pub(super) async fn v3(port: u16) -> Vec<u16> {
-    let asked = async {
+    let request = async {
         let mut client = ClusterClient::new(grpc::channel(port)?);
-        let answer = client.member_list(MemberListRequest::default()).await?;
-        anyhow::Ok(answer.into_inner().members)
+        let response = client.member_list(MemberListRequest::default()).await?;
+        anyhow::Ok(response.into_inner().members)
     };
-    let Ok(Ok(members)) = tokio::time::timeout(PROBE_TIMEOUT, asked).await else {
+    let Ok(Ok(members)) = tokio::time::timeout(PROBE_TIMEOUT, request).await else {
         return Vec::new();
     };
     let voters = members.into_iter().filter(|member| !member.is_learner);
@@ -29,15 +29,15 @@ pub(super) async fn v3(port: u16) -> Vec<u16> {
 
 /// The client ports of all members, from the one at `port`; empty on errors.
 pub(super) async fn v2(port: u16) -> Vec<u16> {
-    let asked = async {
-        let answer = Http::new(port).request("GET", "/v2/members", "").await?;
-        anyhow::Ok(serde_json::from_str::<Value>(&answer.body)?)
+    let request = async {
+        let response = Http::new(port).request("GET", "/v2/members", "").await?;
+        anyhow::Ok(serde_json::from_str::<Value>(&response.body)?)
     };
-    let Ok(Ok(answer)) = tokio::time::timeout(PROBE_TIMEOUT, asked).await else {
+    let Ok(Ok(response)) = tokio::time::timeout(PROBE_TIMEOUT, request).await else {
         return Vec::new();
     };
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-    let members = list(&answer["members"]).into_iter();
+    let members = list(&response["members"]).into_iter();
     let urls = members.flat_map(|member| list(&member["clientURLs"]));
     urls.filter_map(|url| self::port(url.as_str()?)).collect()
 }

@@ -87,8 +87,8 @@ impl Fault {
         let lasts = cluster.setup.election * rng.u32(20..50) / 10;
         let members = cluster.size();
         match self {
-            Self::Kill(who) => {
-                let killed = who.choose(leader, members, rng);
+            Self::Kill(victims) => {
+                let killed = victims.choose(leader, members, rng);
                 killed.iter().for_each(|member| cluster.kill(*member));
                 if rng.u8(..4) == 0 {
                     // Start them, and kill them again during the start.
@@ -99,36 +99,36 @@ impl Fault {
                     killed.iter().for_each(|member| cluster.kill(*member));
                 }
             }
-            Self::Terminate(who) => {
-                for member in who.choose(leader, members, rng) {
+            Self::Terminate(victims) => {
+                for member in victims.choose(leader, members, rng) {
                     cluster.stop(member)?;
                 }
             }
-            Self::Pause(who) => {
-                for member in who.choose(leader, members, rng) {
+            Self::Pause(victims) => {
+                for member in victims.choose(leader, members, rng) {
                     cluster.servers[member].signal(Signal::STOP);
                 }
             }
-            Self::Stall(who) => {
-                for member in who.choose(leader, members, rng) {
+            Self::Stall(victims) => {
+                for member in victims.choose(leader, members, rng) {
                     cluster.stall(member)?;
                 }
             }
-            Self::CutOff(who) => {
-                for (one, other) in across(&who.choose(leader, members, rng), members) {
+            Self::CutOff(victims) => {
+                for (one, other) in across(&victims.choose(leader, members, rng), members) {
                     cluster.network.cut(one, other)?;
                 }
             }
-            Self::Reset(who) => {
-                return reset(cluster, who.choose(leader, members, rng), lasts).await;
+            Self::Reset(victims) => {
+                return reset(cluster, victims.choose(leader, members, rng), lasts).await;
             }
-            Self::LosesSent(who) => {
-                for (one, other) in across(&who.choose(leader, members, rng), members) {
+            Self::LosesSent(victims) => {
+                for (one, other) in across(&victims.choose(leader, members, rng), members) {
                     cluster.network.shut(one, other)?;
                 }
             }
-            Self::LosesReceived(who) => {
-                for (one, other) in across(&who.choose(leader, members, rng), members) {
+            Self::LosesReceived(victims) => {
+                for (one, other) in across(&victims.choose(leader, members, rng), members) {
                     cluster.network.shut(other, one)?;
                 }
             }

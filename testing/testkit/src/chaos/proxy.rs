@@ -84,7 +84,7 @@ impl Proxies {
     }
 
     /// The member that opened a connection. All connect from 127.0.0.1, so only the system knows.
-    fn who(&self, stream: &TcpStream) -> Result<Option<Member>> {
+    fn member_of(&self, stream: &TcpStream) -> Result<Option<Member>> {
         let pids = self.pids.lock().expect("no task panics with it").clone();
         let (from, to) = (stream.peer_addr()?.port(), stream.local_addr()?.port());
         for (member, pid) in pids.into_iter().enumerate() {
@@ -101,7 +101,7 @@ impl Proxies {
 /// Accepts the connections to one member.
 async fn serve(proxies: Arc<Proxies>, listener: TcpListener, to: Member, port: u16) {
     while let Ok((stream, _)) = listener.accept().await {
-        match proxies.who(&stream) {
+        match proxies.member_of(&stream) {
             Ok(Some(from)) => {
                 let (out, back) = (&proxies.gates[from][to], &proxies.gates[to][from]);
                 tokio::spawn(connection(stream, port, out.subscribe(), back.subscribe()));

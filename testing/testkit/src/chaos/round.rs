@@ -63,7 +63,7 @@ pub(super) async fn run(
     tokio::time::sleep(load.calm).await;
     cluster.check_processes()?;
     let history = busy.finish(cluster, rng).await?;
-    judge(&history, cluster)
+    check_history(&history, cluster)
 }
 
 /// Only v3 is tested on etcd: its v2 API has a separate store, and resumed v2 watches stop sending
@@ -195,7 +195,7 @@ impl Busy {
         let mut client = Client::new(Api::V3, "last", one(cluster)?, &self.shared)?;
         let value = format!("last-{}", self.shared.now());
         let revision = match client.call(draw::put_text(LAST, value)).await? {
-            Outcome::Ok(answer) => answer.revision,
+            Outcome::Ok(response) => response.revision,
             other => bail!("the last write failed: {other:?}"),
         };
         history.calls.extend(client.into_calls());
@@ -236,15 +236,15 @@ async fn read_base(shared: &Arc<Shared>, apis: &[Api]) -> Result<Model> {
     // A write, so that there is a revision even without keys.
     let start = draw::put_text(&format!("{PREFIX}start"), "start".into());
     client.call(start).await?;
-    let Outcome::Ok(answer) = client.call(draw::read_all(false)).await? else {
+    let Outcome::Ok(response) = client.call(draw::read_all(false)).await? else {
         bail!("no read before the round");
     };
     let mut files = BTreeMap::new();
-    for (key, shown) in answer.results.into_iter().flatten() {
-        let file = shown.file().context("v3 shows keys only")?;
+    for (key, observed) in response.results.into_iter().flatten() {
+        let file = observed.file().context("v3 shows keys only")?;
         files.insert(key, file);
     }
-    Ok(Model::with_files(answer.revision, files))
+    Ok(Model::with_files(response.revision, files))
 }
 
 /// Waits until every member accepts writes.
@@ -275,14 +275,14 @@ pub async fn same_hash(cluster: &Cluster, revision: u64) -> Result<()> {
         let port = cluster.port(member);
         let mut client = MaintenanceClient::new(grpc::channel(port)?);
         let revision = revision.cast_signed();
-        let answer = client.hash_kv(HashKvRequest { revision }).await?;
-        let answer = answer.into_inner();
-        let hash = (answer.hash, answer.compact_revision);
-        let wanted = *first.get_or_insert(hash);
-        let is_same = hash == wanted;
+        let response = client.hash_kv(HashKvRequest { revision }).await?;
+        let response = response.into_inner();
+        let hash = (response.hash, response.compact_revision);
+        let expected = *first.get_or_insert(hash);
+        let is_same = hash == expected;
         ensure!(
             is_same,
-            "HashKV at {revision}: {hash:?} at m{member}, else {wanted:?}"
+            "HashKV at {revision}: {hash:?} at m{member}, else {expected:?}"
         );
     }
     Ok(())
@@ -292,7 +292,7 @@ pub async fn same_hash(cluster: &Cluster, revision: u64) -> Result<()> {
 ///
 /// # Errors
 /// If it breaks a promise. The history and the members' logs are then saved below `target/tmp`.
-pub fn judge(history: &History, cluster: &Cluster) -> Result<Counts> {
+pub fn check_history(history: &History, cluster: &Cluster) -> Result<Counts> {
     let (violations, counts) = check::check(history);
     if violations.is_empty() {
         return Ok(counts);

@@ -76,11 +76,11 @@ impl Shared {
         values.get(key.as_bytes()).cloned()
     }
 
-    pub(super) fn learn(&self, answer: &Observation) {
-        self.newest.fetch_max(answer.revision, Ordering::SeqCst);
+    pub(super) fn learn(&self, response: &Observation) {
+        self.newest.fetch_max(response.revision, Ordering::SeqCst);
         let mut values = self.values.lock().expect("no task panics with it");
-        for (key, shown) in answer.results.iter().flatten() {
-            values.extend(shown.value.clone().map(|value| (key.clone(), value)));
+        for (key, observed) in response.results.iter().flatten() {
+            values.extend(observed.value.clone().map(|value| (key.clone(), value)));
         }
     }
 }

@@ -20,11 +20,10 @@ const NOT_DONE: [&str; 2] = ["etcdserver: no leader", "etcdserver: too many requ
 /// Sends a request and reads its response.
 pub(super) async fn call(http: &Http, request: &Request) -> Result<Outcome> {
     let (method, path, form) = encode(request);
-    let answer = http.request(method, &path, &form);
-    match tokio::time::timeout(REQUEST_TIMEOUT, answer).await {
-        Ok(Ok(answer)) => {
-            decode(request, &answer).with_context(|| format!("{method} {path} {form}: {answer:?}"))
-        }
+    let response = http.request(method, &path, &form);
+    match tokio::time::timeout(REQUEST_TIMEOUT, response).await {
+        Ok(Ok(response)) => decode(request, &response)
+            .with_context(|| format!("{method} {path} {form}: {response:?}")),
         Ok(Err(error)) => {
             let text = format!("{error:#}");
             let is_unsent = error.downcast_ref().is_some_and(ClientError::is_connect);
@@ -59,8 +58,12 @@ fn encode(request: &Request) -> (&'static str, String, String) {
         }
         tree::Op::Update { write } => ("PUT", path, format!("{}&prevExist=true", value(write))),
         tree::Op::CompareAndSwap { condition, write } => {
-            let wanted = text(condition.value.as_deref().unwrap_or_default());
-            ("PUT", path, format!("{}&prevValue={wanted}", value(write)))
+            let expected = text(condition.value.as_deref().unwrap_or_default());
+            (
+                "PUT",
+                path,
+                format!("{}&prevValue={expected}", value(write)),
+            )
         }
         tree::Op::Delete { dir, recursive } => {
             let path = format!("{path}?dir={dir}&recursive={recursive}");
@@ -70,8 +73,8 @@ fn encode(request: &Request) -> (&'static str, String, String) {
     }
 }
 
-fn decode(request: &Request, answer: &HttpResponse) -> Result<Outcome> {
-    let body: Value = serde_json::from_str(&answer.body).unwrap_or_default();
+fn decode(request: &Request, response: &HttpResponse) -> Result<Outcome> {
+    let body: Value = serde_json::from_str(&response.body).unwrap_or_default();
     let is_read = matches!(request, Request::List { .. });
     let done = |revision, succeeded, results| {
         let observation = Observation {
@@ -81,12 +84,12 @@ fn decode(request: &Request, answer: &HttpResponse) -> Result<Outcome> {
         };
         Ok(Outcome::Ok(observation))
     };
-    if matches!(answer.status, 200 | 201) {
+    if matches!(response.status, 200 | 201) {
         let mut nodes = Nodes::new();
         if is_read {
             gather(&body["node"], &mut nodes)?;
             nodes.sort_by(|(a, _), (b, _)| a.cmp(b));
-            return done(answer.index.cast_unsigned(), true, vec![nodes]);
+            return done(response.index.cast_unsigned(), true, vec![nodes]);
         }
         let before = &body["prevNode"];
         if !before.is_null() && before["dir"] != true {
@@ -108,16 +111,16 @@ fn decode(request: &Request, answer: &HttpResponse) -> Result<Outcome> {
 }
 
 /// Collects all files below a node.
-fn gather(shown: &Value, into: &mut Nodes) -> Result<()> {
-    if shown["dir"] != true {
-        into.push(node(shown)?);
+fn gather(json: &Value, into: &mut Nodes) -> Result<()> {
+    if json["dir"] != true {
+        into.push(node(json)?);
         return Ok(());
     }
-    for shown in shown["nodes"].as_array().into_iter().flatten() {
-        if shown["dir"] == true {
-            into.push(node(shown)?);
+    for json in json["nodes"].as_array().into_iter().flatten() {
+        if json["dir"] == true {
+            into.push(node(json)?);
         }
-        gather(shown, into)?;
+        gather(json, into)?;
     }
     Ok(())
 }
@@ -130,12 +133,12 @@ pub(super) fn node(node: &Value) -> Result<(Name, ObservedNode)> {
         index.with_context(|| format!("no {name} in {node}"))
     };
     let value = node["value"].as_str().unwrap_or_default().to_owned();
-    let shown = ObservedNode {
+    let observed = ObservedNode {
         value: (node["dir"] != true).then(|| value.into()),
         created: index("createdIndex")?,
         modified: index("modifiedIndex")?,
         version: None,
         lease: None,
     };
-    Ok((key.into(), shown))
+    Ok((key.into(), observed))
 }

@@ -39,12 +39,12 @@ impl V3 {
 
     /// Sends a request and reads its response.
     pub(super) async fn call(&mut self, request: &Request) -> Result<Outcome> {
-        let answer = match tokio::time::timeout(REQUEST_TIMEOUT, self.perform(request)).await {
-            Ok(answer) => answer,
+        let response = match tokio::time::timeout(REQUEST_TIMEOUT, self.perform(request)).await {
+            Ok(response) => response,
             Err(error) => return Ok(Outcome::Unknown(format!("no answer: {error}"))),
         };
-        match answer {
-            Ok(answer) => Ok(Outcome::Ok(answer)),
+        match response {
+            Ok(response) => Ok(Outcome::Ok(response)),
             Err(status) => failure(&status).with_context(|| format!("{request:?}: {status:?}")),
         }
     }
@@ -57,28 +57,28 @@ impl V3 {
                     serializable: *is_local,
                     ..range_request(range)
                 };
-                let answer = self.kv.range(request).await?.into_inner();
-                return Ok(done(answer.header.as_ref(), shown(&answer.kvs)));
+                let response = self.kv.range(request).await?.into_inner();
+                return Ok(done(response.header.as_ref(), observed(&response.kvs)));
             }
             Request::KeepAlive { lease, .. } => return self.keep_alive(*lease).await,
             Request::List { .. } => unreachable!("a request of v2"),
         };
         Ok(match body {
             Body::Put(put) => {
-                let answer = self.kv.put(put_request(put)).await?.into_inner();
-                done(answer.header.as_ref(), shown(&answer.prev_kv))
+                let response = self.kv.put(put_request(put)).await?.into_inner();
+                done(response.header.as_ref(), observed(&response.prev_kv))
             }
             Body::DeleteRange(delete) => {
-                let answer = self.kv.delete_range(delete_request(delete)).await?;
-                let answer = answer.into_inner();
-                done(answer.header.as_ref(), shown(&answer.prev_kvs))
+                let response = self.kv.delete_range(delete_request(delete)).await?;
+                let response = response.into_inner();
+                done(response.header.as_ref(), observed(&response.prev_kvs))
             }
             Body::Txn(txn) => {
-                let answer = self.kv.txn(txn_request(txn)).await?.into_inner();
+                let response = self.kv.txn(txn_request(txn)).await?.into_inner();
                 Observation {
-                    succeeded: answer.succeeded,
-                    results: answer.responses.iter().map(result).collect(),
-                    ..done(answer.header.as_ref(), Nodes::new())
+                    succeeded: response.succeeded,
+                    results: response.responses.iter().map(result).collect(),
+                    ..done(response.header.as_ref(), Nodes::new())
                 }
             }
             Body::LeaseGrant { id, ttl_s } => {
@@ -86,13 +86,13 @@ impl V3 {
                     id: *id,
                     ttl: *ttl_s,
                 };
-                let answer = self.lease.lease_grant(request).await?.into_inner();
-                done(answer.header.as_ref(), Nodes::new())
+                let response = self.lease.lease_grant(request).await?.into_inner();
+                done(response.header.as_ref(), Nodes::new())
             }
             Body::LeaseRevoke { id } => {
                 let request = LeaseRevokeRequest { id: *id };
-                let answer = self.lease.lease_revoke(request).await?.into_inner();
-                done(answer.header.as_ref(), Nodes::new())
+                let response = self.lease.lease_revoke(request).await?.into_inner();
+                done(response.header.as_ref(), Nodes::new())
             }
             other => unreachable!("no client sends {other:?}"),
         })
@@ -100,9 +100,9 @@ impl V3 {
 
     async fn keep_alive(&mut self, lease: i64) -> Result<Observation, Status> {
         let requests = tokio_stream::iter([LeaseKeepAliveRequest { id: lease }]);
-        let mut answers = self.lease.lease_keep_alive(requests).await?.into_inner();
-        match answers.message().await? {
-            Some(answer) if answer.ttl > 0 => Ok(done(answer.header.as_ref(), Nodes::new())),
+        let mut responses = self.lease.lease_keep_alive(requests).await?.into_inner();
+        match responses.message().await? {
+            Some(response) if response.ttl > 0 => Ok(done(response.header.as_ref(), Nodes::new())),
             Some(_) => Err(Status::not_found("etcdserver: requested lease not found")),
             None => Err(Status::unavailable("the stream ended")),
         }
@@ -195,27 +195,27 @@ fn compare(compare: &Compare) -> etcdserverpb::Compare {
 /// The keys in an operation's result.
 fn result(op: &ResponseOp) -> Nodes {
     match &op.response {
-        Some(response_op::Response::ResponseRange(answer)) => shown(&answer.kvs),
-        Some(response_op::Response::ResponsePut(answer)) => shown(&answer.prev_kv),
-        Some(response_op::Response::ResponseDeleteRange(answer)) => shown(&answer.prev_kvs),
+        Some(response_op::Response::ResponseRange(response)) => observed(&response.kvs),
+        Some(response_op::Response::ResponsePut(response)) => observed(&response.prev_kv),
+        Some(response_op::Response::ResponseDeleteRange(response)) => observed(&response.prev_kvs),
         Some(response_op::Response::ResponseTxn(_)) | None => Nodes::new(),
     }
 }
 
-fn shown<'a>(kvs: impl IntoIterator<Item = &'a KeyValue>) -> Nodes {
+fn observed<'a>(kvs: impl IntoIterator<Item = &'a KeyValue>) -> Nodes {
     kvs.into_iter().map(node).collect()
 }
 
 /// Converts a key of a response or an event.
 pub(super) fn node(kv: &KeyValue) -> (Name, ObservedNode) {
-    let shown = ObservedNode {
+    let observed = ObservedNode {
         value: Some(kv.value.clone()),
         created: kv.create_revision.cast_unsigned(),
         modified: kv.mod_revision.cast_unsigned(),
         version: Some(kv.version.cast_unsigned()),
         lease: Some(kv.lease),
     };
-    (kv.key.to_vec(), shown)
+    (kv.key.to_vec(), observed)
 }
 
 /// Whether a failed request may have been executed.

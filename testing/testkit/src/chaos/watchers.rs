@@ -135,25 +135,26 @@ impl Watcher {
             ..WatchCreateRequest::default()
         };
         let opened = grpc::open_watch(port, create, false);
-        let Ok(Ok(mut answers)) = tokio::time::timeout(ACCEPTED, opened).await else {
+        let Ok(Ok(mut responses)) = tokio::time::timeout(ACCEPTED, opened).await else {
             return Ok(());
         };
-        let Ok(Ok(Some(created))) = tokio::time::timeout(ACCEPTED, answers.message()).await else {
+        let Ok(Ok(Some(created))) = tokio::time::timeout(ACCEPTED, responses.message()).await
+        else {
             return Ok(());
         };
         ensure!(created.created, "not created: {created:?}");
         while !self.is_done() {
-            let Ok(Some(answer)) = answers.message().await else {
+            let Ok(Some(response)) = responses.message().await else {
                 return Ok(());
             };
-            ensure!(!answer.canceled, "cancelled: {}", answer.cancel_reason);
+            ensure!(!response.canceled, "cancelled: {}", response.cancel_reason);
             self.message += 1;
-            for event in answer.events {
+            for event in response.events {
                 let is_put = event.r#type() == EventType::Put;
                 let kv = event.kv.context("an event without a key")?;
-                let (key, shown) = v3::node(&kv);
+                let (key, observed) = v3::node(&kv);
                 let change = if is_put {
-                    Change::Put(shown)
+                    Change::Put(observed)
                 } else {
                     Change::Delete
                 };
@@ -198,11 +199,11 @@ impl Watcher {
 }
 
 fn v2_event(event: &Value) -> Result<(u64, Name, Change)> {
-    let (key, shown) = v2::node(&event["node"])?;
-    let revision = shown.modified;
+    let (key, observed) = v2::node(&event["node"])?;
+    let revision = observed.modified;
     let change = match event["action"].as_str() {
         Some("delete" | "compareAndDelete" | "expire") => Change::Delete,
-        Some("set" | "create" | "update" | "compareAndSwap") => Change::Put(shown),
+        Some("set" | "create" | "update" | "compareAndSwap") => Change::Put(observed),
         _ => bail!("an event that nobody caused: {event}"),
     };
     Ok((revision, key, change))

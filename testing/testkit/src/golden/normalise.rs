@@ -98,10 +98,10 @@ impl Normaliser {
         let padded = |found: &Captures<'_>| format!("<i{:+}:020>", distance(&found[0]));
         let mut text = self.in_order_key.replace_all(text, padded).into_owned();
         for pattern in &self.indexes {
-            let plain = |found: &Captures<'_>| {
+            let replace = |found: &Captures<'_>| {
                 format!("{}<i{:+}>{}", &found[1], distance(&found[2]), &found[3])
             };
-            text = pattern.replace_all(&text, plain).into_owned();
+            text = pattern.replace_all(&text, replace).into_owned();
         }
         text
     }

@@ -9,17 +9,17 @@ use anyhow::{Result, ensure};
 use super::{Normaliser, Script, Shell, print_difference};
 
 /// Runs the commands of a page. Returns their number, and how many outputs differ.
-pub fn type_all(page: &str, text: &str, shell: &Shell<'_>) -> Result<(usize, usize)> {
-    let mut typist = Typist::new(page);
+pub fn run_all(page: &str, text: &str, shell: &Shell<'_>) -> Result<(usize, usize)> {
+    let mut runner = PageRunner::new(page);
     for block in console_blocks(page, text)? {
-        typist.run(&block, shell)?;
+        runner.run(&block, shell)?;
     }
-    Ok((typist.commands, typist.differences))
+    Ok((runner.commands, runner.differences))
 }
 
 /// Runs the commands of a page, perhaps in several shells, and compares their output with the
 /// documented one.
-pub struct Typist<'a> {
+pub struct PageRunner<'a> {
     page: &'a str,
     printed: Normaliser,
     got: Normaliser,
@@ -29,7 +29,7 @@ pub struct Typist<'a> {
     pub differences: usize,
 }
 
-impl<'a> Typist<'a> {
+impl<'a> PageRunner<'a> {
     /// `page` is the name in messages.
     pub fn new(page: &'a str) -> Self {
         Self {

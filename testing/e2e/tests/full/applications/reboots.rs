@@ -119,18 +119,18 @@ impl Machine<'_> {
         while reboots == 0 || Instant::now() < until {
             let (name, luck) = (self.name.clone(), self.rng.u8(..10).to_string());
             let run = ["run", "--", "sh", "-c", REBOOT, &name, &downs, &luck];
-            reboots += usize::from(self.ask(&run)?);
+            reboots += usize::from(self.run_ctl(&run)?);
             // The machine is up again, after a reboot or a power failure.
             let mut file = File::options().append(true).create(true).open(self.downs)?;
             // A single write, so that lines do not mix.
             file.write_all(format!("-{name}\n").as_bytes())?;
-            while !self.ask(&["unlock"])? {}
+            while !self.run_ctl(&["unlock"])? {}
         }
         Ok(reboots)
     }
 
     /// Runs the client, sometimes kills it, and waits for all its child processes.
-    fn ask(&mut self, args: &[&str]) -> Result<bool> {
+    fn run_ctl(&mut self, args: &[&str]) -> Result<bool> {
         let mut command = self.client.command();
         command.args(["reboot-lock", "--machine", &self.name]);
         command.args(args);
@@ -143,8 +143,8 @@ impl Machine<'_> {
             child.kill()?;
         }
         let output = child.wait_with_output()?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        ensure!(!said.contains("is not a valid semaphore"), "{said}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        ensure!(!stderr.contains("is not a valid semaphore"), "{stderr}");
         Ok(output.status.success())
     }
 }

@@ -60,25 +60,25 @@ async fn check(cluster: &mut Cluster, member: Member) -> Result<()> {
     let lease = LeaseClient::new(grpc::channel(port)?)
         .lease_grant(grant)
         .await?;
-    let (led, mut plain) = (watch(port, true).await?, watch(port, false).await?);
+    let (with_leader, mut leaderless) = (watch(port, true).await?, watch(port, false).await?);
     cluster.isolate(member)?;
     await_no_leader(port).await?;
     let limit = Duration::from_secs(5) + cluster.setup.election * 2 + SLACK;
-    let mut asked = JoinSet::new();
-    asked.spawn(ends_without_leader(led, limit));
+    let mut tasks = JoinSet::new();
+    tasks.spawn(ends_without_leader(with_leader, limit));
     for request in requests(lease.into_inner().id) {
-        asked.spawn(refused(port, request, limit));
+        tasks.spawn(refused(port, request, limit));
     }
     for (method, path, form) in V2_REQUESTS {
-        asked.spawn_blocking(move || refused_v2(port, method, path, form, limit));
+        tasks.spawn_blocking(move || refused_v2(port, method, path, form, limit));
     }
-    let count = asked.len();
+    let count = tasks.len();
     for _ in 0..5 {
         serves_local_reads(port).await?;
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let mut wrong = 0;
-    while let Some(done) = asked.join_next().await {
+    while let Some(done) = tasks.join_next().await {
         match done? {
             Ok(text) => println!("{text}"),
             Err(error) => {
@@ -91,7 +91,7 @@ async fn check(cluster: &mut Cluster, member: Member) -> Result<()> {
     cluster.heal();
     cluster.wait_ready();
     grpc::kv(port)?.put(grpc::put(KEY, "x")).await?;
-    let event = timeout(limit, plain.message()).await;
+    let event = timeout(limit, leaderless.message()).await;
     let event = event.context("a watch without hasleader is silent after healing")??;
     ensure!(event.is_some(), "a watch without hasleader ended");
     ensure!(
@@ -158,20 +158,20 @@ fn create() -> WatchCreateRequest {
 }
 
 async fn watch(port: u16, needs_leader: bool) -> Result<Streaming<WatchResponse>> {
-    let mut answers = grpc::open_watch(port, create(), needs_leader).await?;
-    answers.message().await?;
-    Ok(answers)
+    let mut responses = grpc::open_watch(port, create(), needs_leader).await?;
+    responses.message().await?;
+    Ok(responses)
 }
 
 /// Reads a watch until it ends, as it must without a leader.
 async fn ends_without_leader(
-    mut answers: Streaming<WatchResponse>,
+    mut responses: Streaming<WatchResponse>,
     limit: Duration,
 ) -> Result<String> {
     let end = async {
         loop {
-            match answers.message().await {
-                Ok(Some(answer)) if answer.canceled => return Ok(answer.cancel_reason),
+            match responses.message().await {
+                Ok(Some(response)) if response.canceled => return Ok(response.cancel_reason),
                 Ok(Some(_)) => {}
                 Ok(None) => bail!("a watch with hasleader ended without an error"),
                 Err(status) => return Ok(status.message().to_owned()),
@@ -201,8 +201,9 @@ async fn refused(
     let since = Instant::now();
     let path = format!("/etcdserverpb.{method}");
     let body = grpc::framed(&message);
-    let answer = timeout(limit, grpc::call(port, &path, &body, metadata)).await;
-    let (code, text) = answer.with_context(|| format!("{name}: no answer within {limit:?}"))??;
+    let response = timeout(limit, grpc::call(port, &path, &body, metadata)).await;
+    let (code, text) =
+        response.with_context(|| format!("{name}: no answer within {limit:?}"))??;
     let is_right = code == UNAVAILABLE && is_refusal(&text);
     ensure!(is_right, "{name}: {code} {text}");
     Ok(format!("{name}: {text} after {:.1?}", since.elapsed()))
@@ -215,13 +216,13 @@ fn is_refusal(text: &str) -> bool {
 fn refused_v2(port: u16, method: &str, path: &str, form: &str, limit: Duration) -> Result<String> {
     let name = format!("{method} {path} {form}");
     let since = Instant::now();
-    let answer = http::form(port, method, path, form)?;
+    let response = http::form(port, method, path, form)?;
     let took = since.elapsed();
     ensure!(took < limit, "{name}: answered after {took:?}");
-    let body: serde_json::Value = serde_json::from_str(&answer.body)?;
+    let body: serde_json::Value = serde_json::from_str(&response.body)?;
     let cause = body["cause"].as_str().unwrap_or_default();
-    let is_right = answer.status == 500 && body["errorCode"] == 300 && is_refusal(cause);
-    ensure!(is_right, "{name}: {answer:?}");
+    let is_right = response.status == 500 && body["errorCode"] == 300 && is_refusal(cause);
+    ensure!(is_right, "{name}: {response:?}");
     Ok(format!("{name}: {cause} after {took:.1?}"))
 }
 
@@ -233,8 +234,8 @@ async fn serves_local_reads(port: u16) -> Result<()> {
     let local = timeout(SLACK, grpc::kv(port)?.range(range)).await;
     local.context("a local range waits")??;
     let since = Instant::now();
-    let plain = http::get(port, "/v2/keys/")?;
-    let is_right = plain.status == 200 && since.elapsed() < SLACK;
-    ensure!(is_right, "a plain v2 read: {plain:?}");
+    let response = http::get(port, "/v2/keys/")?;
+    let is_right = response.status == 200 && since.elapsed() < SLACK;
+    ensure!(is_right, "a plain v2 read: {response:?}");
     Ok(())
 }

@@ -98,7 +98,7 @@ async fn run(absence: Absence, rng: &mut Rng) -> Result<()> {
     cluster.check_processes()?;
     let mut history = busy.finish(&cluster, rng).await?;
     history.elsewhere = operator.elsewhere;
-    chaos::judge(&history, &cluster).map(drop)
+    chaos::check_history(&history, &cluster).map(drop)
 }
 
 /// Changes the cluster, and waits until the changes are complete.
@@ -116,8 +116,8 @@ impl Operator {
         let add = async |port| match how {
             Join::V2 => {
                 let body = format!("{{\"peerURLs\":[\"{url}\"]}}");
-                let answer = http::post(port, "/v2/members", body.as_bytes())?;
-                ensure!(answer.status == 201, "{answer:?}");
+                let response = http::post(port, "/v2/members", body.as_bytes())?;
+                ensure!(response.status == 201, "{response:?}");
                 Ok(())
             }
             Join::V3 | Join::Learner => {
@@ -252,8 +252,8 @@ impl Operator {
         }
         let id = self.id(self.follower().await?).await?;
         let request = MemberRemoveRequest { id };
-        let answer = client(port)?.member_remove(request).await;
-        let refusal = answer.err().context("the quorum was given away")?;
+        let response = client(port)?.member_remove(request).await;
+        let refusal = response.err().context("the quorum was given away")?;
         ensure!(refusal.message().contains("unhealthy cluster"), "{refusal}");
         Ok(())
     }
@@ -279,7 +279,7 @@ impl Operator {
         &self,
         what: &str,
         is_so: impl Fn(&[Listed]) -> bool,
-        ask: impl AsyncFn(u16) -> Result<()>,
+        attempt: impl AsyncFn(u16) -> Result<()>,
     ) -> Result<()> {
         let (since, mut last_error) = (Instant::now(), String::new());
         for port in self.ports().into_iter().cycle() {
@@ -287,7 +287,7 @@ impl Operator {
                 return Ok(());
             }
             ensure!(since.elapsed() < LIMIT, "no {what}: {last_error}");
-            if let Err(error) = ask(port).await {
+            if let Err(error) = attempt(port).await {
                 last_error = format!("{error:#}");
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -302,7 +302,7 @@ impl Operator {
             let port = self.cluster.port(self.cluster.leader().await?);
             let request = MemberListRequest { linearizable: true };
             match client(port)?.member_list(request).await {
-                Ok(answer) => return Ok(answer.into_inner().members),
+                Ok(response) => return Ok(response.into_inner().members),
                 Err(status) => ensure!(since.elapsed() < LIMIT, "no list of members: {status}"),
             }
         }
@@ -351,8 +351,8 @@ pub(super) async fn fill(
             let mut revisions = Vec::new();
             for _ in (writer..writes).step_by(writers) {
                 let request = grpc::put(format!("{name}-{writer}"), vec![b'x'; bytes]);
-                let answer = client.put(request).await?.into_inner();
-                let header = answer.header.context("a header")?;
+                let response = client.put(request).await?.into_inner();
+                let header = response.header.context("a header")?;
                 revisions.push(header.revision.cast_unsigned());
             }
             anyhow::Ok(revisions)

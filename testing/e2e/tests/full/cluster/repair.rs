@@ -21,7 +21,7 @@ use quorate_tools::workspace;
 /// Time limit for a repair.
 const LIMIT: Duration = Duration::from_secs(60);
 /// A key and its value, short enough to be stored in the index and thus in checkpoints.
-const SHORT: (&str, &str) = ("/repair/short", "the right value");
+const INLINE: (&str, &str) = ("/repair/short", "the right value");
 const WRONG: &str = "the wrong value";
 /// A key whose values are stored in the log.
 const LONG: &str = "/repair/long";
@@ -40,7 +40,7 @@ fn corrupt_values_records_and_states_are_repaired_under_load() -> Result<()> {
         }
         let mut history = busy.finish(cluster, rng).await?;
         history.elsewhere = written;
-        chaos::judge(&history, cluster).map(drop)
+        chaos::check_history(&history, cluster).map(drop)
     })
 }
 
@@ -49,7 +49,7 @@ fn corrupt_values_records_and_states_are_repaired_under_load() -> Result<()> {
 fn hash_that_repairs_a_value_equals_that_of_other_members() -> Result<()> {
     with_cluster(Setup::new(3), async |cluster, _| {
         let (port, value) = (cluster.port(0), long_value(0));
-        put(port, SHORT.0, SHORT.1).await?;
+        put(port, INLINE.0, INLINE.1).await?;
         let revision = put(port, LONG, &value).await?;
         for member in 0..cluster.size() {
             ensure!(get(cluster.port(member), LONG).await? == value);
@@ -71,15 +71,15 @@ fn a_single_member_names_a_corrupt_value_and_serves_the_others() -> Result<()> {
         let port = member.client.number;
         let value = long_value(0);
         put(port, LONG, &value).await?;
-        put(port, SHORT.0, SHORT.1).await?;
+        put(port, INLINE.0, INLINE.1).await?;
         let (file, offset) = corrupt(&member.data_dir(), value.as_bytes())?;
-        let answer = grpc::kv(port)?.range(grpc::range(LONG)).await;
-        let status = answer.err().context("a corrupt value was served")?;
+        let response = grpc::kv(port)?.range(grpc::range(LONG)).await;
+        let status = response.err().context("a corrupt value was served")?;
         let says = [LONG, &file, &offset.to_string()];
         let says = says.iter().all(|part| status.message().contains(part));
         ensure!(status.code() == Code::DataLoss && says, "{status:?}");
-        let other = get(port, SHORT.0).await?;
-        ensure!(other == SHORT.1, "another key is not served");
+        let other = get(port, INLINE.0).await?;
+        ensure!(other == INLINE.1, "another key is not served");
         put(port, LONG, "again").await?;
         let again = get(port, LONG).await?;
         ensure!(again == "again", "the key cannot be written again");
@@ -100,7 +100,7 @@ async fn values(cluster: &Cluster) -> Result<HashSet<u64>> {
         let repaired = http::metric(port, "quorate_values_repaired_total")?;
         ensure!(repaired == 1.0, "{repaired} values were repaired");
     }
-    written.insert(put(cluster.port(0), SHORT.0, SHORT.1).await?);
+    written.insert(put(cluster.port(0), INLINE.0, INLINE.1).await?);
     Ok(written)
 }
 
@@ -121,7 +121,7 @@ async fn corrupt_record(cluster: &mut Cluster, member: Member) -> Result<()> {
 /// Changes a value in a stopped member's newest checkpoint.
 async fn change_state(cluster: &mut Cluster, member: Member) -> Result<()> {
     cluster.stop(member)?;
-    let right = SHORT.1.as_bytes();
+    let right = INLINE.1.as_bytes();
     let checkpoint = newest(&cluster.servers[member].data_dir(), "checkpoint", |path| {
         Ok(find(&fs::read(path)?, right).is_some())
     })?;
@@ -144,7 +144,7 @@ async fn is_repaired(cluster: &mut Cluster, member: Member, says: &str) -> Resul
     cluster.wait_ready();
     let rebuilt = http::metric(port, "quorate_states_rebuilt_total")?;
     ensure!(rebuilt == 1.0, "{rebuilt} states were rebuilt");
-    ensure!(get(port, SHORT.0).await? == SHORT.1, "a wrong value");
+    ensure!(get(port, INLINE.0).await? == INLINE.1, "a wrong value");
     let took = began.elapsed();
     println!("member {member}: {says}: repaired after {took:.1?}");
     Ok(())
@@ -153,14 +153,14 @@ async fn is_repaired(cluster: &mut Cluster, member: Member, says: &str) -> Resul
 /// Puts a key, and returns the revision.
 async fn put(port: u16, key: &'static str, value: &str) -> Result<u64> {
     let request = grpc::put(key, value.to_owned());
-    let answer = grpc::kv(port)?.put(request).await?.into_inner();
-    let header = answer.header.context("a header")?;
+    let response = grpc::kv(port)?.put(request).await?.into_inner();
+    let header = response.header.context("a header")?;
     Ok(header.revision.cast_unsigned())
 }
 
 async fn get(port: u16, key: &'static str) -> Result<String> {
-    let answer = grpc::kv(port)?.range(grpc::range(key)).await?;
-    let found = answer.into_inner().kvs.pop().unwrap_or_default();
+    let response = grpc::kv(port)?.range(grpc::range(key)).await?;
+    let found = response.into_inner().kvs.pop().unwrap_or_default();
     Ok(String::from_utf8_lossy(&found.value).into_owned())
 }
 
@@ -190,17 +190,17 @@ fn is_used(segment: &Path) -> Result<bool> {
 }
 
 /// The last matching file, by name, with this ending.
-fn newest(data: &Path, ending: &str, is_wanted: impl Fn(&Path) -> Result<bool>) -> Result<PathBuf> {
+fn newest(data: &Path, ending: &str, is_match: impl Fn(&Path) -> Result<bool>) -> Result<PathBuf> {
     for path in workspace::files(data, ending)?.into_iter().rev() {
-        if is_wanted(&path)? {
+        if is_match(&path)? {
             return Ok(path);
         }
     }
     bail!("no {ending} in {} fits", data.display())
 }
 
-fn find(bytes: &[u8], wanted: &[u8]) -> Option<usize> {
-    bytes.windows(wanted.len()).position(|here| here == wanted)
+fn find(bytes: &[u8], needle: &[u8]) -> Option<usize> {
+    bytes.windows(needle.len()).position(|here| here == needle)
 }
 
 /// Replaces bytes by as many others, and corrects the checksum.

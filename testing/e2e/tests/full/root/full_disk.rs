@@ -247,7 +247,7 @@ impl Full {
     async fn check_full(&self) -> Result<()> {
         let body = http::read(self.port, "/health")?;
         ensure!(body.contains("ALARM NOSPACE"), "health: {body}");
-        ensure!(self.is_short()?, "the disk is not short");
+        ensure!(self.is_low_on_space()?, "the disk is not short");
         let refused = put(&mut grpc::kv(self.port)?, "/full/more").await;
         ensure!(refused.as_ref().is_err_and(is_no_space), "{refused:?}");
         let refused = http::form(self.port, "PUT", "/v2/keys/full/more", "value=x")?;
@@ -263,7 +263,7 @@ impl Full {
         Ok(())
     }
 
-    fn is_short(&self) -> Result<bool> {
+    fn is_low_on_space(&self) -> Result<bool> {
         Ok(http::metric(self.port, "quorate_disk_short")? == 1.0)
     }
 
@@ -273,11 +273,11 @@ impl Full {
         for (key, exists) in self.keys() {
             let found = client.range(grpc::range(key.clone())).await?;
             let found = found.into_inner().kvs;
-            let is_whole = found.first().is_some_and(|kv| kv.value == value(&key));
+            let is_intact = found.first().is_some_and(|kv| kv.value == value(&key));
             match exists {
-                Some(true) => ensure!(is_whole, "{key} is lost"),
+                Some(true) => ensure!(is_intact, "{key} is lost"),
                 Some(false) => ensure!(found.is_empty(), "{key} is back"),
-                None => ensure!(found.is_empty() || is_whole, "{key} is not whole"),
+                None => ensure!(found.is_empty() || is_intact, "{key} is not whole"),
             }
         }
         Ok(())
@@ -320,8 +320,8 @@ impl Full {
         let key = format!("/full/{name}");
         let started = Instant::now();
         while let Err(status) = put(&mut client, &key).await {
-            let goes_on = is_no_space(&status) && started.elapsed() < LIMIT;
-            ensure!(goes_on, "{name}: no room after {LIMIT:?}: {status}");
+            let may_retry = is_no_space(&status) && started.elapsed() < LIMIT;
+            ensure!(may_retry, "{name}: no room after {LIMIT:?}: {status}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         println!("{name}: writes work again after {:?}", started.elapsed());
@@ -336,7 +336,7 @@ impl Full {
         member.restart();
         // Do not wait for the member to be healthy: the alarm prevents that. Wait for the metric
         // instead, because free space is measured only after the start.
-        member.wait_until("a full disk", || self.is_short().unwrap_or(false));
+        member.wait_until("a full disk", || self.is_low_on_space().unwrap_or(false));
         let is_full = self.check_full().await;
         is_full.context("started on the full disk")
     }
@@ -353,8 +353,8 @@ impl Full {
 /// Puts a key, and returns the revision.
 async fn put(client: &mut KvClient<Channel>, key: &str) -> Result<i64, Status> {
     let request = grpc::put(key.to_owned(), value(key));
-    let answer = client.put(request).await?.into_inner();
-    Ok(answer.header.map_or(0, |header| header.revision))
+    let response = client.put(request).await?.into_inner();
+    Ok(response.header.map_or(0, |header| header.revision))
 }
 
 /// A different value for each key.

@@ -184,10 +184,10 @@ fn connections_leave_file_descriptors_for_the_log() -> Result<()> {
     // Connected clients are served.
     let put = "PUT /v2/keys/few?value=1 HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
     first.write_all(put.as_bytes())?;
-    let answer = http::parse(&http::to_end(&mut first)?)?;
-    ensure!(answer.status == 201, "{answer:?}");
+    let response = http::parse(&http::to_end(&mut first)?)?;
+    ensure!(response.status == 201, "{response:?}");
     drop(others);
-    let answer = http::get(port, "/v2/keys/few")?;
-    ensure!(answer.status == 200, "{answer:?}");
+    let response = http::get(port, "/v2/keys/few")?;
+    ensure!(response.status == 200, "{response:?}");
     Ok(())
 }

@@ -15,18 +15,18 @@ pub(super) const CASES: &[Case] = &[
 /// Compares HTTP status, gRPC code, and part of the message.
 fn refused(target: &Target, cases: &[(&str, Vec<u8>, u16, i64, &str)]) -> Result<String> {
     for (path, json, status, code, text) in cases {
-        let answer = http::post(target.client, path, json)?;
-        let shown = json[..json.len().min(60)].escape_ascii().to_string();
-        let found: serde_json::Value = serde_json::from_str(&answer.body)
-            .with_context(|| format!("{path} {shown}: {}", answer.body))?;
+        let response = http::post(target.client, path, json)?;
+        let excerpt = json[..json.len().min(60)].escape_ascii().to_string();
+        let found: serde_json::Value = serde_json::from_str(&response.body)
+            .with_context(|| format!("{path} {excerpt}: {}", response.body))?;
         let message = found["message"].as_str().unwrap_or_default();
         ensure!(
-            answer.status == *status
+            response.status == *status
                 && found["code"].as_i64().unwrap_or_default() == *code
                 && message.contains(text),
-            "{path} {shown}: {} {} instead of {status} {code} {text:?}",
-            answer.status,
-            answer.body
+            "{path} {excerpt}: {} {} instead of {status} {code} {text:?}",
+            response.status,
+            response.body
         );
     }
     Ok(format!("{} answered as they should be", cases.len()))
@@ -95,13 +95,13 @@ fn meaningless(target: &Target) -> Result<String> {
         case("/v3/", "{}", 404, 5, "Not Found"),
         case("/v3/kv/range%00", "{}", 404, 5, "Not Found"),
     ];
-    let answered = refused(target, &cases)?;
-    let answer = http::get(target.client, RANGE)?;
+    let summary = refused(target, &cases)?;
+    let response = http::get(target.client, RANGE)?;
     ensure!(
-        answer.status == 501 && answer.body.contains(r#""code":12"#),
-        "{answer:?}"
+        response.status == 501 && response.body.contains(r#""code":12"#),
+        "{response:?}"
     );
-    Ok(answered)
+    Ok(summary)
 }
 
 fn oversized(target: &Target) -> Result<String> {
@@ -143,8 +143,8 @@ fn streams(target: &Target) -> Result<String> {
         (b"{\"ID\":\"x\"}", 400),
     ];
     for (text, status) in texts {
-        let answer = http::post(target.client, "/v3/lease/keepalive", text)?;
-        ensure!(answer.status == *status, "{text:?}: {answer:?}");
+        let response = http::post(target.client, "/v3/lease/keepalive", text)?;
+        ensure!(response.status == *status, "{text:?}: {response:?}");
     }
     for (text, _) in texts {
         let mut stream = http::connect(target.client)?;

@@ -51,24 +51,24 @@ type Refusal<'a> = (&'a str, Vec<u8>, i32, &'a str);
 fn all_refused(target: &Target, cases: &[Refusal<'_>]) -> Result<String> {
     for (path, message, code, text) in cases {
         let found = target.call(path, &framed(message))?;
-        matches(&found, *code, text).with_context(|| format!("{path} {:?}", short(message)))?;
+        matches(&found, *code, text).with_context(|| format!("{path} {:?}", excerpt(message)))?;
     }
     Ok(format!("{} answered as they should be", cases.len()))
 }
 
-fn matches((code, text): &(i32, String), wanted: i32, wording: &str) -> Result<()> {
+fn matches((code, text): &(i32, String), expected: i32, wording: &str) -> Result<()> {
     let is_text = match wording.strip_suffix('…') {
         Some(start) => text.starts_with(start),
         None => text == wording,
     };
     ensure!(
-        *code == wanted && is_text,
-        "{code} {text:?} instead of {wanted} {wording:?}"
+        *code == expected && is_text,
+        "{code} {text:?} instead of {expected} {wording:?}"
     );
     Ok(())
 }
 
-fn short(message: &[u8]) -> String {
+fn excerpt(message: &[u8]) -> String {
     message[..message.len().min(60)].escape_ascii().to_string()
 }
 
@@ -145,25 +145,29 @@ fn malformed(target: &Target) -> Result<String> {
 fn frames(target: &Target) -> Result<String> {
     const NOT_ONE: &str = "the request is not exactly one message";
     const COMPRESSED: &str = "grpc: Decompressor is not installed";
-    let whole = framed(&bytes_field(1, b"k"));
+    let valid = framed(&bytes_field(1, b"k"));
     #[rustfmt::skip]
     let cases: [(&[u8], i32, &str); 9] = [
         (b"", 13, "the request contains no message"),
         (b"\0\0\0", 13, "the request contains no message"),
-        (&whole[..whole.len() - 1], 13, NOT_ONE),
-        (&[&whole[..], b"x"].concat(), 13, NOT_ONE),
-        (&whole.repeat(2), 13, NOT_ONE),
-        (&whole.repeat(10_000), 13, NOT_ONE),
+        (&valid[..valid.len() - 1], 13, NOT_ONE),
+        (&[&valid[..], b"x"].concat(), 13, NOT_ONE),
+        (&valid.repeat(2), 13, NOT_ONE),
+        (&valid.repeat(10_000), 13, NOT_ONE),
         (b"\0\xff\xff\xff\xff", 8, "grpc: received message larger than max (4294967295 vs. 2097152)"),
-        (&[&[1], &whole[1..]].concat(), 12, COMPRESSED),
-        (&[&[0xff], &whole[1..]].concat(), 12, COMPRESSED),
+        (&[&[1], &valid[1..]].concat(), 12, COMPRESSED),
+        (&[&[0xff], &valid[1..]].concat(), 12, COMPRESSED),
     ];
     for (body, code, text) in &cases {
         let found = target.call("KV/Range", body)?;
-        matches(&found, *code, text).with_context(|| short(body))?;
+        matches(&found, *code, text).with_context(|| excerpt(body))?;
         // Only the refusal is checked, not its text.
         let (other, text) = target.call("Lease/LeaseRevoke", body)?;
-        ensure!(other != 0, "LeaseRevoke {} succeeded: {text}", short(body));
+        ensure!(
+            other != 0,
+            "LeaseRevoke {} succeeded: {text}",
+            excerpt(body)
+        );
     }
     Ok(format!("{} answered as they should be", cases.len() * 2))
 }
@@ -298,28 +302,31 @@ fn watches(target: &Target) -> Result<String> {
         [create(bytes_field(1, b"a")), cancel(0)].concat(),
     ];
     messages.extend((0..500).map(|_| bytes_field(3, b"")));
-    let answered = target.runtime.block_on(watch(target.client, messages))?;
-    ensure!(answered > 9, "only {answered} answers");
+    let response_bytes = target.runtime.block_on(watch(target.client, messages))?;
+    ensure!(response_bytes > 9, "only {response_bytes} answers");
     for seed in 0..20 {
         let _ = target.call("Watch/Watch", &framed(&random(seed, 50)));
     }
-    Ok(format!("{answered} bytes and more of answers"))
+    Ok(format!("{response_bytes} bytes and more of answers"))
 }
 
 async fn watch(port: u16, messages: Vec<Vec<u8>>) -> Result<usize> {
     let request = grpc::request("/etcdserverpb.Watch/Watch").body(())?;
     let mut sender = grpc::connect(port).await?;
-    let (answer, mut stream) = sender.send_request(request, false)?;
+    let (response, mut stream) = sender.send_request(request, false)?;
     for message in messages {
         stream.send_data(framed(&message).into(), false)?;
     }
     // A valid request after all invalid ones.
     let last = bytes_field(1, &[bytes_field(1, b"z"), field(7, 4_711)].concat());
     stream.send_data(framed(&last).into(), false)?;
-    let mut body = answer.await?.into_body();
+    let mut body = response.await?.into_body();
     let mut received = Vec::new();
-    let wanted = field(2, 4_711);
-    while !received.windows(wanted.len()).any(|found| found == wanted) {
+    let expected = field(2, 4_711);
+    while !received
+        .windows(expected.len())
+        .any(|found| found == expected)
+    {
         let data = tokio::time::timeout(super::END_LIMIT, body.data()).await?;
         let data = data.context("the stream ended before the last watch was answered")??;
         body.flow_control().release_capacity(data.len())?;
@@ -331,8 +338,8 @@ async fn watch(port: u16, messages: Vec<Vec<u8>>) -> Result<usize> {
 fn paths(target: &Target) -> Result<String> {
     let call = |path: &str, metadata: &[(&str, &[u8])]| {
         let range = framed(&bytes_field(1, b"k"));
-        let answer = grpc::call(target.client, path, &range, metadata);
-        target.runtime.block_on(answer)
+        let response = grpc::call(target.client, path, &range, metadata);
+        target.runtime.block_on(response)
     };
     let long = format!("/etcdserverpb.KV/{}", "R".repeat(20_000));
     #[rustfmt::skip]

@@ -46,21 +46,21 @@ fn parameters(target: &Target) -> Result<String> {
         ("GET", "/v2/stats/nothing", 404, ""),
     ];
     for (method, path, status, text) in cases {
-        let answer = http::request(target.client, &format!("{method} {path} HTTP/1.1"), b"");
-        is(answer, status, text).with_context(|| format!("{method} {path}"))?;
+        let response = http::request(target.client, &format!("{method} {path} HTTP/1.1"), b"");
+        is(response, status, text).with_context(|| format!("{method} {path}"))?;
     }
     Ok(format!("{} answered as they should be", cases.len()))
 }
 
 /// Compares the status and a part of the body.
-fn is(answer: Result<http::HttpResponse>, status: u16, text: &str) -> Result<()> {
-    let answer = answer?;
-    let is_right = answer.status == status && answer.body.contains(text);
-    let start: String = answer.body.chars().take(300).collect();
+fn is(response: Result<http::HttpResponse>, status: u16, text: &str) -> Result<()> {
+    let response = response?;
+    let is_right = response.status == status && response.body.contains(text);
+    let start: String = response.body.chars().take(300).collect();
     ensure!(
         is_right,
         "{} {start} instead of {status} {text}",
-        answer.status
+        response.status
     );
     Ok(())
 }
@@ -84,8 +84,8 @@ fn oversized(target: &Target) -> Result<String> {
         (format!("prevValue={}", "x".repeat(1_000_000)), 412, "\"errorCode\":101"),
     ];
     for (form, status, text) in &cases {
-        let answer = http::form(target.client, "PUT", "/v2/keys/a", form);
-        is(answer, *status, text).with_context(|| format!("a form of {} bytes", form.len()))?;
+        let response = http::form(target.client, "PUT", "/v2/keys/a", form);
+        is(response, *status, text).with_context(|| format!("a form of {} bytes", form.len()))?;
     }
     let path = |elements: usize, len: usize| {
         let element = format!("/{}", "e".repeat(len));
@@ -99,10 +99,13 @@ fn oversized(target: &Target) -> Result<String> {
         (path(1, 70_000), 414, ""),
         (path(1, 5 << 20), 414, ""),
     ] {
-        let answer = http::form(target.client, "PUT", &path, "value=1");
-        let answer = answer.with_context(|| format!("a path of {} bytes", path.len()))?;
-        let is_long = answer.status == status || (status == 414 && answer.status == 431);
-        ensure!(is_long && answer.body.contains(text), "{status} {answer:?}");
+        let response = http::form(target.client, "PUT", &path, "value=1");
+        let response = response.with_context(|| format!("a path of {} bytes", path.len()))?;
+        let is_long = response.status == status || (status == 414 && response.status == 431);
+        ensure!(
+            is_long && response.body.contains(text),
+            "{status} {response:?}"
+        );
     }
     http::form(target.client, "DELETE", "/v2/keys/e?recursive=true", "")?;
     http::form(target.client, "DELETE", "/v2/keys/a", "")?;
@@ -128,14 +131,14 @@ fn bodies(target: &Target) -> Result<String> {
     ];
     for (headers, body, status, text) in cases {
         let bytes = format!("{FORM}{headers}\r\n{body}");
-        let answer = http::parse(&http::exchange_and_end(target.client, bytes.as_bytes())?);
-        is(answer, status, text).with_context(|| format!("{headers:?} {body:?}"))?;
+        let response = http::parse(&http::exchange_and_end(target.client, bytes.as_bytes())?);
+        is(response, status, text).with_context(|| format!("{headers:?} {body:?}"))?;
     }
     smuggled(target)?;
     let odd = "application/x-www-form-urlencoded; charset";
     let head = format!("PUT /v2/keys/a HTTP/1.1\r\nContent-Type: {odd}\r\nContent-Length: 7");
-    let answer = http::request(target.client, &head, b"value=1")?;
-    is(Ok(answer), 400, "mime: invalid media parameter")?;
+    let response = http::request(target.client, &head, b"value=1")?;
+    is(Ok(response), 400, "mime: invalid media parameter")?;
     Ok(format!("{} answered as they should be", cases.len() + 2))
 }
 
@@ -148,8 +151,8 @@ fn smuggled(target: &Target) -> Result<()> {
         inner.len()
     );
     http::exchange_and_end(target.client, bytes.as_bytes())?;
-    let answer = http::get(target.client, "/v2/keys/smuggled")?;
-    is(Ok(answer), 404, "").context("a request within a body was done")
+    let response = http::get(target.client, "/v2/keys/smuggled")?;
+    is(Ok(response), 404, "").context("a request within a body was done")
 }
 
 fn heads(target: &Target) -> Result<String> {
@@ -178,13 +181,13 @@ fn heads(target: &Target) -> Result<String> {
             false => http::exchange_and_end,
         };
         let bytes = exchange(target.client, head.as_bytes())?;
-        let shown: String = head.chars().take(40).collect();
+        let excerpt: String = head.chars().take(40).collect();
         let status = match bytes.is_empty() {
             true => 0,
             false => http::parse(&bytes)?.status,
         };
         let is_right = statuses.contains(&status);
-        ensure!(is_right, "{shown:?}: {status}, not {statuses:?}");
+        ensure!(is_right, "{excerpt:?}: {status}, not {statuses:?}");
     }
     Ok(format!("{} refused", cases.len()))
 }
@@ -218,8 +221,8 @@ fn tls(target: &Target) -> Result<String> {
     let mut hello = vec![0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3];
     hello.extend(noise(1, 505));
     for port in [target.client, target.peer] {
-        let answer = http::exchange(port, &hello)?;
-        let text = String::from_utf8_lossy(&answer).into_owned();
+        let response = http::exchange(port, &hello)?;
+        let text = String::from_utf8_lossy(&response).into_owned();
         let is_refused = text.is_empty() || text.starts_with("HTTP/1.1 400");
         ensure!(is_refused, "{text:?}");
     }
@@ -234,15 +237,15 @@ fn peers(target: &Target) -> Result<String> {
         ("GET /nothing HTTP/1.1", 404),
         ("GET /raft HTTP/1.1", 501),
     ] {
-        let answer = http::request(target.peer, head, b"")?;
-        ensure!(answer.status == status, "{head}: {answer:?}");
+        let response = http::request(target.peer, head, b"")?;
+        ensure!(response.status == status, "{head}: {response:?}");
     }
     for path in ["/raft", "/raft/snapshot", "/raft/stream/msgapp/1", "/x"] {
         let head = format!("POST {path} HTTP/1.1\r\nContent-Length: {}", body.len());
-        let answer = http::request(target.peer, &head, &body);
+        let response = http::request(target.peer, &head, &body);
         // The response may be lost if the server closes the connection with unread input.
-        if let Ok(answer) = answer {
-            ensure!(matches!(answer.status, 404 | 501), "{answer:?}");
+        if let Ok(response) = response {
+            ensure!(matches!(response.status, 404 | 501), "{response:?}");
         }
     }
     Ok("answers HTTP as a member of no cluster of etcd's".to_owned())

@@ -19,7 +19,10 @@ pub(super) const CASES: &[Case] = &[
     ("headers that grow when decoded", header_bomb),
     ("windows that overflow", windows),
     ("frames out of order", disorder),
-    ("requests that hold memory and do not end", held_memory),
+    (
+        "requests that hold memory and do not end",
+        unfinished_requests,
+    ),
     ("streams by the ten thousand", many_streams),
 ];
 
@@ -78,22 +81,22 @@ fn flood(target: &Target, bytes: &[u8]) -> Result<Option<u32>> {
     let _ = stream.write_all(&opening());
     let _ = stream.write_all(bytes);
     let _ = stream.shutdown(std::net::Shutdown::Write);
-    let answer = read.join().expect("reading does not panic")?;
-    Ok(goaway(&answer))
+    let response = read.join().expect("reading does not panic")?;
+    Ok(goaway(&response))
 }
 
 /// The error code of the last GOAWAY, if any.
-fn goaway(mut answer: &[u8]) -> Option<u32> {
+fn goaway(mut response: &[u8]) -> Option<u32> {
     let mut code = None;
-    while let Some(&[a, b, c, kind, ..]) = answer.first_chunk::<9>() {
+    while let Some(&[a, b, c, kind, ..]) = response.first_chunk::<9>() {
         let end = 9 + u32::from_be_bytes([0, a, b, c]) as usize;
-        let Some(frame) = answer.get(9..end) else {
+        let Some(frame) = response.get(9..end) else {
             break;
         };
         if let (GOAWAY, Some(bytes)) = (kind, frame.get(4..8)) {
             code = Some(u32::from_be_bytes(bytes.try_into().expect("four bytes")));
         }
-        answer = &answer[end..];
+        response = &response[end..];
     }
     code
 }
@@ -187,8 +190,8 @@ fn header_bomb(target: &Target) -> Result<String> {
 }
 
 fn windows(target: &Target) -> Result<String> {
-    let most = 0x7fff_ffff_u32.to_be_bytes();
-    let twice = frame(WINDOW_UPDATE, 0, 0, &most).repeat(2);
+    let max_increment = 0x7fff_ffff_u32.to_be_bytes();
+    let twice = frame(WINDOW_UPDATE, 0, 0, &max_increment).repeat(2);
     ended(target, &twice, FLOW_CONTROL_ERROR)?;
     ended(target, &frame(WINDOW_UPDATE, 0, 0, &[0; 4]), PROTOCOL_ERROR)?;
     let large = frame(SETTINGS, 0, 0, &[0, 4, 0xff, 0xff, 0xff, 0xff]);
@@ -230,25 +233,25 @@ fn disorder(target: &Target) -> Result<String> {
 }
 
 /// Exceeds the memory limit for all request bodies. The server must refuse the excess.
-fn held_memory(target: &Target) -> Result<String> {
+fn unfinished_requests(target: &Target) -> Result<String> {
     const CONNECTIONS: usize = 10;
     const STREAMS: usize = 25;
-    let whole = grpc::framed(&message(&[(1, b"held"), (2, &vec![b'x'; 1_500_000])]));
+    let valid = grpc::framed(&message(&[(1, b"held"), (2, &vec![b'x'; 1_500_000])]));
     let (refused, mib) = target.runtime.block_on(async {
-        let (mut open, mut answers) = (Vec::new(), Vec::new());
+        let (mut open, mut responses) = (Vec::new(), Vec::new());
         for _ in 0..CONNECTIONS {
             let mut sender = grpc::connect(target.client).await?;
             for _ in 0..STREAMS {
                 let request = grpc::request("/etcdserverpb.KV/Put").body(())?;
-                let (answer, mut stream) = sender.send_request(request, false)?;
-                stream.send_data(whole[..whole.len() - 1].to_vec().into(), false)?;
+                let (response, mut stream) = sender.send_request(request, false)?;
+                stream.send_data(valid[..valid.len() - 1].to_vec().into(), false)?;
                 open.push((sender.clone(), stream));
-                answers.push(grpc::status(answer));
+                responses.push(grpc::status(response));
             }
         }
         let mut refused = 0;
-        for answer in answers {
-            let ended = tokio::time::timeout(Duration::from_millis(100), answer).await;
+        for response in responses {
+            let ended = tokio::time::timeout(Duration::from_millis(100), response).await;
             if let Ok(ended) = ended {
                 let (code, text) = ended?;
                 let is_right = code == 8 && text == "etcdserver: too many requests";

@@ -335,8 +335,12 @@ fn large_revisions_move_in_both_directions() -> Result<()> {
     pair.etcdctl(ETCD, "put a again", Ok(""))?;
     pair.migrate("--cut-over", Ok("Switch now"))?;
     runtime.block_on(async {
-        let expected = Client::new(old)?.look().await?;
-        expected.compare(&Client::new(new)?.look_at(expected.revisions()).await?)
+        let expected = Client::new(old)?.read_state().await?;
+        expected.compare(
+            &Client::new(new)?
+                .read_state_at(expected.revisions())
+                .await?,
+        )
     })
 }
 

@@ -80,9 +80,9 @@ impl Clients {
     /// Waits until more revisions are acknowledged and watched. Returns the last of them.
     pub(super) fn await_progress(&self) -> Result<i64> {
         let written = || self.record().acknowledged.last().map_or(1, |last| last.0);
-        let wanted = written().max(self.watched()) + PROGRESS;
+        let target = written().max(self.watched()) + PROGRESS;
         try_wait_for("progress of the clients", LIMIT, || {
-            Ok((written().min(self.watched()) >= wanted).then_some(wanted))
+            Ok((written().min(self.watched()) >= target).then_some(target))
         })
     }
 

@@ -26,15 +26,15 @@ pub(super) fn run(mut run: Run) -> Result<()> {
         migrated.map(|()| writer.join().expect("the writer does not panic"))
     })?;
     for path in ["", "_h"] {
-        let [wanted, found] = [ETCD, QUORATE].map(|cluster| list(&run, cluster, path));
-        let (wanted, found) = (wanted?.1, found?.1);
+        let [expected, found] = [ETCD, QUORATE].map(|cluster| list(&run, cluster, path));
+        let (expected, found) = (expected?.1, found?.1);
         ensure!(
-            found == wanted,
-            "v2 keys differ:\n{found}\nare not\n{wanted}"
+            found == expected,
+            "v2 keys differ:\n{found}\nare not\n{expected}"
         );
     }
-    run.ask(ETCD, async |port| put(port, 401))?;
-    let accepted = run.ask(QUORATE, async |port| put(port, 201))?;
+    run.query(ETCD, async |port| put(port, 401))?;
+    let accepted = run.query(QUORATE, async |port| put(port, 201))?;
     ensure!(accepted > list(&run, ETCD, "")?.0, "the index went back");
     println!("{acknowledged} acknowledged writes");
     Ok(())
@@ -43,10 +43,10 @@ pub(super) fn run(mut run: Run) -> Result<()> {
 fn migrate(run: &mut Run) -> Result<()> {
     let mut migration = run.start_with_kills(&FLAGS)?;
     for _ in 0..3 {
-        let wanted = list(run, ETCD, "")?.0 + 20;
+        let target = list(run, ETCD, "")?.0 + 20;
         try_wait_for("progress of the copy", LIMIT, || {
             ensure!(migration.is_running(), "the migration ended");
-            Ok((run.revision(QUORATE)? >= wanted).then_some(()))
+            Ok((run.revision(QUORATE)? >= target).then_some(()))
         })?;
     }
     drop(migration);
@@ -85,7 +85,7 @@ fn put(port: u16, status: u16) -> Result<i64> {
 
 /// The index, and the nodes at and below a path, without times.
 fn list(run: &Run, cluster: usize, path: &str) -> Result<(i64, Value)> {
-    run.ask(cluster, async |port| {
+    run.query(cluster, async |port| {
         let response = http::get(
             port,
             &format!("/v2/keys/{path}?recursive=true&sorted=true&quorum=true"),

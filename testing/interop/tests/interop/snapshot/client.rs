@@ -64,8 +64,12 @@ impl State {
             let (found_hash, found_keys) = &found.at[revision];
             let (is, was) = (found_keys.len(), keys.len());
             ensure!(is == was, "{is} keys at {revision}, not {was}");
-            for (wanted, found) in keys.iter().zip(found_keys) {
-                ensure!(wanted == found, "{:?} differs at {revision}", wanted.key);
+            for (expected, found) in keys.iter().zip(found_keys) {
+                ensure!(
+                    expected == found,
+                    "{:?} differs at {revision}",
+                    expected.key
+                );
             }
             ensure!(hash == found_hash, "HashKV differs at {revision}");
         }
@@ -146,19 +150,19 @@ impl Client {
     }
 
     pub(crate) async fn revision(&mut self) -> Result<i64> {
-        let answer = self.kv.range(grpc::range("none")).await?.into_inner();
-        Ok(answer.header.context("a header")?.revision)
+        let response = self.kv.range(grpc::range("none")).await?.into_inner();
+        Ok(response.header.context("a header")?.revision)
     }
 
     /// Reads everything at the latest revision and at some earlier ones.
-    pub(crate) async fn look(&mut self) -> Result<State> {
+    pub(crate) async fn read_state(&mut self) -> Result<State> {
         let revision = self.revision().await?;
         let request = HashKvRequest { revision };
         let hash = self.maintenance.hash_kv(request).await?.into_inner();
         // HashKV of etcd 3.4 fails at the compacted revision itself.
         let oldest = hash.compact_revision.max(0) + 1;
         let at = |number| oldest + (revision - oldest) * number / REVISIONS;
-        self.look_at((0..=REVISIONS).map(at).collect()).await
+        self.read_state_at((0..=REVISIONS).map(at).collect()).await
     }
 
     /// The state without leases.
@@ -176,7 +180,7 @@ impl Client {
         Ok(state)
     }
 
-    pub(crate) async fn look_at(&mut self, revisions: Vec<i64>) -> Result<State> {
+    pub(crate) async fn read_state_at(&mut self, revisions: Vec<i64>) -> Result<State> {
         let mut state = self.keys_and_hashes(revisions).await?;
         let leases = self.lease.lease_leases(LeaseLeasesRequest {}).await?;
         for lease in leases.into_inner().leases {

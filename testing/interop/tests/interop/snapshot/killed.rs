@@ -23,7 +23,7 @@ impl RoundTrip {
         self.refuses_its_directory("killed")?;
         self.util(&["import", path(&self.data("killed"))?], "revived")?;
         let revived = self.start(&self.quorate, "revived");
-        self.shows(
+        self.check_state(
             &revived,
             &expected,
             "Quorate on the data directory of a killed etcd",
@@ -81,11 +81,11 @@ impl RoundTrip {
             .arg("--data-dir")
             .arg(data)
             .output()?;
-        let said = String::from_utf8_lossy(&output.stderr);
+        let stderr = String::from_utf8_lossy(&output.stderr);
         let data = data.display();
         let command = format!("`quorate util import {data} --data-dir={data}.quorate`");
-        let names_it = !output.status.success() && said.contains(&command);
-        ensure!(names_it, "it printed {said}");
+        let names_it = !output.status.success() && stderr.contains(&command);
+        ensure!(names_it, "it printed {stderr}");
         Ok(())
     }
 }

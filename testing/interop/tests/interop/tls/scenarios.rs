@@ -138,18 +138,18 @@ pub(super) fn allowed_names(bench: &Bench<'_>, ours: &Authority) -> Result<()> {
 
     // The peer port checks the name and the client's address.
     let url = format!("https://127.0.0.1:{}/version", server.member.peer.number);
-    let ask = |identity: &Identity, is_served: bool| {
+    let check_access = |identity: &Identity, is_served: bool| {
         let (cert, key) = (text(&identity.cert)?, text(&identity.key)?);
         let own = ["--cert", cert, "--key", key];
         let all = [&["--http1.1", "--cacert", ca, &url], &own[..]].concat();
         try_curl(&all, is_served)
     };
-    ask(&own, true)?;
-    ask(&ours.sign("unnamed", "server", &[])?, true)?;
-    ask(&ours.sign("false", "web", HOST)?, false)?;
-    ask(&ours.sign("away", "server", &["10.9.8.7"])?, false)?;
+    check_access(&own, true)?;
+    check_access(&ours.sign("unnamed", "server", &[])?, true)?;
+    check_access(&ours.sign("false", "web", HOST)?, false)?;
+    check_access(&ours.sign("away", "server", &["10.9.8.7"])?, false)?;
     let home = ours.sign("home", "server", &["10.9.8.7", "localhost"])?;
-    ask(&home, true).map(drop)
+    check_access(&home, true).map(drop)
 }
 
 pub(super) fn own_certificate(bench: &Bench<'_>, _: &Authority) -> Result<()> {

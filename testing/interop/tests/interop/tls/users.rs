@@ -14,7 +14,7 @@ pub(super) fn named_by_certificates(bench: &Bench<'_>, ours: &Authority) -> Resu
     let server = bench.start(&flags);
     let [root, al, nobody] = ["root", "al", "nobody"].map(|name| ours.sign(name, name, hosts));
     let (root, al, nobody) = (root?, al?, nobody?);
-    let ask = |identity| server.etcdctl(&ours.file, Some(identity));
+    let etcdctl_as = |identity| server.etcdctl(&ours.file, Some(identity));
     for command in [
         &["user", "add", "root", "--no-password"][..],
         &["user", "add", "al", "--no-password"],
@@ -23,12 +23,15 @@ pub(super) fn named_by_certificates(bench: &Bench<'_>, ours: &Authority) -> Resu
         &["user", "grant-role", "al", "r1"],
         &["auth", "enable"],
     ] {
-        ask(&nobody).gets(command, "")?;
+        etcdctl_as(&nobody).gets(command, "")?;
     }
-    ask(&al).gets(&["put", "/a", "1"], "OK")?;
-    ask(&root).gets(&["put", "/b", "1"], "OK")?;
-    for (who, key) in [(&al, "/b"), (&nobody, "/a")] {
-        let output = ask(who).command("10s").args(["get", key]).output()?;
+    etcdctl_as(&al).gets(&["put", "/a", "1"], "OK")?;
+    etcdctl_as(&root).gets(&["put", "/b", "1"], "OK")?;
+    for (user, key) in [(&al, "/b"), (&nobody, "/a")] {
+        let output = etcdctl_as(user)
+            .command("10s")
+            .args(["get", key])
+            .output()?;
         let error = String::from_utf8_lossy(&output.stderr).into_owned();
         ensure!(error.contains("permission denied"), "{error}");
     }

@@ -7,7 +7,7 @@ use quorate_store::command::{
 };
 use quorate_store::{KeyRange, Reply, tree};
 
-use crate::check::shown::{changes, perform, shown};
+use crate::check::observed::{changes, observed, perform};
 use crate::check::{Kind, check};
 use crate::history::{Api, Call, Event, History, Observation, Outcome, Request, Watch};
 use crate::model::{Lease, Model};
@@ -50,14 +50,14 @@ impl HistoryBuilder {
 
     /// Applies a command and records the call. Returns its position.
     pub(super) fn call(&mut self, body: Body) -> usize {
-        let answer = self.apply(&body);
-        self.note(Request::Command(body), Outcome::Ok(answer))
+        let response = self.apply(&body);
+        self.note(Request::Command(body), Outcome::Ok(response))
     }
 
     /// Applies a command without recording a call.
     pub(super) fn apply(&mut self, body: &Body) -> Observation {
         self.model.forget_past();
-        let answer = perform(&mut self.model, body);
+        let response = perform(&mut self.model, body);
         let (at, revision) = (self.now + 9, self.model.revision);
         let history = &mut self.history;
         for (api, changes) in [Api::V3, Api::V2].into_iter().zip(changes(&self.model)) {
@@ -76,7 +76,7 @@ impl HistoryBuilder {
             }
         }
         history.end_revision = revision;
-        answer
+        response
     }
 
     pub(super) fn note(&mut self, request: Request, outcome: Outcome) -> usize {
@@ -115,13 +115,13 @@ impl HistoryBuilder {
                 ..range.clone()
             })
             .expect("the latest");
-        let results = vec![shown(&Reply::Range(reply))];
-        let answer = Observation {
+        let results = vec![observed(&Reply::Range(reply))];
+        let response = Observation {
             revision: self.model.revision,
             succeeded: true,
             results,
         };
-        self.note(Request::Range { range, is_local }, Outcome::Ok(answer))
+        self.note(Request::Range { range, is_local }, Outcome::Ok(response))
     }
 
     pub(super) fn grant(&mut self, id: i64, ttl_s: i64) {
@@ -133,20 +133,20 @@ impl HistoryBuilder {
                 logged: None,
             },
         );
-        let answer = Observation {
+        let response = Observation {
             revision: self.model.revision,
             succeeded: true,
             results: Vec::new(),
         };
         self.note(
             Request::Command(Body::LeaseGrant { id, ttl_s }),
-            Outcome::Ok(answer),
+            Outcome::Ok(response),
         );
     }
 
-    pub(super) fn answer(&mut self, at: usize) -> &mut Observation {
+    pub(super) fn response(&mut self, at: usize) -> &mut Observation {
         match &mut self.history.calls[at].outcome {
-            Outcome::Ok(answer) => answer,
+            Outcome::Ok(response) => response,
             other => panic!("{other:?}"),
         }
     }

@@ -9,7 +9,7 @@ use crate::history::{Change, Nodes, Observation, ObservedNode};
 use crate::model::{Dir, Model, Name, Times, is_below, key_value};
 
 /// The nodes in a response.
-pub(super) fn shown(reply: &Reply) -> Nodes {
+pub(super) fn observed(reply: &Reply) -> Nodes {
     let kvs = match reply {
         Reply::Put { prev } => prev.as_slice(),
         Reply::Deleted { prev, .. } => prev,
@@ -35,12 +35,12 @@ pub(super) fn list(model: &Model, path: &[u8]) -> Nodes {
         .iter()
         .filter(|(key, _)| *key == path || is_below(key, path))
     {
-        let shown = ObservedNode {
+        let observed = ObservedNode {
             version: None,
             lease: None,
             ..ObservedNode::from(&key_value(key, file))
         };
-        nodes.insert(key.clone(), shown);
+        nodes.insert(key.clone(), observed);
         let above = (path.len() + 1..key.len()).filter(|at| key[*at] == b'/');
         nodes.extend(above.filter_map(|at| Some((key[..at].to_vec(), dir(model, &key[..at])?))));
     }
@@ -62,7 +62,7 @@ fn dir(model: &Model, path: &[u8]) -> Option<ObservedNode> {
     })
 }
 
-pub(super) fn are_shown(found: &Nodes, expected: &Nodes) -> bool {
+pub(super) fn nodes_match(found: &Nodes, expected: &Nodes) -> bool {
     let same =
         |((key, found), (name, expected)): (&(Name, ObservedNode), &(Name, ObservedNode))| {
             key == name && found.matches(expected)
@@ -109,10 +109,10 @@ pub(super) fn perform(model: &mut Model, body: &Body) -> Observation {
             txn.succeeded,
             txn.responses
                 .iter()
-                .map(|(_, reply)| shown(reply))
+                .map(|(_, reply)| observed(reply))
                 .collect(),
         ),
-        Ok(reply) => (true, vec![shown(reply)]),
+        Ok(reply) => (true, vec![observed(reply)]),
         Err(_) => (false, Vec::new()),
     };
     Observation {
