@@ -54,7 +54,7 @@ use watches::Watching;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ClusterStats {
     /// Commands answered, successfully or not.
-    pub answered: u64,
+    pub acknowledged: u64,
     /// Commands reported as not executed.
     pub not_done: u64,
     /// Linearizable reads answered.
@@ -85,9 +85,9 @@ pub struct ClusterStats {
 
 /// A client's request to renew a lease.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Wanted {
+pub(crate) struct RenewalRequest {
     pub(crate) lease: i64,
-    pub(crate) asked_ms: u64,
+    pub(crate) sent_ms: u64,
 }
 
 /// The members of a cluster in their simulated environment.
@@ -101,7 +101,7 @@ pub struct Cluster {
     streams: Streams,
     ledger: Ledger,
     requests: Requests,
-    renewals: BTreeMap<ReadKey, Wanted>,
+    renewals: BTreeMap<ReadKey, RenewalRequest>,
     /// The entry that last granted each lease.
     granted: BTreeMap<i64, u64>,
     watching: Vec<Watching>,
@@ -200,11 +200,11 @@ impl Cluster {
     /// Ends the run and returns its trace and event counts.
     fn end(self) -> (Trace, ClusterStats) {
         let mut stats = self.stats;
-        stats.answered = self.requests.answered;
+        stats.acknowledged = self.requests.acknowledged;
         stats.not_done = self.requests.not_done;
-        stats.reads = self.requests.reads_answered;
+        stats.reads = self.requests.reads_completed;
         stats.tally.ms = self.now_ms;
-        stats.tally.operations += stats.answered + stats.not_done + stats.reads + stats.watched;
+        stats.tally.operations += stats.acknowledged + stats.not_done + stats.reads + stats.watched;
         (self.trace, stats)
     }
 
@@ -380,7 +380,7 @@ impl Cluster {
                     let outcome = (!entry.data.is_empty()).then(|| outcomes.next());
                     let outcome = outcome.map(|outcome| outcome.expect("one for each command"));
                     let (now_ms, requests) = (self.now_ms, &mut self.requests);
-                    let asked =
+                    let sent_ms =
                         |command: &Command| requests.committed(command, entry.index, now_ms);
                     // The results of a diverged member are not compared.
                     let found = outcome.as_ref().map(|(_, outcome)| outcome);
@@ -390,7 +390,7 @@ impl Cluster {
                         self.trace
                             .note(format_args!("{now_ms}: {id} applies {entry}"));
                     }
-                    let new = self.ledger.applied(id, entry, found, now_ms, asked);
+                    let new = self.ledger.applied(id, entry, found, now_ms, sent_ms);
                     if let Some(new) = new {
                         self.committed(&new);
                     }
@@ -437,7 +437,7 @@ impl Cluster {
                 self.stats.installed += 1;
                 self.requests.give_up(start);
             }
-            MemberEvent::Proposes(body) => drop(self.ask(id, &body)),
+            MemberEvent::Proposes(body) => drop(self.propose(id, &body)),
         }
     }
 
@@ -501,8 +501,8 @@ impl Cluster {
         self.note(format_args!("{id} is gone by {crash:?}"));
     }
 
-    fn ask(&mut self, id: u64, body: &Body) -> Option<RequestId> {
-        let (now_ms, requester) = (self.now_ms, self.who_asks(body));
+    fn propose(&mut self, id: u64, body: &Body) -> Option<RequestId> {
+        let (now_ms, requester) = (self.now_ms, self.requester_of(body));
         let node = self.nodes.get_mut(&id)?;
         let wall = node.now(now_ms).wall;
         let member = node
@@ -511,15 +511,15 @@ impl Cluster {
             .filter(|member| !member.is_quarantined())?;
         node.counter += 1;
         let request = member.request_id(node.counter);
-        let draft = || Draft::requested_by(&requester, request, wall, body);
-        self.requests.ask(request, draft(), now_ms);
-        member.propose(draft());
+        let proposal = || Draft::requested_by(&requester, request, wall, body);
+        self.requests.record(request, proposal(), now_ms);
+        member.propose(proposal());
         Some(request)
     }
 
     /// The result that a client has received.
-    fn answer(&self, request: &RequestId) -> Option<Outcome> {
-        let index = self.requests.answered_at(request)?;
+    fn outcome_of(&self, request: &RequestId) -> Option<Outcome> {
+        let index = self.requests.acknowledged_index(request)?;
         self.ledger.outcome(index).cloned()
     }
 

@@ -63,9 +63,9 @@ fn range(
     values: &dyn Values,
     revision: u64,
 ) -> Result<quorate_store::RangeReply, ReadError> {
-    let mut asked = Range::all(everything());
-    asked.revision = i64::try_from(revision).expect("small");
-    store.range_reply(&asked, values)
+    let mut request = Range::all(everything());
+    request.revision = i64::try_from(revision).expect("small");
+    store.range_reply(&request, values)
 }
 
 pub(crate) fn check_revision(model: &Model, store: &Store, values: &dyn Values, revision: u64) {

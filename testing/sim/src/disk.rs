@@ -200,7 +200,7 @@ impl SimDisk {
     }
 
     /// Adds a durable file, to inject corruption or to load a recorded file.
-    pub fn place(&self, name: &str, content: Vec<u8>) {
+    pub fn put_file(&self, name: &str, content: Vec<u8>) {
         let mut state = self.0.borrow_mut();
         state.files.push(File::new(content));
         let file = state.files.len() - 1;
@@ -220,7 +220,7 @@ impl SimDisk {
         let mut content = self.content(newest).filter(|content| !content.is_empty())?;
         let at = rng.below(content.len() as u64) as usize;
         content[at] ^= 1 << rng.below(8);
-        self.place(newest, content);
+        self.put_file(newest, content);
         Some((newest.clone(), at))
     }
 
@@ -475,7 +475,7 @@ mod tests {
     #[test]
     fn disk_1_a_sector_is_torn_as_a_whole_and_in_order() {
         let disk = SimDisk::new();
-        disk.place("a", vec![0; 8]);
+        disk.put_file("a", vec![0; 8]);
         disk.write_at("a", 0, &[1; 8]).unwrap();
         disk.write_at("a", 0, &[2; 4]).unwrap();
         let sector_bytes = 4;

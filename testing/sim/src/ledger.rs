@@ -89,30 +89,30 @@ impl Ledger {
         Some(outcome)
     }
 
-    /// Checks an applied entry. Returns its command if it is new; `asked_ms` returns the time of the request.
+    /// Checks an applied entry. Returns its command if it is new; `sent_ms` returns the time of the request.
     pub(crate) fn applied(
         &mut self,
-        who: u64,
+        member_id: u64,
         entry: &Committed,
         outcome: Option<&Outcome>,
         now_ms: u64,
-        asked_ms: impl FnOnce(&Command) -> u64,
+        sent_ms: impl FnOnce(&Command) -> u64,
     ) -> Option<NewCommand> {
         let index = entry.index;
         let (known, new) = match self.entry(index).cloned() {
             Some(known) => (known, None),
-            None => self.append(entry, now_ms, asked_ms),
+            None => self.append(entry, now_ms, sent_ms),
         };
         let of = |entry: &Committed| (entry.index, entry.term, entry.data.clone());
         let (found, expected) = (of(entry), of(&known.entry));
         assert_eq!(
             found, expected,
-            "P1, LEDGER-1: entry {index} on member {who}"
+            "P1, LEDGER-1: entry {index} on member {member_id}"
         );
         if let (Some(outcome), Some((_, expected))) = (outcome, &known.outcome) {
             assert_eq!(
                 outcome, expected,
-                "P3: the result of entry {index} on member {who}"
+                "P3: the result of entry {index} on member {member_id}"
             );
         }
         new
@@ -122,7 +122,7 @@ impl Ledger {
         &mut self,
         entry: &Committed,
         now_ms: u64,
-        asked_ms: impl FnOnce(&Command) -> u64,
+        sent_ms: impl FnOnce(&Command) -> u64,
     ) -> (Arc<Entry>, Option<NewCommand>) {
         let index = entry.index;
         assert_eq!(index, self.last_index() + 1, "P1: a gap in the log");
@@ -154,7 +154,7 @@ impl Ledger {
         let command = Command::decode(&entry.data).expect("a committed entry is a command");
         assert!(command.time >= before, "P5: cluster time steps back");
         let times = Times {
-            sent: asked_ms(&command),
+            sent: sent_ms(&command),
             now: now_ms,
         };
         let expected = self.model.apply(&command, times);
@@ -169,7 +169,7 @@ impl Ledger {
     }
 
     /// Checks the committed entries on the disk of a member that starts.
-    pub(crate) fn reopened(&self, who: u64, entries: &[Committed], to: u64) {
+    pub(crate) fn reopened(&self, member_id: u64, entries: &[Committed], to: u64) {
         for entry in entries.iter().filter(|entry| entry.index <= to) {
             let known = self.entry(entry.index);
             // It may be committed but not applied by any member yet.
@@ -177,7 +177,10 @@ impl Ledger {
             let of = (known.entry.term, &known.entry.data);
             let found = (entry.term, &entry.data);
             let index = entry.index;
-            assert_eq!(found, of, "P1: entry {index} has changed on member {who}");
+            assert_eq!(
+                found, of,
+                "P1: entry {index} has changed on member {member_id}"
+            );
         }
     }
 
@@ -197,18 +200,18 @@ impl Ledger {
     }
 
     /// LEDGER-3, for a member that has applied everything.
-    pub(crate) fn check_whole(&mut self, member: &mut SimMember) {
-        let who = member.id;
+    pub(crate) fn check_full_state(&mut self, member: &mut SimMember) {
+        let member_id = member.id;
         assert_eq!(member.machine.applied(), self.reference.applied());
         while self.reference.purge(usize::MAX) == Purged::Part {}
         while member.machine.purge(usize::MAX) == Purged::Part {}
         let (found, expected) = (&member.machine, &self.reference);
-        assert_eq!(found.time(), expected.time(), "cluster time of {who}");
+        assert_eq!(found.time(), expected.time(), "cluster time of {member_id}");
         let (found, expected) = (found.store(), expected.store());
         assert_eq!(found.live_bytes(), expected.live_bytes(), "live bytes");
         assert_eq!(found.key_count(), expected.key_count(), "keys kept");
         let (found, expected) = (placeless(found), placeless(expected));
-        assert_eq!(found, expected, "LEDGER-3: the state of member {who}");
+        assert_eq!(found, expected, "LEDGER-3: the state of member {member_id}");
     }
 }
 

@@ -100,7 +100,7 @@ pub(crate) struct SimMember {
     requests: VecDeque<LogRequest>,
     persisted: Vec<Persisted>,
     done: Vec<Done>,
-    drafts: Vec<Draft>,
+    proposals: Vec<Draft>,
     inputs: VecDeque<Input>,
     /// Linearizable reads whose threads have not looked at `Replica::reads_at_once` yet.
     new_reads: Vec<ReadId>,
@@ -159,7 +159,7 @@ impl SimMember {
     }
 
     /// Whether a write failed because the disk was full, and there is still not enough space.
-    pub(crate) fn is_short(&self) -> bool {
+    pub(crate) fn is_low_on_space(&self) -> bool {
         self.log.files().kept.is_short
     }
 
@@ -171,7 +171,7 @@ impl SimMember {
     pub(crate) fn is_quiet(&self) -> bool {
         let is_logged = self.requests.is_empty() && self.persisted.is_empty();
         let has_read = self.new_reads.is_empty() && self.ready_reads.is_empty();
-        is_logged && self.drafts.is_empty() && self.reads.is_empty() && has_read
+        is_logged && self.proposals.is_empty() && self.reads.is_empty() && has_read
     }
 
     /// Whether a checkpoint is being written or values are being copied.
@@ -179,8 +179,8 @@ impl SimMember {
         self.checkpoint.is_some() || self.reclaim.is_some() || !self.done.is_empty()
     }
 
-    pub(crate) fn propose(&mut self, draft: Draft) {
-        self.drafts.push(draft);
+    pub(crate) fn propose(&mut self, proposal: Draft) {
+        self.proposals.push(proposal);
     }
 
     pub(crate) fn read(&mut self, id: ReadId) {
@@ -229,16 +229,16 @@ impl SimMember {
         while let Some(input) = self.inputs.pop_front() {
             self.step(now, input, out)?;
         }
-        if !self.drafts.is_empty() {
-            let drafts = std::mem::take(&mut self.drafts);
-            self.step(now, Input::Propose(drafts), out)?;
+        if !self.proposals.is_empty() {
+            let proposals = std::mem::take(&mut self.proposals);
+            self.step(now, Input::Propose(proposals), out)?;
         }
         if ticked {
             self.step(now, Input::Tick, out)?;
         }
         if ticked || self.refusals.has_refused() {
             let space = Space {
-                is_short: self.is_short(),
+                is_short: self.is_low_on_space(),
                 ..std::mem::take(&mut self.refusals)
             };
             let (store, engine) = (self.machine.store(), &self.engine);
@@ -347,7 +347,7 @@ impl SimMember {
                 let ready = std::iter::from_fn(|| self.reads.pop_front_if(|id| *id <= last));
                 self.ready_reads.extend(ready);
             }
-            Effect::Quarantine(why) => out.extend(why.map(|_| MemberEvent::Quarantined)),
+            Effect::Quarantine(reason) => out.extend(reason.map(|_| MemberEvent::Quarantined)),
             Effect::Start(task) => self.start(task),
             Effect::CancelTasks => self.cancel_tasks(),
             Effect::Free(kept) => self.requests.push_back(LogRequest::Free(kept)),

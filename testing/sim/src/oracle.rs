@@ -20,7 +20,7 @@ use crate::workload::PAIR;
 pub(crate) struct Oracle {
     pub(crate) ledger: Ledger,
     /// The position of every committed entry in the member's log.
-    places: BTreeMap<u64, EntryAt>,
+    positions: BTreeMap<u64, EntryAt>,
     pub(crate) requests: Requests,
     watchers: Vec<Watcher>,
     tree_watchers: Vec<TreeWatcher>,
@@ -36,7 +36,7 @@ impl Default for Oracle {
                 .map(|path| TreeWatcher::new(path, 1))
                 .into(),
             ledger,
-            places: BTreeMap::new(),
+            positions: BTreeMap::new(),
             requests: Requests::default(),
         }
     }
@@ -51,11 +51,11 @@ impl Oracle {
         now_ms: u64,
     ) -> Option<NewCommand> {
         let (index, place) = (entry.index, entry.place);
-        let known = *self.places.entry(index).or_insert(place);
+        let known = *self.positions.entry(index).or_insert(place);
         assert_eq!(place, known, "P1: entry {index} has moved");
         let requests = &mut self.requests;
-        let asked = |command: &Command| requests.committed(command, index, now_ms);
-        self.ledger.applied(ALONE, entry, outcome, now_ms, asked)
+        let sent_ms = |command: &Command| requests.committed(command, index, now_ms);
+        self.ledger.applied(ALONE, entry, outcome, now_ms, sent_ms)
     }
 
     /// Checks what a member recovered from its disk, and records entries that were committed unseen.
@@ -123,11 +123,11 @@ impl Oracle {
         let from = model.oldest().max(1);
         Watcher::new(everything(), from).poll(store, values, model, usize::MAX);
         TreeWatcher::new("/t", from).poll(store, values, model, usize::MAX);
-        self.ledger.check_whole(member);
+        self.ledger.check_full_state(member);
         let store = member.machine.store();
         let values = member.logged().into_iter();
         let needed: BTreeSet<u32> = values.map(|value| value.at.segment).collect();
-        let last = self.places.values().next_back();
+        let last = self.positions.values().next_back();
         for segment in 0..=last.map_or(0, |place| place.segment) {
             let is_needed = needed.contains(&segment);
             assert_eq!(store.needs_segment(segment), is_needed, "segment {segment}");

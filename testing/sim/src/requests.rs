@@ -16,17 +16,17 @@ pub(crate) type ReadKey = (u64, u64, u64);
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Requests {
-    asked: BTreeMap<RequestId, Asked>,
+    sent: BTreeMap<RequestId, SentRequest>,
     reads: BTreeMap<ReadKey, u64>,
     /// The highest index that a response has reflected so far.
     seen_to: u64,
-    pub(crate) answered: u64,
+    pub(crate) acknowledged: u64,
     pub(crate) not_done: u64,
-    pub(crate) reads_answered: u64,
+    pub(crate) reads_completed: u64,
 }
 
 #[derive(Clone, Debug)]
-struct Asked {
+struct SentRequest {
     /// The command with cluster time 0.
     entry: Bytes,
     at_ms: u64,
@@ -45,15 +45,15 @@ enum Response {
 }
 
 impl Requests {
-    pub(crate) fn ask(&mut self, id: RequestId, draft: Draft, at_ms: u64) {
-        let asked = Asked {
-            entry: draft.stamp(ClusterTime(0)),
+    pub(crate) fn record(&mut self, id: RequestId, proposal: Draft, at_ms: u64) {
+        let request = SentRequest {
+            entry: proposal.stamp(ClusterTime(0)),
             at_ms,
             floor: self.seen_to,
             response: Response::Nothing,
             index: None,
         };
-        let before = self.asked.insert(id, asked);
+        let before = self.sent.insert(id, request);
         // IDENTITY-2: the incarnation is a part of the id.
         assert!(before.is_none(), "ids are used once");
     }
@@ -64,52 +64,52 @@ impl Requests {
         if id.counter == 0 {
             return now_ms;
         }
-        let asked = self.asked.get_mut(&id);
-        let asked = asked.unwrap_or_else(|| panic!("REQUEST-1: nobody asked for {id:?}"));
-        let before = asked.index.replace(index);
+        let request = self.sent.get_mut(&id);
+        let request = request.unwrap_or_else(|| panic!("REQUEST-1: nobody asked for {id:?}"));
+        let before = request.index.replace(index);
         assert_eq!(
             before, None,
             "REQUEST-1: {id:?} is applied twice, again at {index}"
         );
         // REPLICA-1.
         assert!(
-            asked.response != Response::NotDone,
+            request.response != Response::NotDone,
             "REQUEST-1: {id:?} was reported as not done, and is entry {index}"
         );
         let entry = Draft::requested_by(&command.requester, id, command.wall, &command.body)
             .stamp(ClusterTime(0));
         assert_eq!(
-            entry, asked.entry,
+            entry, request.entry,
             "REQUEST-1: {id:?} is not as it was asked"
         );
-        asked.at_ms
+        request.at_ms
     }
 
     /// Records that the member which received the request has applied it.
     pub(crate) fn applied(&mut self, id: RequestId, index: u64) {
-        let Some(asked) = self.asked.get_mut(&id) else {
+        let Some(request) = self.sent.get_mut(&id) else {
             return;
         };
-        if asked.response == Response::Nothing {
-            asked.response = Response::Done;
+        if request.response == Response::Nothing {
+            request.response = Response::Done;
             // CONSENSUS-1, REQUEST-2.
             assert!(
-                index > asked.floor,
+                index > request.floor,
                 "P2, REQUEST-2: {id:?} is entry {index}, but {} was seen before it was asked",
-                asked.floor
+                request.floor
             );
-            self.answered += 1;
+            self.acknowledged += 1;
             self.seen_to = self.seen_to.max(index);
         }
     }
 
     /// Records that requests to one incarnation of a member were not executed.
     pub(crate) fn not_done(&mut self, start: (u64, u64), first: u64, last: u64) {
-        for (id, asked) in self.asked.range_mut(ids(start, first, last)) {
-            if asked.response == Response::Nothing {
-                asked.response = Response::NotDone;
+        for (id, request) in self.sent.range_mut(ids(start, first, last)) {
+            if request.response == Response::Nothing {
+                request.response = Response::NotDone;
                 self.not_done += 1;
-                let index = asked.index;
+                let index = request.index;
                 assert_eq!(index, None, "REQUEST-1: {id:?} is reported as not done");
             }
         }
@@ -117,9 +117,9 @@ impl Requests {
 
     /// Gives up waiting for requests to one incarnation of a member.
     pub(crate) fn give_up(&mut self, start: (u64, u64)) {
-        for (_, asked) in self.asked.range_mut(ids(start, 0, u64::MAX)) {
-            if asked.response == Response::Nothing {
-                asked.response = Response::Unknown;
+        for (_, request) in self.sent.range_mut(ids(start, 0, u64::MAX)) {
+            if request.response == Response::Nothing {
+                request.response = Response::Unknown;
             }
         }
     }
@@ -131,7 +131,7 @@ impl Requests {
         reads.map(|((.., number), _)| number).collect()
     }
 
-    pub(crate) fn ask_read(&mut self, key: ReadKey) {
+    pub(crate) fn start_read(&mut self, key: ReadKey) {
         self.reads.insert(key, self.seen_to);
     }
 
@@ -145,7 +145,7 @@ impl Requests {
             "P2: a read on member {} returns {index}, but {floor} was seen before it was asked",
             key.0
         );
-        self.reads_answered += 1;
+        self.reads_completed += 1;
         self.seen_to = self.seen_to.max(index);
     }
 
@@ -154,9 +154,9 @@ impl Requests {
     }
 
     /// The entry of an answered request, whether it succeeded or was refused.
-    pub(crate) fn answered_at(&self, id: &RequestId) -> Option<u64> {
-        let asked = self.asked.get(id)?;
-        asked.index.filter(|_| asked.response == Response::Done)
+    pub(crate) fn acknowledged_index(&self, id: &RequestId) -> Option<u64> {
+        let request = self.sent.get(id)?;
+        request.index.filter(|_| request.response == Response::Done)
     }
 }
 

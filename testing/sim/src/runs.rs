@@ -21,7 +21,7 @@ pub(crate) fn run(seed: u64, without: &[Fault], trace: Trace) -> Tally {
     let (draw, run): (fn(u64) -> ClusterPlan, Script) = match seed % KINDS {
         0 | 1 => return alone(seed, trace),
         2 => (ClusterPlan::lone_voter, cluster),
-        3 => (ClusterPlan::restless, cluster),
+        3 => (ClusterPlan::membership_churn, cluster),
         4 => (ClusterPlan::hunted, cluster),
         5 => (ClusterPlan::ailing, missed_put),
         6 => (ClusterPlan::ailing, corrupt_disks),
@@ -103,13 +103,13 @@ pub fn full_disk(plan: Plan) -> MemberStats {
     fill(&mut world, &mut rng);
     for _ in 0..3 {
         let mut up = true;
-        while up && !world.is_short() && rng.below(30) > 0 {
+        while up && !world.is_low_on_space() && rng.below(30) > 0 {
             up = world.run(20);
         }
         if up && world.run(rng.below(25)) && rng.one_in(2) {
             world.settle();
         }
-        let was_short = world.is_short();
+        let was_low_on_space = world.is_low_on_space();
         let crash = world.draw_crash();
         world.kill(crash);
         let has_reserve = world.has_reserve();
@@ -121,7 +121,7 @@ pub fn full_disk(plan: Plan) -> MemberStats {
         if !started {
             break;
         }
-        world.stats.started_short += u64::from(was_short);
+        world.stats.full_disk_starts += u64::from(was_low_on_space);
     }
     go_on_with_room(&mut world);
     world.stats
@@ -167,7 +167,7 @@ fn go_on_with_room(world: &mut World) {
     world.kill(Crash::Clean);
     assert!(world.start() && world.settle() && world.put_something());
     assert!(
-        !world.is_short(),
+        !world.is_low_on_space(),
         "there is room again, but the alarm is still active"
     );
 }
@@ -189,7 +189,7 @@ pub struct CrashPointStats {
     /// Recoveries that were checked.
     pub recoveries: u64,
     /// Recoveries that were interrupted by another crash.
-    pub cut_short: u64,
+    pub interrupted: u64,
     /// Events during the script.
     pub stats: MemberStats,
 }
@@ -203,10 +203,15 @@ pub struct CrashPointStats {
 pub fn crash_points(plan: &Plan, budget: Budget) -> CrashPointStats {
     let mut rng = Rng::new(!plan.seed);
     let mut tried = CrashPointStats::default();
-    let mut whole = World::new(plan.clone(), Trace::Silent);
-    assert!(whole.start() && whole.run(plan.steps) && whole.settle() && whole.stop());
-    tried.effects = whole.node.disk.effects();
-    tried.stats = whole.end().1;
+    let mut uninterrupted = World::new(plan.clone(), Trace::Silent);
+    assert!(
+        uninterrupted.start()
+            && uninterrupted.run(plan.steps)
+            && uninterrupted.settle()
+            && uninterrupted.stop()
+    );
+    tried.effects = uninterrupted.node.disk.effects();
+    tried.stats = uninterrupted.end().1;
     for effect in 0..tried.effects {
         if !rng.one_in(budget.every) {
             continue;
@@ -242,12 +247,12 @@ impl CrashPointStats {
             }
             let disk = world.survivors(crash);
             disk.crash_at(effect);
-            let mut short = world.after_crash(disk);
-            let up = short.start() && short.settle();
+            let mut crashed = world.after_crash(disk);
+            let up = crashed.start() && crashed.settle();
             assert!(!up, "effect {effect} did not come");
-            self.cut_short += 1;
+            self.interrupted += 1;
             for crash in crashes(&world.node.plan, rng) {
-                let mut again = short.after_crash(short.survivors(crash));
+                let mut again = crashed.after_crash(crashed.survivors(crash));
                 assert!(again.start() && again.settle(), "the power did not fail");
                 self.recoveries += 1;
             }

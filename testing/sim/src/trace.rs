@@ -9,7 +9,7 @@ pub enum Trace {
     #[default]
     Silent,
     /// Keep it in memory.
-    Kept(Vec<String>),
+    Recorded(Vec<String>),
     /// Print it to standard output.
     Printed,
 }
@@ -22,7 +22,7 @@ impl Trace {
     pub(crate) fn note(&mut self, line: Arguments<'_>) {
         match self {
             Self::Silent => {}
-            Self::Kept(lines) => lines.push(line.to_string()),
+            Self::Recorded(lines) => lines.push(line.to_string()),
             Self::Printed => println!("{line}"),
         }
     }

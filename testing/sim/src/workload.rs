@@ -57,7 +57,7 @@ fn ordinary_request(rng: &mut Rng, model: &Model, longest_value: u64) -> Body {
 }
 
 /// A put that is refused only if an alarm is active.
-pub(crate) fn plain_put() -> Put {
+pub(crate) fn simple_put() -> Put {
     put(
         "k0",
         Blob::new("a value of more than thirty-two bytes".into()),
@@ -229,11 +229,11 @@ impl Generator<'_> {
 
     fn compact(&mut self) -> Body {
         let latest = self.model.revision;
-        let keeps_most = self.rng.one_in(3);
-        let most = if keeps_most { latest + 2 } else { 12 };
-        let kept = self.rng.below(most).min(latest);
+        let is_long_retention = self.rng.one_in(3);
+        let max_retained = if is_long_retention { latest + 2 } else { 12 };
+        let retained = self.rng.below(max_retained).min(latest);
         Body::Compact {
-            revision: latest as i64 + 1 - kept as i64,
+            revision: latest as i64 + 1 - retained as i64,
         }
     }
 

@@ -66,9 +66,9 @@ pub struct MemberStats {
     /// Events delivered to watchers.
     pub watched: u64,
     /// Times that the disk became full.
-    pub short: u64,
+    pub full_disks: u64,
     /// Starts while the disk was full.
-    pub started_short: u64,
+    pub full_disk_starts: u64,
     /// Times that the member stopped and reported that its disk reserve was used up.
     pub used_up: u64,
     /// Statistics of the run.
@@ -143,10 +143,10 @@ impl World {
     pub fn put_something(&mut self) -> bool {
         for alarm in self.oracle.ledger.model.alarms.clone().into_keys() {
             let (raise, by) = (false, AlarmBy::Client);
-            self.ask(&Body::Alarm { alarm, raise, by });
+            self.propose(&Body::Alarm { alarm, raise, by });
         }
         let before = self.oracle.ledger.model.revision;
-        self.ask(&Body::Put(workload::plain_put()));
+        self.propose(&Body::Put(workload::simple_put()));
         let settled = self.settle();
         assert!(
             !settled || self.oracle.ledger.model.revision > before,
@@ -235,7 +235,7 @@ impl World {
             client_urls: vec!["http://127.0.0.1:2379".to_owned()],
             storage: StorageId::default(),
         };
-        self.ask(&Body::Member { id: ALONE, change });
+        self.propose(&Body::Member { id: ALONE, change });
         Ok(())
     }
 
@@ -245,10 +245,10 @@ impl World {
             0..=13 => {
                 let plan = &self.node.plan;
                 let body = workload::request(&mut self.rng, &self.oracle.ledger.model, plan);
-                self.ask(&body);
+                self.propose(&body);
             }
             14..=16 => self.renew(),
-            17..=18 => self.ask_read(),
+            17..=18 => self.start_read(),
             19..=20 => {
                 let max = 1 + self.rng.below(6) as usize;
                 self.poll_watchers(max);
@@ -326,8 +326,8 @@ impl World {
                 );
             }
             MemberEvent::Proposes(body) => {
-                self.stats.short += u64::from(matches!(body, Body::Alarm { raise: true, .. }));
-                self.ask(&body);
+                self.stats.full_disks += u64::from(matches!(body, Body::Alarm { raise: true, .. }));
+                self.propose(&body);
             }
             MemberEvent::Sends(..)
             | MemberEvent::SendsState(_)
@@ -368,10 +368,14 @@ impl World {
     }
 
     /// Whether the disk is full or the member's own alarm is active.
-    pub(crate) fn is_short(&self) -> bool {
+    pub(crate) fn is_low_on_space(&self) -> bool {
         let alarms = &self.oracle.ledger.model.alarms;
-        let is_short = self.node.member.as_ref().is_some_and(SimMember::is_short);
-        is_short || alarms.get(&OWN_ALARM) == Some(&AlarmBy::Member)
+        let is_low_on_space = self
+            .node
+            .member
+            .as_ref()
+            .is_some_and(SimMember::is_low_on_space);
+        is_low_on_space || alarms.get(&OWN_ALARM) == Some(&AlarmBy::Member)
     }
 
     /// Whether any of the disk reserve is left, including a partly written checkpoint.
@@ -389,9 +393,13 @@ impl World {
         names.len()
     }
 
-    fn ask(&mut self, body: &Body) {
-        let is_short = self.node.member.as_ref().is_some_and(SimMember::is_short);
-        if is_short && body.growth_bytes().is_some() {
+    fn propose(&mut self, body: &Body) {
+        let is_low_on_space = self
+            .node
+            .member
+            .as_ref()
+            .is_some_and(SimMember::is_low_on_space);
+        if is_low_on_space && body.growth_bytes().is_some() {
             // The server rejects it before it reaches the log.
             return;
         }
@@ -400,12 +408,12 @@ impl World {
         let member = self.node.member.as_mut().expect("a member that is asked");
         self.node.counter += 1;
         let id = member.request_id(self.node.counter);
-        let draft = || Draft::new(id, wall, body);
-        self.oracle.requests.ask(id, draft(), now_ms);
-        member.propose(draft());
+        let proposal = || Draft::new(id, wall, body);
+        self.oracle.requests.record(id, proposal(), now_ms);
+        member.propose(proposal());
     }
 
-    fn ask_read(&mut self) {
+    fn start_read(&mut self) {
         self.node.counter += 1;
         self.reads
             .push((self.node.counter, self.oracle.ledger.last_index()));

@@ -17,7 +17,7 @@ pub(super) fn put(key: u64, value_bytes: u64) -> Body {
     Body::Put(Put {
         key: format!("k{key}").into(),
         value: Blob::new(vec![b'v'; value_bytes as usize].into()),
-        ..workload::plain_put()
+        ..workload::simple_put()
     })
 }
 
@@ -119,7 +119,11 @@ impl Site {
         let (host, now_ms) = (&mut self.hosts[index], self.now_ms);
         let member = host.member_mut();
         let step = write.check.as_mut().map_or(SpaceStep::Admit, |check| {
-            check.advance(&member.limits, member.machine.store(), member.is_short())
+            check.advance(
+                &member.limits,
+                member.machine.store(),
+                member.is_low_on_space(),
+            )
         });
         let (wait, timeout_ms) = match step {
             SpaceStep::Admit => return self.propose(index, &write),
@@ -162,7 +166,7 @@ impl Site {
             has_alarm || is_oversized || is_late,
             "ADMISSION-4: refused without an alarm"
         );
-        let is_disk_low = member.is_short();
+        let is_disk_low = member.is_low_on_space();
         self.count(if is_disk_low {
             "refuses for the disk"
         } else {

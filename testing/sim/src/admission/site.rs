@@ -374,7 +374,7 @@ impl Site {
             let member = host.node.member.as_ref();
             let state = member.map(|member| {
                 let alarms = member.machine.store().alarms();
-                (member.id, member.status(), member.is_short(), alarms)
+                (member.id, member.status(), member.is_low_on_space(), alarms)
             });
             format!("host {index}: history {history}, {fate:?}, ready {is_ready}, {state:?}\n")
         });

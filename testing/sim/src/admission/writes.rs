@@ -118,7 +118,7 @@ impl Site {
             false => self.delete_all(),
         }
         self.wait("ADMISSION-5: disk space", |site| {
-            !site.hosts[index].member().is_short()
+            !site.hosts[index].member().is_low_on_space()
         });
         self.await_recovery();
     }

@@ -18,7 +18,7 @@ pub fn orphaned_alarm(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) 
     let mut plan = plan.quiet();
     plan.sizes.quota_bytes = Some(QUOTA_BYTES);
     let mut cluster = Cluster::new(plan, trace);
-    let put = workload::plain_put();
+    let put = workload::simple_put();
     while cluster.execute(&Body::Put(put.clone())).result.is_ok() {}
     let (&alarm, _) = (cluster.ledger.model.alarms.first_key_value()).expect("a put was refused");
     let id = alarm.member;
@@ -59,12 +59,12 @@ impl Cluster {
         loop {
             self.wait("a leader", |cluster| cluster.leader().is_some());
             let leader = self.leader().expect("waited for");
-            let request = self.ask(leader, body).expect("it leads");
+            let request = self.propose(leader, body).expect("it leads");
             let until_ms = self.now_ms + 5_000;
             self.wait("a response", |cluster| {
-                cluster.answer(&request).is_some() || cluster.now_ms >= until_ms
+                cluster.outcome_of(&request).is_some() || cluster.now_ms >= until_ms
             });
-            if let Some(outcome) = self.answer(&request) {
+            if let Some(outcome) = self.outcome_of(&request) {
                 return outcome;
             }
         }

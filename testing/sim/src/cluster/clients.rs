@@ -5,7 +5,7 @@ use quorate_store::command::{Body, RequestId};
 use quorate_store::{MemberChange, Role, StorageId};
 
 use super::Cluster;
-use super::Wanted;
+use super::RenewalRequest;
 use crate::compare::READS;
 use crate::member::SimMember;
 use crate::requests::ReadKey;
@@ -22,22 +22,22 @@ impl Cluster {
         self.publish();
         self.renew_at_resumed();
         for _ in 0..self.plan.clients {
-            self.ask_something();
+            self.send_random_request();
         }
     }
 
     /// Sends a request to a random running member. Returns its id and the time at which the client gives up.
-    pub(super) fn ask_any(&mut self, body: &Body) -> Option<(RequestId, u64)> {
+    pub(super) fn propose_anywhere(&mut self, body: &Body) -> Option<(RequestId, u64)> {
         let awake = self.awake();
         if awake.is_empty() {
             return None;
         }
         let member = *self.rng.pick(&awake);
-        let request = self.ask(member, body)?;
+        let request = self.propose(member, body)?;
         Some((request, self.now_ms + RETRY_AFTER_MS))
     }
 
-    fn ask_something(&mut self) {
+    fn send_random_request(&mut self) {
         let awake = self.awake();
         if awake.is_empty() {
             return;
@@ -49,12 +49,12 @@ impl Cluster {
                 // While an alarm is active, nearly every request is refused.
                 let raises = matches!(body, Body::Alarm { raise: true, .. });
                 if !raises || self.rng.one_in(8) {
-                    self.ask(id, &body);
+                    self.propose(id, &body);
                 }
             }
-            8..=9 => drop(self.ask_read(id)),
+            8..=9 => drop(self.start_read(id)),
             // Rare, so that some leases expire.
-            10 if self.rng.one_in(3) || self.plan.hunts_leader => self.ask_renewal(),
+            10 if self.rng.one_in(3) || self.plan.hunts_leader => self.start_renewal(),
             12 => {
                 let node = &self.nodes[&id];
                 let member = node.member.as_ref().expect("it is awake");
@@ -102,7 +102,7 @@ impl Cluster {
                     incarnation,
                 },
             };
-            self.ask(id, &Body::Member { id, change });
+            self.propose(id, &Body::Member { id, change });
         }
     }
 
@@ -111,13 +111,13 @@ impl Cluster {
         for id in self.awake() {
             let was_paused = std::mem::take(&mut self.node(id).paused_ms) > 0;
             for lease in (1..=5).filter(|_| was_paused) {
-                let asked_ms = self.now_ms;
-                self.renew_now(id, Wanted { lease, asked_ms });
+                let sent_ms = self.now_ms;
+                self.renew_now(id, RenewalRequest { lease, sent_ms });
             }
         }
     }
 
-    fn ask_read(&mut self, id: u64) -> Option<ReadKey> {
+    fn start_read(&mut self, id: u64) -> Option<ReadKey> {
         let node = self.nodes.get_mut(&id)?;
         let member = node
             .member
@@ -126,7 +126,7 @@ impl Cluster {
         node.counter += 1;
         let key = (id, member.incarnation(), node.counter);
         member.read(node.counter);
-        self.requests.ask_read(key);
+        self.requests.start_read(key);
         Some(key)
     }
 
@@ -142,20 +142,20 @@ impl Cluster {
         awake
     }
 
-    fn ask_renewal(&mut self) {
+    fn start_renewal(&mut self) {
         let leaders = self.leaders();
         if leaders.is_empty() {
             return;
         }
         let id = *self.rng.pick(&leaders);
-        let (lease, asked_ms) = (1 + self.rng.below(5) as i64, self.now_ms);
-        let renewal = Wanted { lease, asked_ms };
+        let (lease, sent_ms) = (1 + self.rng.below(5) as i64, self.now_ms);
+        let renewal = RenewalRequest { lease, sent_ms };
         // The server sends renewals only to the leader. A linearizable read also confirms the leadership.
         if self.plan.hunts_leader || self.rng.one_in(2) {
             self.renew_now(id, renewal);
             return;
         }
-        if let Some(key) = self.ask_read(id) {
+        if let Some(key) = self.start_read(id) {
             self.renewals.insert(key, renewal);
         }
     }
@@ -171,11 +171,11 @@ impl Cluster {
         let members: Vec<u64> = self.ledger.store().members().keys().copied().collect();
         let first_newcomer = self.plan.members + 1;
         let joined = self.next_id - first_newcomer;
-        let dice = match self.plan.learners_only {
+        let choice = match self.plan.learners_only {
             true => 0,
             false => self.rng.below(5),
         };
-        let (id, change) = match dice {
+        let (id, change) = match choice {
             0 | 1 if joined < self.plan.newcomers => {
                 let id = self.next_id;
                 self.next_id += 1;
@@ -198,7 +198,7 @@ impl Cluster {
             _ => return,
         };
         if self.injects(Fault::Membership) {
-            self.ask(at, &Body::Member { id, change });
+            self.propose(at, &Body::Member { id, change });
         }
     }
 }

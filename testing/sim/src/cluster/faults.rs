@@ -19,7 +19,7 @@ pub fn last_of_two(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     let mut cluster = quiet_pair(plan, trace);
     let leader = cluster.leader().expect("nothing went wrong");
     let (id, change) = (*cluster.rng.pick(&[1, 2]), MemberChange::Remove);
-    cluster.ask(leader, &Body::Member { id, change });
+    cluster.propose(leader, &Body::Member { id, change });
     cluster.wait("a removal", |cluster| {
         cluster.nodes[&id].removed_index.is_some()
     });
@@ -44,7 +44,7 @@ pub fn third_of_three(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) 
         max_learners: 1,
     };
     cluster.next_id = 4;
-    cluster.ask(leader, &Body::Member { id: 3, change });
+    cluster.propose(leader, &Body::Member { id: 3, change });
     cluster.wait("three voters", |cluster| {
         cluster.ledger.store().voters().count() == 3
     });
@@ -96,8 +96,8 @@ impl Cluster {
             return self.hunt_leader();
         }
         let is_up = self.nodes[&id].member.is_some();
-        let dice = self.rng.below(13);
-        let fault = match dice {
+        let choice = self.rng.below(13);
+        let fault = match choice {
             0 => Fault::Crash,
             1 => Fault::Disk,
             2 => Fault::Pause,
@@ -107,11 +107,11 @@ impl Cluster {
             _ => Fault::Disconnect,
         };
         let affects_time = matches!(fault, Fault::Pause | Fault::Clock);
-        let is_possible = (is_up || dice > 1) && (!affects_time || self.plan.odd_clocks);
+        let is_possible = (is_up || choice > 1) && (!affects_time || self.plan.odd_clocks);
         if !is_possible {
             return;
         }
-        if (7..=9).contains(&dice) {
+        if (7..=9).contains(&choice) {
             self.note(format_args!("healed"));
             return self.network.heal();
         }

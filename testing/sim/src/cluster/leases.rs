@@ -3,7 +3,7 @@
 use quorate_member::Renewal;
 use quorate_store::command::Body;
 
-use super::{Cluster, ClusterPlan, ClusterStats, Wanted};
+use super::{Cluster, ClusterPlan, ClusterStats, RenewalRequest};
 use crate::trace::Trace;
 
 /// A lease that is never renewed. Clients use other ids.
@@ -26,7 +26,7 @@ pub fn abandoned_lease(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats)
         cluster.step();
         if let Some(leader) = cluster.leader().filter(|_| cluster.rng.one_in(100)) {
             let (id, ttl_s) = (ABANDONED, ABANDONED_S);
-            cluster.ask(leader, &Body::LeaseGrant { id, ttl_s });
+            cluster.propose(leader, &Body::LeaseGrant { id, ttl_s });
         }
     }
     let mut latest_ms = cluster.now_ms + ABANDONED_S as u64 * 1000 + LATE_MS;
@@ -55,18 +55,18 @@ pub fn abandoned_lease(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats)
 
 impl Cluster {
     /// Asks a member to renew a lease. Returns whether it did.
-    pub(super) fn renew_now(&mut self, id: u64, wanted: Wanted) -> bool {
+    pub(super) fn renew_now(&mut self, id: u64, renewal: RenewalRequest) -> bool {
         let now = self.nodes[&id].now(self.now_ms);
         let member = self.running(id);
         let applied = member.machine.applied().0;
         if !member.replica().leads_at(now) {
             return false;
         }
-        let lease = wanted.lease;
+        let lease = renewal.lease;
         match member.renew(now, lease) {
             Renewal::Done { .. } => {}
             Renewal::ByLog => {
-                self.ask(id, &Body::LeaseRenew { id: lease });
+                self.propose(id, &Body::LeaseRenew { id: lease });
                 return false;
             }
             Renewal::Unknown => return false,
@@ -76,7 +76,7 @@ impl Cluster {
         let granted = self.granted.get(&lease);
         let is_this = granted.is_some_and(|index| *index <= applied);
         if let Some(lease) = self.ledger.model.leases.get_mut(&lease).filter(|_| is_this) {
-            lease.renewed(wanted.asked_ms);
+            lease.renewed(renewal.sent_ms);
         }
         true
     }

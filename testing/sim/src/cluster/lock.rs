@@ -13,7 +13,7 @@ use quorate_recipes::{Contender, LockGrant, Next, Op, Txn, TxnResponse};
 use quorate_store::command::{Body, RequestId};
 use quorate_store::{Outcome, Reply};
 
-use super::Wanted;
+use super::RenewalRequest;
 use super::{Cluster, ClusterPlan, ClusterStats};
 use crate::trace::Trace;
 use quorate_model::is_below;
@@ -41,7 +41,7 @@ struct Worker {
     asleep_ms: u64,
     step: Step,
     /// The pending request and its timeout.
-    asked: Option<(RequestId, u64)>,
+    in_flight: Option<(RequestId, u64)>,
 }
 
 #[derive(Default)]
@@ -97,12 +97,12 @@ impl Workers {
         if !matches!(worker.step, Step::Out) && !self.keep_lease(worker) {
             *worker = Worker::default();
         }
-        match worker.asked {
-            None => self.ask_next(worker),
-            Some((request, until_ms)) => match self.cluster.answer(&request) {
-                Some(outcome) => self.answered(worker, outcome),
+        match worker.in_flight {
+            None => self.send_next_request(worker),
+            Some((request, until_ms)) => match self.cluster.outcome_of(&request) {
+                Some(outcome) => self.handle_outcome(worker, outcome),
                 // Retrying is safe: every request may be executed twice.
-                None if until_ms <= now_ms => worker.asked = None,
+                None if until_ms <= now_ms => worker.in_flight = None,
                 None => {}
             },
         }
@@ -117,32 +117,36 @@ impl Workers {
 
     /// Renews the worker's lease when necessary. Returns false if it may have expired.
     fn keep_lease(&mut self, worker: &mut Worker) -> bool {
-        let (lease, asked_ms) = (worker.lease, self.cluster.now_ms);
-        if worker.ends_ms < asked_ms + TTL_MS / 2
+        let (lease, sent_ms) = (worker.lease, self.cluster.now_ms);
+        if worker.ends_ms < sent_ms + TTL_MS / 2
             && let Some(leader) = self.cluster.leader()
-            && self.cluster.renew_now(leader, Wanted { lease, asked_ms })
+            && self
+                .cluster
+                .renew_now(leader, RenewalRequest { lease, sent_ms })
         {
-            worker.ends_ms = asked_ms + TTL_MS;
+            worker.ends_ms = sent_ms + TTL_MS;
         }
-        asked_ms < worker.ends_ms || planted!(IgnoresExpiredLease)
+        sent_ms < worker.ends_ms || planted!(IgnoresExpiredLease)
     }
 
-    fn ask_next(&mut self, worker: &mut Worker) {
+    fn send_next_request(&mut self, worker: &mut Worker) {
         let now_ms = self.cluster.now_ms;
         match &worker.step {
             Step::Out => {
                 self.next_lease += 1;
                 (worker.lease, worker.ends_ms) = (self.next_lease, now_ms + TTL_MS);
                 let (id, ttl_s) = (worker.lease, TTL_S);
-                worker.asked = self.cluster.ask_any(&Body::LeaseGrant { id, ttl_s });
+                worker.in_flight = self
+                    .cluster
+                    .propose_anywhere(&Body::LeaseGrant { id, ttl_s });
             }
             Step::In(_, txn, from_ms) if *from_ms <= now_ms => {
-                worker.asked = self.cluster.ask_any(&body(txn));
+                worker.in_flight = self.cluster.propose_anywhere(&body(txn));
             }
             Step::In(..) | Step::Writes(_) => {}
             Step::Holds(grant) => match self.cluster.rng.below(40) {
                 0 => {
-                    self.cluster.ask_any(&body(&grant.release()));
+                    self.cluster.propose_anywhere(&body(&grant.release()));
                     *worker = Worker::default();
                 }
                 1..=4 => worker.step = Step::Writes(grant.clone()),
@@ -151,9 +155,9 @@ impl Workers {
         }
     }
 
-    fn answered(&mut self, worker: &mut Worker, outcome: Outcome) {
+    fn handle_outcome(&mut self, worker: &mut Worker, outcome: Outcome) {
         let now_ms = self.cluster.now_ms;
-        worker.asked = None;
+        worker.in_flight = None;
         worker.step = match (std::mem::take(&mut worker.step), outcome.result) {
             (Step::Out, Ok(_)) => {
                 let contender = Contender::lock(NAME, worker.lease);
@@ -191,8 +195,8 @@ impl Workers {
             then: vec![put],
             otherwise: Vec::new(),
         };
-        let asked = self.cluster.ask_any(&body(&write));
-        self.writes.extend(asked.map(|(request, _)| request));
+        let request = self.cluster.propose_anywhere(&body(&write));
+        self.writes.extend(request.map(|(request, _)| request));
     }
 
     /// Checks MUTEX-2.
@@ -221,9 +225,9 @@ impl Workers {
             assert_eq!(holder, Some(*token), "MUTEX-2: who writes at {revision}");
         }
         self.cluster.stats.written_locked = writes.len() as u64;
-        let answers = self.writes.iter();
-        let answers = answers.filter_map(|write| self.cluster.answer(write)?.result.ok());
-        let refused = answers.filter(|reply| matches!(reply, Reply::Txn(txn) if !txn.succeeded));
+        let replies = self.writes.iter();
+        let replies = replies.filter_map(|write| self.cluster.outcome_of(write)?.result.ok());
+        let refused = replies.filter(|reply| matches!(reply, Reply::Txn(txn) if !txn.succeeded));
         self.cluster.stats.refused_unlocked = refused.count() as u64;
     }
 }

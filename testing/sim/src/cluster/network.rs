@@ -87,7 +87,7 @@ impl Network {
         self.stalled.clear();
     }
 
-    pub(crate) fn is_whole(&self, pair: Pair) -> bool {
+    pub(crate) fn is_connected(&self, pair: Pair) -> bool {
         !self.cut.contains(&pair) && !self.stalled.contains(&pair)
     }
 

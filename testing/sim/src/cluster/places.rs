@@ -11,7 +11,7 @@ use super::{Cluster, ClusterPlan, ClusterStats};
 use crate::trace::Trace;
 
 const MACHINES: usize = 5;
-const PLACES: u32 = 2;
+const PERMITS: u32 = 2;
 
 #[derive(Default)]
 struct Machine {
@@ -22,7 +22,7 @@ struct Machine {
     is_down: bool,
     asleep_ms: u64,
     /// The pending request and its timeout.
-    asked: Option<(RequestId, u64)>,
+    in_flight: Option<(RequestId, u64)>,
     /// Whether the pending request writes the document.
     has_written: bool,
 }
@@ -49,7 +49,7 @@ pub fn few_at_once(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
         let down = machines.iter().filter(|machine| machine.is_down).count();
         let now_ms = cluster.now_ms;
         assert!(
-            down <= PLACES as usize,
+            down <= PERMITS as usize,
             "PLACES-1: {down} are down at {now_ms}"
         );
     }
@@ -61,47 +61,47 @@ impl Machine {
         if self.is_down {
             self.wants = !cluster.rng.one_in(100);
             self.is_down = self.wants;
-        } else if let Some((request, until_ms)) = self.asked {
-            let outcome = cluster.answer(&request);
+        } else if let Some((request, until_ms)) = self.in_flight {
+            let outcome = cluster.outcome_of(&request);
             // After a timeout, the next read shows whether the write happened.
             if outcome.is_some() || until_ms <= cluster.now_ms {
-                self.asked = None;
+                self.in_flight = None;
             }
             if let Some(outcome) = outcome {
-                self.answered(cluster, outcome);
+                self.handle_outcome(cluster, outcome);
             }
         } else {
-            self.ask(cluster, &Semaphore::get(&Semaphore::key(None)));
+            self.propose(cluster, &Semaphore::get(&Semaphore::key(None)));
         }
         if cluster.rng.one_in(50) {
             self.asleep_ms = cluster.now_ms + cluster.rng.below(3000);
         }
     }
 
-    fn ask(&mut self, cluster: &mut Cluster, txn: &Txn) {
+    fn propose(&mut self, cluster: &mut Cluster, txn: &Txn) {
         self.has_written = !txn.when.is_empty();
-        self.asked = cluster.ask_any(&body(txn));
+        self.in_flight = cluster.propose_anywhere(&body(txn));
     }
 
-    fn answered(&mut self, cluster: &mut Cluster, outcome: Outcome) {
+    fn handle_outcome(&mut self, cluster: &mut Cluster, outcome: Outcome) {
         // An alarm is active.
         let Ok(Reply::Txn(reply)) = outcome.result else {
             return;
         };
-        let answer = TxnResponse::new(outcome.revision.to_wire(), reply);
-        if self.has_written && answer.succeeded {
+        let response = TxnResponse::new(outcome.revision.to_wire(), reply);
+        if self.has_written && response.succeeded {
             // The next read returns the new document.
             return;
         }
-        let read = Semaphore::read(&Semaphore::key(None), &answer);
+        let read = Semaphore::read(&Semaphore::key(None), &response);
         let mut semaphore = read.expect("nobody else writes it");
-        semaphore.set_max(PLACES);
+        semaphore.set_max(PERMITS);
         let changed = match self.wants {
             true => semaphore.lock(&self.name, cluster.now_ms / 1000),
             false => semaphore.unlock(&self.name),
         };
         match changed {
-            Ok(()) => self.ask(cluster, &semaphore.write()),
+            Ok(()) => self.propose(cluster, &semaphore.write()),
             Err(SemaphoreError::NoneFree) => {}
             Err(SemaphoreError::AlreadyHeld) => {
                 self.is_down = true;

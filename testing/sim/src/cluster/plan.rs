@@ -124,7 +124,7 @@ impl ClusterPlan {
     }
 
     /// Members are added and removed all the time.
-    pub fn restless(seed: u64) -> Self {
+    pub fn membership_churn(seed: u64) -> Self {
         Self {
             newcomers: 12,
             change_every: 3,

@@ -71,7 +71,7 @@ pub fn corrupt_leader(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) 
     let id = cluster.leader().expect("nothing went wrong");
     cluster.isolate(id);
     for _ in 0..500 {
-        cluster.ask(id, &Body::Put(workload::plain_put()));
+        cluster.propose(id, &Body::Put(workload::simple_put()));
     }
     let until = cluster.now_ms + 500;
     while cluster.now_ms < until {
@@ -111,9 +111,9 @@ pub fn quarantined_successor(plan: ClusterPlan, trace: Trace) -> (Trace, Cluster
         cluster.advance();
     }
     cluster.network.cut_both((leader, behind));
-    let put = cluster.ask(leader, &Body::Put(workload::plain_put()));
+    let put = cluster.propose(leader, &Body::Put(workload::simple_put()));
     let put = put.expect("it leads");
-    while cluster.answer(&put).is_none() {
+    while cluster.outcome_of(&put).is_none() {
         cluster.advance();
     }
     cluster.crash(leader);
@@ -185,7 +185,7 @@ impl Cluster {
         (node.is_corrupt, node.was_corrupt) = (true, true);
         let can_restart = self.restarted(id).is_some();
         if !can_restart {
-            self.nodes[&id].disk.place(&file, before);
+            self.nodes[&id].disk.put_file(&file, before);
         }
         can_restart
     }
@@ -222,10 +222,10 @@ impl Cluster {
         let member = node.member.as_ref().filter(|_| node.is_corrupt)?;
         let others = self.nodes.keys().filter(|other| **other != id);
         let others: Vec<_> = others.filter_map(|other| self.member(*other)).collect();
-        member.corrupt_values().into_iter().find_map(|wanted| {
-            let value = |other: &&SimMember| other.value(&wanted.key, wanted.revision);
+        member.corrupt_values().into_iter().find_map(|live_value| {
+            let value = |other: &&SimMember| other.value(&live_value.key, live_value.revision);
             let data = others.iter().find_map(value)?;
-            Some((wanted, data))
+            Some((live_value, data))
         })
     }
 
@@ -234,9 +234,9 @@ impl Cluster {
         for id in self.awake() {
             if self.nodes[&id].is_corrupt
                 && self.rng.one_in(8)
-                && let Some((wanted, data)) = self.find_corrupt_value(id)
+                && let Some((live_value, data)) = self.find_corrupt_value(id)
             {
-                self.running(id).repair(wanted, data);
+                self.running(id).repair(live_value, data);
             }
         }
     }

@@ -39,7 +39,7 @@ impl Cluster {
             let node = self.nodes.get_mut(&id).expect("a member");
             let member = node.member.as_mut().expect("it came to rest");
             self.ledger.check_reads(member, &mut self.rng);
-            self.ledger.check_whole(member);
+            self.ledger.check_full_state(member);
         }
         assert_eq!(self.requests.open_reads(), 0, "every read is answered");
         self.trace.note(format_args!(
@@ -128,16 +128,16 @@ impl Cluster {
 
     /// Checks that a write succeeds. Earlier client requests may still change the leader meanwhile.
     fn put_something(&mut self) {
-        let put = Body::Put(workload::plain_put());
+        let put = Body::Put(workload::simple_put());
         for _ in 0..3 {
             self.wait("a leader", |cluster| cluster.sure_leader().is_some());
             let leader = self.sure_leader().expect("waited for");
             self.clear_alarms(leader);
-            let request = self.ask(leader, &put).expect("it leads");
+            let request = self.propose(leader, &put).expect("it leads");
             let until = self.now_ms + 10_000;
             while self.now_ms < until {
                 self.go_on_quietly();
-                if self.answer(&request).is_some() {
+                if self.outcome_of(&request).is_some() {
                     return;
                 }
             }
@@ -148,19 +148,19 @@ impl Cluster {
     fn clear_alarms(&mut self, leader: u64) {
         for alarm in self.ledger.model.alarms.clone().into_keys() {
             let (raise, by) = (false, AlarmBy::Client);
-            self.ask(leader, &Body::Alarm { alarm, raise, by });
+            self.propose(leader, &Body::Alarm { alarm, raise, by });
         }
     }
 
     /// Makes a member skip a put. Clears alarms first, because the others would refuse the put as well.
     pub(super) fn miss_put_at(&mut self, id: u64, leader: u64) {
-        let put = Body::Put(workload::plain_put());
+        let put = Body::Put(workload::simple_put());
         // The skipped put may be another client's that the others refuse.
         while !self.nodes[&id].is_diverging() {
             self.clear_alarms(leader);
             self.running(id).miss_next_put();
-            let put = self.ask(leader, &put).expect("it leads");
-            while self.answer(&put).is_none() || self.applied(id) < self.applied(leader) {
+            let put = self.propose(leader, &put).expect("it leads");
+            while self.outcome_of(&put).is_none() || self.applied(id) < self.applied(leader) {
                 self.advance();
             }
         }

@@ -34,11 +34,11 @@ pub fn slow_disk(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     cluster.run_until(cluster.now_ms + HANDED_OVER_MS);
     let next = cluster.leader().filter(|leader| *leader != slow);
     let next = next.expect("it hands over");
-    let put = cluster.ask(next, &Body::Put(workload::plain_put()));
+    let put = cluster.propose(next, &Body::Put(workload::simple_put()));
     cluster.run_until(cluster.now_ms + 1000);
     let put = put.expect("it leads");
     // STALL-1.
-    assert!(cluster.answer(&put).is_some(), "writes go on");
+    assert!(cluster.outcome_of(&put).is_some(), "writes go on");
     cluster.stall(next, until);
     cluster.run_until(cluster.now_ms + HANDED_OVER_MS / 2);
     assert_eq!(cluster.leader(), Some(next), "two hand-overs in a row");

@@ -8,7 +8,7 @@ use super::network::Pair;
 use crate::rng::Rng;
 
 /// Maximum number of frames in flight; the sender waits for room.
-const MOST_FRAMES: usize = 4;
+const MAX_FRAMES: usize = 4;
 
 #[derive(Debug, Default)]
 pub(crate) struct Streams(pub(crate) BTreeMap<Pair, Stream>);
@@ -25,7 +25,7 @@ pub(crate) struct Stream {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Stage {
     Begins,
-    Goes,
+    Streaming,
 }
 
 impl Stream {
@@ -39,7 +39,7 @@ impl Stream {
     }
 
     pub(crate) fn has_room(&self) -> bool {
-        !self.is_sent && self.queue.len() < MOST_FRAMES
+        !self.is_sent && self.queue.len() < MAX_FRAMES
     }
 
     pub(crate) fn push(&mut self, frame: Bytes, now_ms: u64, rng: &mut Rng) {

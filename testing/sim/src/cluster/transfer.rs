@@ -7,10 +7,11 @@ use super::streams::{Stage, Stream};
 
 impl Cluster {
     pub(super) fn send_state(&mut self, from: u64, to: u64) {
-        let whole = self.network.is_whole((from, to)) && self.network.is_whole((to, from));
+        let is_connected =
+            self.network.is_connected((from, to)) && self.network.is_connected((to, from));
         // Only one transfer per pair of members at a time.
         let is_free = !self.streams.0.contains_key(&(from, to));
-        let Some(lives) = self.lives((from, to)).filter(|_| whole && is_free) else {
+        let Some(lives) = self.lives((from, to)).filter(|_| is_connected && is_free) else {
             let (member, ok) = (to, false);
             self.input(from, Input::StateSent { member, ok });
             return;
@@ -62,11 +63,11 @@ impl Cluster {
         let Some(stream) = self.streams.0.get_mut(&pair) else {
             return;
         };
-        if !node.is_awake(self.now_ms) || !self.network.is_whole(pair) {
+        if !node.is_awake(self.now_ms) || !self.network.is_connected(pair) {
             return;
         }
         let member = node.member.as_mut().expect("it is awake");
-        if stream.stage == Stage::Goes && member.incoming.is_none() {
+        if stream.stage == Stage::Streaming && member.incoming.is_none() {
             return self.end_stream(from, to, true);
         }
         let Some(frame) = stream.pop(self.now_ms) else {
@@ -74,11 +75,11 @@ impl Cluster {
         };
         match stream.stage {
             Stage::Begins => match member.begin_receiving(frame) {
-                Some(true) => stream.stage = Stage::Goes,
+                Some(true) => stream.stage = Stage::Streaming,
                 Some(false) => self.end_stream(from, to, true),
                 None => self.end_stream(from, to, false),
             },
-            Stage::Goes => member.incoming.frame(frame),
+            Stage::Streaming => member.incoming.frame(frame),
         }
     }
 
@@ -107,7 +108,7 @@ impl Cluster {
         }
         if let Some(node) = self.nodes.get_mut(&to)
             && node.life == stream.lives.1
-            && stream.stage == Stage::Goes
+            && stream.stage == Stage::Streaming
             && let Some(receiver) = &mut node.member
         {
             receiver.give_up_receiving();

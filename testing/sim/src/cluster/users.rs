@@ -13,7 +13,7 @@ const EDGES: [&str; 6] = ["/", "0", "k0", "k1", "k3", "p"];
 
 impl Cluster {
     /// Chooses who sends a request: sometimes a user, otherwise a member, which has all permissions.
-    pub(super) fn who_asks(&mut self, body: &Body) -> Requester {
+    pub(super) fn requester_of(&mut self, body: &Body) -> Requester {
         if !self.plan.has_users {
             return Requester::Anonymous;
         }
@@ -60,6 +60,6 @@ impl Cluster {
                 }
             }
         };
-        self.ask(at, &Body::Auth(change));
+        self.propose(at, &Body::Auth(change));
     }
 }

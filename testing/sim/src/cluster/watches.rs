@@ -51,7 +51,7 @@ impl Cluster {
             Some(at) => at,
             None => {
                 let id = *self.rng.pick(&shows);
-                let member = shown(&self.nodes[&id]);
+                let member = visible_member(&self.nodes[&id]);
                 let skip = u64::from(planted!(SkipsRevision));
                 match &mut watching.kind {
                     Kind::Keys(watcher) => watcher.next += skip,
@@ -60,12 +60,12 @@ impl Cluster {
                 *watching.at.insert((id, member.incarnation()))
             }
         };
-        let member = shown(&self.nodes[&id]);
+        let member = visible_member(&self.nodes[&id]);
         let (store, values) = (member.machine.store(), &member.values);
-        let most = 1 + self.rng.below(40) as usize;
+        let max_events = 1 + self.rng.below(40) as usize;
         let count = match &mut watching.kind {
-            Kind::Keys(watcher) => watcher.poll(store, values, model, most),
-            Kind::Tree(watcher) => watcher.poll(store, values, model, most),
+            Kind::Keys(watcher) => watcher.poll(store, values, model, max_events),
+            Kind::Tree(watcher) => watcher.poll(store, values, model, max_events),
         };
         self.stats.watched += count as u64;
     }
@@ -79,6 +79,6 @@ fn can_serve(node: &Node) -> bool {
     !node.may_diverge() && !node.is_corrupt && node.member.as_ref().is_some_and(has_state)
 }
 
-fn shown(node: &Node) -> &SimMember {
+fn visible_member(node: &Node) -> &SimMember {
     node.member.as_ref().expect("it shows its state")
 }

@@ -51,7 +51,7 @@ impl SimMember {
         let mut content = before.clone();
         let byte = u64::from(at.offset) + rng.below(at.len.into());
         content[byte as usize] ^= 1 << rng.below(8);
-        disk.place(&name, content);
+        disk.put_file(&name, content);
         self.is_corrupt = true;
         Some((name, before))
     }
@@ -59,7 +59,7 @@ impl SimMember {
     /// Lists the values that cannot be read because they are corrupt.
     pub(crate) fn corrupt_values(&self) -> Vec<Wanted> {
         let mut found = self.logged();
-        found.retain(|wanted| self.value(&wanted.key, wanted.revision).is_none());
+        found.retain(|live_value| self.value(&live_value.key, live_value.revision).is_none());
         found
     }
 
@@ -71,10 +71,10 @@ impl SimMember {
     }
 
     /// Replaces a corrupt value with the data from a peer.
-    pub(crate) fn repair(&mut self, wanted: Wanted, data: Bytes) {
+    pub(crate) fn repair(&mut self, live_value: Wanted, data: Bytes) {
         if self.repairing.is_none() {
-            let moved = vec![wanted.with(data)];
-            self.repairing = Some(self.copy(vec![wanted], moved));
+            let moved = vec![live_value.with(data)];
+            self.repairing = Some(self.copy(vec![live_value], moved));
         }
     }
 

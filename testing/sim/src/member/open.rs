@@ -176,7 +176,7 @@ impl SimMember {
             requests: VecDeque::new(),
             persisted: Vec::new(),
             done: Vec::new(),
-            drafts: Vec::new(),
+            proposals: Vec::new(),
             inputs: VecDeque::new(),
             new_reads: Vec::new(),
             reads: VecDeque::new(),

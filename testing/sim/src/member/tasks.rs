@@ -15,15 +15,15 @@ use crate::disk::SimDisk;
 #[derive(Debug)]
 pub(super) enum Saving {
     /// Waits for the log to return the position at which replay must start.
-    Asked(Walk, Receiver<Position>),
+    Requested(Walk, Receiver<Position>),
     Writes(Box<CheckpointJob<SimDisk>>),
 }
 
 /// Values being copied to the end of the log.
 #[derive(Debug)]
 pub(super) struct Copying {
-    wanted: Vec<Wanted>,
-    places: Receiver<Vec<EntryAt>>,
+    live_values: Vec<Wanted>,
+    positions: Receiver<Vec<EntryAt>>,
 }
 
 /// Copies live values out of sparse segments.
@@ -42,8 +42,8 @@ impl Saving {
         (keys, replaces): (usize, bool),
     ) -> ControlFlow<Result<Checkpoint, LogError>, Self> {
         let advanced = match self {
-            Self::Asked(walk, position) => match position.try_recv() {
-                Err(TryRecvError::Empty) => Ok(Self::Asked(walk, position)),
+            Self::Requested(walk, position) => match position.try_recv() {
+                Err(TryRecvError::Empty) => Ok(Self::Requested(walk, position)),
                 Err(TryRecvError::Disconnected) => Err(LogError::Poisoned),
                 Ok(mut position) => {
                     machine.keep_needed(&mut position);
@@ -78,7 +78,7 @@ impl SimMember {
                     recent_bytes,
                     answer,
                 });
-                self.checkpoint = Some(Saving::Asked(walk, position));
+                self.checkpoint = Some(Saving::Requested(walk, position));
             }
             Task::Reclaim { held, least } => {
                 let (store, held) = (self.machine.store(), held.into_iter());
@@ -93,8 +93,8 @@ impl SimMember {
                     None => self.done.push(Done::Reclaim(Reclaimed::Nothing)),
                 }
             }
-            Task::Purge(most) => {
-                let purged = self.machine.purge(most);
+            Task::Purge(max_versions) => {
+                let purged = self.machine.purge(max_versions);
                 self.done.push(Done::Purge(purged));
             }
             Task::SaveState { hard } => {
@@ -108,7 +108,7 @@ impl SimMember {
                     hard,
                     answer,
                 });
-                self.saving = Some(Saving::Asked(walk, position));
+                self.saving = Some(Saving::Requested(walk, position));
             }
         }
     }
@@ -135,12 +135,12 @@ impl SimMember {
                 .as_ref()
                 .is_some_and(|task| task.copying.is_some());
         // The server's lock `copies` has the same effect.
-        if is_copying && matches!(self.checkpoint, Some(Saving::Asked(..))) {
+        if is_copying && matches!(self.checkpoint, Some(Saving::Requested(..))) {
             return;
         }
-        let place = (self.values.0.clone(), self.directory);
+        let destination = (self.values.0.clone(), self.directory);
         if let Some(saving) = self.checkpoint.take() {
-            match saving.advance(&self.machine, place, (self.chunk_keys, false)) {
+            match saving.advance(&self.machine, destination, (self.chunk_keys, false)) {
                 Continue(saving) => self.checkpoint = Some(saving),
                 Break(ended) => self.done.push(Done::Checkpoint(ended)),
             }
@@ -149,9 +149,13 @@ impl SimMember {
 
     /// Runs one step of the thread that saves a received snapshot.
     pub(super) fn work_on_saving(&mut self) {
-        let place = (self.values.0.clone(), self.directory);
+        let destination = (self.values.0.clone(), self.directory);
         if let Some(saving) = self.saving.take() {
-            match saving.advance(self.incoming.machine(), place, (self.chunk_keys, true)) {
+            match saving.advance(
+                self.incoming.machine(),
+                destination,
+                (self.chunk_keys, true),
+            ) {
                 Continue(saving) => self.saving = Some(saving),
                 Break(ended) => self.done.push(Done::SaveState(ended)),
             }
@@ -166,14 +170,16 @@ impl SimMember {
         if let Some(copying) = task.copying.take() {
             task.copying = self.use_copies(copying);
         } else if task.more {
-            let mut wanted = Vec::new();
+            let mut live_values = Vec::new();
             let bounds = (self.chunk_keys, 1 << 20);
-            task.more = task.round.gather(self.machine.store(), bounds, &mut wanted);
+            task.more = task
+                .round
+                .gather(self.machine.store(), bounds, &mut live_values);
             let disk = &self.values.0;
-            let moved: Option<Vec<_>> = wanted.iter().map(|wanted| wanted.read(disk)).collect();
+            let moved: Option<Vec<_>> = live_values.iter().map(|value| value.read(disk)).collect();
             match moved {
                 Some(moved) if moved.is_empty() => {}
-                Some(moved) => task.copying = Some(self.copy(wanted, moved)),
+                Some(moved) => task.copying = Some(self.copy(live_values, moved)),
                 // The next round starts after the value is repaired.
                 None => {
                     let excused = self.is_corrupt || disk.is_without_power();
@@ -190,18 +196,22 @@ impl SimMember {
         false
     }
 
-    pub(super) fn copy(&mut self, wanted: Vec<Wanted>, moved: Vec<CopiedValue>) -> Copying {
-        let (answer, places) = channel();
-        self.requests.push_back(LogRequest::Copy(moved, answer));
-        Copying { wanted, places }
+    pub(super) fn copy(&mut self, live_values: Vec<Wanted>, moved: Vec<CopiedValue>) -> Copying {
+        let (sender, positions) = channel();
+        self.requests.push_back(LogRequest::Copy(moved, sender));
+        Copying {
+            live_values,
+            positions,
+        }
     }
 
     /// Makes the state refer to the copies once they are durable.
     pub(super) fn use_copies(&mut self, copying: Copying) -> Option<Copying> {
-        let Ok(places) = copying.places.try_recv() else {
+        let Ok(positions) = copying.positions.try_recv() else {
             return Some(copying);
         };
-        self.machine.moved(copying.wanted.into_iter().zip(places));
+        self.machine
+            .moved(copying.live_values.into_iter().zip(positions));
         None
     }
 }

@@ -25,7 +25,7 @@ pub(crate) enum Incoming {
     Receives {
         receiving: Box<Receiving>,
         frames: VecDeque<Bytes>,
-        places: Option<Receiver<Vec<EntryAt>>>,
+        positions: Option<Receiver<Vec<EntryAt>>>,
     },
     /// The snapshot is complete. The engine decides whether to use it.
     Received(Box<Machine>),
@@ -94,7 +94,7 @@ impl SimMember {
             self.incoming = Incoming::Receives {
                 receiving: Box::new(receiving),
                 frames: VecDeque::new(),
-                places: None,
+                positions: None,
             };
         }
         Some(is_of_use)
@@ -124,23 +124,23 @@ impl SimMember {
         let Incoming::Receives {
             receiving,
             frames,
-            places,
+            positions,
         } = &mut self.incoming
         else {
             return;
         };
-        if let Some(answer) = places {
-            let Ok(found) = answer.try_recv() else {
+        if let Some(receiver) = positions {
+            let Ok(found) = receiver.try_recv() else {
                 return;
             };
             let frame = frames.pop_front().expect("its values are in the log");
             receiving.take(frame, &found).expect("valid rows");
-            *places = None;
+            *positions = None;
         } else if let Some(frame) = frames.front() {
             let values = Receiving::values(frame).expect("a member sends valid frames");
-            let (answer, answered) = channel();
-            self.requests.push_back(LogRequest::Copy(values, answer));
-            *places = Some(answered);
+            let (sender, receiver) = channel();
+            self.requests.push_back(LogRequest::Copy(values, sender));
+            *positions = Some(receiver);
         }
         if receiving.is_whole()
             && let Incoming::Receives { receiving, .. } = std::mem::take(&mut self.incoming)

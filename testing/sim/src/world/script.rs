@@ -8,7 +8,7 @@ use super::World;
 impl World {
     /// Sends a client's request. [`World::settle`] or [`World::pass`] run until it is answered.
     pub fn request(&mut self, body: &Body) {
-        self.ask(body);
+        self.propose(body);
     }
 
     /// Runs the member for `ms` milliseconds.
@@ -78,7 +78,7 @@ impl World {
         ));
         match renewal {
             Renewal::Done { .. } => self.oracle.renewed(lease, self.now_ms),
-            Renewal::ByLog => self.ask(&Body::LeaseRenew { id: lease }),
+            Renewal::ByLog => self.propose(&Body::LeaseRenew { id: lease }),
             Renewal::Unknown => return false,
         }
         true

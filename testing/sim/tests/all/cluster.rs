@@ -26,7 +26,7 @@ fn threshold(events: u64) -> u64 {
 fn run(plan: ClusterPlan) -> ClusterStats {
     let seed = plan.seed;
     let (_, stats) = cluster(plan, Trace::Silent);
-    assert!(stats.answered > 0, "seed {seed} did nothing");
+    assert!(stats.acknowledged > 0, "seed {seed} did nothing");
     stats
 }
 
@@ -83,7 +83,7 @@ fn no_seed_of_paused_and_isolated_leaders_breaks_a_promise() {
 
 #[test]
 fn no_seed_of_restless_members_breaks_a_promise() {
-    let changes = (0..15).map(|seed| run(ClusterPlan::restless(seed)).changes);
+    let changes = (0..15).map(|seed| run(ClusterPlan::membership_churn(seed)).changes);
     let changes: u64 = changes.sum();
     assert!(changes > 75, "members change: {changes}");
 }
@@ -152,18 +152,21 @@ fn a_leader_with_a_disputed_state_does_not_send_it() {
 
 #[test]
 fn one_worker_holds_a_lock_and_one_that_lost_it_writes_nothing() {
-    let (mut held, mut written, mut refused) = (0, 0, 0);
+    let (mut acquired, mut written, mut refused) = (0, 0, 0);
     for seed in seeds(40) {
         let plan = match seed % 4 {
             3 => ClusterPlan::hunted(seed),
             _ => ClusterPlan::draw(seed),
         };
         let (_, stats) = shared_lock(plan, Trace::Silent);
-        held += stats.locked;
+        acquired += stats.locked;
         written += stats.written_locked;
         refused += stats.refused_unlocked;
     }
-    assert!(held > threshold(50), "the lock was acquired {held} times");
+    assert!(
+        acquired > threshold(50),
+        "the lock was acquired {acquired} times"
+    );
     assert!(
         written > threshold(50),
         "lock holders wrote {written} times"
@@ -173,8 +176,8 @@ fn one_worker_holds_a_lock_and_one_that_lost_it_writes_nothing() {
 
 #[test]
 fn one_seed_gives_one_trace() {
-    let trace = |seed| match cluster(ClusterPlan::draw(seed), Trace::Kept(Vec::new())) {
-        (Trace::Kept(lines), _) => lines,
+    let trace = |seed| match cluster(ClusterPlan::draw(seed), Trace::Recorded(Vec::new())) {
+        (Trace::Recorded(lines), _) => lines,
         _ => unreachable!("it was to be kept"),
     };
     let first = trace(11);

@@ -104,10 +104,10 @@ fn advance(mut member: Member, found: &RecoveredState, config: Config, model: &M
 /// Repeats a run with a power failure at each disk operation and with each kind of crash.
 fn cut_power_everywhere(script: &Script) {
     let (seed, config, steps) = (script.seed, script.config(), script.steps());
-    let whole = SimDisk::new();
-    run(&whole, config, &steps);
-    assert!(whole.effects() > 100, "the script does something");
-    for effect in 0..whole.effects() {
+    let uninterrupted = SimDisk::new();
+    run(&uninterrupted, config, &steps);
+    assert!(uninterrupted.effects() > 100, "the script does something");
+    for effect in 0..uninterrupted.effects() {
         let disk = SimDisk::new();
         disk.crash_at(effect);
         let model = run(&disk, config, &steps);
@@ -201,15 +201,15 @@ fn refuse_everywhere(kind: DiskErrorKind) -> (u64, u64) {
         segment_bytes: 2048,
     };
     let steps = script(4, 60, 300);
-    let whole = SimDisk::new();
-    run(&whole, config, &steps);
+    let uninterrupted = SimDisk::new();
+    run(&uninterrupted, config, &steps);
     let opened = {
         let disk = SimDisk::new();
         Member::open(&disk, config).expect("the disk works");
         disk.effects()
     };
     let (mut survived, mut closed) = (0, 0);
-    for effect in opened..whole.effects() {
+    for effect in opened..uninterrupted.effects() {
         let disk = SimDisk::new();
         let mut model = Model::default();
         let (mut member, _) = Member::open(&disk, config).expect("the disk works");

@@ -73,7 +73,7 @@ fn write_present_version() -> SimDisk {
         .rposition(|byte| *byte != 0)
         .expect("it is written");
     content[end] ^= 1;
-    disk.place(last, content);
+    disk.put_file(last, content);
     disk
 }
 
@@ -129,7 +129,7 @@ fn files_of_format_1_still_read() {
         if name == "read.txt" {
             expected = fs::read_to_string(file.path()).expect("it is text");
         } else {
-            disk.place(&name, fs::read(file.path()).expect("it reads"));
+            disk.put_file(&name, fs::read(file.path()).expect("it reads"));
         }
     }
     assert_eq!(describe(&disk), expected);

@@ -59,7 +59,7 @@ pub(crate) struct Model {
     /// The durable state first, then the state after each record since.
     pub(crate) possible: Vec<Memory>,
     /// The positions of entries' data, as returned by the journal.
-    pub(crate) places: BTreeMap<u64, EntryAt>,
+    pub(crate) positions: BTreeMap<u64, EntryAt>,
     /// The index of the newest finished checkpoint; below, that of one that may be finished.
     pub(crate) finished: Option<u64>,
     pub(crate) begun: Option<u64>,
@@ -67,10 +67,10 @@ pub(crate) struct Model {
 
 impl Default for Model {
     fn default() -> Self {
-        let (possible, places) = (vec![Memory::default()], BTreeMap::new());
+        let (possible, positions) = (vec![Memory::default()], BTreeMap::new());
         Self {
             possible,
-            places,
+            positions,
             finished: None,
             begun: None,
         }
@@ -111,7 +111,7 @@ pub(crate) struct Member {
     pub(crate) identity: Identity,
     pub(crate) journal: Journal<SimDisk>,
     pub(crate) reserve: Reserve<SimDisk>,
-    kept: Vec<Position>,
+    checkpoints: Vec<Position>,
 }
 
 /// What a member recovered when it started.
@@ -146,13 +146,13 @@ impl Member {
             Journal::open(disk.clone(), identity.directory, config, head.as_ref())?;
         let bytes = config.segment_bytes;
         let reserve = Reserve::new(disk.clone(), identity.directory, bytes, 700, false);
-        let kept = head.into_iter().map(|head| head.position).collect();
+        let checkpoints = head.into_iter().map(|head| head.position).collect();
         let member = Self {
             disk: disk.clone(),
             identity,
             journal,
             reserve,
-            kept,
+            checkpoints,
         };
         Ok((
             member,
@@ -173,14 +173,15 @@ impl Member {
                 commit,
             } => {
                 model.append(*hard, entries, *commit);
-                let mut places = Vec::new();
-                self.journal.append(*hard, entries, *commit, &mut places)?;
-                model.places.extend(places);
+                let mut positions = Vec::new();
+                self.journal
+                    .append(*hard, entries, *commit, &mut positions)?;
+                model.positions.extend(positions);
             }
             Step::Move(moved) => {
-                let mut places = Vec::new();
+                let mut positions = Vec::new();
                 self.journal
-                    .append_copies(std::slice::from_ref(moved), &mut places)?;
+                    .append_copies(std::slice::from_ref(moved), &mut positions)?;
             }
             Step::Sync => {
                 self.journal.sync()?;
@@ -192,7 +193,7 @@ impl Member {
             }
             Step::Checkpoint => self.checkpoint(model)?,
             Step::Free => {
-                let freed = self.journal.free(&self.kept);
+                let freed = self.journal.free(&self.checkpoints);
                 self.reserve.recycle(&freed)?;
                 self.reserve.fill()?;
             }
@@ -205,7 +206,7 @@ impl Member {
         let applied = model.latest().commit.min(model.latest().last_index());
         let mut position = self.journal.position_for(applied, 0);
         let live: Vec<u32> = live_entries(model, applied)
-            .map(|(_, place)| place.segment)
+            .map(|(_, location)| location.segment)
             .collect();
         position.retain(|segment| live.contains(&segment));
         model.begun = Some(applied);
@@ -217,9 +218,9 @@ impl Member {
         }
         writer.finish()?;
         model.finished = Some(applied);
-        self.kept.push(position);
-        if self.kept.len() > 2 {
-            self.kept.remove(0);
+        self.checkpoints.push(position);
+        if self.checkpoints.len() > 2 {
+            self.checkpoints.remove(0);
         }
         Ok(())
     }
@@ -231,7 +232,7 @@ fn rows(model: &Model, applied: u64) -> Vec<Bytes> {
     let row = |(index, entry): (&u64, &Entry)| {
         // The same text as `{:?}` gives, which would format each byte on its own.
         let data = str::from_utf8(&entry.data).expect("entries are text");
-        Bytes::from(format!("{index} b\"{data}\" {:?}", model.places[index]))
+        Bytes::from(format!("{index} b\"{data}\" {:?}", model.positions[index]))
     };
     entries.map(row).collect()
 }
@@ -242,7 +243,7 @@ fn live_entries(model: &Model, applied: u64) -> impl Iterator<Item = (&Entry, En
         .latest()
         .entries
         .range(live)
-        .map(|(index, entry)| (entry, model.places[index]))
+        .map(|(index, entry)| (entry, model.positions[index]))
 }
 
 /// Checks a recovered state against the model, and returns the possible state that it matches.
@@ -312,8 +313,8 @@ fn check_checkpoint(disk: &SimDisk, found: &RecoveredState, model: &Model) -> u6
         "checkpoint {index}"
     );
     assert_eq!(*found_rows, rows(model, *index));
-    for (entry, place) in live_entries(model, *index) {
-        let found = value(disk, place, entry.data.len());
+    for (entry, location) in live_entries(model, *index) {
+        let found = value(disk, location, entry.data.len());
         assert_eq!(
             found.as_deref(),
             Some(&entry.data[..]),

@@ -13,9 +13,9 @@ const LAST: u64 = 20;
 const RECEIVED: u64 = 50;
 
 fn append(member: &mut Member, index: u64) {
-    let mut places = Vec::new();
+    let mut positions = Vec::new();
     let entries = [entry(index, 1, 40)];
-    let appended = member.journal.append(None, &entries, index, &mut places);
+    let appended = member.journal.append(None, &entries, index, &mut positions);
     appended.expect("the disk works");
     member.journal.sync().expect("the disk works");
 }
@@ -62,7 +62,7 @@ fn checkpoints(disk: &SimDisk) -> Vec<String> {
 fn rot(disk: &SimDisk, name: &str) {
     let mut content = disk.content(name).expect("it was listed");
     content[45] ^= 1;
-    disk.place(name, content);
+    disk.put_file(name, content);
 }
 
 #[test]

@@ -81,11 +81,11 @@ fn corrupt(disk: &SimDisk) -> Corrupt {
 
 /// Copies the disk and flips one bit of a file.
 fn flipped(disk: &SimDisk, file: &str, offset: usize, bit: u64) -> SimDisk {
-    let rotten = disk.survivors(Crash::Lost);
+    let corrupted = disk.survivors(Crash::Lost);
     let mut content = disk.content(file).expect("the file is there");
     content[offset] ^= 1 << bit;
-    rotten.place(file, content);
-    rotten
+    corrupted.put_file(file, content);
+    corrupted
 }
 
 /// LOG-3
@@ -103,14 +103,14 @@ fn a_flipped_bit_in_any_batch_but_the_last_is_refused_by_file_and_offset() {
         }
         for (start, end) in batches {
             for offset in start..end {
-                let rotten = flipped(&disk, file, offset, rng.below(8));
+                let corrupted = flipped(&disk, file, offset, rng.below(8));
                 let Corrupt {
                     file: named,
                     offset: at,
                     ..
-                } = corrupt(&rotten);
+                } = corrupt(&corrupted);
                 assert_eq!((&named, at), (file, start as u64), "flipped at {offset}");
-                let report = verify(&rotten).expect("the disk works");
+                let report = verify(&corrupted).expect("the disk works");
                 let says = |error: &LogError| match error {
                     LogError::Corrupt(corrupt) => corrupt.file == *file && corrupt.offset == at,
                     _ => false,
@@ -140,7 +140,7 @@ fn what_was_promised_is_told_truly_behind_a_flipped_bit_or_not_at_all() {
     };
     let truth = Some((25, 24, 22, 1));
     assert_eq!(promised(disk.survivors(Crash::Lost)), truth);
-    let mut told = Vec::new();
+    let mut salvaged = Vec::new();
     for (file, content) in segments(&disk) {
         for (start, end) in batches(&content) {
             let at = [start + 1, start + 9, start + 25, end - 9];
@@ -153,14 +153,17 @@ fn what_was_promised_is_told_truly_behind_a_flipped_bit_or_not_at_all() {
                 found[0].is_none() || found[0] == truth,
                 "{found:?} at {start}"
             );
-            told.push(found[0].is_some());
+            salvaged.push(found[0].is_some());
         }
     }
     // Damage to the final idle mark loses nothing; damage to batches from the last hard state on does.
-    assert_eq!(told.pop(), Some(true));
-    let known = told.partition_point(|told| *told);
-    assert!(told[known..].iter().all(|told| !told), "{told:?}");
-    assert!((5..=7).contains(&(told.len() - known)), "{told:?}");
+    assert_eq!(salvaged.pop(), Some(true));
+    let known = salvaged.partition_point(|salvaged| *salvaged);
+    assert!(
+        salvaged[known..].iter().all(|salvaged| !salvaged),
+        "{salvaged:?}"
+    );
+    assert!((5..=7).contains(&(salvaged.len() - known)), "{salvaged:?}");
 }
 
 #[test]
@@ -170,8 +173,8 @@ fn a_flipped_bit_before_the_checkpoint_is_found_by_verify() {
     let (file, content) = &segments(&disk)[0];
     for (start, end) in batches(content) {
         for offset in (start..end).step_by(5) {
-            let rotten = flipped(&disk, file, offset, rng.below(8));
-            let report = verify(&rotten).expect("the disk works");
+            let corrupted = flipped(&disk, file, offset, rng.below(8));
+            let report = verify(&corrupted).expect("the disk works");
             assert!(!report.is_sound(), "flipped at {offset}: {report}");
             assert!(
                 report
@@ -192,11 +195,11 @@ fn a_flipped_bit_in_a_header_and_a_shortened_segment_are_refused() {
                 assert_eq!(found.file, file, "flipped at {offset}");
             }
             for length in [0, 1, 63, 64, 1000, content.len() - 1] {
-                let short = disk.survivors(Crash::Lost);
-                short.place(&file, content[..length].to_vec());
-                let found = corrupt(&short);
+                let truncated = disk.survivors(Crash::Lost);
+                truncated.put_file(&file, content[..length].to_vec());
+                let found = corrupt(&truncated);
                 assert_eq!((found.file, found.offset), (file.clone(), length as u64));
-                assert!(!verify(&short).expect("the disk works").is_sound());
+                assert!(!verify(&truncated).expect("the disk works").is_sound());
             }
             // The first segment contains no live value of the checkpoint.
             if !checkpoints || file != segment_name(1) {
@@ -216,17 +219,20 @@ fn a_last_batch_that_does_not_verify_is_dropped_and_told_with_the_index() {
     let mut before = model.clone();
     before.possible[0].entries.remove(&25);
     before.possible[0].recorded_commit = 23;
-    let kept = 24;
+    let last_index = 24;
     for offset in start..end {
         let torn = flipped(&disk, &file, offset, offset as u64 % 8);
         let report = verify(&torn).expect("the disk works");
-        let told = report.torn.clone().expect("it is told");
-        assert!(report.is_sound() && report.last_index == kept, "{report}");
+        let tail = report.torn.clone().expect("it is told");
+        assert!(
+            report.is_sound() && report.last_index == last_index,
+            "{report}"
+        );
         let (mut member, found) = Member::open(&torn, CONFIG).expect("it starts");
-        assert_eq!(found.recovered.torn, Some(told.clone()));
+        assert_eq!(found.recovered.torn, Some(tail.clone()));
         assert_eq!(
-            (told.file, told.offset, told.last_index),
-            (file.clone(), start as u64, kept)
+            (tail.file, tail.offset, tail.last_index),
+            (file.clone(), start as u64, last_index)
         );
         let mut model = Model {
             possible: vec![check(&torn, &found, &before)],
@@ -264,13 +270,13 @@ fn a_rotten_checkpoint_gives_way_to_the_older_one_and_then_to_the_beginning() {
     };
     let length = disk.content(newer).expect("it is there").len();
     for offset in 0..length {
-        let rotten = flipped(&disk, newer, offset, offset as u64 % 8);
-        assert!(!verify(&rotten).expect("the disk works").is_sound());
-        let (_, found) = Member::open(&rotten, CONFIG).expect("the older one is there");
+        let corrupted = flipped(&disk, newer, offset, offset as u64 % 8);
+        assert!(!verify(&corrupted).expect("the disk works").is_sound());
+        let (_, found) = Member::open(&corrupted, CONFIG).expect("the older one is there");
         assert_eq!(found.rejected.len(), 1);
         assert_eq!(found.rejected[0].file, newer);
-        check(&rotten, &found, &model);
-        let (_, found) = Member::open(&rotten, CONFIG).expect("it was set aside");
+        check(&corrupted, &found, &model);
+        let (_, found) = Member::open(&corrupted, CONFIG).expect("it was set aside");
         assert_eq!(found.rejected, []);
     }
     let both = flipped(&flipped(&disk, newer, 50, 1), older, 60, 1);
@@ -302,7 +308,7 @@ fn an_identity_that_is_rotten_missing_or_another_directorys_is_refused() {
     let (other, _) = written(true, false);
     let mut segment = other.content(&segment_name(2)).expect("it is there");
     segment[0] ^= 1;
-    other.place(&segment_name(2), segment);
+    other.put_file(&segment_name(2), segment);
     assert_eq!(corrupt(&other).file, segment_name(2));
 }
 
@@ -313,10 +319,10 @@ fn nothing_is_freed_before_two_checkpoints_stand() {
     for step in [Step::Checkpoint, Step::Free] {
         member.step(&step, &mut model).expect("the disk works");
     }
-    let rotten = flipped(&disk, "00000000000000000024.checkpoint", 50, 1);
-    let (_, found) = Member::open(&rotten, CONFIG).expect("the journal's beginning is there");
+    let corrupted = flipped(&disk, "00000000000000000024.checkpoint", 50, 1);
+    let (_, found) = Member::open(&corrupted, CONFIG).expect("the journal's beginning is there");
     (model.finished, model.begun) = (None, None);
-    check(&rotten, &found, &model);
+    check(&corrupted, &found, &model);
 }
 
 /// A value may contain anything, even a copy of this journal.
@@ -332,16 +338,16 @@ fn bytes_of_a_journal_inside_a_value_are_not_taken_for_a_batch() {
     value.data = [&[0], &content[SEGMENT_HEAD..SEGMENT_HEAD + 400]]
         .concat()
         .into();
-    let mut places = Vec::new();
+    let mut positions = Vec::new();
     let journal = &mut member.journal;
     journal
-        .append(None, &[value], 0, &mut places)
+        .append(None, &[value], 0, &mut positions)
         .expect("the disk works");
     journal.sync().expect("the disk works");
     // Damage the start of its batch, so that the search for a later batch scans the value.
     let (file, content) = segments(&disk).pop().expect("there are some");
     let (start, _) = *batches(&content).last().expect("there are some");
-    assert_eq!(places[0].1.offset as usize, start + 55);
+    assert_eq!(positions[0].1.offset as usize, start + 55);
     disk = flipped(&disk, &file, start + 9, 2);
     let (_, found) = Member::open(&disk, CONFIG).expect("no batch is behind it");
     assert_eq!(
@@ -361,11 +367,11 @@ fn a_checkpoint_in_a_large_segment_replays_only_what_is_behind_it() {
     let (mut member, _) = Member::open(&disk, config).expect("the disk works");
     let entries: Vec<Entry> = (1..=100).map(|index| entry(index, 1, 100_000)).collect();
     for entry in &entries {
-        let mut places = Vec::new();
+        let mut locations = Vec::new();
         let entry = std::slice::from_ref(entry);
         member
             .journal
-            .append(None, entry, 0, &mut places)
+            .append(None, entry, 0, &mut locations)
             .expect("the disk works");
         member.journal.sync().expect("the disk works");
     }
@@ -390,7 +396,7 @@ fn a_checkpoint_in_a_large_segment_replays_only_what_is_behind_it() {
         if applied > 30 {
             content[1_000_000] ^= 1;
         }
-        copy.place(&segment_name(1), content);
+        copy.put_file(&segment_name(1), content);
         let (_, found) = Member::open(&copy, config).expect("it starts");
         let behind: Vec<Entry> = found
             .recovered

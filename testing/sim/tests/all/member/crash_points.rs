@@ -34,6 +34,6 @@ fn some_effects_of_recoveries_from_checkpoints() {
     };
     for seed in 3..5 {
         let tried = crash_points(&Plan::short(seed, 120), budget);
-        assert!(tried.cut_short > 20, "{tried:?}");
+        assert!(tried.interrupted > 20, "{tried:?}");
     }
 }

@@ -6,14 +6,17 @@ use quorate_sim::{Plan, full_disk, reserve_used_up};
 
 #[test]
 fn a_member_killed_on_a_full_disk_starts_again_and_is_left_in_peace_once_there_is_room() {
-    let (mut short, mut started_short) = (0, 0);
+    let (mut full_disks, mut full_disk_starts) = (0, 0);
     for seed in 0..300 {
         let stats = full_disk(Plan::draw(seed));
-        short += u64::from(stats.short > 0);
-        started_short += stats.started_short;
+        full_disks += u64::from(stats.full_disks > 0);
+        full_disk_starts += stats.full_disk_starts;
     }
-    assert!(short > 200, "disks got full: {short}");
-    assert!(started_short > 200, "started while full: {started_short}");
+    assert!(full_disks > 200, "disks got full: {full_disks}");
+    assert!(
+        full_disk_starts > 200,
+        "started while full: {full_disk_starts}"
+    );
 }
 
 #[test]
@@ -37,7 +40,7 @@ fn a_start_finds_the_reserve_in_a_checkpoint_that_was_cut_short() {
     );
     let made = Identity::create(&disk, config, [7; 16], 1, 2);
     let mut identity = made.expect("an empty disk");
-    disk.place("checkpoint.tmp", vec![1; 4_096]);
+    disk.put_file("checkpoint.tmp", vec![1; 4_096]);
     disk.set_capacity(disk.used_bytes());
     identity.increase_incarnation(&disk).expect("there is room");
     assert_eq!(identity.incarnation, 2);

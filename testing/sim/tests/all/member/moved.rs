@@ -38,12 +38,12 @@ fn entry(index: u64, key: &'static str, value: &Bytes) -> Entry {
         ignore_value: false,
         ignore_lease: false,
     };
-    let draft = Draft::new(RequestId::default(), UnixMs(0), &Body::Put(put));
+    let proposal = Draft::new(RequestId::default(), UnixMs(0), &Body::Put(put));
     Entry {
         index,
         term: 1,
         kind: EntryKind::Normal,
-        data: draft.stamp(ClusterTime(0)),
+        data: proposal.stamp(ClusterTime(0)),
     }
 }
 
@@ -61,9 +61,9 @@ fn a_copy_is_the_home_of_its_value_after_a_restart() {
         commit: 3,
     };
     let entries = [entry(2, "a", &first), entry(3, "b", &second)];
-    let mut places = Vec::new();
+    let mut positions = Vec::new();
     journal
-        .append(Some(hard), &entries, 3, &mut places)
+        .append(Some(hard), &entries, 3, &mut positions)
         .expect("it is written");
     journal.sync().expect("it is synced");
     // An existing value, one with a revision that does not exist, and one with different content.
@@ -90,14 +90,17 @@ fn a_copy_is_the_home_of_its_value_after_a_restart() {
     let store = opened.machine.store();
     for (key, value, segment) in [
         ("a", first, to[0].segment),
-        ("b", second, places[1].1.segment),
+        ("b", second, positions[1].1.segment),
     ] {
         let version = store.file(key.as_bytes()).expect("it was put");
         let read = Store::key_value(&key.as_bytes().into(), version, &log).expect("it verifies");
         assert_eq!(read.value, value);
         assert_eq!(store.bytes_in_segment(segment), 1500, "{key}");
     }
-    assert_ne!(to[0].segment, places[0].1.segment, "the copy is elsewhere");
+    assert_ne!(
+        to[0].segment, positions[0].1.segment,
+        "the copy is elsewhere"
+    );
 }
 
 /// Otherwise a restarted member frees the space of dead values only after it has written a lot.

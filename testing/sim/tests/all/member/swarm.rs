@@ -37,8 +37,8 @@ fn what_members_alone_got_wrong_stays_right() {
 
 #[test]
 fn one_seed_gives_one_trace() {
-    let trace = |seed| match swarm(Plan::draw(seed), Trace::Kept(Vec::new())) {
-        (Trace::Kept(lines), _) => lines,
+    let trace = |seed| match swarm(Plan::draw(seed), Trace::Recorded(Vec::new())) {
+        (Trace::Recorded(lines), _) => lines,
         _ => unreachable!("it was to be kept"),
     };
     let first = trace(11);

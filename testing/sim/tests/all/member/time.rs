@@ -103,18 +103,18 @@ fn a_jump_of_the_wall_clock_changes_what_is_shown_and_nothing_else() {
     world.request(&grant(1, 5));
     world.request(&set(5));
     world.pass(1_000);
-    let shown = |world: &World| {
+    let displayed_expiry = |world: &World| {
         let store = world.machine().store();
         let file = store.file(KEY.as_bytes()).unwrap();
         file.expiry.deadline().unwrap().shown.0
     };
-    let before = shown(&world);
+    let before = displayed_expiry(&world);
     world.jump_wall(86_400_000);
     world.pass(3_500);
     assert!(lives(&world) && world.machine().store().leases().contains_key(&1));
     world.request(&set(5));
     world.pass(300);
-    assert!(shown(&world) > before + 86_400_000);
+    assert!(displayed_expiry(&world) > before + 86_400_000);
     world.jump_wall(0);
     world.pass(4_600);
     assert!(lives(&world), "five seconds from the second write on");
