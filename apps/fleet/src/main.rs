@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_variables_of_quoratectl_set_flags_that_the_command_line_has_not() {
+    fn quoratectl_variables_set_flags_missing_from_the_command_line() {
         let variables = [
             ("ETCDCTL_ENDPOINTS", "https://a:1,https://b:1"),
             ("ETCDCTL_CACERT", "ca.crt"),

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn machines_share_the_work() {
+    fn instances_are_spread_across_machines() {
         let mut world = World::new(
             &[("a", r#""count": 4"#), ("b", r#""count": 2"#)],
             &["m1", "m2"],
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn one_per_machine_follows_the_machines() {
+    fn per_machine_units_follow_membership_changes() {
         let mut world = World::new(&[("log", r#""one_per_machine": true"#)], &["m1", "m2"]);
         assert_eq!(world.run(), "log/1:m1 log/2:m2");
         world.machines.remove("m1");
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_command_is_new_work_on_the_same_machine() {
+    fn a_changed_command_is_reassigned_to_the_same_machine() {
         let mut world = World::new(&[("a", r#""count": 1"#)], &["m1", "m2"]);
         world.run();
         world.submit("a", r#""restart": "never""#);

@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_download_is_complete_only_with_its_whole_hash() {
+    fn a_download_is_incomplete_without_its_full_hash() {
         let snapshot = [&[7; 100][..], &Sha256::digest([7; 100])].concat();
         for (piece, length) in [
             (1, 132),

@@ -113,7 +113,7 @@ mod tests {
     use crate::file::{HashCheck, open};
 
     #[test]
-    fn output_is_that_of_etcdctl() {
+    fn output_matches_etcdctl() {
         // What etcdctl 3.4.23 printed for this file.
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/etcd-3.4.23.snapshot");
         let found = status(&open(&path, HashCheck::Required).unwrap()).unwrap();

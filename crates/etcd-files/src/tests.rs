@@ -155,7 +155,7 @@ fn a_long_history_of_one_key_survives_import_and_export() {
 }
 
 #[test]
-fn a_directory_without_its_checkpoint_is_not_taken_for_an_empty_one() {
+fn a_directory_without_its_checkpoint_is_not_treated_as_empty() {
     let case = Case::new();
     let database = open(Path::new(GOLDEN), HashCheck::Required).unwrap();
     case.import(&database, Options::default()).unwrap();
@@ -245,7 +245,7 @@ fn a_raised_revision_is_compacted() {
 }
 
 #[test]
-fn users_are_imported_unless_left_out() {
+fn users_are_imported_unless_excluded() {
     use quorate_store::auth::{Access, User};
     use quorate_store::{Auth, KeyRange};
     let read = Access {

@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_build_on_one_another_are_read() {
+    fn consecutive_requests_share_the_dynamic_table() {
         // RFC 7541, C.3 and C.4: the same requests without and with Huffman coding.
         let literal = [
             "8286 8441 0f77 7777 2e65 7861 6d70 6c65 2e63 6f6d",
@@ -378,7 +378,7 @@ mod tests {
 
     /// HPACK-2
     #[test]
-    fn the_table_forgets_its_oldest_entries_first() {
+    fn the_table_evicts_its_oldest_entries_first() {
         let mut decoder = Decoder::default();
         let mut block = hex("3f 61"); // 128 bytes: room for three of 35.
         for name in ["a", "b", "c", "d"] {
@@ -396,7 +396,7 @@ mod tests {
 
     /// HPACK-1
     #[test]
-    fn fields_beyond_the_bound_are_left_out_and_still_known() {
+    fn fields_over_the_size_limit_are_dropped_but_still_indexed() {
         let mut decoder = Decoder::default();
         let field = |name: u8| [&[0x40, 1, name, 60][..], &[b'x'; 60]].concat();
         let mut fields = Fields::default();
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_malformed_is_refused() {
+    fn malformed_blocks_are_refused() {
         for block in [
             &[0x80][..],                                // index 0
             &[0xbe],                                    // no such entry
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_without_a_table() {
+    fn encoded_fields_decode_without_the_dynamic_table() {
         let mut block = Vec::new();
         for status in [200, 500, 431] {
             put_status(&mut block, status);

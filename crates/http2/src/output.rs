@@ -121,7 +121,7 @@ mod tests {
 
     /// OUTPUT-1
     #[test]
-    fn bytes_leave_once_and_in_order_however_little_a_socket_takes() {
+    fn partial_writes_send_each_byte_once_and_in_order() {
         for takes in [1, 700, 5_000, 100_000] {
             let (mut output, mut expected, mut sent) =
                 (Output::default(), Vec::new(), Vec::<u8>::new());

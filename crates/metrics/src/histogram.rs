@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_is_counted_within_the_first_bound_that_it_does_not_exceed() {
+    fn a_duration_is_counted_in_the_smallest_bucket_that_contains_it() {
         type Times = Histogram<Doubling<1_000, 14>>;
         let times = Times::default();
         for ms in [0, 1, 2, 3, 8192, 8193, 100_000] {

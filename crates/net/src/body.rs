@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bodies_together_hold_no_more_than_the_bound() {
+    fn request_bodies_share_one_memory_limit() {
         let counters = Arc::<Counters>::default();
         let mut first = ArrivingBytes::new(&counters);
         first.set(MAX_ARRIVING_BYTES as usize - 5_000).unwrap();

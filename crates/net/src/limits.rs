@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_left_for_the_log_however_few_there_are() {
+    fn file_descriptors_are_reserved_for_the_log_at_any_limit() {
         assert_eq!(client_connections(Some(65_536)), 65_236);
         assert_eq!(client_connections(Some(400)), 192);
         assert_eq!(client_connections(Some(40)), 12);

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_first_bytes_tell_the_protocol() {
+    async fn the_protocol_is_detected_from_the_first_bytes() {
         let http2 = [PREFACE, b"and more"].concat();
         for (input, protocol) in [
             (&http2[..], Protocol::Http2),

@@ -124,7 +124,7 @@ mod tests {
     use std::task::Waker;
 
     #[tokio::test]
-    async fn only_a_head_that_is_awaited_runs_out_of_time() {
+    async fn the_timeout_runs_only_while_a_request_head_is_awaited() {
         let (stage, mut timeout) = (Stage::new(), HeadTimeout::default());
         let mut deadline = || {
             let mut context = Context::from_waker(Waker::noop());
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn silence_between_requests_is_limited_where_anybody_may_connect() {
+    async fn the_optional_idle_timeout_runs_between_requests() {
         let stage = Stage::new();
         let mut timeout = HeadTimeout::with_silence();
         stage.request_received();

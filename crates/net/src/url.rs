@@ -313,14 +313,14 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_sorted_as_text_and_holds_each_once() {
+    fn a_url_list_is_sorted_and_deduplicated() {
         let urls = Url::parse_list("http://b:1,http://a:20,http://a:3,http://b:1").unwrap();
         let texts: Vec<_> = urls.iter().map(Url::to_string).collect();
         assert_eq!(texts, ["http://a:20", "http://a:3", "http://b:1"]);
     }
 
     #[test]
-    fn only_addresses_in_cleartext_can_be_bound() {
+    fn a_listen_url_needs_an_ip_address_or_localhost() {
         let bind = |text| ListenUrl::from_url(Url::parse(text).unwrap());
         assert_eq!(
             bind("http://localhost:7").unwrap().address.to_string(),

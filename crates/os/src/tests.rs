@@ -71,7 +71,7 @@ macro_rules! test_implementation {
             }
 
             #[test]
-            fn the_own_program_is_the_running_one() {
+            fn own_program_returns_the_running_executable() {
                 let program = os::own_program().unwrap().canonicalize().unwrap();
                 let running = std::env::current_exe().unwrap();
                 assert_eq!(program, running.canonicalize().unwrap());

@@ -219,7 +219,7 @@ mod tests {
     use super::Semaphore;
 
     #[test]
-    fn the_name_of_a_group_is_escaped_as_by_go() {
+    fn group_names_are_escaped_as_in_go() {
         let key = Semaphore::key(Some("a b/~\u{e9}+"));
         let escaped = "/coreos.com/updateengine/rebootlock/groups/a+b%2F~%C3%A9%2B/semaphore";
         assert_eq!(key, escaped);

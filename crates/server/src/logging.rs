@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_a_json_line_in_etcds_shape_on_every_output() {
+    fn every_output_gets_json_lines_in_etcds_format() {
         let lines = log_with(&Config::default(), |_| {
             tracing::info!(
                 "data-dir" = %"a\"b\n", count = 3, ok = true, ratio = 0.5, list = ?["x"], "ready \u{1}"
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn console_lines_are_columns() {
+    fn the_console_format_has_columns() {
         let config = Config {
             log_format: LogFormat::Console,
             ..Config::default()
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn the_level_holds_and_can_be_changed() {
+    fn the_log_level_filters_lines_and_can_be_changed() {
         fn speak(round: u32) {
             tracing::debug!("debug {round}");
             tracing::info!("info {round}");
@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn libraries_are_heard_from_a_warning_on() {
+    fn dependencies_log_only_warnings_and_errors() {
         let config = Config {
             log_level: Level::DEBUG,
             ..Config::default()
@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_an_output_does_not_take_are_dropped_and_counted() {
+    fn lines_for_a_blocked_output_are_dropped_and_counted() {
         let (allow, allowed) = channel();
         let (stuck, other) = (Captured::default(), Captured::default());
         let queues = [
@@ -507,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_dates() {
+    fn timestamps_are_formatted_as_dates() {
         for (secs, millis, text) in [
             (0, 0, "1970-01-01T00:00:00.000Z"),
             (951_782_399, 999, "2000-02-28T23:59:59.999Z"),
@@ -523,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_appended_to_and_one_that_cannot_be_opened_is_named() {
+    fn log_files_are_appended_to_and_open_errors_name_the_file() {
         let path = std::env::temp_dir().join(format!("quorate-log-{}", std::process::id()));
         std::fs::write(&path, "before\n").unwrap();
         open(&LogOutput::File(path.clone()))

@@ -168,7 +168,7 @@ mod tests {
     use super::written;
 
     #[test]
-    fn zeros_at_a_files_end_are_not_written() {
+    fn trailing_zeros_do_not_count_as_written_bytes() {
         let dir = quorate_testkit::scratch();
         let path = dir.path().join("file");
         let mut bytes = vec![0; 3 << 20];

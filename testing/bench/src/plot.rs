@@ -64,7 +64,7 @@ mod tests {
     use super::bar;
 
     #[test]
-    fn a_bar_is_as_long_as_its_ratio_and_tells_it() {
+    fn a_bar_is_scaled_and_labelled_by_its_ratio() {
         assert!(bar(0.25, 0.0, "#000").contains("width=\"100.0\""));
         let long = bar(3.0, 0.0, "#000");
         assert!(

@@ -36,7 +36,7 @@ mod tests {
     use super::{of_main_thread, of_process, of_this_thread};
 
     #[test]
-    fn a_process_has_used_at_least_what_its_thread_has() {
+    fn process_cpu_time_includes_thread_cpu_time() {
         let thread = of_this_thread().expect("a thread has a clock");
         let main = of_main_thread(std::process::id()).expect("a process has a main thread");
         let process = of_process(std::process::id()).expect("a process has a clock");

@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn a_spent_connection_is_replaced() {
+    fn an_exhausted_connection_is_replaced() {
         static CONNECTIONS: AtomicUsize = AtomicUsize::new(0);
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let port = listener.local_addr().expect("an address").port();

@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quantile_is_what_the_share_did_not_exceed() {
+    fn a_quantile_is_an_upper_bound_for_its_share_of_samples() {
         let mut low = Histogram::default();
         let mut high = Histogram::default();
         for nanos in 1..=50 {

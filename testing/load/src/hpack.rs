@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_that_needs_our_table_or_is_cut_off_is_refused() {
+    fn truncated_blocks_and_dynamic_table_references_are_refused() {
         assert_eq!(read(&[0xbe]), None);
         assert_eq!(read(&[0x7f, 0x00]), None);
         assert_eq!(read(&[0x40, 5, b'a']), None);

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn both_kinds_of_length_are_read() {
+    fn content_length_and_chunked_bodies_are_read() {
         assert_eq!(
             parse_response("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc", 3),
             Ok(())
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn another_status_is_a_failure_with_its_text() {
+    fn an_error_status_fails_with_the_body_text() {
         let text = parse_response("HTTP/1.1 404 Not Found\r\ncontent-length: 4\r\n\r\nnone", 0);
         assert!(text.is_err_and(|error| error.to_string().ends_with("none")));
         assert!(parse_response("not http at all\r\n\r\n", 0).is_err());

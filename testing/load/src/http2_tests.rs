@@ -144,7 +144,7 @@ fn a_call_waits_for_the_servers_window() {
 }
 
 #[test]
-fn messages_of_a_stream_are_put_together() {
+fn messages_of_a_stream_are_reassembled() {
     let mut http = under_way(true);
     let frames: [(u8, u8, u32, &[u8]); 3] = [
         (HEADERS, END_HEADERS, 1, STATUS_200),
@@ -164,7 +164,7 @@ fn messages_of_a_stream_are_put_together() {
 }
 
 #[test]
-fn a_connection_is_spent_with_its_stream_ids() {
+fn a_connection_is_exhausted_when_its_stream_ids_run_out() {
     let mut http = under_way(false);
     for _ in 1..21 {
         assert!(!http.is_exhausted());

@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_form_has_its_length() {
+    fn a_form_request_has_the_correct_content_length() {
         let template = Template::http("PUT", "/v2/keys/a", "value=1", 0);
         let mut out = Vec::new();
         template.write(0, 0, &mut Rng::with_seed(1), &mut out);

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn an_open_pace_keeps_its_times_when_it_is_late() {
+    fn an_open_loop_keeps_its_schedule_when_it_falls_behind() {
         let second = Until::Elapsed(Duration::from_secs(1));
         let mut schedule = Schedule::new(&work(Pace::Open(4), second), 100);
         assert_eq!(schedule.take(100), Some(100));
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_pace_ends_with_its_time_or_its_count() {
+    fn a_closed_loop_ends_at_its_duration_or_request_count() {
         let mut schedule = Schedule::new(&work(Pace::Closed, Until::Count(2)), 0);
         assert_eq!(
             (schedule.take(7), schedule.take(9), schedule.take(9)),
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_have_their_shares() {
+    fn request_kinds_are_mixed_by_their_weights() {
         let (work, mut rng) = (work(Pace::Closed, Until::Count(1)), Rng::with_seed(3));
         let rare = (0..4000).filter(|_| std::ptr::eq(work.choose(&mut rng), &work.templates[0].1));
         assert!((900..1100).contains(&rare.count()));

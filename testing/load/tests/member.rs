@@ -46,7 +46,7 @@ fn range(min_response_bytes: usize) -> Template {
 }
 
 #[test]
-fn every_put_that_is_counted_is_a_revision() {
+fn each_counted_put_creates_one_revision() {
     with_member(|port, revision| {
         let put = put("~~~~~~~~~~~~~~~~");
         let mut generator = Generator::connect(port, TEN, &put).expect("it listens");
@@ -88,7 +88,7 @@ fn each_key_is_written_once_and_then_found() {
 }
 
 #[test]
-fn what_the_server_refuses_is_counted() {
+fn refused_requests_are_counted() {
     with_member(|port, revision| {
         let work = |template| Work {
             templates: vec![(1, template)],
@@ -121,7 +121,7 @@ fn what_the_server_refuses_is_counted() {
 }
 
 #[test]
-fn every_watcher_is_told_of_every_put() {
+fn every_watcher_receives_every_put() {
     with_member(|port, _| {
         let create = WatchCreateRequest {
             key: "/load/".into(),

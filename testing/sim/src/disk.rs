@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn disk_1_a_sector_is_torn_as_a_whole_and_in_order() {
+    fn disk_1_writes_to_a_sector_survive_atomically_and_in_order() {
         let disk = SimDisk::new();
         disk.put_file("a", vec![0; 8]);
         disk.write_at("a", 0, &[1; 8]).unwrap();
@@ -490,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_works_once_the_power_is_cut() {
+    fn all_operations_fail_after_a_power_loss() {
         let disk = SimDisk::new();
         disk.crash_at(1);
         disk.create("a").unwrap();

@@ -230,7 +230,7 @@ fn a_server_that_requires_tls_is_recognised() {
 }
 
 #[test]
-fn errors_of_tls_name_the_missing_flag() {
+fn tls_errors_name_the_missing_flag() {
     let unknown = rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer);
     let text = explain(io::Error::new(io::ErrorKind::InvalidData, unknown)).to_string();
     assert!(text.contains("set --cacert"), "{text}");

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn values_a_hundredfold_beyond_the_limits_are_summarised() {
+    fn values_far_beyond_the_diff_limits_are_summarised() {
         let many_lines = "a\n".repeat(100 * MAX_LINES);
         let summary = changes(b"", many_lines.as_bytes());
         assert_eq!(summary, ["  (4000 lines differ, 8.0 kB)"]);

@@ -274,7 +274,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates_and_latencies_are_those_since_the_last_sample() {
+    fn rates_and_latencies_cover_the_interval_since_the_last_sample() {
         let sample = |puts: u64, slow: u64| {
             let (fast, all) = (puts - slow, puts);
             Metrics::parse(&format!(

@@ -224,13 +224,13 @@ mod tests {
     }
 
     #[test]
-    fn only_version_numbers_name_releases() {
+    fn releases_are_matched_only_by_version_number() {
         assert!(release("v0.1.0").is_ok());
         assert!(release("714a65a").is_err());
     }
 
     #[test]
-    fn a_mixed_cluster_can_go_in_both_directions() {
+    fn a_mixed_cluster_can_be_upgraded_or_downgraded() {
         let mixed = cluster(&[OLD, &new(1), OLD]);
         assert!(
             TWO.iter()
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn newer_data_and_unhealthy_members_are_obstacles() {
+    fn newer_data_and_unhealthy_members_block_a_version_change() {
         let mut cluster = cluster(&[&new(2), "", OLD, OLD]);
         cluster.members[2].status = Err("refused".to_owned());
         cluster.members[0].status.as_mut().unwrap().raft_index = 1_000_000;

@@ -109,7 +109,7 @@ mod tests {
     use super::words;
 
     #[test]
-    fn words_are_divided_and_unquoted() {
+    fn words_are_split_and_unquoted() {
         let read = words(r#" put 'a "b"' "c\n\x41é\u00e9\101" --x=y "#.as_bytes()).unwrap();
         assert_eq!(read, ["put", "a \"b\"", "c\nAééA", "--x=y"]);
         for broken in ["'a", "\"a", r#""\q""#, r#""\x4"#, r#""\"#] {

@@ -92,7 +92,7 @@ fn keys_may_be_longer_than_a_page() {
 }
 
 #[test]
-fn a_file_of_etcd_is_read() {
+fn a_database_written_by_etcd_is_read() {
     let bytes = include_bytes!("../../testdata/etcd-3.4.23.snapshot");
     let database = Database::open(bytes.to_vec()).unwrap();
     assert_eq!(database.bytes() + 32, bytes.len() as u64);

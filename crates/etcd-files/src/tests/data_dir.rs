@@ -101,7 +101,7 @@ fn v2_keys_keep_their_indexes_directories_and_deadlines() {
 }
 
 #[test]
-fn v2_keys_are_moved_below_a_prefix_or_left_out() {
+fn v2_keys_are_moved_below_a_prefix_or_excluded() {
     let case = Case::new();
     imported(&case, "v2", Some("/from/v2"));
     let (machine, _) = case.opened().unwrap();

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn the_examples_of_the_standard_are_read() {
+    fn the_rfc_examples_are_decoded() {
         // RFC 7541, C.4.1, C.4.3 and C.6.1.
         for (coded, text) in [
             (
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn every_character_is_read_wherever_it_stands() {
+    fn every_character_decodes_at_any_position() {
         let all: Vec<u8> = (0..=255).collect();
         assert_eq!(decoded(&encode(&all)).expect("a string"), all);
         for first in 0..=255 {
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn padding_is_short_and_of_ones_and_the_end_does_not_occur() {
+    fn invalid_padding_and_the_eos_symbol_are_refused() {
         // `0` is 00000, followed by three bits of padding.
         assert_eq!(decoded(&[0b0000_0111]), Some(b"0".to_vec()));
         assert_eq!(decoded(&[0b0000_0000]), None);

@@ -65,7 +65,7 @@ fn check_outcome(server: &mut Server, expected: Expected) -> Result<(), String> 
 
 /// HTTP2-2
 #[test]
-fn clients_may_do_what_the_standards_say_and_no_more() {
+fn conformance_cases_get_the_responses_that_the_rfcs_require() {
     let text = include_str!("../../testdata/conformance.txt");
     let cases = text
         .lines()
@@ -87,7 +87,7 @@ fn clients_may_do_what_the_standards_say_and_no_more() {
 }
 
 #[test]
-fn a_request_that_has_ended_takes_no_more_before_it_is_answered() {
+fn a_half_closed_stream_refuses_further_frames() {
     for more in ["DATA 1+end_stream 'x'", "HEADERS 1+whole get"] {
         let mut server = Server::new();
         server.auto_responds = false;
@@ -98,7 +98,7 @@ fn a_request_that_has_ended_takes_no_more_before_it_is_answered() {
 }
 
 #[test]
-fn one_request_more_than_allowed_is_refused_and_can_be_made_again() {
+fn a_stream_over_the_concurrency_limit_is_refused_and_can_be_retried() {
     let mut server = Server::new();
     server.auto_responds = false;
     for number in 0..=LIMITS.streams {
@@ -123,7 +123,7 @@ fn a_connection_begins_with_its_preface_and_settings() {
 }
 
 #[test]
-fn however_input_is_cut_it_means_the_same() {
+fn parsing_does_not_depend_on_how_input_is_split() {
     let input = [
         &frames(
             "HEADERS 1+end_headers post x=y; DATA 1 'ab'; DATA 1+end_stream+padded 0x01 'cd' 0x00",

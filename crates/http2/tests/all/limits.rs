@@ -18,7 +18,7 @@ fn repeated(mut text: impl FnMut(u32) -> String) -> (u32, Reason) {
 }
 
 #[test]
-fn requests_that_are_given_up_at_once_end_the_connection() {
+fn rapid_resets_close_the_connection() {
     let rapid = repeated(|stream| format!("HEADERS {stream}+whole get; RST_STREAM {stream} 8"));
     assert_eq!(rapid, (1_000, Reason::Calm));
     // The same, but an invalid frame makes the server reset the stream.
@@ -27,7 +27,7 @@ fn requests_that_are_given_up_at_once_end_the_connection() {
 }
 
 #[test]
-fn who_gives_up_now_and_then_is_served() {
+fn occasional_resets_are_tolerated() {
     let mut server = Server::new();
     for stream in (1..20_000).step_by(4) {
         let next = stream + 2;
@@ -40,7 +40,7 @@ fn who_gives_up_now_and_then_is_served() {
 }
 
 #[test]
-fn who_waited_in_vain_may_give_up() {
+fn resets_of_requests_that_had_to_wait_are_not_limited() {
     let mut server = Server::new();
     server.auto_responds = false;
     for stream in (1..10_000).step_by(2) {
@@ -51,13 +51,13 @@ fn who_waited_in_vain_may_give_up() {
 }
 
 #[test]
-fn settings_that_change_all_windows_again_and_again_end_the_connection() {
+fn repeated_changes_of_the_initial_window_close_the_connection() {
     let changes = repeated(|count| format!("SETTINGS 0 0x0004 {}", 70_000 + count));
     assert_eq!(changes, (100, Reason::Calm));
 }
 
 #[test]
-fn a_header_block_without_end_ends_the_connection() {
+fn an_endless_header_block_closes_the_connection() {
     let mut server = Server::new();
     server.take(&frames("HEADERS 1 get"));
     (0..100).for_each(|_| server.take(&frames("CONTINUATION 1")));
@@ -75,7 +75,7 @@ fn a_header_block_without_end_ends_the_connection() {
 }
 
 #[test]
-fn headers_that_are_too_large_are_answered_and_leave_the_table_whole() {
+fn oversized_headers_are_refused_and_leave_the_hpack_table_intact() {
     let mut server = Server::new();
     // Adds a large field to the table, then refers to it ten thousand times.
     let bomb = "0x400178 0x7fc51e 'v'*4000 0xbe*10000";
@@ -99,7 +99,7 @@ fn headers_that_are_too_large_are_answered_and_leave_the_table_whole() {
 }
 
 #[test]
-fn a_server_that_stops_answers_what_was_asked() {
+fn graceful_shutdown_completes_requests_in_flight() {
     let mut server = Server::new();
     server.auto_responds = false;
     server.take(&request(1));
@@ -128,14 +128,14 @@ fn a_server_that_stops_answers_what_was_asked() {
 }
 
 #[test]
-fn a_server_that_stops_waits_for_nobody_who_has_said_nothing() {
+fn shutdown_does_not_wait_for_a_client_without_a_preface() {
     let mut http2 = Connection::new(LIMITS);
     http2.stop();
     assert!(http2.is_done());
 }
 
 #[test]
-fn the_rest_of_a_request_that_is_answered_early_is_not_wanted() {
+fn an_early_response_resets_the_unfinished_request() {
     let mut server = Server::new();
     server.take(&frames("HEADERS 1+end_headers post"));
     server.http2.head(1, &[0x88], true);

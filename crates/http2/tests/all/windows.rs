@@ -33,7 +33,7 @@ fn manual_server() -> Server {
 
 /// SENDING-1
 #[test]
-fn an_answer_waits_for_the_clients_window() {
+fn a_response_waits_for_the_stream_window() {
     let mut server = Server::new();
     server.take(&frames("SETTINGS 0 0x0004 1"));
     server.take(&request(1));
@@ -52,7 +52,7 @@ fn an_answer_waits_for_the_clients_window() {
 
 /// SENDING-2
 #[test]
-fn all_answers_together_wait_for_the_connections_window_and_take_turns() {
+fn responses_share_the_connection_window_round_robin() {
     let mut server = manual_server();
     server.take(&frames("SETTINGS 0 0x0004 1000000"));
     for stream in [1, 3] {
@@ -77,7 +77,7 @@ fn all_answers_together_wait_for_the_connections_window_and_take_turns() {
 }
 
 #[test]
-fn a_short_answer_overtakes_a_long_one_that_waits() {
+fn a_small_response_overtakes_a_blocked_large_one() {
     let mut server = manual_server();
     server.take(&request(1));
     begin(&mut server, 1, vec![b'x'; 65_535 + 1]);
@@ -89,7 +89,7 @@ fn a_short_answer_overtakes_a_long_one_that_waits() {
 }
 
 #[test]
-fn one_piece_of_an_answer_waits_and_no_more() {
+fn a_stream_buffers_at_most_one_chunk_of_its_response() {
     let mut server = manual_server();
     server.take(&request(1));
     assert!(server.http2.has_room(1));
@@ -108,7 +108,7 @@ fn one_piece_of_an_answer_waits_and_no_more() {
 }
 
 #[test]
-fn a_request_is_held_up_until_it_is_read() {
+fn a_request_body_is_throttled_until_it_is_read() {
     let mut server = manual_server();
     server.take(&frames("HEADERS 1+end_headers post"));
     let piece = frames("DATA 1 'x'*16384");
@@ -134,7 +134,7 @@ fn a_request_is_held_up_until_it_is_read() {
 }
 
 #[test]
-fn what_a_stream_held_of_the_window_comes_back_with_its_end() {
+fn closing_a_stream_releases_its_share_of_the_connection_window() {
     let mut server = Server::new();
     let piece = frames("DATA 1 'x'*16384");
     // In total far more than the connection's window. The server releases nothing explicitly.
@@ -153,7 +153,7 @@ fn what_a_stream_held_of_the_window_comes_back_with_its_end() {
 }
 
 #[test]
-fn who_sends_more_than_there_is_room_for_is_stopped() {
+fn data_beyond_the_receive_window_is_refused() {
     let mut server = manual_server();
     server.take(&frames("HEADERS 1+end_headers post"));
     let mut reset = false;

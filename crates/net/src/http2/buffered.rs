@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_write_waits_until_there_is_room_for_a_response_like_the_last() {
+    async fn a_write_waits_for_buffer_space_of_the_previous_response_size() {
         let writes = Writes::new();
         let mut under_way = Box::pin(writes.admit(std::future::pending()));
         assert!(under_way.as_mut().now_or_never().is_none());

@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_woken_call_is_noted_once_until_it_was_polled() {
+    fn a_woken_call_is_queued_once_until_it_is_polled() {
         let (mut wakers, mut woken) = (Wakers::default(), Vec::new());
         let context = Context::from_waker(Waker::noop());
         let [first, second] = [1, 3].map(|stream| wakers.get(stream));

@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hosts_file_names_an_address() {
+    fn a_hosts_file_maps_an_address_to_its_names() {
         let file = "# 10.0.0.5 no\n10.0.0.5\tm5 m5.b.example # m6\n10.0.0.55 m55\nFD00::2 m2\n\n10.0.0.5 five";
         let hosts = |address: &str| -> Vec<_> {
             hosts_of(file, address.parse().expect("an address")).collect()
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wildcard_is_the_end_of_a_host() {
+    fn a_wildcard_matches_any_subdomain() {
         let names = ["*.b.example", "C.example"].map(str::to_owned);
         for host in [
             "a.b.example",

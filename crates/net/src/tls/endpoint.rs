@@ -315,7 +315,7 @@ mod tests {
     use crate::tls::SUITES;
 
     #[test]
-    fn every_suite_that_can_be_chosen_exists() {
+    fn every_configurable_cipher_suite_is_available() {
         for name in SUITES {
             let settings = Settings {
                 cipher_suites: vec![name.to_owned()],
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_are_those_between() {
+    fn enabled_versions_range_from_the_minimum_to_the_maximum() {
         let spoken = |min_version, max_version| {
             let settings = Settings {
                 min_version,

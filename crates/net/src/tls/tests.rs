@@ -160,7 +160,7 @@ async fn assert_refused(server: &Arc<Tls>, client: &Arc<Tls>, reason: &str) {
 }
 
 #[tokio::test]
-async fn members_of_one_authority_meet_and_know_names() {
+async fn members_with_the_same_authority_connect_and_see_the_common_name() {
     let ours = Authority::new("ours");
     let server = member(ours.sign("m1", &["127.0.0.1"], 1));
     let client = member(ours.sign("m2", &["127.0.0.1"], 2));
@@ -283,7 +283,7 @@ async fn a_certificate_must_have_an_allowed_name() {
 }
 
 #[tokio::test]
-async fn a_member_may_not_come_from_an_address_that_it_does_not_name() {
+async fn a_peer_is_refused_if_its_certificate_lacks_its_address() {
     let ours = Authority::new("ours");
     let own = ours.sign("m1", &["127.0.0.1"], 1);
     let server = member(own.clone());
@@ -307,7 +307,7 @@ async fn a_member_may_not_come_from_an_address_that_it_does_not_name() {
 
 /// CERTFILE-1, CERTFILE-2
 #[tokio::test]
-async fn files_are_read_again_when_they_change_and_bad_ones_are_not_used() {
+async fn changed_files_are_reloaded_unless_they_are_invalid() {
     let (ours, next) = (Authority::new("ours"), Authority::new("next"));
     let server = member(ours.sign("m1", &["127.0.0.1"], 1));
     let old = member(ours.sign("m2", &["127.0.0.1"], 2));
@@ -347,7 +347,7 @@ async fn files_are_read_again_when_they_change_and_bad_ones_are_not_used() {
 
 /// TLS-2
 #[tokio::test]
-async fn a_revoked_certificate_is_refused_from_the_next_handshake_on() {
+async fn a_revocation_takes_effect_at_the_next_handshake() {
     let ours = Authority::new("ours");
     let server = member(Transport {
         crl_file: Some(ours.revoke(&[9])),
@@ -362,7 +362,7 @@ async fn a_revoked_certificate_is_refused_from_the_next_handshake_on() {
 }
 
 #[tokio::test]
-async fn a_certificate_that_is_trusted_itself_needs_no_authority() {
+async fn a_directly_trusted_certificate_needs_no_authority() {
     let alone = Authority::new("alone");
     let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
     // As `openssl req -x509` creates them.
@@ -383,7 +383,7 @@ async fn a_certificate_that_is_trusted_itself_needs_no_authority() {
 }
 
 #[tokio::test]
-async fn members_with_certificates_of_their_own_making_meet() {
+async fn members_with_self_signed_certificates_connect() {
     let directory = tempfile::tempdir().unwrap();
     let start = |name: &str| {
         let url = Url::parse("https://127.0.0.1:2380").expect("a URL");
@@ -424,7 +424,7 @@ async fn versions_out_of_bounds_are_refused() {
 }
 
 #[tokio::test]
-async fn who_speaks_in_clear_is_told() {
+async fn a_cleartext_request_to_a_tls_port_gets_status_400() {
     let ours = Authority::new("ours");
     let server = member(ours.sign("m1", &["127.0.0.1"], 1));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
@@ -448,7 +448,7 @@ async fn who_speaks_in_clear_is_told() {
 }
 
 #[tokio::test]
-async fn a_handshake_that_is_not_finished_does_not_hold_up_another() {
+async fn a_stalled_handshake_does_not_block_others() {
     let ours = Authority::new("ours");
     let server = member(ours.sign("m1", &["127.0.0.1"], 1));
     let client = member(ours.sign("m2", &["127.0.0.1"], 2));
@@ -472,7 +472,7 @@ async fn a_handshake_that_is_not_finished_does_not_hold_up_another() {
 }
 
 #[test]
-fn bad_files_are_refused_by_flag_and_name() {
+fn errors_for_invalid_files_name_the_flag_and_the_file() {
     let ours = Authority::new("ours");
     let good = ours.sign("m1", &["127.0.0.1"], 1);
     let other = ours.sign("m2", &["127.0.0.1"], 2);
@@ -554,7 +554,7 @@ fn a_member_reports_when_its_certificates_expire() {
 }
 
 #[test]
-fn a_certificate_of_another_member_is_noticed() {
+fn a_certificate_that_lacks_the_advertised_host_is_reported() {
     let authority = Authority::new("ca");
     let settings = Settings {
         clients: authority.sign("m1", &["10.0.0.1", "m1.example"], 1),

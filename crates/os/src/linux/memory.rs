@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_machine_and_each_group_above_may_set_the_limit() {
+    fn the_memory_limit_is_the_minimum_of_the_machine_and_all_parent_cgroups() {
         let meminfo = "MemTotal:       16384256 kB\nMemFree:          263036 kB\n";
         assert_eq!(total_bytes(meminfo), Some(16_384_256 << 10));
         assert!(memory_limit_bytes() < 1 << 50);

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_may_have_any_name() {
+    fn proc_stat_is_parsed_if_the_program_name_has_parentheses() {
         let stat = "7 (a) b) S 1 2 3 4 5 6 7 8 9 10 150 50 13 14 15 16 17 18 12345 20";
         assert_eq!(cpu_and_start(stat), Some((2.0, 123.45)));
         assert_eq!(cpu_and_start("7 (a) S 1"), None);

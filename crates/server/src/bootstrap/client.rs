@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_follows_a_url() {
+    fn a_path_is_appended_to_the_base_url() {
         for (base, url, path) in [
             ("unix:///run/q.sock:1", "unix:///run/q.sock:1", "/members?a"),
             ("unixs://q.sock", "unixs://q.sock", "/members?a"),

@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn records_without_this_member_make_no_cluster() {
+    fn records_without_this_member_are_refused() {
         let error = found(&[(CLEARTEXT, "localhost", 2380)], "http://localhost:1", "");
         let error = error.expect_err("it is not in them");
         let start = "error setting up initial cluster: cannot find local etcd member \"me\" in SRV \

@@ -85,7 +85,7 @@ fn own_id() -> u64 {
 }
 
 #[test]
-fn ids_are_those_of_etcd() {
+fn member_and_cluster_ids_match_etcd() {
     let plan = planned(
         "--name infra2 --initial-cluster-token etcd-cluster-1 \
          --initial-advertise-peer-urls http://127.0.0.1:22380 --initial-cluster \
@@ -203,7 +203,7 @@ fn a_member_does_not_create_a_second_cluster() {
 }
 
 #[test]
-fn a_member_does_not_start_beside_etcds() {
+fn a_member_refuses_to_join_an_etcd_cluster() {
     block_on(async {
         let url = serve(|own, line| {
             let body = match line {
@@ -299,7 +299,7 @@ fn a_cluster_with_other_members_is_not_joined() {
 }
 
 #[test]
-fn errors_have_the_reason_of_each_member() {
+fn errors_include_the_reason_for_each_member() {
     let error = refusal(&format!("{} {EXISTING}", with_other("http://127.0.0.1:9")));
     let start = "cannot fetch cluster info from peer urls: could not retrieve cluster information \
                  from the given URLs (http://127.0.0.1:9: ";

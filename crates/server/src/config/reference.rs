@@ -117,7 +117,7 @@ fn code(text: &str) -> String {
 }
 
 #[test]
-fn the_reference_has_the_flags_of_the_table() {
+fn the_reference_matches_the_flag_table() {
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(FILE, text()).expect("it is writable");
         return;
@@ -130,7 +130,7 @@ fn the_reference_has_the_flags_of_the_table() {
 }
 
 #[test]
-fn the_example_of_a_file_is_valid() {
+fn the_example_config_file_is_valid() {
     let (_, example) = INTRODUCTION.split_once("```yaml\n").expect("an example");
     let (example, _) = example.split_once("```").expect("its end");
     let read = |_: &std::path::Path| Ok(example.to_owned());

@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn members_start_with_the_files() {
+    fn members_start_with_the_generated_certificates() {
         let parent = tempfile::tempdir().unwrap();
         let dir = parent.path().join("new");
         created(&dir, &["m1=10.0.0.1", "m2=m2.example,::2", "m3=fd00::3"]).unwrap();
@@ -336,7 +336,7 @@ mod tests {
 
     /// CERTIFICATES-1.
     #[test]
-    fn later_calls_keep_all_files() {
+    fn repeated_runs_keep_existing_files() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         created(dir, &["m1=10.0.0.1", "ann"]).unwrap();

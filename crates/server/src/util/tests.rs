@@ -92,7 +92,7 @@ fn a_directory_is_made_for_each_member_of_a_new_cluster() {
 }
 
 #[test]
-fn a_failed_import_names_the_directory_that_is_to_blame() {
+fn a_failed_import_names_the_directory_that_caused_the_error() {
     let full = DiskError {
         kind: DiskErrorKind::Full,
         operation: "allocate",

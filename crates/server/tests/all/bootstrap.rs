@@ -118,7 +118,7 @@ fn settings(line: &str) -> Config {
 }
 
 #[test]
-fn three_members_find_one_another_and_a_fourth_one_is_too_late() {
+fn discovery_forms_a_cluster_of_three_without_a_late_fourth_member() {
     block_on(async {
         let store = Running::start().await;
         let token = store.new_token(3).await;
@@ -169,7 +169,7 @@ fn three_members_find_one_another_and_a_fourth_one_is_too_late() {
 }
 
 #[test]
-fn a_cluster_and_its_clients_may_meet_at_unix_sockets() {
+fn peers_and_clients_can_connect_over_unix_sockets() {
     block_on(async {
         let directory = tempfile::tempdir().expect("a directory");
         let path = |file: &str| directory.path().join(file).display().to_string();
@@ -200,7 +200,7 @@ fn a_cluster_and_its_clients_may_meet_at_unix_sockets() {
 }
 
 #[test]
-fn members_find_one_another_among_v3_keys() {
+fn v3_discovery_forms_a_cluster() {
     block_on(async {
         let store = Running::start().await;
         let endpoint = store.client;
@@ -241,7 +241,7 @@ fn members_find_one_another_among_v3_keys() {
 }
 
 #[test]
-fn a_discovery_service_may_have_made_its_own_certificate() {
+fn a_discovery_service_may_have_a_self_signed_certificate() {
     block_on(async {
         let reserved = ReservedUrl::new();
         let client = format!("https://{}", reserved.address);
@@ -263,7 +263,7 @@ fn a_discovery_service_may_have_made_its_own_certificate() {
 }
 
 #[test]
-fn a_token_that_makes_no_cluster_is_refused() {
+fn an_invalid_discovery_token_is_refused() {
     block_on(async {
         let store = Running::start().await;
         let missing = store.join("/none", "a", 1).await;
@@ -301,7 +301,7 @@ fn a_token_that_makes_no_cluster_is_refused() {
 }
 
 #[test]
-fn only_a_cluster_that_began_by_the_token_takes_in_who_comes_too_late() {
+fn only_a_cluster_created_with_the_token_admits_late_members() {
     block_on(async {
         let store = Running::start().await;
         store.put("/full/_config/size", "1").await;
@@ -321,7 +321,7 @@ fn only_a_cluster_that_began_by_the_token_takes_in_who_comes_too_late() {
 }
 
 #[test]
-fn a_running_member_tells_what_cluster_it_is_in() {
+fn a_running_member_reports_its_cluster() {
     block_on(async {
         let first = Running::start().await;
         let line = format!(
@@ -364,7 +364,7 @@ async fn restart(line: &str, commands: &[Body]) -> Result<String, String> {
 }
 
 #[test]
-fn a_member_that_ran_before_it_was_configured_does_not_serve_a_cluster_of_its_own() {
+fn a_member_first_started_without_its_cluster_flags_does_not_serve_alone() {
     block_on(async {
         let directory = tempfile::tempdir().expect("a directory");
         let data = directory.path().join("member").display().to_string();
@@ -433,7 +433,7 @@ fn a_member_with_data_may_grow_into_a_cluster() {
 }
 
 #[test]
-fn a_corrected_address_of_another_member_needs_new_data() {
+fn correcting_a_peer_address_needs_a_new_data_directory() {
     block_on(async {
         let directory = tempfile::tempdir().expect("a directory");
         let start = async |other: u16| {

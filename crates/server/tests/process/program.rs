@@ -17,7 +17,7 @@ const VALUE: &str = "a value of which the index holds no more than its place in 
 
 /// A truncated segment file simulates a disk with unreadable pages.
 #[test]
-fn a_page_that_cannot_be_read_ends_the_member_and_is_named() {
+fn an_unreadable_mapped_page_stops_the_member_with_an_error() {
     let mut member = new_member();
     member.start(&[]);
     member.wait_ready();
@@ -121,7 +121,7 @@ fn print_to(stdout: impl AsFd) -> [Output; 3] {
 }
 
 #[test]
-fn what_is_printed_may_have_no_reader() {
+fn printing_to_a_closed_pipe_succeeds() {
     for output in print_to(broken_pipe()) {
         assert_eq!(output.success(), "");
     }
@@ -148,7 +148,7 @@ fn errors_of(command: &mut Command) -> String {
 }
 
 #[test]
-fn an_error_at_the_start_is_said_once_and_secrets_never() {
+fn a_startup_error_is_printed_once_and_without_secrets() {
     let member = new_member();
     let _taken = std::net::TcpListener::bind(("127.0.0.1", member.client.number)).expect("a port");
     let log = errors_of(member.command(&[]).env("ETCD_ROOT_PASSWORD", "secret"));
@@ -160,7 +160,7 @@ fn an_error_at_the_start_is_said_once_and_secrets_never() {
 }
 
 #[test]
-fn util_refuses_what_is_no_data_directory() {
+fn util_refuses_a_path_that_is_not_a_data_directory() {
     let parent = tempfile::tempdir().expect("a directory");
     for (made, expected) in [
         ("photos/june", "is not a Quorate data directory"),
@@ -186,7 +186,7 @@ fn util_refuses_what_is_no_data_directory() {
 }
 
 #[test]
-fn the_demo_survives_a_dead_leader_and_leaves_nothing() {
+fn the_demo_survives_a_killed_leader_and_cleans_up() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut demo = Process::spawn(quorate().arg("demo").env("TMPDIR", directory.path()));
     let mut lines_read = 0;

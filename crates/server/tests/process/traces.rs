@@ -263,7 +263,7 @@ async fn the_sampling_rate_selects_requests_without_a_traced_client() {
 }
 
 #[tokio::test]
-async fn a_collector_may_fail_and_return() {
+async fn traces_resume_after_a_collector_outage() {
     const LOST: &str = "cannot send traces; requests are not affected";
     let port = Port::reserve();
     let mut collector = Collector::start(&port);

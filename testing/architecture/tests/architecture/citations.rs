@@ -111,7 +111,7 @@ mod tests {
     use super::broken;
 
     #[test]
-    fn what_is_cited_must_exist() {
+    fn citations_of_missing_files_and_sections_are_reported() {
         let dir = tempfile::tempdir().expect("a directory");
         let root = dir.path();
         let write = |path: &str, text: &str| {

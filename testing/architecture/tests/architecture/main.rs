@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dependency_that_the_table_lacks_is_named() {
+    fn an_undocumented_dependency_is_reported() {
         let table = table(TABLE, "may use");
         let server = package("server", &["store", "log"], &[]);
         assert!(not_in_table(&[&server], &table).is_empty());
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crate_needs_a_reason_and_a_reason_a_crate() {
+    fn missing_and_unused_dependency_reasons_are_reported() {
         let reasons =
             "| crate | why | licence |\n|---|---|---|\n| `bytes` | buffers | MIT |\n| `a` | |\n";
         let reasons = table(reasons, "why");

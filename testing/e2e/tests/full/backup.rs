@@ -205,7 +205,7 @@ fn a_stalled_state_transfer_does_not_block_purging() {
 }
 
 #[test]
-fn a_store_that_refuses_conditional_writes_works_with_the_named_setting() {
+fn a_store_without_conditional_writes_works_with_the_suggested_setting() {
     let ([mut member], store) = (Member::group(), S3::start(Bucket::default()));
     store.bucket().refuses_conditions = true;
     start(&mut member, &store, &[], &[]);
@@ -222,7 +222,7 @@ fn a_store_that_refuses_conditional_writes_works_with_the_named_setting() {
 }
 
 #[test]
-fn one_of_two_clusters_gets_a_store_that_ignores_conditional_writes() {
+fn only_one_of_two_clusters_owns_a_store_that_ignores_conditional_writes() {
     let store = S3::start(Bucket {
         ignores_conditions: true,
         stalls: Some("/owner"),
@@ -264,7 +264,7 @@ fn a_malformed_variable_is_named_at_the_start() {
 }
 
 #[test]
-fn no_log_or_status_has_the_password_of_an_endpoint() {
+fn logs_and_status_do_not_reveal_the_endpoint_password() {
     let ([mut member], store) = (Member::group(), S3::start(Bucket::default()));
     let url = "http://user:hunter2@127.0.0.1:1";
     let variables = [("AWS_ENDPOINT", url), ("AWS_PROXY_URL", url)];
@@ -287,7 +287,7 @@ fn no_log_or_status_has_the_password_of_an_endpoint() {
 }
 
 #[test]
-fn no_error_about_a_flag_has_the_secrets_of_its_url() {
+fn flag_errors_do_not_reveal_secrets_in_urls() {
     let url = "http://user:hunter2@127.0.0.1:1/path?signature=hunter2";
     for arguments in [
         format!("--discovery={url}"),

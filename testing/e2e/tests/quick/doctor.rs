@@ -18,7 +18,7 @@ fn an_unreachable_advertised_url_is_not_a_missing_leader() {
 }
 
 #[test]
-fn an_open_cluster_without_a_backup_has_problems() {
+fn doctor_reports_an_open_cluster_without_a_backup() {
     let [mut member] = Member::group();
     let listen = format!(
         "--listen-client-urls=http://0.0.0.0:{}",

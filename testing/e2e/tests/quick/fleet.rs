@@ -175,7 +175,7 @@ fn a_changed_unit_is_not_reported_as_running_while_its_earlier_version_runs() {
 }
 
 #[test]
-fn the_journal_has_the_end_of_long_output() {
+fn the_journal_keeps_the_tail_of_long_output() {
     let fleet = Fleet::start(&[]);
     let output = fleet.output_of("long", "yes | head -c 7000000", json!({}));
     assert_eq!(output.len() + "END\n".len(), 64 << 10);

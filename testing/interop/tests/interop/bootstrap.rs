@@ -34,7 +34,7 @@ fn members_of_quorate_and_etcd_use_the_tokens_of_a_quorate_server() -> Result<()
 
 /// Two Quorate members and an etcd member get the same cluster id. A fourth member is refused.
 #[test]
-fn members_of_quorate_and_etcd_meet_through_the_keys_of_an_etcd() -> Result<()> {
+fn quorate_and_etcd_members_use_v3_discovery_on_etcd() -> Result<()> {
     const CREATING: &str = "\"msg\":\"creating a cluster\",\"cluster_id\":\"";
     let ([etcd], server) = (needs([ETCD]), &server());
     let store = single(&etcd, &[]);

@@ -13,7 +13,7 @@ const TESTS: usize = 24;
 const LEFT_OUT: &str = "--skip=test_auth --skip=test_cluster --skip=test_move_leader";
 
 #[test]
-fn the_tests_of_the_crate_pass() {
+fn the_tests_of_the_etcd_client_crate_pass() {
     let [package] = needs([ETCD_CLIENT]);
     let _members = start_all(on_default_port(["m1", "m2", "m3"]), &[]);
     let mut tests = cargo(&[

@@ -103,7 +103,7 @@ mod tests {
     use super::scripts;
 
     #[test]
-    fn the_word_before_the_dollar_names_the_system() {
+    fn the_prompt_prefix_selects_the_system() {
         let block = "m1$ echo $ a\n$ a\nall$ ls\n$ true";
         let expected = [
             ("m1", "$ echo $ a\n"),

@@ -71,7 +71,7 @@ fn history_2_two_writes_never_have_one_revision() {
 }
 
 #[test]
-fn history_2_a_write_changes_what_it_asked_for() {
+fn history_2_the_events_of_a_write_match_its_request() {
     let mut builder = some();
     for event in builder.events_at(BASE + 1) {
         event.key = "/other".into();
@@ -80,7 +80,7 @@ fn history_2_a_write_changes_what_it_asked_for() {
 }
 
 #[test]
-fn history_2_half_a_txn_is_found() {
+fn history_2_a_partially_applied_txn_is_detected() {
     let half = |builder: &mut HistoryBuilder| {
         builder.forget(|event| event.revision == BASE + 2 && event.key == b"/l")
     };
@@ -95,7 +95,7 @@ fn history_2_half_a_txn_is_found() {
 }
 
 #[test]
-fn history_2_a_write_with_an_unknown_outcome_may_be_there_once_or_not_at_all() {
+fn history_2_a_write_with_an_unknown_outcome_is_applied_at_most_once() {
     let mut builder = some();
     let lost = builder.put("/k", "k3");
     builder.history.calls[lost].outcome = unknown();
@@ -107,7 +107,7 @@ fn history_2_a_write_with_an_unknown_outcome_may_be_there_once_or_not_at_all() {
 }
 
 #[test]
-fn history_2_a_delete_with_an_unknown_outcome_may_be_there() {
+fn history_2_a_delete_with_an_unknown_outcome_may_be_applied() {
     let mut builder = some();
     let lost = builder.call(delete("/k"));
     builder.history.calls[lost].outcome = unknown();
@@ -117,7 +117,7 @@ fn history_2_a_delete_with_an_unknown_outcome_may_be_there() {
 }
 
 #[test]
-fn history_2_directories_are_writes_that_only_v2_shows() {
+fn history_2_directory_writes_are_visible_only_in_v2() {
     let mut builder = some();
     let made = builder.call(directory("/d", true));
     builder.put("/d/file", "in it");
@@ -151,7 +151,7 @@ fn history_3_a_txn_takes_the_right_branch() {
 }
 
 #[test]
-fn history_3_a_write_shows_what_it_replaced() {
+fn history_3_a_write_returns_the_previous_value() {
     let mut builder = some();
     let written = builder.put("/k", "k3");
     builder.response(written).results[0].clear();
@@ -198,7 +198,7 @@ fn history_3_a_revoked_lease_leaves_no_keys() {
 }
 
 #[test]
-fn history_4_a_read_that_misses_an_earlier_answer_is_stale() {
+fn history_4_a_read_that_misses_an_acknowledged_write_is_stale() {
     let mut builder = HistoryBuilder::new();
     let old = builder.read(false);
     builder.put("/k", "k1");
@@ -221,7 +221,7 @@ fn history_4_a_read_that_misses_a_watched_event_is_stale() {
 }
 
 #[test]
-fn history_4_a_write_is_newer_than_what_was_seen_before_it_was_sent() {
+fn history_4_a_write_is_newer_than_all_revisions_observed_before_it() {
     for outcome in [None, Some(unknown())] {
         let mut builder = HistoryBuilder::new();
         let written = builder.put("/k", "k1");
@@ -235,7 +235,7 @@ fn history_4_a_write_is_newer_than_what_was_seen_before_it_was_sent() {
 }
 
 #[test]
-fn history_4_a_local_read_may_be_old_but_not_older_than_the_last() {
+fn history_4_local_reads_may_be_stale_but_are_monotonic() {
     let mut builder = HistoryBuilder::new();
     let old = builder.read(true);
     builder.put("/k", "k1");
@@ -271,7 +271,7 @@ fn history_5_a_watch_misses_nothing() {
 }
 
 #[test]
-fn history_5_a_watch_shows_nothing_twice_or_late() {
+fn history_5_duplicate_and_reordered_events_are_detected() {
     let mut builder = some();
     let first = builder.history.watches[0].events[0].clone();
     builder.history.watches[0].events.insert(1, first);
@@ -283,7 +283,7 @@ fn history_5_a_watch_shows_nothing_twice_or_late() {
 }
 
 #[test]
-fn history_5_a_watch_shows_what_happened() {
+fn history_5_watch_events_match_the_writes() {
     let mut builder = some();
     builder.history.watches[0].events[0].change = Change::Delete;
     builder.finds(Kind::WatchWrongEvent);

@@ -82,7 +82,7 @@ fn no_seed_of_paused_and_isolated_leaders_breaks_a_promise() {
 }
 
 #[test]
-fn no_seed_of_restless_members_breaks_a_promise() {
+fn no_seed_of_frequent_membership_changes_breaks_a_promise() {
     let changes = (0..15).map(|seed| run(ClusterPlan::membership_churn(seed)).changes);
     let changes: u64 = changes.sum();
     assert!(changes > 75, "members change: {changes}");
@@ -151,7 +151,7 @@ fn a_leader_with_a_disputed_state_does_not_send_it() {
 }
 
 #[test]
-fn one_worker_holds_a_lock_and_one_that_lost_it_writes_nothing() {
+fn a_lock_has_one_holder_and_fences_former_holders() {
     let (mut acquired, mut written, mut refused) = (0, 0, 0);
     for seed in seeds(40) {
         let plan = match seed % 4 {

@@ -227,7 +227,7 @@ mod tests {
     use super::{Target, across};
 
     #[test]
-    fn a_minority_leaves_a_majority() {
+    fn faulting_a_minority_leaves_a_quorum() {
         let mut rng = fastrand::Rng::with_seed(1);
         for (members, away) in [(3, 1), (5, 2), (1, 1)] {
             let chosen = Target::Minority.choose(0, members, &mut rng);
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_divides_these_from_the_others() {
+    fn a_partition_cuts_the_links_between_its_two_sides() {
         assert_eq!(across(&[0], 3), [(0, 1), (0, 2)]);
         assert_eq!(across(&[0, 2], 3), [(0, 1), (2, 1)]);
     }

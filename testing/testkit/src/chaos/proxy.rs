@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_shut_gate_holds_one_direction_back_and_loses_nothing() {
+    async fn a_closed_gate_delays_one_direction_without_losing_bytes() {
         let (proxies, mut near, mut far) = pair().await;
         proxies.shut(0, 1);
         near.write_all(b"held").await.unwrap();
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_end_is_passed_on() {
+    async fn a_close_is_forwarded() {
         let (_proxies, near, mut far) = pair().await;
         drop(near);
         let mut bytes = [0; 4];

@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn placeholders_stay_as_they_are() {
+    fn placeholders_are_not_changed() {
         let once = Normaliser::new(Some(4)).text("\"ttl\":59 took = 1.5ms 127.0.0.1:2379 20 kB");
         assert_eq!(once, "\"ttl\":<ttl> took = <duration> <address> <size>");
         assert_eq!(Normaliser::new(Some(4)).text(&once), once);

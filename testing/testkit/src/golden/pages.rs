@@ -90,7 +90,7 @@ mod tests {
     use super::console_blocks;
 
     #[test]
-    fn only_console_blocks_are_typed() {
+    fn only_console_blocks_are_executed() {
         let text = "a\n```sh\n$ no\n```\n```console\n$ yes\nout\n```\nb\n```console\n$ too\n```\n";
         let blocks = console_blocks("page", text).unwrap();
         assert_eq!(blocks, ["$ yes\nout", "$ too"]);

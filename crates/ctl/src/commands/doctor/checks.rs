@@ -533,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn each_problem_is_found_alone() {
+    fn each_problem_is_detected_independently() {
         type Change = fn(&mut Cluster);
         let cases: [(Change, &str, &str); 16] = [
             (
@@ -644,7 +644,7 @@ mod tests {
     }
 
     #[test]
-    fn unreachable_urls_say_nothing_about_the_leader() {
+    fn unreachable_urls_are_not_reported_as_a_missing_leader() {
         let mut cluster = healthy();
         for member in &mut cluster.members {
             member.status = Err("refused".to_owned());
@@ -660,7 +660,7 @@ mod tests {
 
     /// Members without a leader have published neither names nor client URLs.
     #[test]
-    fn a_running_member_of_a_cluster_that_never_had_a_leader_is_not_to_be_removed() {
+    fn removing_a_running_member_is_not_advised_before_the_first_election() {
         let mut cluster = healthy();
         for (member, inspected) in cluster
             .members
@@ -688,7 +688,7 @@ mod tests {
     }
 
     #[test]
-    fn alarms_have_their_causes_if_the_server_reports_them() {
+    fn alarms_include_the_cause_that_the_server_reports() {
         let raised = AlarmMember {
             member_id: 2,
             alarm: etcdserverpb::AlarmType::Nospace.into(),

@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_of_forms_are_encoded() {
+    fn form_values_are_percent_encoded() {
         assert_eq!(
             form("a=http://b:1,\u{e9}"),
             "value=a%3Dhttp%3A%2F%2Fb%3A1%2C%C3%A9"

@@ -440,7 +440,7 @@ fn util_has_its_own_arguments() {
 
 #[cfg(unix)]
 #[test]
-fn what_is_not_utf8_is_refused() {
+fn invalid_utf8_is_refused() {
     use std::os::unix::ffi::OsStringExt as _;
     let junk = || OsString::from_vec(vec![b'-', 0xff]);
     let no_file = |_: &std::path::Path| panic!("no file was named");

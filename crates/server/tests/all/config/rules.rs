@@ -287,7 +287,7 @@ fn the_default_compaction_differs_from_disabled_compaction() {
 }
 
 #[test]
-fn zero_and_negative_quotas_have_their_meaning() {
+fn zero_selects_the_default_quota_and_a_negative_value_disables_it() {
     for (value, bytes) in [("0", Some(2 << 30)), ("-1", None), ("4096", Some(4_096))] {
         assert_eq!(
             served(&format!("--quota-backend-bytes={value}"))
@@ -319,7 +319,7 @@ fn integers_have_gos_syntax() {
 }
 
 #[test]
-fn a_star_allows_everything() {
+fn a_wildcard_allows_everything() {
     for value in ["*", "http://a,*"] {
         assert_eq!(served(&format!("--cors={value}")).cors, AllowList::All);
     }

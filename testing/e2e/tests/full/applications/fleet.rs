@@ -27,7 +27,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 const COMMAND: &str = r#"exec 9>"$0/${FLEET_INSTANCE%/*}.${FLEET_INSTANCE#*/}"; flock -n 9 || { echo "$FLEET_INSTANCE" >>"$0.twice"; exit; }; exec sleep 1000000"#;
 
 #[test]
-fn each_unit_runs_as_often_as_requested_whatever_is_killed() -> Result<()> {
+fn units_keep_their_instance_count_while_processes_are_killed() -> Result<()> {
     let (mut rng, dir, mut cluster) = (Rng::with_seed(seed()), scratch(), Cluster::start());
     let editor = cluster.client("quoratectl");
     let fleet = Fleet {

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_document_that_does_not_add_up_is_found() {
+    fn an_inconsistent_semaphore_document_is_detected() {
         let good = r#"{"semaphore":2,"max":3,"holders":["a"]}"#;
         assert_eq!(check_documents(&format!("PUT\n{good}")).unwrap(), 1);
         assert!(check_documents(r#"{"semaphore":3,"max":3,"holders":["a"]}"#).is_err());

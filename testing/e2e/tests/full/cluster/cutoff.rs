@@ -43,7 +43,7 @@ const V2_REQUESTS: [(&str, &str, &str); 5] = [
 type Request = (&'static str, Vec<u8>, bool);
 
 #[test]
-fn an_isolated_member_refuses_only_what_needs_the_cluster() -> Result<()> {
+fn an_isolated_member_refuses_only_requests_that_need_a_quorum() -> Result<()> {
     with_cluster(Setup::new(3), async |cluster, _| {
         let leader = cluster.leader().await?;
         check(cluster, leader).await.context("the leader")?;

@@ -102,7 +102,7 @@ fn only_new_keys_are_forecast_to_fill_the_quota() {
 }
 
 #[test]
-fn a_user_other_than_root_is_not_told_that_a_dead_member_is_up() {
+fn a_non_root_user_does_not_see_a_dead_member_as_up() {
     let [member, _second, mut third] = cluster(&["--bcrypt-cost=4"]);
     for command in [["user", "add", "root:r"], ["user", "add", "ann:a"]] {
         member.ctl(&command).success();

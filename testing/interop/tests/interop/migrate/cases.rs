@@ -345,7 +345,7 @@ fn large_revisions_move_in_both_directions() -> Result<()> {
 }
 
 #[test]
-fn an_interrupted_way_back_keeps_etcd_read_only() -> Result<()> {
+fn an_interrupted_return_keeps_etcd_read_only() -> Result<()> {
     let pair = Pair::start();
     pair.migrate("--back", Err("was not migrated"))?;
     pair.migrate("--cut-over", Ok("Switch now"))?;

@@ -165,17 +165,17 @@ impl Script {
 
 /// LOG-1, LOG-2, LOG-4, LOG-5, JOURNAL-1, RESERVE-1
 #[test]
-fn small_segments_that_roll_often() {
+fn recovery_works_at_every_crash_point_with_small_segments() {
     cut_power_everywhere(&ROLLS_OFTEN);
 }
 
 #[test]
-fn batches_of_several_sectors() {
+fn recovery_works_at_every_crash_point_with_multi_sector_batches() {
     cut_power_everywhere(&LONG_BATCHES);
 }
 
 #[test]
-fn segments_that_a_batch_fills() {
+fn recovery_works_at_every_crash_point_when_one_batch_fills_a_segment() {
     cut_power_everywhere(&FULL_SEGMENTS);
 }
 
@@ -236,7 +236,7 @@ fn refuse_everywhere(kind: DiskErrorKind) -> (u64, u64) {
 
 /// Checks that the scripts cover all features of the log.
 #[test]
-fn scripts_overwrite_roll_take_checkpoints_and_free() {
+fn scripts_cover_overwrites_rollovers_checkpoints_and_freeing() {
     for script in [ROLLS_OFTEN, LONG_BATCHES, FULL_SEGMENTS] {
         let disk = SimDisk::new();
         let steps = script.steps();

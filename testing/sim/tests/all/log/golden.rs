@@ -111,7 +111,7 @@ fn describe(disk: &SimDisk) -> String {
 }
 
 #[test]
-fn files_of_format_1_still_read() {
+fn files_of_format_1_are_still_readable() {
     if std::env::var_os("ACCEPT").is_some() {
         let disk = write_present_version();
         fs::create_dir_all(directory()).expect("it can be made");
@@ -136,7 +136,7 @@ fn files_of_format_1_still_read() {
 }
 
 #[test]
-fn format_1_is_what_is_written() {
+fn written_files_match_format_1() {
     let disk = write_present_version();
     for name in disk.list().expect("the disk works") {
         let golden = fs::read(directory().join(&name)).expect("the file is there");

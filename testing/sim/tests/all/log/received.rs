@@ -66,7 +66,7 @@ fn rot(disk: &SimDisk, name: &str) {
 }
 
 #[test]
-fn whatever_is_left_leads_to_the_log_and_goes_on_doing_so() {
+fn a_crash_while_installing_a_received_state_leaves_a_usable_log() {
     let (disk, writer) = receiving();
     let first = disk.effects();
     writer.finish_received_state().expect("the disk works");
@@ -121,7 +121,7 @@ fn whatever_is_left_leads_to_the_log_and_goes_on_doing_so() {
 }
 
 #[test]
-fn a_received_state_that_rots_is_not_taken_for_an_empty_log() {
+fn a_corrupt_received_state_is_not_treated_as_an_empty_log() {
     let (disk, writer) = receiving();
     writer.finish_received_state().expect("the disk works");
     let [only] = &checkpoints(&disk)[..] else {

@@ -90,7 +90,7 @@ fn flipped(disk: &SimDisk, file: &str, offset: usize, bit: u64) -> SimDisk {
 
 /// LOG-3
 #[test]
-fn a_flipped_bit_in_any_batch_but_the_last_is_refused_by_file_and_offset() {
+fn a_flipped_bit_before_the_last_batch_is_reported_with_file_and_offset() {
     let (disk, _) = written(true, false);
     let files = segments(&disk);
     assert!(files.len() >= 3);
@@ -125,7 +125,7 @@ fn a_flipped_bit_in_any_batch_but_the_last_is_refused_by_file_and_offset() {
 
 /// SALVAGE-1
 #[test]
-fn what_was_promised_is_told_truly_behind_a_flipped_bit_or_not_at_all() {
+fn salvage_recovers_the_correct_vote_and_last_entry_or_nothing() {
     let (disk, _) = written(true, false);
     let directory = Identity::load(&disk)
         .expect("it is sound")
@@ -212,7 +212,7 @@ fn a_flipped_bit_in_a_header_and_a_shortened_segment_are_refused() {
 }
 
 #[test]
-fn a_last_batch_that_does_not_verify_is_dropped_and_told_with_the_index() {
+fn a_corrupt_last_batch_is_discarded_and_reported_with_the_last_index() {
     let (disk, model) = written(false, false);
     let (file, content) = segments(&disk).pop().expect("there are some");
     let (start, end) = *batches(&content).last().expect("there are some");
@@ -256,7 +256,7 @@ fn a_last_batch_that_does_not_verify_is_dropped_and_told_with_the_index() {
 }
 
 #[test]
-fn a_rotten_checkpoint_gives_way_to_the_older_one_and_then_to_the_beginning() {
+fn a_corrupt_checkpoint_falls_back_to_the_older_one_then_to_a_full_replay() {
     let (disk, model) = written(true, true);
     let (newer, older) = (
         "00000000000000000023.checkpoint",
@@ -292,7 +292,7 @@ fn a_rotten_checkpoint_gives_way_to_the_older_one_and_then_to_the_beginning() {
 
 /// IDENTITY-1
 #[test]
-fn an_identity_that_is_rotten_missing_or_another_directorys_is_refused() {
+fn a_corrupt_missing_or_foreign_identity_is_refused() {
     let (disk, _) = written(true, false);
     let length = disk.content("identity").expect("it is there").len();
     for offset in 0..length {
@@ -313,7 +313,7 @@ fn an_identity_that_is_rotten_missing_or_another_directorys_is_refused() {
 }
 
 #[test]
-fn nothing_is_freed_before_two_checkpoints_stand() {
+fn no_segment_is_freed_before_two_checkpoints_exist() {
     let (disk, mut model) = written(true, false);
     let (mut member, _) = Member::open(&disk, CONFIG).expect("it starts");
     for step in [Step::Checkpoint, Step::Free] {
@@ -327,7 +327,7 @@ fn nothing_is_freed_before_two_checkpoints_stand() {
 
 /// A value may contain anything, even a copy of this journal.
 #[test]
-fn bytes_of_a_journal_inside_a_value_are_not_taken_for_a_batch() {
+fn journal_bytes_inside_a_value_are_not_parsed_as_a_batch() {
     let (mut disk, _) = written(true, false);
     let (_, content) = segments(&disk).pop().expect("there are some");
     let (mut member, found) = Member::open(&disk, CONFIG).expect("it starts");
@@ -359,7 +359,7 @@ fn bytes_of_a_journal_inside_a_value_are_not_taken_for_a_batch() {
 
 /// Replay starts near the first entry that it needs, not at the segment's start.
 #[test]
-fn a_checkpoint_in_a_large_segment_replays_only_what_is_behind_it() {
+fn replay_of_a_large_segment_starts_at_the_checkpoint() {
     let config = Config {
         segment_bytes: 16 << 20,
     };

@@ -3,7 +3,7 @@
 use quorate_sim::{Budget, Plan, crash_points};
 
 #[test]
-fn every_effect_of_a_script_and_every_effect_of_its_recovery() {
+fn a_member_survives_every_crash_point_of_a_script_and_of_its_recovery() {
     let budget = Budget {
         every: 1,
         every_of_recovery: 1,
@@ -14,7 +14,7 @@ fn every_effect_of_a_script_and_every_effect_of_its_recovery() {
 }
 
 #[test]
-fn every_effect_of_longer_scripts_with_checkpoints_and_freed_segments() {
+fn a_member_survives_every_crash_point_with_checkpoints_and_freed_segments() {
     let budget = Budget {
         every: 1,
         every_of_recovery: 0,
@@ -27,7 +27,7 @@ fn every_effect_of_longer_scripts_with_checkpoints_and_freed_segments() {
 }
 
 #[test]
-fn some_effects_of_recoveries_from_checkpoints() {
+fn a_member_survives_crashes_during_recovery_from_a_checkpoint() {
     let budget = Budget {
         every: 6,
         every_of_recovery: 4,

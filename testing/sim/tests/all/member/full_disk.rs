@@ -5,7 +5,7 @@ use quorate_sim::disk::SimDisk;
 use quorate_sim::{Plan, full_disk, reserve_used_up};
 
 #[test]
-fn a_member_killed_on_a_full_disk_starts_again_and_is_left_in_peace_once_there_is_room() {
+fn a_member_killed_on_a_full_disk_restarts_and_resumes_when_space_is_freed() {
     let (mut full_disks, mut full_disk_starts) = (0, 0);
     for seed in 0..300 {
         let stats = full_disk(Plan::draw(seed));
@@ -20,7 +20,7 @@ fn a_member_killed_on_a_full_disk_starts_again_and_is_left_in_peace_once_there_i
 }
 
 #[test]
-fn a_member_ends_with_a_sentence_once_its_reserve_is_used_up_and_loses_nothing() {
+fn an_exhausted_reserve_stops_the_member_with_an_error_and_no_data_loss() {
     for seed in 0..100 {
         let stats = reserve_used_up(Plan::draw(seed));
         assert_eq!(
@@ -31,7 +31,7 @@ fn a_member_ends_with_a_sentence_once_its_reserve_is_used_up_and_loses_nothing()
 }
 
 #[test]
-fn a_start_finds_the_reserve_in_a_checkpoint_that_was_cut_short() {
+fn startup_regains_the_reserve_from_an_unfinished_checkpoint() {
     let (disk, config) = (
         SimDisk::new(),
         Config {

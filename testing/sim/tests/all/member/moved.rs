@@ -48,7 +48,7 @@ fn entry(index: u64, key: &'static str, value: &Bytes) -> Entry {
 }
 
 #[test]
-fn a_copy_is_the_home_of_its_value_after_a_restart() {
+fn a_moved_value_is_read_from_its_copy_after_a_restart() {
     let disk = SimDisk::new();
     let directory = Identity::create(&disk, CONFIG, [7; 16], 1, 2)
         .expect("the disk works")
@@ -105,7 +105,7 @@ fn a_copy_is_the_home_of_its_value_after_a_restart() {
 
 /// Otherwise a restarted member frees the space of dead values only after it has written a lot.
 #[test]
-fn segments_that_are_held_for_values_are_known_from_the_start() {
+fn segments_with_live_values_are_known_at_startup() {
     let disk = SimDisk::new();
     let made = Identity::create(&disk, CONFIG, [7; 16], 1, 2);
     let directory = made.expect("the disk works").directory;

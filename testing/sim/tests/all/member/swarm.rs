@@ -29,7 +29,7 @@ fn no_seed_of_large_values_breaks_a_promise() {
 /// The bugs: a walk in steps of one version never ended, and two checkpoints of the same index counted as the two
 /// that are kept.
 #[test]
-fn what_members_alone_got_wrong_stays_right() {
+fn single_member_regression_seeds_break_no_promise() {
     for seed in [35, 6] {
         let _ = swarm(Plan::draw(seed), Trace::Silent);
     }

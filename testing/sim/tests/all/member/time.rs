@@ -48,7 +48,7 @@ fn lives(world: &World) -> bool {
 }
 
 #[test]
-fn a_lease_ends_with_its_key_in_time_and_not_before() {
+fn a_lease_and_its_key_expire_on_time_and_not_earlier() {
     let mut world = started();
     world.request(&grant(1, 3));
     world.request(&put(KEY, 1));
@@ -64,7 +64,7 @@ fn a_lease_ends_with_its_key_in_time_and_not_before() {
 }
 
 #[test]
-fn a_restart_costs_a_lease_half_its_time_at_most() {
+fn a_restart_extends_a_lease_by_at_most_half_its_ttl() {
     let mut world = started();
     world.request(&grant(1, 10));
     world.request(&put(KEY, 1));
@@ -78,7 +78,7 @@ fn a_restart_costs_a_lease_half_its_time_at_most() {
 }
 
 #[test]
-fn a_ttl_goes_on_by_cluster_time_which_stands_while_the_member_is_down() {
+fn a_ttl_uses_cluster_time_which_pauses_while_the_member_is_down() {
     let mut world = started();
     world.request(&set(10));
     world.pass(5_000);
@@ -98,7 +98,7 @@ fn a_ttl_goes_on_by_cluster_time_which_stands_while_the_member_is_down() {
 }
 
 #[test]
-fn a_jump_of_the_wall_clock_changes_what_is_shown_and_nothing_else() {
+fn a_wall_clock_jump_changes_only_the_displayed_expiry() {
     let mut world = started();
     world.request(&grant(1, 5));
     world.request(&set(5));
@@ -123,7 +123,7 @@ fn a_jump_of_the_wall_clock_changes_what_is_shown_and_nothing_else() {
 }
 
 #[test]
-fn cluster_time_does_not_step_back_behind_a_stamp_that_was_not_applied() {
+fn cluster_time_resumes_after_the_timestamp_of_an_unapplied_entry() {
     let mut world = started();
     world.request(&set(30));
     world.pass(10_000);
@@ -145,7 +145,7 @@ fn cluster_time_does_not_step_back_behind_a_stamp_that_was_not_applied() {
 
 /// When a lease is revoked and granted again with the same id, the expiration of the old one must not end the new one.
 #[test]
-fn a_lease_granted_anew_lives_on_when_the_time_of_the_old_one_runs_out() {
+fn a_regranted_lease_outlives_the_deadline_of_its_predecessor() {
     let mut world = started();
     world.request(&grant(1, 1));
     world.pass(900);
@@ -161,7 +161,7 @@ fn a_lease_granted_anew_lives_on_when_the_time_of_the_old_one_runs_out() {
 }
 
 #[test]
-fn a_restart_costs_a_ttl_half_of_what_was_left_at_most() {
+fn a_restart_at_most_doubles_the_remaining_ttl() {
     let mut world = started();
     world.request(&set(100));
     // There are no writes, but the time is logged more often as the next deadline approaches.

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn an_etcd_is_judged_by_its_advertised_urls() {
+    fn exposure_of_etcd_is_derived_from_its_advertised_urls() {
         let mut cluster = healthy();
         cluster.inspected = MembersResponse::default();
         let findings = Vec::from_iter(super::check(&cluster));

@@ -76,7 +76,7 @@ fn no_call_and_no_probe_presents_an_incomplete_copy_as_complete() {
 }
 
 #[test]
-fn a_round_trip_goes_a_hundredfold_beyond_each_batch_size() {
+fn a_round_trip_handles_a_hundred_times_each_batch_size() {
     let pair = Pair::start(&[], &["--max-txn-ops=3200"]);
     let migrate = |flags| {
         pair.migrate(&format!("--divide-limits=1000 {flags}"))
