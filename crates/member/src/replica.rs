@@ -307,6 +307,15 @@ impl Replica {
     /// # Errors
     /// [`Halt`]: this member must stop.
     pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Effect>) -> Result<(), Halt> {
+        // Each change of a connection is reported only once, so it counts in a quarantine, too.
+        if let Input::Unreachable { member } = input {
+            self.down.insert(member);
+            // It may return with another version of the program.
+            self.formats.remove(&member);
+        } else if let Input::Reachable { member, format } = input {
+            self.down.remove(&member);
+            self.formats.insert(member, format);
+        }
         // REPAIR-2: such a member neither votes nor acknowledges.
         if let Some(Quarantine::Lost { .. }) = self.quarantine {
             self.step_lost(now, &input, out);
@@ -327,16 +336,8 @@ impl Replica {
             }
             Input::Applied(notice) => self.applied(now, &notice, out)?,
             Input::Peer { from, frame } => self.receive(now, from, frame, out)?,
-            Input::Unreachable { member } => {
-                self.down.insert(member);
-                // It may return with another version of the program.
-                self.formats.remove(&member);
-                self.core.unreachable(member);
-            }
-            Input::Reachable { member, format } => {
-                self.down.remove(&member);
-                self.formats.insert(member, format);
-            }
+            Input::Unreachable { member } => self.core.unreachable(member),
+            Input::Reachable { .. } => {}
             Input::StateSent { member, ok } => {
                 self.sending.remove(&member);
                 self.core.state_sent(member, ok);

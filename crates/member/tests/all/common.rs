@@ -6,6 +6,15 @@ use quorate_store::{Member, Role, StorageId};
 
 /// Member 1 of `voters` members, as it starts.
 pub(crate) fn replica(voters: u64) -> Replica {
+    let hard = HardState {
+        term: 1,
+        vote: 0,
+        commit: 1,
+    };
+    Replica::new(Boot::after(&genesis(voters), hard, settings())).expect("it starts")
+}
+
+pub(crate) fn genesis(voters: u64) -> Machine {
     let member = |id| Member {
         id,
         name: "started".to_owned(),
@@ -14,8 +23,11 @@ pub(crate) fn replica(voters: u64) -> Replica {
         role: Role::Voter,
         storage: StorageId::default(),
     };
-    let machine = Machine::genesis((1..=voters).map(member));
-    let settings = Settings {
+    Machine::genesis((1..=voters).map(member))
+}
+
+pub(crate) fn settings() -> Settings {
+    Settings {
         member: 1,
         incarnation: 1,
         strict_reconfig: true,
@@ -27,11 +39,5 @@ pub(crate) fn replica(voters: u64) -> Replica {
         seed: 1,
         now: Now::default(),
         early_election: false,
-    };
-    let hard = HardState {
-        term: 1,
-        vote: 0,
-        commit: 1,
-    };
-    Replica::new(Boot::after(&machine, hard, settings)).expect("it starts")
+    }
 }

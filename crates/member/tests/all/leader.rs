@@ -7,8 +7,11 @@ use quorate_store::Requester;
 use quorate_store::codec::{Read, Write as _};
 use quorate_store::command::{Blob, Body, Draft, Put, RequestId};
 
+const FORWARD_FRAME: u8 = 2;
+
 const APPEND: u8 = 1;
 const APPEND_RESPONSE: u8 = 2;
+const HEARTBEAT: u8 = 3;
 const VOTE_RESPONSE: u8 = 6;
 const PRE_VOTE_RESPONSE: u8 = 8;
 
@@ -287,4 +290,21 @@ fn commands_beyond_one_batch_are_appended_as_the_log_commits() {
         step(&mut replica, now, response(3, APPEND_RESPONSE, index));
     }
     assert_eq!(replica.status().committed, 162);
+}
+
+#[test]
+fn a_repaired_member_forwards_to_a_leader_that_reconnected_during_the_repair() {
+    let (mut replica, now) = (crate::common::replica(3), Now::default());
+    step(&mut replica, now, Input::Unreachable { member: 2 });
+    step(&mut replica, now, Input::Stuck);
+    let format = quorate_store::command::FORMAT;
+    step(&mut replica, now, Input::Reachable { member: 2, format });
+    let (state, settings) = (crate::common::genesis(3), crate::common::settings());
+    replica.install(&state, settings).expect("no halt");
+    step(&mut replica, now, response(2, HEARTBEAT, 0));
+    let mut effects = Vec::new();
+    replica.step(now, write(1), &mut effects).expect("no halt");
+    assert!(effects.iter().any(
+        |effect| matches!(effect, Effect::Send { member: 2, frame } if frame[0] == FORWARD_FRAME)
+    ));
 }
