@@ -110,8 +110,10 @@ impl Replica {
                 let draft = self.pending.pop_front().expect("just seen");
                 if let Some((id, change)) = changes {
                     if let Err(why) = self.may_change(now, id, &change) {
-                        let id = draft.id();
-                        self.refuse(id, why, out);
+                        if !self.is_own(&draft) {
+                            self.foreign_bytes = self.foreign_bytes.saturating_sub(draft.len());
+                        }
+                        self.refuse(draft.id(), why, out);
                         continue;
                     }
                     // The index that this change will have.

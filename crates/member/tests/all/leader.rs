@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 use quorate_log::EntryAt;
-use quorate_member::{Effect, Input, Monotonic, Now, Persisted, Replica};
-use quorate_store::Requester;
+use quorate_member::{Effect, Input, Monotonic, NotDone, Now, Persisted, Replica};
 use quorate_store::codec::{Read, Write as _};
 use quorate_store::command::{Blob, Body, Draft, Put, RequestId};
+use quorate_store::{MemberChange, Requester, Role};
 
 const FORWARD_FRAME: u8 = 2;
+const NOT_DONE_FRAME: u8 = 3;
 
 const APPEND: u8 = 1;
 const APPEND_RESPONSE: u8 = 2;
@@ -307,4 +308,43 @@ fn a_repaired_member_forwards_to_a_leader_that_reconnected_during_the_repair() {
     assert!(effects.iter().any(
         |effect| matches!(effect, Effect::Send { member: 2, frame } if frame[0] == FORWARD_FRAME)
     ));
+}
+
+#[test]
+fn refused_membership_changes_do_not_fill_the_queue_of_forwarded_commands() {
+    let (mut replica, now) = leading(3);
+    for member in [2, 3] {
+        step(&mut replica, now, Input::Unreachable { member });
+    }
+    let change = MemberChange::Add {
+        peer_urls: vec!["x".repeat(1 << 20)],
+        role: Role::Learner,
+        max_learners: 1,
+    };
+    let body = Body::Member { id: 4, change };
+    // The queue has room for 63 of them.
+    for counter in 1..200 {
+        let id = RequestId {
+            member: 2,
+            incarnation: 1,
+            counter,
+        };
+        let mut frame = vec![FORWARD_FRAME];
+        frame.u64(2);
+        frame.u32(1);
+        frame.bytes(&Draft::new(id, now.wall, &body).into_bytes());
+        let (input, mut effects) = (
+            Input::Peer {
+                from: 2,
+                frame: frame.into(),
+            },
+            Vec::new(),
+        );
+        replica.step(now, input, &mut effects).expect("no halt");
+        let reason = effects.iter().find_map(|effect| match effect {
+            Effect::Send { frame, .. } if frame[0] == NOT_DONE_FRAME => frame.last().copied(),
+            _ => None,
+        });
+        assert_eq!(reason, Some(NotDone::Unhealthy as u8), "request {counter}");
+    }
 }
