@@ -91,7 +91,7 @@ impl Api {
             cluster_id: self.node.cluster_id(),
             member_id: self.node.member_id(),
             revision: revision.to_wire(),
-            raft_term: self.node.term(),
+            raft_term: self.node.cluster().term(),
         }
     }
 
@@ -107,14 +107,14 @@ impl Api {
 
     /// Waits until this member has applied every write acknowledged by any member before this call.
     pub(crate) async fn linearize(&self) -> Result<(), Status> {
-        let caught_up = self.node.read_index().await;
+        let caught_up = self.node.reader().read_index().await;
         caught_up.map_err(status::unavailable)
     }
 
     /// Waits for the error that ends a stream from the server side: the member stops, or the stream
     /// needs a leader and there has been none for a while.
     fn over(&self, needs_leader: bool) -> impl Future<Output = Status> + Send + 'static {
-        let (closed, leader_lost) = (self.node.closed(), self.node.leader_lost());
+        let (closed, leader_lost) = (self.node.closed(), self.node.cluster().leader_lost());
         async move {
             tokio::select! {
                 () = closed => status::unavailable(Unavailable::Stopped),
@@ -131,7 +131,7 @@ impl Api {
         body: Body,
     ) -> Result<(ResponseHeader, Reply), Status> {
         limits::check_request(request_bytes, self.node.config()).map_err(status::refused)?;
-        let proposed = self.node.propose(requester, body).await;
+        let proposed = self.node.proposer().propose(requester, body).await;
         let Outcome { revision, result } = proposed.map_err(status::unavailable)?;
         let reply = result.map_err(status::refused)?;
         Ok((self.header(revision), reply))

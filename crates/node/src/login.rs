@@ -44,6 +44,11 @@ pub struct Logins {
 }
 
 impl Logins {
+    /// Tokens and passwords.
+    pub fn identities(&self) -> &Identities {
+        &self.identities
+    }
+
     /// Identifies a caller.
     ///
     /// # Errors

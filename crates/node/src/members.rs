@@ -22,6 +22,11 @@ pub struct Members {
 }
 
 impl Members {
+    /// Whether the cluster has removed this member, as far as it knows.
+    pub async fn is_removed(&self) -> bool {
+        self.admission.is_removed().await
+    }
+
     /// Whether this member is a learner, which serves only some requests. A joining voter serves all.
     pub fn is_learner(&self) -> bool {
         self.state.is_learner.load(Ordering::Relaxed)
@@ -52,7 +57,7 @@ impl Members {
     }
 
     /// An id for a new member. Ids of removed members are never reused.
-    pub fn new_member_id() -> u64 {
+    pub fn new_member_id(&self) -> u64 {
         u64::from_ne_bytes(random()).max(1)
     }
 

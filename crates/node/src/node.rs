@@ -202,6 +202,11 @@ impl Node {
         &self.0.cluster
     }
 
+    /// Whether the state can be trusted, is complete, and is purged.
+    pub fn state(&self) -> &State {
+        &self.0.reader.state
+    }
+
     /// Reads.
     pub fn reader(&self) -> &Arc<Reader> {
         &self.0.reader

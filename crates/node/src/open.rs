@@ -31,8 +31,7 @@ use crate::random;
 use crate::space::Space;
 use crate::state::State;
 use crate::unlocked::unlocked;
-pub(crate) use member_dir::common_command_bytes;
-pub use member_dir::{MemberDir, Plan};
+pub use member_dir::{MemberDir, Plan, common_command_bytes};
 pub use quorate_member::handshake::ForceError;
 use quorate_net::tls::Tls;
 
@@ -322,7 +321,7 @@ impl Running {
         let node = &self.node;
         let config = node.config();
         let refused = |refusal| OpenError::Refused(refusal, WipeAdvice::new(&config.data_dir));
-        let (state, mut startup) = (&node.reader().state, self.startup.clone());
+        let (state, mut startup) = (&node.state(), self.startup.clone());
         while !startup.is_done() {
             let is_quarantined = state.quarantine().is_some();
             let command = state.view(|machine| startup.command(machine, is_quarantined));
@@ -367,7 +366,7 @@ impl Running {
         if let Some(backup) = self.backup {
             backup.stop().await;
         }
-        self.node.reader().state.segments.disk().note_if_moved();
+        self.node.state().segments.disk().note_if_moved();
     }
 }
 

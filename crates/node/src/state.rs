@@ -22,7 +22,7 @@ use crate::unlocked::{Unlocked, unlocked};
 const NEVER_POISONED: &str = "a panic while applying ends the process";
 
 /// The applied state of this member. Only the driver applies commands to it.
-pub(crate) struct State {
+pub struct State {
     machine: RwLock<Machine>,
     /// Held by a writer that waits for `machine`, so that new readers wait behind it. `RwLock` alone lets threads that read
     /// without pause keep a writer waiting for hundreds of milliseconds.
@@ -145,12 +145,12 @@ impl State {
     }
 
     /// Why this member's state is quarantined, if it is.
-    pub(crate) fn quarantine(&self) -> Option<Quarantine> {
+    pub fn quarantine(&self) -> Option<Quarantine> {
         self.gate.reason()
     }
 
     /// Refuses new requests that need the state during a quarantine.
-    pub(crate) fn admit(&self) -> Result<(), Unavailable> {
+    pub fn admit(&self) -> Result<(), Unavailable> {
         match self.gate.is_shut() {
             true => Err(Unavailable::Quarantined),
             false => Ok(()),
@@ -161,7 +161,7 @@ impl State {
     ///
     /// # Errors
     /// [`Unavailable::Incomplete`], and those of [`Self::admit`].
-    pub(crate) fn admit_reader(&self) -> Result<(), Unavailable> {
+    pub fn admit_reader(&self) -> Result<(), Unavailable> {
         self.admit()?;
         match self.is_incomplete.load(Ordering::Relaxed) {
             true => Err(Unavailable::Incomplete),
@@ -170,7 +170,7 @@ impl State {
     }
 
     /// How often the state was replaced. Results read from different states must not be combined.
-    pub(crate) fn state_number(&self) -> u64 {
+    pub fn state_number(&self) -> u64 {
         self.installs.load(Ordering::Relaxed)
     }
 
@@ -180,7 +180,7 @@ impl State {
     }
 
     /// Waits until all compacted versions are purged. Long reads that need them fail.
-    pub(crate) async fn purged(&self) {
+    pub async fn purged(&self) {
         // The sender lives as long as this handle.
         let _ = self.is_purged.subscribe().wait_for(|purged| *purged).await;
     }

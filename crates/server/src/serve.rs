@@ -155,7 +155,7 @@ async fn serve(
             }
         }
     };
-    node.hand_over().await;
+    node.cluster().hand_over().await;
     systemd::notify_stopping();
     ports.stopping.send_replace(true);
     running.stop().await;
@@ -163,7 +163,7 @@ async fn serve(
     drop(traces);
     match halted {
         None => Ok(()),
-        Some(reason) if node.is_removed().await => Err(ServeError::Removed(reason)),
+        Some(reason) if node.members().is_removed().await => Err(ServeError::Removed(reason)),
         Some(reason) => Err(ServeError::Halted(reason)),
     }
 }
@@ -276,7 +276,7 @@ impl<'a> Ports<'a> {
         let port = Port::new(
             role,
             Router::new(role, api, self.grpc.clone()),
-            node.tls().clone(),
+            node.peers().tls().clone(),
             node.metrics().network.clone(),
             config.member.max_concurrent_streams,
         );

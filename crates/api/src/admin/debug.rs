@@ -30,7 +30,7 @@ pub(super) async fn vars(node: &Node, request: &mut Request<Body>) -> Response<B
     let arguments = root.into_iter().flat_map(|_| std::env::args_os());
     let arguments = arguments.map(|argument| argument.to_string_lossy().into_owned());
     let arguments = json::encode(quorate_net::redact_arguments(arguments));
-    let status = node.status();
+    let status = node.cluster().status();
     let state = raft_state(node, status.leader);
     let out = format!(
         "{{\n\"cmdline\": {arguments},\n\"file_descriptor_limit\": {},\n\"raft.status\": {{\"id\":\"{:x}\",\"term\":{},\

@@ -26,7 +26,7 @@ pub(super) async fn health(node: &Node, method: &Method, query: Option<&str>) ->
     }
     let form = form(query);
     let alarm = node.reader().view(|store| alarm(store, &form)).await;
-    let health_error = match (node.quarantine(), alarm) {
+    let health_error = match (node.state().quarantine(), alarm) {
         (Some(cause), _) => Err(format!("QUARANTINE {}", describe(cause))),
         (None, Some(alarm)) => Err(format!("ALARM {alarm}")),
         (None, None) => health_error(node, form.get("serializable") == Some(b"true")).await,
@@ -66,7 +66,7 @@ fn alarm(store: &Store, form: &Form) -> Option<&'static str> {
 async fn health_error(node: &Node, is_local: bool) -> Result<(), String> {
     let read = if is_local {
         local_read(node).await
-    } else if node.status().leader.is_none() {
+    } else if node.cluster().status().leader.is_none() {
         return Err("RAFT NO LEADER".to_owned());
     } else {
         linearizable_read(node).await
@@ -83,7 +83,7 @@ async fn local_read(node: &Node) -> Result<(), String> {
 }
 
 async fn linearizable_read(node: &Node) -> Result<(), String> {
-    match tokio::time::timeout(READ_TIMEOUT, node.read_index()).await {
+    match tokio::time::timeout(READ_TIMEOUT, node.reader().read_index()).await {
         Ok(Ok(())) => local_read(node).await,
         Ok(Err(reason)) => Err(format!("etcdserver: {reason}")),
         Err(_) => Err("context deadline exceeded".to_owned()),
@@ -158,7 +158,7 @@ async fn run(node: &Node, check: &str) -> Result<(), String> {
     let is_corrupt = |store: &Store| store.is_raised(AlarmKind::Corrupt);
     let is_voter = |store: &Store| store.voters().any(|id| id == node.member_id());
     match check {
-        "data_corruption" => match node.quarantine() {
+        "data_corruption" => match node.state().quarantine() {
             Some(reason) => Err(format!("in quarantine: {}", describe(reason))),
             None if node.reader().view(is_corrupt).await => {
                 Err("alarm activated: CORRUPT".to_owned())

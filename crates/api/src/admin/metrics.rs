@@ -62,7 +62,7 @@ fn render(node: &Node, thread: &mut Unlocked) -> String {
 }
 
 fn member(out: &mut Text, node: &Node, thread: &mut Unlocked) {
-    let (status, metrics) = (node.status(), node.metrics());
+    let (status, metrics) = (node.cluster().status(), node.metrics());
     let is_leader = status.leader == Some(node.member_id());
     out.gauge("etcd_server_has_leader", u8::from(status.leader.is_some()));
     out.gauge("etcd_server_is_leader", u8::from(is_leader));
@@ -71,8 +71,11 @@ fn member(out: &mut Text, node: &Node, thread: &mut Unlocked) {
     out.gauge("etcd_server_is_learner", u8::from(is_learner));
     out.gauge("quorate_raft_term", status.term);
     out.gauge("quorate_data_format", node.reader().format(thread));
-    out.gauge("quorate_quarantined", u8::from(node.quarantine().is_some()));
-    let is_receiving = u8::from(node.is_receiving());
+    out.gauge(
+        "quorate_quarantined",
+        u8::from(node.state().quarantine().is_some()),
+    );
+    let is_receiving = u8::from(node.peers().is_receiving());
     out.gauge("etcd_server_snapshot_apply_in_progress_total", is_receiving);
     for (name, counter) in [
         (
@@ -103,7 +106,7 @@ fn member(out: &mut Text, node: &Node, thread: &mut Unlocked) {
 }
 
 fn backup(out: &mut Text, node: &Node) {
-    let status = node.backup_status();
+    let status = node.backups().backup_status();
     out.gauge("quorate_backup_enabled", u8::from(status.is_some()));
     let status = status.unwrap_or_default();
     out.gauge("quorate_backup_failing", u8::from(!status.error.is_empty()));
@@ -123,7 +126,7 @@ fn backup(out: &mut Text, node: &Node) {
 fn peers(out: &mut Text, node: &Node) {
     let peers = node.metrics().peers.all().into_iter();
     let peers: Vec<_> = peers.map(|(id, peer)| (format!("{id:x}"), peer)).collect();
-    let links = node.links().states().into_iter();
+    let links = node.peers().links().states().into_iter();
     let links: Vec<_> = links
         .map(|link| (format!("{:x}", link.member), link))
         .collect();
@@ -184,10 +187,13 @@ fn peers(out: &mut Text, node: &Node) {
 }
 
 fn requests(out: &mut Text, node: &Node) {
-    let (status, metrics) = (node.status(), node.metrics());
+    let (status, metrics) = (node.cluster().status(), node.metrics());
     out.gauge("etcd_server_proposals_committed_total", status.committed);
     out.gauge("etcd_server_proposals_applied_total", status.applied);
-    out.gauge("etcd_server_proposals_pending", node.waiting().requests);
+    out.gauge(
+        "etcd_server_proposals_pending",
+        node.proposer().waiting().requests,
+    );
     let refused = metrics.requests_refused.get() + metrics.network.requests_refused.get();
     let reads_failed = metrics.reads_failed.get();
     for (name, count) in [
@@ -226,7 +232,7 @@ fn range_times(out: &mut Text, metrics: &Metrics) {
 }
 
 fn disk(out: &mut Text, node: &Node) {
-    let (times, metrics) = (node.disk_times(), node.metrics());
+    let (times, metrics) = (node.process().disk_times(), node.metrics());
     let (log, checkpoints) = (&times.log, &times.checkpoints.syncs);
     out.histogram("etcd_disk_wal_fsync_duration_seconds", &log.syncs);
     out.histogram("etcd_disk_wal_write_duration_seconds", &log.writes);
@@ -238,10 +244,10 @@ fn disk(out: &mut Text, node: &Node) {
     out.gauge("quorate_checkpoint_bytes", metrics.checkpoint_bytes.get());
     let copied = metrics.bytes_moved.get();
     out.counter("quorate_reclaim_copied_bytes_total", copied);
-    if let Some(bytes) = node.directory_bytes() {
+    if let Some(bytes) = node.inspector().directory_bytes() {
         out.gauge("quorate_data_directory_bytes", bytes);
     }
-    if let Some(reserve) = node.disk_reserve() {
+    if let Some(reserve) = node.inspector().disk_reserve() {
         out.gauge("quorate_spare_segments", reserve.segments);
         out.gauge("quorate_checkpoint_reserve_bytes", reserve.checkpoint_bytes);
         out.gauge("quorate_disk_short", u8::from(reserve.is_short));
@@ -299,7 +305,7 @@ fn watches_and_leases(out: &mut Text, node: &Node) {
 
 /// Everything that can accumulate, each with its limit (P8).
 fn limits(out: &mut Text, node: &Node) {
-    let (waiting, config) = (node.waiting(), node.config());
+    let (waiting, config) = (node.proposer().waiting(), node.config());
     let network = &node.metrics().network;
     for (name, value) in [
         ("quorate_waiting_requests", waiting.requests as u64),
@@ -340,7 +346,7 @@ fn limits(out: &mut Text, node: &Node) {
 }
 
 fn tls(out: &mut Text, node: &Node) {
-    let certificates = node.tls().certificates();
+    let certificates = node.peers().tls().certificates();
     if !certificates.is_empty() {
         let name = "quorate_certificate_expiry_timestamp_seconds";
         out.family(name, "gauge");

@@ -13,6 +13,7 @@ mod scope;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate_node::Pace;
+use quorate_node::common_command_bytes;
 use quorate_proto::inspect::{KeyDifference, UndoRequest, UndoResponse};
 use quorate_store::command::{Compare, Op, Operand, Relation, Txn};
 use quorate_store::{Body, Key, KeyRange, Reply, Requester, Revision, Store, ValueError, Values};
@@ -41,7 +42,7 @@ impl Api {
         requester: &Requester,
         request: UndoRequest,
     ) -> Result<Bytes, Status> {
-        if self.node.is_learner() {
+        if self.node.members().is_learner() {
             return Err(status::not_for_learner());
         }
         self.linearize().await?;
@@ -88,7 +89,7 @@ impl Api {
     /// Compares `keys`, in order, and refuses more differences than fit into a transaction.
     async fn differences(&self, scope: &Scope, keys: &[Key]) -> Result<Vec<Difference>, Status> {
         let (mut found, mut bytes) = (Vec::new(), HEADER_BYTES);
-        let mut max_bytes = self.node.common_command_bytes();
+        let mut max_bytes = common_command_bytes(self.node.config());
         let mut pace = Pace::default();
         for key in keys {
             pace.wait(key).await;
@@ -125,7 +126,7 @@ impl Api {
         let accepted = usize::try_from(accepted.min().unwrap_or(0)).unwrap_or(usize::MAX);
         accepted
             .min(MAX_COMMAND_BYTES)
-            .max(self.node.common_command_bytes())
+            .max(common_command_bytes(self.node.config()))
     }
 }
 

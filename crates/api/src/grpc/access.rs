@@ -18,11 +18,11 @@ use quorate_node::{IdentifyError, Unlocked};
 impl Api {
     /// Returns the user who makes a call.
     pub(crate) async fn requester(&self, caller: &Caller) -> Result<Requester, Status> {
-        if !caller.has_token() && !self.node.identities().is_enabled() {
+        if !caller.has_token() && !self.node.logins().identities().is_enabled() {
             return Ok(Requester::Anonymous);
         }
         // Boxed to keep the future of the frequent calls small.
-        let requester = Box::pin(self.node.identify(caller)).await;
+        let requester = Box::pin(self.node.logins().identify(caller)).await;
         requester.map_err(status::unauthenticated)
     }
 
@@ -32,7 +32,7 @@ impl Api {
         requester: &Requester,
         may: impl Fn(&Store, &Rights) -> bool,
     ) -> Result<(), Status> {
-        let judged = self.node.permits(|store| {
+        let judged = self.node.reader().permits(|store| {
             let rights = store.auth().rights(requester)?;
             may(store, rights).then_some(()).ok_or(Refusal::Denied)
         });
@@ -54,7 +54,7 @@ impl Api {
         let reader = self.node.reader();
         reader.view_with(Unlocked::of(context), |store| {
             let auth = store.auth();
-            let requester = self.node.identities().of(caller, auth);
+            let requester = self.node.logins().identities().of(caller, auth);
             let requester =
                 requester.ok_or_else(|| status::unauthenticated(IdentifyError::Token))?;
             auth.rights(&requester).map(drop).map_err(status::auth)

@@ -37,13 +37,13 @@ impl Api {
         certificate: Option<&ClientCertificate>,
     ) -> Result<Admitted, Status> {
         let (node, policy) = (&self.node, Policy::of(method));
-        if !policy.on_learner && node.is_learner() {
+        if !policy.on_learner && node.members().is_learner() {
             return Err(status::not_for_learner());
         }
         let state = match policy.requires {
             Requires::Nothing => Ok(()),
-            Requires::TrustedState => node.admit(),
-            Requires::AllKeys => node.admit_reader(),
+            Requires::TrustedState => node.state().admit(),
+            Requires::AllKeys => node.state().admit_reader(),
         };
         state.map_err(status::unavailable)?;
         if header("client-api-version").is_some_and(|text| std::str::from_utf8(text).is_err()) {
@@ -51,10 +51,10 @@ impl Api {
             return Err(Status::invalid_argument(reason));
         }
         let needs_leader = header("hasleader") == Some(b"true");
-        if needs_leader && node.status().leader.is_none() {
+        if needs_leader && node.cluster().status().leader.is_none() {
             return Err(status::no_leader());
         }
-        let tracer = node.tracer();
+        let tracer = node.process().tracer();
         Ok(Admitted {
             caller: caller(&header, certificate),
             span: tracer.and_then(|tracer| tracer.call(method.service(), method.name(), header)),
@@ -76,7 +76,7 @@ impl Api {
         };
         let requester = self.requester(caller).await;
         let requester = requester.map_err(|status| error_of(method, status))?;
-        if permission != Permission::Keys && self.node.identities().is_enabled() {
+        if permission != Permission::Keys && self.node.logins().identities().is_enabled() {
             // Boxed to keep the future of the frequent calls small.
             Box::pin(self.permit(&requester, |_, rights| !needs_root || rights.is_root())).await?;
         }
@@ -90,7 +90,7 @@ impl Api {
         let admitted = async {
             match permission {
                 // The caller cannot be logged in yet, and a name and a password are short.
-                Permission::Login if self.node.identities().is_enabled() => {
+                Permission::Login if self.node.logins().identities().is_enabled() => {
                     Err(status::auth(Refusal::LoginFailed))
                 }
                 Permission::Login => Ok(()),

@@ -102,7 +102,7 @@ impl Api {
     /// Sets the user of an entry from this member's state. Returns false for an unknown token.
     async fn identify(&self, entry: &mut AuditEntry, caller: &Caller) -> bool {
         let identify = |store: &Store| {
-            let requester = self.node.identities().of(caller, store.auth())?;
+            let requester = self.node.logins().identities().of(caller, store.auth())?;
             entry.set_requester(&requester, store.auth().rights(&requester).is_ok());
             Some(())
         };

@@ -15,7 +15,6 @@ use super::unary::{decode, framed};
 use super::{Api, status};
 use crate::MAX_LIST_ITEMS;
 use quorate_net::Url;
-use quorate_node::Node;
 
 impl Api {
     /// Executes a call of the Cluster service.
@@ -67,8 +66,8 @@ impl Api {
         request: MemberAddRequest,
     ) -> Result<Bytes, Status> {
         let urls = parse_urls(&request.peer_ur_ls)?;
-        let id = Node::new_member_id();
-        let change = self.node.addition(&urls, request.is_learner);
+        let id = self.node.members().new_member_id();
+        let change = self.node.members().addition(&urls, request.is_learner);
         self.change_members(requester, id, change).await?;
         let MemberListResponse {
             header,
@@ -94,7 +93,11 @@ impl Api {
         id: u64,
         change: MemberChange,
     ) -> Result<(), Status> {
-        let changed = self.node.change_members(requester, id, change).await;
+        let changed = self
+            .node
+            .members()
+            .change_members(requester, id, change)
+            .await;
         changed
             .map_err(status::unavailable)?
             .map_err(status::refused)

@@ -48,7 +48,7 @@ impl Api {
             Reply::Deleted { count, prev } => framed(&encode::deleted(header, count, prev)),
             Reply::Compacted => {
                 if awaits_purge {
-                    self.node.purged().await;
+                    self.node.state().purged().await;
                 }
                 let header = Some(header);
                 framed(&CompactionResponse { header })
@@ -76,7 +76,7 @@ impl Api {
         let serializable = request.serializable;
         let range = convert::range(request).map_err(status::refused)?;
         if !serializable {
-            if self.node.is_learner() {
+            if self.node.members().is_learner() {
                 return Err(status::not_for_learner());
             }
             self.linearize().await?;

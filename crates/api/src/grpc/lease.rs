@@ -101,7 +101,7 @@ impl Api {
             // The leader knows the remaining time. This member knows the keys, but may not be up to date.
             self.linearize().await?;
         }
-        let left = self.node.lease_left(id).await;
+        let left = self.node.leases().lease_left(id).await;
         let left = left.map_err(status::unavailable)?;
         // Checked last: otherwise a key attached in the meantime would be revealed.
         self.permit(requester, |store, rights| {
@@ -138,7 +138,7 @@ impl Api {
             all.all(|lease| rights.may_read_lease(lease))
         })
         .await?;
-        let leases = self.node.leases_by_end();
+        let leases = self.node.leases().leases_by_end();
         Ok(LeaseLeasesResponse {
             header: Some(self.header(self.revision())),
             leases: leases.into_iter().map(|id| LeaseStatus { id }).collect(),
@@ -209,7 +209,7 @@ impl Api {
         self.refuse_in_mirror()
             .await
             .map_err(|status| (0, status))?;
-        if !self.node.identities().is_enabled() {
+        if !self.node.logins().identities().is_enabled() {
             return Ok(());
         }
         for (position, id) in ids.iter().enumerate() {

@@ -63,10 +63,10 @@ impl Api {
     }
 
     fn status(&self, store: &Store) -> StatusResponse {
-        let raft = self.node.status();
+        let raft = self.node.cluster().status();
         let header = self.header(Revision::ZERO);
         let no_leader = raft.leader.is_none().then(|| status::NO_LEADER.to_owned());
-        let quarantine = self.node.quarantine().map(describe);
+        let quarantine = self.node.state().quarantine().map(describe);
         let is_learner = !store.voters().any(|id| id == self.node.member_id());
         let size = encode::count(EMPTY_BYTES + store.live_bytes());
         let alarms = store.alarms().keys().map(alarm_text);
@@ -139,7 +139,7 @@ impl Api {
 
     async fn move_leader(&self, target: u64) -> Result<(), Status> {
         let own = self.node.member_id();
-        if self.node.status().leader != Some(own) {
+        if self.node.cluster().status().leader != Some(own) {
             return Err(Status::failed_precondition("etcdserver: not leader"));
         }
         if target == own {
@@ -151,7 +151,7 @@ impl Api {
             return Err(Status::failed_precondition(reason));
         }
         let within = self.node.config().election_timeout;
-        if !self.node.transfer(target, within).await {
+        if !self.node.cluster().transfer(target, within).await {
             let reason = "etcdserver: request timed out, leader transfer took too long";
             return Err(Status::unknown(reason));
         }

@@ -199,7 +199,7 @@ impl Api {
                 loop {
                     sleep(RENEW_EVERY).await;
                     // If this fails, the next renewal may succeed.
-                    let _ = api.node.renew(&[lease]).await;
+                    let _ = api.node.leases().renew(&[lease]).await;
                 }
             };
             let outcome = tokio::select! {

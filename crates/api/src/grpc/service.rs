@@ -188,7 +188,9 @@ impl Api {
         let method = call.method;
         let duration = call.end(code);
         if !Policy::of(method).may_wait {
-            self.node.report_if_slow(method.name(), duration);
+            self.node
+                .slow_requests()
+                .report_if_slow(method.name(), duration);
         }
     }
 

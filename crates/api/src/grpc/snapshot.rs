@@ -100,7 +100,7 @@ fn make(
     entry: &mut AuditEntry,
 ) -> Result<(), Status> {
     let began = Instant::now();
-    let state = node.state_number();
+    let state = node.state().state_number();
     let (header, source) = node.reader().hold(thread);
     if header.head.is_incomplete() {
         return Err(status::unavailable(Unavailable::Incomplete));
@@ -120,7 +120,7 @@ fn make(
     // Purging resumes.
     drop(writer);
     // The file may be a mix of two states.
-    if node.admit().is_err() || node.state_number() != state {
+    if node.state().admit().is_err() || node.state().state_number() != state {
         return Err(Status::aborted(
             "the snapshot was aborted: this member's state is being replaced",
         ));

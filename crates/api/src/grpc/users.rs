@@ -81,7 +81,11 @@ impl Api {
     }
 
     async fn authenticate(&self, request: AuthenticateRequest) -> Result<Bytes, Status> {
-        let token = self.node.log_in(&request.name, &request.password).await;
+        let token = self
+            .node
+            .logins()
+            .log_in(&request.name, &request.password)
+            .await;
         let token = token.map_err(|error| match error {
             LoginError::Refused(refusal) => status::auth(refusal),
             LoginError::WithoutPassword => Status::unknown(
@@ -196,7 +200,7 @@ impl Api {
     }
 
     async fn hash_password(&self, user: &str, password: &str) -> Result<String, Status> {
-        let passwords = &self.node.identities().passwords;
+        let passwords = &self.node.logins().identities().passwords;
         let hash = passwords.hash(user, password).await;
         hash.map_err(|error| Status::invalid_argument(error.to_string()))
     }

@@ -64,8 +64,13 @@ pub(super) async fn add(node: &Node, headers: &HeaderMap) -> Response<Body> {
 }
 
 async fn propose(node: &Node, urls: &[Url]) -> Result<(), (StatusCode, String)> {
-    let (id, change) = (Node::new_member_id(), node.addition(urls, true));
-    let added = node.propose(&Requester::Anonymous, Command::Member { id, change });
+    let (id, change) = (
+        node.members().new_member_id(),
+        node.members().addition(urls, true),
+    );
+    let added = node
+        .proposer()
+        .propose(&Requester::Anonymous, Command::Member { id, change });
     match added.await.map(|outcome| outcome.result) {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(Refusal::Auth(_))) => {

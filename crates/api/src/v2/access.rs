@@ -102,12 +102,12 @@ async fn identify(
     credentials: &Credentials,
     is_local: bool,
 ) -> Result<Requester, IdentifyError> {
-    let is_enabled = || node.identities().is_enabled();
+    let is_enabled = || node.logins().identities().is_enabled();
     let header = credentials.authorization.as_ref();
     if header.is_some() && !is_local && !is_enabled() {
         // This member may not know yet that authentication was enabled. If this read fails, the
         // request will fail too.
-        let _ = node.read_index().await;
+        let _ = node.reader().read_index().await;
     }
     if !is_enabled() {
         return Ok(Requester::Anonymous);
@@ -118,7 +118,7 @@ async fn identify(
         }
         if !is_local {
             // Authentication may have been enabled again since, through the other API.
-            let caught_up = node.read_index().await;
+            let caught_up = node.reader().read_index().await;
             caught_up.map_err(IdentifyError::Unavailable)?;
         }
         return Ok(node
@@ -127,7 +127,7 @@ async fn identify(
             .await);
     };
     let (name, password) = basic(header).ok_or(IdentifyError::Token)?;
-    node.authenticate(&name, &password).await
+    node.logins().authenticate(&name, &password).await
 }
 
 /// Returns the user that the client certificate names, if that user exists and `--client-cert-auth` is set.
@@ -238,7 +238,7 @@ async fn check_root(
         IdentifyError::Token => RootError::Login,
         IdentifyError::Unavailable(reason) => RootError::Unavailable(reason),
     })?;
-    let judged = node.permits(|store| {
+    let judged = node.reader().permits(|store| {
         let is_root = store.auth().rights(&requester)?.is_root();
         is_root.then_some(()).ok_or(Refusal::Denied)
     });
@@ -270,7 +270,7 @@ pub(super) async fn may_write(
     path: &[u8],
     recursive: bool,
 ) -> Result<Result<(), Refusal>, Unavailable> {
-    let judged = node.permits(|store| {
+    let judged = node.reader().permits(|store| {
         let rights = store.auth().rights(requester)?;
         let may = may_all(path, recursive, |range| rights.may_write(range));
         may.then_some(()).ok_or(Refusal::Denied)
@@ -284,7 +284,7 @@ pub(super) async fn may_read_back(node: &Node, requester: &Requester, path: &[u8
         let rights = store.auth().rights(requester);
         rights.is_ok_and(|rights| rights.may_read(&point(path)))
     };
-    !node.identities().is_enabled() || node.reader().view(may_read).await
+    !node.logins().identities().is_enabled() || node.reader().view(may_read).await
 }
 
 /// Removes the values that the caller has not sent from the response to a write.

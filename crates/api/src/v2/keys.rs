@@ -65,7 +65,7 @@ pub(super) async fn handle(node: &Node, key: &[u8], request: &mut Request<Body>)
 
 /// Checks that the client may write `key`, before a long body is read.
 async fn admit_long(node: &Node, credentials: &Credentials, key: &[u8]) -> Result<(), Error> {
-    if !node.identities().is_enabled() {
+    if !node.logins().identities().is_enabled() {
         return Ok(());
     }
     let requester = identify(node, credentials, false).await?;
@@ -105,7 +105,8 @@ pub(crate) async fn execute(node: &Node, request: KeysRequest) -> KeysResponse {
     let response = perform(node, request).await;
     // A read may wait for a change.
     if !matches!(method, Method::GET | Method::HEAD) {
-        node.report_if_slow(method.as_str(), began.elapsed());
+        node.slow_requests()
+            .report_if_slow(method.as_str(), began.elapsed());
     }
     response.unwrap_or_else(|error| failure(node, &method, &error))
 }
@@ -122,9 +123,9 @@ async fn perform(node: &Node, request: KeysRequest) -> Result<KeysResponse, Erro
     };
     let path = key.strip_suffix(b"/").unwrap_or(key);
     let path = Path::parse(Bytes::copy_from_slice(path)).map_err(Error::invalid_form)?;
-    node.admit_reader().map_err(unavailable)?;
+    node.state().admit_reader().map_err(unavailable)?;
     if method == Method::GET && params.quorum {
-        node.read_index().await.map_err(unavailable)?;
+        node.reader().read_index().await.map_err(unavailable)?;
         return get(node, &by, &path, &params).await;
     }
     if method == Method::GET && params.wait {
@@ -179,7 +180,10 @@ async fn write(
         return Err(Error::invalid_form(FormError::TooLarge));
     }
     let kind = WriteKind::from(&request.op);
-    let proposed = node.propose(&by.requester, Command::Tree(request)).await;
+    let proposed = node
+        .proposer()
+        .propose(&by.requester, Command::Tree(request))
+        .await;
     let outcome = proposed.map_err(unavailable)?;
     node.metrics().tree.wrote(kind, outcome.result.is_ok());
     let is_readable = access::may_read_back(node, &by.requester, by.path).await;
@@ -254,7 +258,7 @@ async fn get(
         let scope = (at, params.recursive, sees);
         let last = (!params.sorted).then(|| listing::oldest_last(store, path, at));
         let last = last.flatten();
-        let now = node.cluster_time();
+        let now = node.cluster().cluster_time();
         let listing = Listing::begin(&mut body, (path, there), scope, now, last, values);
         let mut listing = listing.map_err(broken)?;
         listing.write(&mut body, store, values).map_err(broken)?;

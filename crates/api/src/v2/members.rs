@@ -97,7 +97,7 @@ pub(super) async fn members(
 }
 
 fn get(node: &Node, store: &Store, name: Option<&[u8]>) -> Result<Response<Body>, V2Error> {
-    let leader = node.status().leader;
+    let leader = node.cluster().status().leader;
     let body = match name {
         None => format!("{{\"members\":{}}}\n", list(store, member)),
         Some(b"leader") => {
@@ -138,14 +138,14 @@ async fn change(
     let (id, change, added) = match *request.method() {
         Method::POST => {
             let urls = peer_urls(node, request).await?;
-            let id = Node::new_member_id();
+            let id = node.members().new_member_id();
             // The response has the added member, even if it has already been removed.
             let added = Member {
                 id,
                 peer_urls: urls.iter().map(Url::to_string).collect(),
                 ..Member::default()
             };
-            (id, node.addition(&urls, false), Some(added))
+            (id, node.members().addition(&urls, false), Some(added))
         }
         Method::PUT => {
             let id = parse_id(name)?;
@@ -159,7 +159,7 @@ async fn change(
         entry.describe(format_args!("peerURLs={peer_urls:?}"));
     }
     let is_removal = change == MemberChange::Remove;
-    let changed = node.change_members(requester, id, change).await;
+    let changed = node.members().change_members(requester, id, change).await;
     let changed = changed.map_err(V2Error::not_changed)?;
     changed.map_err(|refusal| match refusal {
         Refusal::MemberExists => V2Error(409, "membership: ID exists".to_owned()),

@@ -68,7 +68,7 @@ pub(super) fn found(
     index: Revision,
     body: Content,
 ) -> KeysResponse {
-    let raft = node.status();
+    let raft = node.cluster().status();
     KeysResponse {
         status,
         kind: JSON,

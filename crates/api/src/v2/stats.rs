@@ -24,7 +24,7 @@ pub(super) fn stats(node: &Node, method: &Method, path: &[u8]) -> Response<Body>
     if method != Method::GET {
         return method_not_allowed("GET");
     }
-    let leads = node.status().leader == Some(node.member_id());
+    let leads = node.cluster().status().leader == Some(node.member_id());
     if path == b"/v2/stats/leader" && !leads {
         let text = "{\"message\":\"not current leader\"}";
         return json_only(StatusCode::FORBIDDEN, text);
@@ -33,10 +33,10 @@ pub(super) fn stats(node: &Node, method: &Method, path: &[u8]) -> Response<Body>
 }
 
 fn this_member(node: &Node) -> String {
-    let status = node.status();
+    let status = node.cluster().status();
     let state = raft_state(node, status.leader);
-    let (started, uptime) = node.started();
-    let known_for = node.leader_known_for().min(uptime);
+    let (started, uptime) = node.process().started();
+    let known_for = node.cluster().leader_known_for().min(uptime);
     let found_ms = u64::try_from((uptime - known_for).as_millis()).unwrap_or(0);
     let found = json::rfc3339(UnixMs(started.0 + found_ms));
     let started = json::rfc3339(started);
@@ -62,7 +62,7 @@ pub(crate) fn raft_state(node: &Node, leader: Option<u64>) -> &'static str {
 
 fn leader(node: &Node) -> String {
     let peers = node.metrics().peers.all();
-    let links = node.links().states().into_iter();
+    let links = node.peers().links().states().into_iter();
     let mut followers: Vec<_> = links
         .map(|link| {
             let times = peers

@@ -21,7 +21,7 @@ pub(crate) fn begin<'a>(
     path: &str,
     header: impl Fn(&str) -> Option<&'a [u8]>,
 ) -> Option<RequestSpan> {
-    let tracer = node.tracer()?;
+    let tracer = node.process().tracer()?;
     let route = TRACED.into_iter().find(|route| path.starts_with(route))?;
     let is_tls = CONNECTION.try_with(|open| open.is_tls()).unwrap_or(false);
     let scheme = if is_tls { "https" } else { "http" };

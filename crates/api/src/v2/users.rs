@@ -48,7 +48,7 @@ pub(super) async fn handle(
         return Some(method_not_allowed(allowed));
     }
     if (kind, &method) == ("enable", &Method::GET) {
-        let enabled = node.identities().is_enabled();
+        let enabled = node.logins().identities().is_enabled();
         let text = format!("{{\"enabled\":{enabled}}}\n");
         return Some(json_response(node, StatusCode::OK, text));
     }
@@ -182,7 +182,7 @@ async fn put_user(
         None => None,
         Some(password) => {
             entry.describe(format_args!("sets_password=true"));
-            let hash = node.identities().passwords.hash(name, &password);
+            let hash = node.logins().identities().passwords.hash(name, &password);
             Some(hash.await.map_err(V2Error::bad_request)?)
         }
     };
@@ -307,7 +307,7 @@ async fn delete_role(node: &Node, requester: &Requester, name: &str) -> UsersRes
 
 async fn change(node: &Node, requester: &Requester, write: Write) -> Result<auth::Reply, V2Error> {
     let body = Command::Auth(Change::Tree(write));
-    let done = node.propose(requester, body).await;
+    let done = node.proposer().propose(requester, body).await;
     match done.map_err(V2Error::not_changed)?.result {
         Ok(Reply::Auth(reply)) => Ok(reply),
         Err(quorate_store::Refusal::Auth(auth::Refusal::Tree(refusal))) => Err(refused(refusal)),

@@ -155,7 +155,7 @@ fn min_segment_bytes(config: &Config) -> u64 {
 }
 
 /// Length in bytes of the longest command that fits into the log of every member, also on a small disk.
-pub(crate) fn common_command_bytes(config: &Config) -> usize {
+pub fn common_command_bytes(config: &Config) -> usize {
     let segment_bytes = u32::try_from(min_segment_bytes(config)).unwrap_or(u32::MAX);
     JournalConfig { segment_bytes }.longest_entry()
 }

@@ -62,7 +62,7 @@ fn check_only_member(
 /// Returns a warning if a cluster of several members has not had a leader yet, and was created with other settings.
 pub async fn check_first_settings(config: &Config, node: &Node) -> Option<String> {
     let named = compared_setting(config, node.cluster_id())?;
-    let has_never_had_leader = node.has_never_had_leader();
+    let has_never_had_leader = node.cluster().has_never_had_leader();
     let members = |store: &Store| Vec::from_iter(store.members().values().map(member_text));
     let members = node.reader().view(members).await;
     (has_never_had_leader && members.len() > 1).then(|| {

@@ -353,7 +353,10 @@ async fn restart(line: &str, commands: &[Body]) -> Result<String, String> {
         running.publish().await.expect("a leader");
         let warning = bootstrap::check_alone(&settings, &running.node).await;
         for command in commands {
-            let outcome = running.node.propose(&Requester::Member, command.clone());
+            let outcome = running
+                .node
+                .proposer()
+                .propose(&Requester::Member, command.clone());
             outcome.await.expect("a leader").result.expect("valid");
         }
         warning

@@ -40,7 +40,7 @@ impl Api {
 
 fn read(node: &Node, location: &Location, verify: bool) -> Result<BackupsResponse, BackupError> {
     let (catalog, restored_revision, problems) = if verify {
-        let verified = node.verify_backup(location)?;
+        let verified = node.backups().verify_backup(location)?;
         (verified.catalog, verified.revision, verified.problems)
     } else {
         (location.open()?.catalog()?, 0, Vec::new())

@@ -12,7 +12,7 @@ use crate::grpc::Api;
 impl Api {
     /// Answers `Members`. A member that does not respond is reported as unreachable after a second.
     pub(super) async fn inspect_members(&self) -> MembersResponse {
-        let leader = self.node.status().leader;
+        let leader = self.node.cluster().status().leader;
         let copied = self.view(|store| {
             let known = Vec::from_iter(store.members().values().cloned());
             (known, store.alarms().clone())
@@ -49,10 +49,10 @@ impl Api {
 
     pub(crate) async fn status_of(&self, member: u64) -> Option<StatusAnswer> {
         if member != self.node.member_id() {
-            return self.node.status_of(member).await;
+            return self.node.inspector().status_of(member).await;
         }
         Some(StatusAnswer {
-            status: Some(self.node.own_status().await),
+            status: Some(self.node.inspector().own_status().await),
             clock_ahead_ms: 0,
         })
     }

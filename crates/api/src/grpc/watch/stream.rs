@@ -136,7 +136,7 @@ impl WatchBody {
 
     fn step(&mut self, context: &mut Context<'_>) -> Result<Next, Status> {
         let mut encoder = Encoder {
-            identities: self.api.node.identities(),
+            identities: self.api.node.logins().identities(),
             caller: &self.caller,
             cache: &self.api.recent_events,
             header: self.api.header(Revision::ZERO),

@@ -70,7 +70,7 @@ impl Cluster {
             let leaders: Vec<_> = self
                 .members
                 .iter()
-                .map(|m| m.node.status().leader)
+                .map(|m| m.node.cluster().status().leader)
                 .collect();
             let first = leaders[0];
             if first.is_some() && leaders.iter().all(|leader| *leader == first) {
@@ -501,7 +501,7 @@ fn a_follower_catches_up_before_it_answers_a_progress_request() {
         for attempt in 0.. {
             assert!(attempt < 100, "the answers were never up to date");
             for member in &cluster.members {
-                member.node.read_index().await.expect("a leader");
+                member.node.reader().read_index().await.expect("a leader");
             }
             let put = PutRequest {
                 key: "k".into(),

@@ -80,7 +80,7 @@ fn leaderless_member_refuses_peers_without_a_proof() {
         let response = greet(address, &node, gone.node.member_id(), "").await;
         assert!(response.starts_with("HTTP/1.1 409"), "{response}");
         gone.stop().await;
-        while node.status().leader.is_some() {
+        while node.cluster().status().leader.is_some() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let response = greet(address, &node, 0xdead, "").await;

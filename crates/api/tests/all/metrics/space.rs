@@ -161,7 +161,7 @@ fn a_client_clears_the_alarm_until_a_write_is_refused_again() {
         // An alarm raised by a client stays when there is space again.
         client.alarm(AlarmAction::Activate, id).await;
         client.delete_all().await;
-        member.node.purged().await;
+        member.node.state().purged().await;
         client
             .put("small", 1)
             .await

@@ -22,7 +22,7 @@ fn run(test: impl AsyncFnOnce(Session) -> Session) {
 
 async fn put_many(session: &Session) {
     let put = |number: usize| {
-        session.node.propose(
+        session.node.proposer().propose(
             &Requester::Member,
             Command::Put(Put {
                 key: format!("/d/{number:04}").into(),
@@ -47,6 +47,7 @@ async fn delete_all(session: &Session) {
     });
     session
         .node
+        .proposer()
         .propose(&Requester::Member, delete)
         .await
         .expect("an answer")
@@ -60,6 +61,7 @@ async fn compact(session: &Session, revision: Revision) {
     };
     session
         .node
+        .proposer()
         .propose(&Requester::Member, compact)
         .await
         .expect("an answer")
@@ -164,7 +166,7 @@ fn a_listing_whose_revision_is_purged_breaks() {
         delete_all(&session).await;
         let latest = session.node.reader().revision();
         compact(&session, latest).await;
-        session.node.purged().await;
+        session.node.state().purged().await;
         assert!(
             to_bytes(listing, usize::MAX).await.is_err(),
             "it must not end cleanly"

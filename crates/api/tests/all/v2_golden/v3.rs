@@ -36,6 +36,7 @@ pub(super) async fn run(node: &Node, request: &str) -> String {
     };
     outcome(
         &node
+            .proposer()
             .propose(&Requester::Member, body)
             .await
             .expect("an answer"),

@@ -183,7 +183,12 @@ fn a_replay_of_100_000_revisions_can_be_resumed_from_every_header() {
         let member = Member::start().await;
         let write = async |number: usize| {
             let put = quorate_store::Body::Put(convert::put(put(number % 7)).unwrap());
-            member.node.propose(&Requester::Member, put).await.unwrap();
+            member
+                .node
+                .proposer()
+                .propose(&Requester::Member, put)
+                .await
+                .unwrap();
         };
         stream::iter(0..REVISIONS)
             .for_each_concurrent(500, write)

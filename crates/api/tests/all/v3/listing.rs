@@ -343,9 +343,13 @@ fn a_physical_compaction_does_not_take_the_grace_period_of_the_next_one() {
         let (member, ..) = filled().await;
         // This task continues after the purge has run, but before the member reports that.
         let compaction = quorate_store::Body::Compact { revision: 2 };
-        let outcome = member.node.propose(&Requester::Member, compaction).await;
+        let outcome = member
+            .node
+            .proposer()
+            .propose(&Requester::Member, compaction)
+            .await;
         outcome.unwrap().result.unwrap();
-        member.node.purged().await;
+        member.node.state().purged().await;
         let (_, trailers) = overtaken(&member, &all(), false).await;
         assert_eq!(trailers["grpc-status"], "0");
         member.stop().await;

@@ -21,7 +21,7 @@ fn put(value_bytes: usize) -> Body {
 /// Proposes a command `count` times while the driver, which runs on this thread, has no turn.
 /// Returns how many were accepted.
 fn flood(node: &Node, body: &Body, count: usize) -> usize {
-    let proposals = (0..count).map(|_| node.propose(&Requester::Member, body.clone()));
+    let proposals = (0..count).map(|_| node.proposer().propose(&Requester::Member, body.clone()));
     let refusals = proposals.filter_map(|proposal| proposal.now_or_never());
     let refusals =
         refusals.inspect(|result| assert_eq!(*result, Err(Unavailable::TooManyRequests)));
@@ -40,11 +40,16 @@ fn requests_beyond_the_waiting_limits_are_refused_and_the_member_recovers() {
         ];
         for (body, count, accepted) in floods {
             assert_eq!(flood(node, &body, count), accepted);
-            while node.waiting().requests > 0 {
+            while node.proposer().waiting().requests > 0 {
                 tokio::time::sleep(std::time::Duration::from_millis(10)).await;
             }
         }
-        assert!(node.propose(&Requester::Member, put(1)).await.is_ok());
+        assert!(
+            node.proposer()
+                .propose(&Requester::Member, put(1))
+                .await
+                .is_ok()
+        );
         member.stop().await;
     });
 }
@@ -53,7 +58,7 @@ fn requests_beyond_the_waiting_limits_are_refused_and_the_member_recovers() {
 fn transaction_with_a_response_of_gigabytes_is_refused_before_the_log() {
     block_on(async {
         let member = Member::start().await;
-        let propose = |body| member.node.propose(&Requester::Member, body);
+        let propose = |body| member.node.proposer().propose(&Requester::Member, body);
         propose(put(1 << 20)).await.expect("a put");
         let txn = Txn {
             success: vec![Op::Range(Range::all(KeyRange::point("key".into()))); 25_600],

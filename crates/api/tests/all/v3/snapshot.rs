@@ -244,7 +244,7 @@ fn a_snapshot_is_of_one_revision_while_writes_and_compactions_go_on() {
         }
         std::fs::write(&file, bytes).unwrap();
         // Compacted versions are purged after the snapshot.
-        member.node.purged().await;
+        member.node.state().purged().await;
         let hash = maintenance.hash_kv(HashKvRequest { revision: 0 }).await;
         assert!(hash.expect("a hash").into_inner().compact_revision > 1_000);
         member.stop().await;
@@ -287,7 +287,7 @@ fn disconnected_snapshot_client_releases_its_state() {
         kv.compact(compaction).await.expect("a compaction");
         drop(stream);
         // Must not hang.
-        member.node.purged().await;
+        member.node.state().purged().await;
         member.stop().await;
     });
 }

@@ -31,7 +31,7 @@ async fn at_response<T: Send + 'static>(node: &Node, body: Body, inspect: fn(&No
     let inspected = node.clone();
     let probe = Box::new(move || drop(sender.send(inspect(&inspected))));
     let waker = Waker::from(Arc::new(Probe(Mutex::new(Some(probe)))));
-    let mut proposal = pin!(node.propose(&Requester::Member, body));
+    let mut proposal = pin!(node.proposer().propose(&Requester::Member, body));
     let polled = proposal.as_mut().poll(&mut Context::from_waker(&waker));
     assert!(polled.is_pending());
     let value = receiver.await.expect("the driver responds");
@@ -47,9 +47,12 @@ fn lease_table_is_updated_before_the_response() {
         let member = Member::start().await;
         let (node, id) = (&member.node, 7);
         let grant = Body::LeaseGrant { id, ttl_s: 600 };
-        assert_eq!(at_response(node, grant, Node::leases_by_end).await, [id]);
+        assert_eq!(
+            at_response(node, grant, |node| node.leases().leases_by_end()).await,
+            [id]
+        );
         let revoke = Body::LeaseRevoke { id };
-        let leases = at_response(node, revoke, Node::leases_by_end).await;
+        let leases = at_response(node, revoke, |node| node.leases().leases_by_end()).await;
         assert!(leases.is_empty());
         member.stop().await;
     });
@@ -59,7 +62,7 @@ fn lease_table_is_updated_before_the_response() {
 fn applied_index_is_updated_before_the_response() {
     block_on(async {
         let member = Member::start().await;
-        let status = at_response(&member.node, Body::Tick, Node::status).await;
+        let status = at_response(&member.node, Body::Tick, |node| node.cluster().status()).await;
         assert_eq!(status.applied, status.committed);
         member.stop().await;
     });
@@ -69,11 +72,11 @@ fn applied_index_is_updated_before_the_response() {
 fn physical_compaction_does_not_mistake_the_previous_purge_for_its_own() {
     block_on(async {
         let member = Member::start().await;
-        member.node.purged().await;
-        let is_purged = |node: &Node| node.purged().now_or_never().is_some();
+        member.node.state().purged().await;
+        let is_purged = |node: &Node| node.state().purged().now_or_never().is_some();
         let compaction = Body::Compact { revision: 1 };
         assert!(!at_response(&member.node, compaction, is_purged).await);
-        member.node.purged().await;
+        member.node.state().purged().await;
         member.stop().await;
     });
 }
@@ -90,7 +93,11 @@ fn nospace_alarm_is_raised_before_the_write_is_refused() {
         let mut client = KvClient::new(member.channel().await);
         client.put(put.clone()).await.unwrap();
         let body = Body::Put(quorate_proto::convert::put(put).unwrap());
-        let outcome = member.node.propose(&Requester::Member, body).await;
+        let outcome = member
+            .node
+            .proposer()
+            .propose(&Requester::Member, body)
+            .await;
         assert!(outcome.unwrap().result.is_err());
         let reader = member.node.reader();
         assert!(
