@@ -13,10 +13,10 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let limits = Limits {
         max_txn_ops: usize::MAX,
     };
-    command.body.check(limits).expect("a valid request");
-    let entry = Draft::new(command.id, command.wall, &command.body).stamp(command.time);
+    command.operation.check(limits).expect("a valid request");
+    let entry = Draft::new(command.id, command.wall, &command.operation).stamp(command.time);
     let again = Command::decode(&entry).expect("what was written is read");
-    let twice = Draft::new(again.id, again.wall, &again.body).stamp(again.time);
+    let twice = Draft::new(again.id, again.wall, &again.operation).stamp(again.time);
     assert_eq!(entry, twice);
     quorate_fuzz::apply(&Bytes::copy_from_slice(bytes));
 });

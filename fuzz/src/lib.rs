@@ -3,18 +3,23 @@
 use bytes::Bytes;
 use quorate_log::{Disk, MemoryDisk};
 use quorate_member::DiskValues;
-use quorate_store::command::{Blob, Body, Draft, Put, RequestId};
+use quorate_store::command::{Blob, Draft, Operation, Put, RequestId};
 use quorate_store::{
     ClusterTime, Command, LogPosition, Requester, Revision, Store, UnixMs, mirror,
 };
 
 /// Applies an entry to a store with a key and to a new mirror, and then continues to use both.
 pub fn apply(entry: &Bytes) {
-    let encode = |body: Body| {
-        let draft = Draft::requested_by(&Requester::Member, RequestId::default(), UnixMs(0), &body);
+    let encode = |operation: Operation| {
+        let draft = Draft::requested_by(
+            &Requester::Member,
+            RequestId::default(),
+            UnixMs(0),
+            &operation,
+        );
         draft.stamp(ClusterTime(u64::MAX))
     };
-    let put = encode(Body::Put(Put {
+    let put = encode(Operation::Put(Put {
         key: "/a".into(),
         value: Blob::new("value".into()),
         lease: 0,
@@ -22,7 +27,7 @@ pub fn apply(entry: &Bytes) {
         ignore_value: false,
         ignore_lease: false,
     }));
-    let begin = encode(Body::Mirror(mirror::Change::Begin {
+    let begin = encode(Operation::Mirror(mirror::Change::Begin {
         source: 1,
         complete_at: Revision::FIRST,
         attempt: 0,
@@ -41,13 +46,16 @@ pub fn apply(entry: &Bytes) {
         }
         let (revision, v2) = (store.revision(), mirror::V2Tree::default());
         let attempt = store.mirror().map_or(0, |mirror| mirror.attempt);
-        let end = encode(Body::Mirror(mirror::Change::End {
+        let end = encode(Operation::Mirror(mirror::Change::End {
             revision,
             v2,
             attempt,
         }));
         let revision = revision.to_wire();
-        let (expire, compact) = (encode(Body::Expire), encode(Body::Compact { revision }));
+        let (expire, compact) = (
+            encode(Operation::Expire),
+            encode(Operation::Compact { revision }),
+        );
         for entry in [&end, &put, &put, &expire, &compact] {
             apply(&mut store, entry);
         }

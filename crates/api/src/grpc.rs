@@ -38,7 +38,7 @@ use std::time::Duration;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::method::Method;
-use quorate_store::{Body, Outcome, Reply, Requester, Revision, Store};
+use quorate_store::{Operation, Outcome, Reply, Requester, Revision, Store};
 use tokio::sync::Semaphore;
 use tonic::Status;
 
@@ -128,10 +128,10 @@ impl Api {
         &self,
         requester: &Requester,
         request_bytes: usize,
-        body: Body,
+        operation: Operation,
     ) -> Result<(ResponseHeader, Reply), Status> {
         limits::check_request(request_bytes, self.node.config()).map_err(status::refused)?;
-        let proposed = self.node.proposer().propose(requester, body).await;
+        let proposed = self.node.proposer().propose(requester, operation).await;
         let Outcome { revision, result } = proposed.map_err(status::unavailable)?;
         let reply = result.map_err(status::refused)?;
         Ok((self.header(revision), reply))

@@ -8,7 +8,7 @@ use quorate_log::{Config, EntryAt, Identity, Journal, MemoryDisk};
 use quorate_member::transfer::Sending;
 use quorate_member::{Committed, DiskValues, Machine};
 use quorate_store::command::{Blob, Draft, Put, RequestId};
-use quorate_store::{Body, BytesError, ClusterTime, UnixMs, ValueAt, Values};
+use quorate_store::{BytesError, ClusterTime, Operation, UnixMs, ValueAt, Values};
 
 use super::RecoveryTarget::{Latest, Revision, Time};
 use super::*;
@@ -107,7 +107,7 @@ impl Source {
         for revision in (5..=30).step_by(5) {
             source.write_up_to(revision, 0);
             source.apply(
-                &Body::Compact {
+                &Operation::Compact {
                     revision: revision as i64,
                 },
                 10 * revision,
@@ -127,9 +127,9 @@ impl Source {
         )
     }
 
-    fn apply(&mut self, body: &Body, time: u64) {
+    fn apply(&mut self, operation: &Operation, time: u64) {
         let wall = UnixMs(self.clock + time);
-        let data = Draft::new(RequestId::default(), wall, body).stamp(ClusterTime(time));
+        let data = Draft::new(RequestId::default(), wall, operation).stamp(ClusterTime(time));
         let (index, term) = (self.log.0.len() as u64, 1);
         let place = EntryAt {
             segment: index as u32,
@@ -159,7 +159,7 @@ impl Source {
                 ignore_value: false,
                 ignore_lease: false,
             };
-            self.apply(&Body::Put(put), 10 * revision);
+            self.apply(&Operation::Put(put), 10 * revision);
         }
     }
 
@@ -303,9 +303,9 @@ fn backup_3_every_revision_and_time_is_restored() {
 #[test]
 fn a_gap_is_filled_from_the_history_in_the_next_copy() {
     let mut source = Source::filled();
-    source.apply(&Body::LeaseGrant { id: 7, ttl_s: 9 }, 300);
+    source.apply(&Operation::LeaseGrant { id: 7, ttl_s: 9 }, 300);
     source.write_up_to(33, 7);
-    source.apply(&Body::LeaseRevoke { id: 7 }, 340);
+    source.apply(&Operation::LeaseRevoke { id: 7 }, 340);
     source.uploaded = source.now().index;
     source.write_up_to(36, 0);
     source.upload();
@@ -341,7 +341,7 @@ fn a_revision_is_restored_from_a_later_copy_if_its_own_is_corrupt() {
     source.write_up_to(3, 0);
     let copy = source.copy(0).finish(&|| {}).unwrap();
     source.truncate(&copy.part_name(0));
-    source.apply(&Body::Tick, 30);
+    source.apply(&Operation::Tick, 30);
     source.copy(0).finish(&|| {}).unwrap();
     assert_eq!(source.revision_at(Revision(3)), Some(3));
 }

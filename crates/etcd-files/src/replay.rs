@@ -10,8 +10,8 @@ use bytes::Bytes;
 use quorate_store::command::{Draft, Limits, Op, RequestId, Txn};
 use quorate_store::mirror::{Batch, Change};
 use quorate_store::{
-    AlarmKind, Body, BytesError, ClusterTime, Command, FileVersion, InlineValue, KeyKind,
-    LogPosition, Reply, Requester, Revision, Store, UnixMs, Value, ValueAt, ValueError, Values,
+    AlarmKind, BytesError, ClusterTime, Command, FileVersion, InlineValue, KeyKind, LogPosition,
+    Operation, Reply, Requester, Revision, Store, UnixMs, Value, ValueAt, ValueError, Values,
 };
 
 use super::database::Row;
@@ -117,7 +117,7 @@ impl<'a> Replay<'a> {
         let request = Request::read(entry.data.clone());
         let command = request.and_then(|request| request.command(time, salt));
         let command = command.map_err(|error| ImportError::Entry { index, error })?;
-        let Some((requester, body)) = command else {
+        let Some((requester, operation)) = command else {
             return Ok(());
         };
         let is_full = self.store.is_raised(AlarmKind::NoSpace);
@@ -126,20 +126,20 @@ impl<'a> Replay<'a> {
         let auth = self.store.auth();
         let is_outdated = matches!(requester, Requester::User { revision, .. }
             if auth.is_enabled() && revision < auth.revision().min(max_auth_revision));
-        match &body {
+        match &operation {
             // etcd refuses these after any change of users or roles; the store keeps the login.
-            Body::Put(_) | Body::DeleteRange(_) | Body::Txn(_) if is_outdated => {}
+            Operation::Put(_) | Operation::DeleteRange(_) | Operation::Txn(_) if is_outdated => {}
             // The store allows a revocation, so that leases expire. etcd refuses both.
-            Body::LeaseRevoke { .. } | Body::Txn(_) if self.store.is_raised(AlarmKind::Corrupt) => {
-            }
+            Operation::LeaseRevoke { .. } | Operation::Txn(_)
+                if self.store.is_raised(AlarmKind::Corrupt) => {}
             // Under NOSPACE, etcd refuses only puts that are not nested.
-            Body::Txn(txn) if is_full && has_own_put(txn) => {}
-            Body::Txn(txn) if is_full || txn.check(NO_LIMIT).is_err() => {
-                if self.store.permit(&requester, &body).is_ok() {
+            Operation::Txn(txn) if is_full && has_own_put(txn) => {}
+            Operation::Txn(txn) if is_full || txn.check(NO_LIMIT).is_err() => {
+                if self.store.permit(&requester, &operation).is_ok() {
                     self.apply_as_etcd(txn, time)?;
                 }
             }
-            _ => drop(self.apply(&requester, &body, (time, UnixMs(0)))?),
+            _ => drop(self.apply(&requester, &operation, (time, UnixMs(0)))?),
         }
         Ok(())
     }
@@ -150,7 +150,7 @@ impl<'a> Replay<'a> {
         if writes.is_empty() {
             return Ok(());
         }
-        let body = Body::Mirror(Change::Write(Batch {
+        let body = Operation::Mirror(Change::Write(Batch {
             after: self.store.revision(),
             revision: self.store.revision().next(),
             compacted: -1,
@@ -160,7 +160,7 @@ impl<'a> Replay<'a> {
         // The store refers to long values by their positions in an encoded command.
         let bytes = Draft::new(RequestId::default(), UnixMs(0), &body).stamp(time);
         let command = Command::decode(&bytes).expect("each key is written once");
-        let Body::Mirror(Change::Write(batch)) = command.body else {
+        let Operation::Mirror(Change::Write(batch)) = command.operation else {
             unreachable!("a command is decoded as it was encoded");
         };
         self.store.import_revision(batch, self.values.add(bytes));
@@ -171,10 +171,10 @@ impl<'a> Replay<'a> {
     pub(crate) fn apply(
         &mut self,
         requester: &Requester,
-        body: &Body,
+        operation: &Operation,
         (time, wall): (ClusterTime, UnixMs),
     ) -> Result<Option<Reply>, ValueError> {
-        let proposal = Draft::requested_by(requester, RequestId::default(), wall, body);
+        let proposal = Draft::requested_by(requester, RequestId::default(), wall, operation);
         let bytes = proposal.stamp(time);
         let Ok(command) = Command::decode(&bytes) else {
             return Ok(None);

@@ -10,7 +10,7 @@ use quorate_proto::convert;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use quorate_store::auth::Change;
-use quorate_store::{Alarm, AlarmBy, Body, ClusterTime, KeyRange, Requester};
+use quorate_store::{Alarm, AlarmBy, ClusterTime, KeyRange, Operation, Requester};
 
 /// The shortest lease of an etcd with the default election timeout.
 const MIN_TTL_S: i64 = 2;
@@ -206,7 +206,7 @@ impl Request {
         self,
         time: ClusterTime,
         salt: [u8; 16],
-    ) -> Result<Option<(Requester, Body)>, DecodeError> {
+    ) -> Result<Option<(Requester, Operation)>, DecodeError> {
         let user = match self.header.unwrap_or_default() {
             header if header.username.is_empty() => Requester::Anonymous,
             header => Requester::User {
@@ -217,7 +217,7 @@ impl Request {
         Ok(match self.action {
             Some(Action::Txn(data)) => {
                 let txn = convert::unchecked_txn(decode_txn(data, TXN_LEVELS)?);
-                txn.ok().map(|txn| (user, Body::Txn(Box::new(txn))))
+                txn.ok().map(|txn| (user, Operation::Txn(Box::new(txn))))
             }
             action => action.and_then(|action| action.command(user, time, salt)),
         })
@@ -250,12 +250,12 @@ fn decode_txn(data: Bytes, levels: usize) -> Result<pb::TxnRequest, DecodeError>
 }
 
 impl LeaseCheckpoints {
-    fn command(self, time: ClusterTime) -> Body {
+    fn command(self, time: ClusterTime) -> Operation {
         let end = |lease: LeaseCheckpoint| {
             let left_ms = u64::try_from(lease.remaining_s).ok()?.saturating_mul(1_000);
             (left_ms > 0).then(|| (lease.id, ClusterTime(time.0.saturating_add(left_ms))))
         };
-        Body::LeaseEnds {
+        Operation::LeaseEnds {
             leases: self.checkpoints.into_iter().filter_map(end).collect(),
         }
     }
@@ -268,25 +268,25 @@ impl Action {
         user: Requester,
         time: ClusterTime,
         salt: [u8; 16],
-    ) -> Option<(Requester, Body)> {
+    ) -> Option<(Requester, Operation)> {
         // etcd checks the permissions for these before it logs them.
-        let member = |body| Some((Requester::Member, body));
-        let body = match self {
-            Self::Put(request) => Body::Put(convert::put(request).ok()?),
-            Self::DeleteRange(request) => Body::DeleteRange(convert::delete(request).ok()?),
-            Self::LeaseRevoke(pb::LeaseRevokeRequest { id }) => Body::LeaseRevoke { id },
+        let member = |operation| Some((Requester::Member, operation));
+        let operation = match self {
+            Self::Put(request) => Operation::Put(convert::put(request).ok()?),
+            Self::DeleteRange(request) => Operation::DeleteRange(convert::delete(request).ok()?),
+            Self::LeaseRevoke(pb::LeaseRevokeRequest { id }) => Operation::LeaseRevoke { id },
             Self::Compact(pb::CompactionRequest { revision, .. }) => {
-                return member(Body::Compact { revision });
+                return member(Operation::Compact { revision });
             }
             Self::LeaseGrant(pb::LeaseGrantRequest { id, ttl }) => {
                 let ttl_s = ttl.max(MIN_TTL_S);
-                return member(Body::LeaseGrant { id, ttl_s });
+                return member(Operation::LeaseGrant { id, ttl_s });
             }
             Self::LeaseCheckpoints(checkpoints) => return member(checkpoints.command(time)),
             Self::Alarm(request) => return member(alarm(&request)?),
-            other => Body::Auth(other.auth_change(salt)?),
+            other => Operation::Auth(other.auth_change(salt)?),
         };
-        Some((user, body))
+        Some((user, operation))
     }
 
     fn auth_change(self, salt: [u8; 16]) -> Option<Change> {
@@ -334,13 +334,13 @@ impl Action {
     }
 }
 
-fn alarm(request: &pb::AlarmRequest) -> Option<Body> {
+fn alarm(request: &pb::AlarmRequest) -> Option<Operation> {
     let raise = match AlarmAction::try_from(request.action).ok()? {
         AlarmAction::Get => return None,
         AlarmAction::Activate => true,
         AlarmAction::Deactivate => false,
     };
-    Some(Body::Alarm {
+    Some(Operation::Alarm {
         alarm: Alarm {
             member: request.member_id,
             kind: convert::alarm_kind(request.alarm)?,

@@ -16,8 +16,8 @@ use quorate_store::auth::{Change, tree as auth};
 use quorate_store::command::Blob;
 use quorate_store::tree::{self, Condition, Op, View, Write};
 use quorate_store::{
-    Auth, Body, ClusterTime, Deadline, DirVersion, Expiry, FileVersion, Key, Requester, Revision,
-    UnixMs, Value,
+    Auth, ClusterTime, Deadline, DirVersion, Expiry, FileVersion, Key, Operation, Requester,
+    Revision, UnixMs, Value,
 };
 use serde_json::Value as Json;
 
@@ -165,7 +165,8 @@ impl V2Store {
         let time = (ClusterTime(now_ns), UnixMs(now_ns / MS_NS));
         let is_due = |due| due <= time.0;
         while self.replay.store.next_deadline().is_some_and(is_due) {
-            self.replay.apply(&Requester::Member, &Body::Expire, time)?;
+            self.replay
+                .apply(&Requester::Member, &Operation::Expire, time)?;
         }
         Ok(())
     }
@@ -244,10 +245,10 @@ impl V2Store {
         time: (ClusterTime, UnixMs),
     ) -> Result<bool, ImportError> {
         let path = self::path(path)?;
-        let body = Body::Tree(tree::Request { path, op });
+        let operation = Operation::Tree(tree::Request { path, op });
         Ok(self
             .replay
-            .apply(&Requester::Member, &body, time)?
+            .apply(&Requester::Member, &operation, time)?
             .is_some())
     }
 
@@ -309,9 +310,9 @@ impl V2Store {
     fn auth(&self) -> Result<Auth, ImportError> {
         let mut replay = Replay::default();
         let mut change = |write| {
-            let body = Body::Auth(Change::Tree(write));
+            let operation = Operation::Auth(Change::Tree(write));
             let time = (ClusterTime(0), UnixMs(0));
-            replay.apply(&Requester::Member, &body, time)
+            replay.apply(&Requester::Member, &operation, time)
         };
         let strings = |list: &Json| -> Vec<String> {
             let list = list.as_array().into_iter().flatten();

@@ -30,7 +30,7 @@
 use std::time::Duration;
 
 use quorate_planted::planted;
-use quorate_store::{AlarmBy, AlarmKind, Body, Store};
+use quorate_store::{AlarmBy, AlarmKind, Operation, Store};
 
 use crate::upkeep::{Space, StateLimits};
 
@@ -73,8 +73,8 @@ pub enum SpaceStep {
 impl SpaceCheck {
     /// `None` if the command needs no check, because it adds nothing to the state (ADMISSION-2).
     #[inline]
-    pub fn of(body: &Body) -> Option<Self> {
-        let (growth_bytes, stage) = (body.growth_bytes()?, Stage::New);
+    pub fn of(operation: &Operation) -> Option<Self> {
+        let (growth_bytes, stage) = (operation.growth_bytes()?, Stage::New);
         Some(Self {
             growth_bytes,
             stage,
@@ -146,12 +146,18 @@ impl QueueLimits {
         self.max_cluster_bytes / (1 + peers)
     }
 
-    /// Whether `body` may join this many waiting `requests`, which have this many `bytes`.
+    /// Whether `operation` may join this many waiting `requests`, which have this many `bytes`.
     #[inline]
-    pub fn admits(&self, body: &Body, requests: usize, bytes: usize, peers: usize) -> bool {
+    pub fn admits(
+        &self,
+        operation: &Operation,
+        requests: usize,
+        bytes: usize,
+        peers: usize,
+    ) -> bool {
         // A disk fills up when the queue is full, and until the alarm is logged, the other members
         // keep writing. `Upkeep` proposes few alarms, so the queue stays bounded.
         (requests < self.max_requests && bytes < self.max_bytes(peers))
-            || matches!(body, Body::Alarm { by, .. } if *by == AlarmBy::Member)
+            || matches!(operation, Operation::Alarm { by, .. } if *by == AlarmBy::Member)
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_log::{CopyLocation, EntryAt};
 use quorate_store::codec::{DecodeError, Read, Write};
-use quorate_store::command::{Body, FORMAT, RequestId};
+use quorate_store::command::{FORMAT, Operation, RequestId};
 use quorate_store::mirror::Change;
 use quorate_store::{
     ClusterTime, Command, Cursor, LeaseTime, Loader, LogPosition, Member, Outcome, Revision, Store,
@@ -116,18 +116,18 @@ pub enum LeaseEvent {
 
 impl LeaseEvent {
     /// The lease events of a command, if it succeeds.
-    fn of(body: &Body, store: &Store) -> Vec<Self> {
-        match body {
-            Body::LeaseGrant { id, ttl_s } => vec![Self::Granted {
+    fn of(operation: &Operation, store: &Store) -> Vec<Self> {
+        match operation {
+            Operation::LeaseGrant { id, ttl_s } => vec![Self::Granted {
                 id: *id,
                 ttl_s: *ttl_s,
             }],
-            Body::LeaseRenew { id } => vec![Self::Renewed { id: *id }],
-            Body::LeaseRenewBatch { ids } => {
+            Operation::LeaseRenew { id } => vec![Self::Renewed { id: *id }],
+            Operation::LeaseRenewBatch { ids } => {
                 ids.iter().map(|id| Self::Renewed { id: *id }).collect()
             }
-            Body::LeaseRevoke { id } => vec![Self::Ended { id: *id }],
-            Body::LeaseEnds { leases } => {
+            Operation::LeaseRevoke { id } => vec![Self::Ended { id: *id }],
+            Operation::LeaseEnds { leases } => {
                 let noted = |(id, ends): &(i64, ClusterTime)| Self::Noted {
                     id: *id,
                     ends: *ends,
@@ -225,21 +225,21 @@ impl Machine {
             self.format = self.format.max(entry.data[0]);
             let id = command.id;
             // The store consumes the command, so collect everything that depends on it first.
-            let mut lease_events = LeaseEvent::of(&command.body, &self.store);
+            let mut lease_events = LeaseEvent::of(&command.operation, &self.store);
             let was_mirror = self.store.mirror().is_some();
-            match &command.body {
-                Body::Mirror(Change::ResumeExpiry) => {
+            match &command.operation {
+                Operation::Mirror(Change::ResumeExpiry) => {
                     let paused = self.store.paused_leases();
                     lease_events.extend(paused.map(|id| LeaseEvent::Renewed { id }));
                 }
-                Body::Mirror(Change::WriteV2(_)) => notice.has_history_gap = true,
-                Body::Mirror(Change::Write(_)) => {
+                Operation::Mirror(Change::WriteV2(_)) => notice.has_history_gap = true,
+                Operation::Mirror(Change::Write(_)) => {
                     notice.has_history_gap |= self.store.is_incomplete()
                 }
                 _ => {}
             }
-            notice.expire_commands += usize::from(matches!(command.body, Body::Expire));
-            let changes_members = matches!(command.body, Body::Member { .. });
+            notice.expire_commands += usize::from(matches!(command.operation, Operation::Expire));
+            let changes_members = matches!(command.operation, Operation::Member { .. });
             let position = LogPosition {
                 segment: entry.place.segment,
                 offset: entry.place.offset,

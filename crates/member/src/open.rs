@@ -11,7 +11,7 @@ use quorate_log::{
 };
 use quorate_store::command::FORMAT;
 use quorate_store::{
-    Body, ClusterTime, Command, Cursor, Head, Loader, Member, Store, ValueError, Values,
+    ClusterTime, Command, Cursor, Head, Loader, Member, Operation, Store, ValueError, Values,
 };
 
 use crate::Halt;
@@ -286,7 +286,7 @@ impl<D> Opened<D> {
     pub fn boot_alone(&mut self, settings: Settings) -> Boot {
         let keeps_membership = |(entry, _): &(Entry, EntryAt)| {
             let command = Command::decode(&entry.data);
-            !command.is_ok_and(|command| matches!(command.body, Body::Member { .. }))
+            !command.is_ok_and(|command| matches!(command.operation, Operation::Member { .. }))
         };
         let entries = &mut self.recovered.entries;
         // `boot` then sees only these entries. The next append replaces the others on disk (LOG-2).

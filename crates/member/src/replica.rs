@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use quorate_planted::planted;
-use quorate_store::command::{Body, Draft};
+use quorate_store::command::{Draft, Operation};
 use quorate_store::{ClusterTime, Command, Member, Role};
 
 use self::hand_over::HandOver;
@@ -401,7 +401,7 @@ impl Replica {
             // Otherwise they might restart with the old configuration, and request votes from the removed
             // member.
             if self.core.is_leader() && voters != before {
-                self.propose_own(now, &Body::Tick);
+                self.propose_own(now, &Operation::Tick);
             }
             self.members.clone_from(members);
         }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use quorate_planted::planted;
-use quorate_store::{Alarm, AlarmBy, AlarmKind, Body, Revision, Store};
+use quorate_store::{Alarm, AlarmBy, AlarmKind, Operation, Revision, Store};
 
 use crate::clocks::{Monotonic, Now};
 use crate::engine::Engine;
@@ -157,7 +157,13 @@ impl Upkeep {
     }
 
     /// The commands to propose now. `store` is the state that `engine` has applied.
-    pub fn decide(&mut self, now: Now, store: &Store, engine: &Engine, space: Space) -> Vec<Body> {
+    pub fn decide(
+        &mut self,
+        now: Now,
+        store: &Store,
+        engine: &Engine,
+        space: Space,
+    ) -> Vec<Operation> {
         let leads = engine.replica().leads();
         let is_silent = |member| leads && !engine.replica().heard_from(now, member);
         let now = now.monotonic;
@@ -177,7 +183,7 @@ impl Upkeep {
         // A mirror repeats the compactions of its source.
         // The higher revision serves both purposes.
         let due = scheduled.max(history).filter(|_| store.mirror().is_none());
-        let compaction = due.map(|revision| Body::Compact {
+        let compaction = due.map(|revision| Operation::Compact {
             revision: revision as i64,
         });
         alarm
@@ -193,7 +199,7 @@ impl Upkeep {
         now: Monotonic,
         store: &Store,
         is_silent: impl Fn(u64) -> bool,
-    ) -> Vec<Body> {
+    ) -> Vec<Operation> {
         let (raise, by) = (false, AlarmBy::Member);
         // Alarms that are not inserted again below, because their member is back, lose their timer.
         let mut previous = std::mem::take(&mut self.orphaned_alarms);
@@ -206,14 +212,14 @@ impl Upkeep {
             let mut due = previous.remove(&alarm).unwrap_or(after(now, SILENCE_MS));
             if now >= due && self.limits.has_space(store, 0) && !planted!(KeepsOrphanedAlarm) {
                 due = after(now, INTERVAL_MS);
-                commands.push(Body::Alarm { alarm, raise, by });
+                commands.push(Operation::Alarm { alarm, raise, by });
             }
             self.orphaned_alarms.insert(alarm, due);
         }
         commands
     }
 
-    fn alarm(&mut self, now: Monotonic, store: &Store, space: Space) -> Option<Body> {
+    fn alarm(&mut self, now: Monotonic, store: &Store, space: Space) -> Option<Operation> {
         let refused = space.refused_for_quota;
         // A write that would not even fit into an empty store is its client's problem.
         let is_over = refused > 0 && self.limits.fits_quota(refused);
@@ -244,7 +250,7 @@ impl Upkeep {
         let raise = self.should_raise.filter(|_| now >= self.next_alarm)?;
         self.next_alarm = after(now, INTERVAL_MS);
         let (alarm, by) = (self.own, AlarmBy::Member);
-        Some(Body::Alarm { alarm, raise, by })
+        Some(Operation::Alarm { alarm, raise, by })
     }
 
     /// The revision to compact to according to [`AutoCompaction`], if it is time.
@@ -381,7 +387,7 @@ mod tests {
             },
         );
         let raised = |raise| {
-            Some(Body::Alarm {
+            Some(Operation::Alarm {
                 alarm,
                 raise,
                 by: AlarmBy::Member,
@@ -402,7 +408,7 @@ mod tests {
         assert_eq!(upkeep.alarm(at(2), &store, low_on_space), None);
         apply(
             &mut store,
-            Some(Body::Alarm {
+            Some(Operation::Alarm {
                 alarm,
                 raise: false,
                 by: AlarmBy::Client,
@@ -418,7 +424,7 @@ mod tests {
         assert_eq!(upkeep.alarm(at(5), &store, Space::default()), raised(false));
         apply(
             &mut store,
-            Some(Body::Alarm {
+            Some(Operation::Alarm {
                 alarm,
                 raise: true,
                 by: AlarmBy::Client,
@@ -427,17 +433,17 @@ mod tests {
         assert_eq!(upkeep.alarm(at(6), &store, Space::default()), None);
     }
 
-    fn no_space(member: u64, raise: bool, by: AlarmBy) -> Option<Body> {
+    fn no_space(member: u64, raise: bool, by: AlarmBy) -> Option<Operation> {
         let kind = AlarmKind::NoSpace;
         let alarm = Alarm { member, kind };
-        Some(Body::Alarm { alarm, raise, by })
+        Some(Operation::Alarm { alarm, raise, by })
     }
 
     // UPKEEP-2.
     #[test]
     fn leader_clears_only_automatic_alarms_of_silent_members_and_only_with_space() {
         let (mut upkeep, mut store) = (upkeep(MINUTE, 0), Store::default());
-        apply(&mut store, Some(Body::LeaseGrant { id: 1, ttl_s: 9 }));
+        apply(&mut store, Some(Operation::LeaseGrant { id: 1, ttl_s: 9 }));
         for member in 1..=3 {
             apply(&mut store, no_space(member, true, AlarmBy::Member));
         }
@@ -479,14 +485,18 @@ mod tests {
             ignore_value: false,
             ignore_lease: false,
         };
-        apply(&mut store, Some(Body::Put(put)));
+        apply(&mut store, Some(Operation::Put(put)));
         assert_eq!(upkeep.alarm(at(2), &store, full), raise);
     }
 
-    fn apply(store: &mut Store, body: Option<Body>) {
+    fn apply(store: &mut Store, operation: Option<Operation>) {
         use quorate_store::command::{Draft, RequestId};
         use quorate_store::{ClusterTime, Command, LogPosition, UnixMs};
-        let draft = Draft::new(RequestId::default(), UnixMs(0), &body.expect("a command"));
+        let draft = Draft::new(
+            RequestId::default(),
+            UnixMs(0),
+            &operation.expect("a command"),
+        );
         let command = Command::decode(&draft.stamp(ClusterTime(0))).expect("valid");
         let values = crate::DiskValues(quorate_log::MemoryDisk::default());
         store

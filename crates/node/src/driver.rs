@@ -21,7 +21,7 @@ use quorate_member::{
     Committed, Conditions, Done, Effect, Halt, Input, LogRequest, Machine, Upkeep,
 };
 use quorate_store::command::RequestId;
-use quorate_store::{Body, Outcome, Reply, Role, ValueAt, Values as _, auth};
+use quorate_store::{Operation, Outcome, Reply, Role, ValueAt, Values as _, auth};
 use quorate_stream::{Hubs, Mark};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -307,7 +307,7 @@ impl Driver {
             Effect::CancelTasks => self.tasks.cancel(),
             Effect::Free(kept) => self.state.log.request(LogRequest::Free(kept)),
             Effect::Reserve(bytes) => self.state.log.request(LogRequest::Reserve(bytes)),
-            Effect::ProposeTick => self.proposer.propose_own(Body::Tick),
+            Effect::ProposeTick => self.proposer.propose_own(Operation::Tick),
             Effect::ReplaceState => self.replace_state(unlocked)?,
             Effect::DropState => {
                 let received = self.turns.received.take();

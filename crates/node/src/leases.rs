@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use quorate_member::{LeaseAnswer, NotDone, Renewal};
 use quorate_store::codec::{DecodeError, Read, Write};
-use quorate_store::{Body, Reply, Requester, Store};
+use quorate_store::{Operation, Reply, Requester, Store};
 
 use crate::cluster::Cluster;
 use crate::error::{TIMED_OUT, Unavailable};
@@ -121,16 +121,18 @@ impl Leases {
             return Ok(());
         }
         let ids = || positions.iter().map(|position| leases[*position]);
-        let batch = Body::LeaseRenewBatch {
+        let batch = Operation::LeaseRenewBatch {
             ids: ids().collect(),
         };
         // A renewal never raises the format of the log. Single entries still share a sync.
         let format = self.state.view(|machine| machine.format());
         let commands = match positions.len() > 1 && batch.format() <= format.await {
             true => vec![batch],
-            false => ids().map(|id| Body::LeaseRenew { id }).collect(),
+            false => ids().map(|id| Operation::LeaseRenew { id }).collect(),
         };
-        let proposals = commands.into_iter().map(|body| self.propose_renewal(body));
+        let proposals = commands
+            .into_iter()
+            .map(|operation| self.propose_renewal(operation));
         let renewed = try_join_all(proposals).await?;
         for (position, ttl_s) in positions.iter().zip(renewed.into_iter().flatten()) {
             ttls[*position] = ttl_s;
@@ -138,8 +140,8 @@ impl Leases {
         Ok(())
     }
 
-    async fn propose_renewal(&self, body: Body) -> Result<Vec<Option<i64>>, Unavailable> {
-        let outcome = match self.proposer.propose(&Requester::Member, body).await {
+    async fn propose_renewal(&self, operation: Operation) -> Result<Vec<Option<i64>>, Unavailable> {
+        let outcome = match self.proposer.propose(&Requester::Member, operation).await {
             // Not all members support this command yet, so the lease is not renewed.
             Err(Unavailable::NotDone(NotDone::NotUnderstood)) => return Ok(vec![None]),
             outcome => outcome?,

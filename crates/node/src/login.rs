@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use quorate_net::note_user;
 use quorate_store::auth::{Change, Login, Refusal, Reply};
-use quorate_store::{Body, Requester};
+use quorate_store::{Operation, Requester};
 
 use crate::auth::{self, Caller, Identities, Tokens};
 use crate::error::Unavailable;
@@ -152,8 +152,8 @@ impl Logins {
             token,
             revision,
         };
-        let body = Body::Auth(Change::Login(login));
-        let done = self.proposer.propose(&Requester::Member, body).await;
+        let operation = Operation::Auth(Change::Login(login));
+        let done = self.proposer.propose(&Requester::Member, operation).await;
         match done.map_err(LoginError::Unavailable)?.result {
             Ok(quorate_store::Reply::Auth(Reply::Login(login))) => Ok(login.token),
             Ok(other) => unreachable!("a login is answered by {other:?}"),

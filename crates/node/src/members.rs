@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quorate_store::{Body, MemberChange, Refusal, Requester, Role};
+use quorate_store::{MemberChange, Operation, Refusal, Requester, Role};
 
 use crate::error::Unavailable;
 use crate::peer::Admission;
@@ -45,7 +45,7 @@ impl Members {
         let removes_itself = id == self.process.member_id() && change == MemberChange::Remove;
         match self
             .proposer
-            .propose(requester, Body::Member { id, change })
+            .propose(requester, Operation::Member { id, change })
             .await
         {
             Ok(outcome) => Ok(outcome.result.map(drop)),

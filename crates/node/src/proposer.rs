@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use quorate_member::admission::{SpaceCheck, SpaceStep};
-use quorate_store::command::{Body, Draft, RequestId};
+use quorate_store::command::{Draft, Operation, RequestId};
 use quorate_store::{Outcome, Refusal, Requester, Store};
 use tokio::time::timeout;
 
@@ -49,12 +49,16 @@ impl Proposer {
     /// # Errors
     /// [`Unavailable`]; after [`Unavailable::TimedOut`] or [`Unavailable::Stopped`] the write may
     /// still happen.
-    pub async fn propose(&self, requester: &Requester, body: Body) -> Result<Outcome, Unavailable> {
+    pub async fn propose(
+        &self,
+        requester: &Requester,
+        operation: Operation,
+    ) -> Result<Outcome, Unavailable> {
         self.state.admit()?;
         // A write without permission needs no log entry.
         if let Err(refusal) = self
             .reader
-            .permits(|store| store.permit(requester, &body))
+            .permits(|store| store.permit(requester, &operation))
             .await?
         {
             return Ok(Outcome {
@@ -62,8 +66,10 @@ impl Proposer {
                 result: Err(refusal.into()),
             });
         }
-        self.reader.view(|store| check_size(store, &body)).await?;
-        if let Some(outcome) = self.refuse_for_space(&body).await? {
+        self.reader
+            .view(|store| check_size(store, &operation))
+            .await?;
+        if let Some(outcome) = self.refuse_for_space(&operation).await? {
             return Ok(outcome);
         }
         let deadline = self.process.deadline();
@@ -76,7 +82,7 @@ impl Proposer {
             if !self
                 .space
                 .queue
-                .admits(&body, requests, bytes, inbox.others)
+                .admits(&operation, requests, bytes, inbox.others)
             {
                 self.process.metrics().requests_refused.increment();
                 return Err(Unavailable::TooManyRequests);
@@ -86,7 +92,7 @@ impl Proposer {
                 incarnation: self.process.incarnation(),
                 counter: inbox.waiters.next_counter(),
             };
-            let draft = Draft::requested_by(requester, id, wall_clock(), &body);
+            let draft = Draft::requested_by(requester, id, wall_clock(), &operation);
             if draft.len() > self.space.longest_entry {
                 return Err(Unavailable::TooLarge);
             }
@@ -129,8 +135,11 @@ impl Proposer {
     }
 
     /// Performs the waits of a [`SpaceCheck`]. Returns the outcome of a write that it refuses.
-    async fn refuse_for_space(&self, body: &Body) -> Result<Option<Outcome>, Unavailable> {
-        let Some(mut check) = SpaceCheck::of(body) else {
+    async fn refuse_for_space(
+        &self,
+        operation: &Operation,
+    ) -> Result<Option<Outcome>, Unavailable> {
+        let Some(mut check) = SpaceCheck::of(operation) else {
             return Ok(None);
         };
         let space = &self.space;
@@ -165,26 +174,30 @@ impl Proposer {
     }
 
     /// Proposes a command that this member has decided on.
-    pub(super) fn propose_own(self: &Arc<Self>, body: Body) {
+    pub(super) fn propose_own(self: &Arc<Self>, operation: Operation) {
         let proposer = self.clone();
         tokio::spawn(async move {
-            let outcome = proposer.propose(&Requester::Member, body.clone()).await;
-            match (&body, outcome.map(|outcome| outcome.result)) {
-                (Body::Tick, Ok(_)) | (_, Err(Unavailable::Stopped)) => {}
+            let outcome = proposer
+                .propose(&Requester::Member, operation.clone())
+                .await;
+            match (&operation, outcome.map(|outcome| outcome.result)) {
+                (Operation::Tick, Ok(_)) | (_, Err(Unavailable::Stopped)) => {}
                 (
-                    Body::Alarm {
+                    Operation::Alarm {
                         alarm, raise: true, ..
                     },
                     Ok(Ok(_)),
                 ) => {
                     tracing::warn!(kind = ?alarm.kind, "raised an alarm");
                 }
-                (_, Ok(Ok(_))) => tracing::info!(command = ?body, "applied an automatic command"),
+                (_, Ok(Ok(_))) => {
+                    tracing::info!(command = ?operation, "applied an automatic command")
+                }
                 (_, Ok(Err(refusal))) => {
-                    tracing::warn!(command = ?body, %refusal, "an automatic command was refused");
+                    tracing::warn!(command = ?operation, %refusal, "an automatic command was refused");
                 }
                 (_, Err(error)) => {
-                    tracing::warn!(command = ?body, %error, "an automatic command failed; retrying");
+                    tracing::warn!(command = ?operation, %error, "an automatic command failed; retrying");
                 }
             }
         });
@@ -216,11 +229,11 @@ impl Proposer {
 }
 
 /// Refuses a command that would take too long to apply, or whose response would be too long.
-fn check_size(store: &Store, body: &Body) -> Result<(), Unavailable> {
-    if matches!(body, Body::Txn(txn) if store.exceeds_work(txn, MAX_TXN_KEYS)) {
+fn check_size(store: &Store, operation: &Operation) -> Result<(), Unavailable> {
+    if matches!(operation, Operation::Txn(txn) if store.exceeds_work(txn, MAX_TXN_KEYS)) {
         return Err(Unavailable::TooMuchWork);
     }
-    if store.response_bytes(body, MAX_RESPONSE_BYTES) > MAX_RESPONSE_BYTES {
+    if store.response_bytes(operation, MAX_RESPONSE_BYTES) > MAX_RESPONSE_BYTES {
         return Err(Unavailable::AnswerTooLong);
     }
     Ok(())

@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use quorate_planted::planted;
 
 use crate::chain::Chain;
-use crate::command::{Body, Command, DeleteRange, Put};
+use crate::command::{Command, DeleteRange, Operation, Put};
 use crate::store::{NewVersion, WriteBatch};
 use crate::{
     Action, Alarm, Expiry, FileVersion, Key, KeyRange, KeyValue, LeaseTime, LogPosition, Refusal,
@@ -113,9 +113,9 @@ impl Store {
         // The batch has the next revision, but the store advances only if something is written.
         let mut batch = self.begin(command.wall, command.time, position);
         // Permissions may have changed since the command was proposed.
-        let result = match self.permit(&command.requester, &command.body) {
+        let result = match self.permit(&command.requester, &command.operation) {
             Err(refusal) if !planted!(SkipsPermissionCheck) => Err(refusal.into()),
-            _ => self.perform(command.body, &mut batch, values)?,
+            _ => self.perform(command.operation, &mut batch, values)?,
         };
         self.finish(&batch);
         // A refusal that left a trace would have to be undone, and the store has no rollback. The
@@ -136,48 +136,50 @@ impl Store {
 
     fn perform(
         &mut self,
-        body: Body,
+        operation: Operation,
         batch: &mut WriteBatch,
         values: &dyn Values,
     ) -> Result<Result<Reply, Refusal>, ValueError> {
         // In this function, the outer error stops the member, and the inner one is the client's
         // response.
-        if let Err(refusal) = self.check_alarms(&body) {
+        if let Err(refusal) = self.check_alarms(&operation) {
             return Ok(Err(refusal));
         }
-        if let Err(refusal) = self.check_mirror(&body) {
+        if let Err(refusal) = self.check_mirror(&operation) {
             return Ok(Err(refusal.into()));
         }
-        Ok(match body {
-            Body::Put(put) => match self.check_put(&put) {
+        Ok(match operation {
+            Operation::Put(put) => match self.check_put(&put) {
                 Ok(()) => Ok(self.put(put, batch, values)?),
                 Err(refusal) => Err(refusal),
             },
-            Body::DeleteRange(delete) => Ok(self.delete_range(&delete, batch, values)?),
-            Body::Txn(txn) => self.txn(*txn, batch, values)?.map(Reply::Txn),
-            Body::Compact { revision } => self.compact(revision),
-            Body::LeaseGrant { id, ttl_s } => self.grant(id, ttl_s),
-            Body::LeaseRevoke { id } => self.revoke(id, batch),
-            Body::LeaseRenew { id } => self.renew_lease(id),
-            Body::LeaseRenewBatch { ids } => Ok(self.renew_leases(&ids)),
-            Body::LeaseEnds { leases } => {
+            Operation::DeleteRange(delete) => Ok(self.delete_range(&delete, batch, values)?),
+            Operation::Txn(txn) => self.txn(*txn, batch, values)?.map(Reply::Txn),
+            Operation::Compact { revision } => self.compact(revision),
+            Operation::LeaseGrant { id, ttl_s } => self.grant(id, ttl_s),
+            Operation::LeaseRevoke { id } => self.revoke(id, batch),
+            Operation::LeaseRenew { id } => self.renew_lease(id),
+            Operation::LeaseRenewBatch { ids } => Ok(self.renew_leases(&ids)),
+            Operation::LeaseEnds { leases } => {
                 for (id, ends) in leases {
                     // The lease may no longer exist.
                     self.set_lease_end(id, Some(ends));
                 }
                 Ok(Reply::Done)
             }
-            Body::Alarm { alarm, raise, by } => Ok(self.alarm(alarm, raise, by)),
-            Body::Tree(request) => tree::apply(self, request, batch, values)?
+            Operation::Alarm { alarm, raise, by } => Ok(self.alarm(alarm, raise, by)),
+            Operation::Tree(request) => tree::apply(self, request, batch, values)?
                 .map(|reply| Reply::Tree(Box::new(reply)))
                 .map_err(Refusal::Tree),
-            Body::Expire => {
+            Operation::Expire => {
                 tree::expire(self, batch);
                 Ok(Reply::Done)
             }
-            Body::Tick => Ok(Reply::Done),
-            Body::Member { id, change } => self.change_member(id, change).map(|()| Reply::Done),
-            Body::Auth(change) => {
+            Operation::Tick => Ok(Reply::Done),
+            Operation::Member { id, change } => {
+                self.change_member(id, change).map(|()| Reply::Done)
+            }
+            Operation::Auth(change) => {
                 let done = self.auth.change(change);
                 done.map_err(Refusal::Auth).map(|(reply, revisions)| {
                     // etcd stores v2's users as nodes, so changing them advances the index. v3's
@@ -188,7 +190,7 @@ impl Store {
                     Reply::Auth(reply)
                 })
             }
-            Body::Mirror(change) => {
+            Operation::Mirror(change) => {
                 let done = self.change_mirror(change, batch);
                 done.map(|()| Reply::Done).map_err(Refusal::Mirror)
             }

@@ -1,6 +1,6 @@
 //! Commands: the content of log entries.
 //!
-//! Every [`Command`] in the log is valid: [`Body::check`] is called where requests enter. The layout of the envelope
+//! Every [`Command`] in the log is valid: [`Operation::check`] is called where requests enter. The layout of the envelope
 //! (format, request id, cluster time, wall clock) never changes: see docs/formats/command.md.
 
 mod blob;
@@ -44,12 +44,12 @@ pub struct Command {
     /// Who sent the request.
     pub requester: Requester,
     /// The operation.
-    pub body: Body,
+    pub operation: Operation,
 }
 
 /// The operation of a command.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Body {
+pub enum Operation {
     /// v3 Put.
     Put(Put),
     /// v3 DeleteRange.

@@ -7,8 +7,8 @@
 //!
 //! # Commands
 //!
-//! A write begins as a [`Body`], such as a put or a transaction. The member that received the
-//! request checks it ([`Body::check`]) and encodes it as a [`Draft`](command::Draft). The leader
+//! A write begins as an [`Operation`], such as a put or a transaction. The member that received the
+//! request checks it ([`Operation::check`]) and encodes it as a [`Draft`](command::Draft). The leader
 //! stamps that with the cluster time, which makes it an entry of the log. Once the entry is
 //! committed, every member decodes it into a [`Command`] and passes it to [`Store::apply`].
 //!
@@ -72,7 +72,7 @@
 //! use std::borrow::Cow;
 //!
 //! use bytes::Bytes;
-//! use quorate_store::command::{Blob, Body, Draft, Put, Range, RequestId};
+//! use quorate_store::command::{Blob, Operation, Draft, Put, Range, RequestId};
 //! use quorate_store::{
 //!     BytesError, ClusterTime, Command, KeyRange, LogPosition, ReadError, Refusal, Revision,
 //!     Store, UnixMs, ValueAt, Values,
@@ -88,8 +88,8 @@
 //! }
 //!
 //! // What a member does with a write, without Raft: encode it, log it, and apply it.
-//! fn commit(store: &mut Store, log: &mut Log, body: Body) -> Revision {
-//!     let entry = Draft::new(RequestId::default(), UnixMs(0), &body).stamp(ClusterTime(0));
+//! fn commit(store: &mut Store, log: &mut Log, operation: Operation) -> Revision {
+//!     let entry = Draft::new(RequestId::default(), UnixMs(0), &operation).stamp(ClusterTime(0));
 //!     let position = LogPosition { segment: 1, offset: log.0.len() as u32 };
 //!     log.0.extend_from_slice(&entry);
 //!     let command = Command::decode(&entry).expect("a valid command");
@@ -99,7 +99,7 @@
 //! let put = |value: &'static str| {
 //!     let (key, value) = (Bytes::from("a"), Blob::new(Bytes::from(value)));
 //!     let (prev_kv, ignore_value, ignore_lease) = (false, false, false);
-//!     Body::Put(Put { key, value, lease: 0, prev_kv, ignore_value, ignore_lease })
+//!     Operation::Put(Put { key, value, lease: 0, prev_kv, ignore_value, ignore_lease })
 //! };
 //! let get = |store: &Store, log: &Log, revision| {
 //!     let range = Range { revision, ..Range::all(KeyRange::point(Bytes::from("a"))) };
@@ -116,7 +116,7 @@
 //! assert_eq!(store.changes(Revision::new(2)).count(), 2);
 //!
 //! // A compaction uses no revision. It takes effect at once, and the purge frees memory later.
-//! assert_eq!(commit(&mut store, &mut log, Body::Compact { revision: 3 }).get(), 3);
+//! assert_eq!(commit(&mut store, &mut log, Operation::Compact { revision: 3 }).get(), 3);
 //! assert!(matches!(get(&store, &log, 2), Err(ReadError::Refused(Refusal::Compacted { .. }))));
 //! let bytes_before = store.live_bytes();
 //! while store.purge(100) {}
@@ -177,7 +177,7 @@ pub use alarm::{Alarm, AlarmBy, AlarmKind};
 pub use apply::{Outcome, RangeReply, Reply, TxnReply};
 pub use auth::{Auth, Requester};
 pub use chain::{Action, Deadline, DirVersion, ExpiresBy, Expiry, FileVersion, V2Event};
-pub use command::{Body, Command};
+pub use command::{Command, Operation};
 pub use history::{Change, KeyKind, Position};
 pub use key::Key;
 pub use key_set::KeySet;

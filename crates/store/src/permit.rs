@@ -8,7 +8,7 @@
 use alloc::vec::Vec;
 
 use crate::auth::{Refusal, Requester, Rights};
-use crate::command::{Body, DeleteRange, Op, Put, Txn};
+use crate::command::{DeleteRange, Op, Operation, Put, Txn};
 use crate::tree::{self, FileOrDir, View};
 use crate::{KeyRange, Store, auth};
 
@@ -67,7 +67,7 @@ impl Store {
     ///
     /// # Errors
     /// As [`crate::Auth::rights`]; [`Refusal::Denied`].
-    pub fn permit(&self, requester: &Requester, body: &Body) -> Result<(), Refusal> {
+    pub fn permit(&self, requester: &Requester, operation: &Operation) -> Result<(), Refusal> {
         let rights = self.auth.rights(requester)?;
         if rights.is_root() {
             return Ok(());
@@ -78,24 +78,24 @@ impl Store {
             // An unknown lease passes here, so that the command is refused with "lease not found".
             lease.is_none_or(|lease| rights.may_write_lease(lease))
         };
-        let permitted = match body {
-            Body::Put(put) => rights.may_put(put, &may_lease),
-            Body::DeleteRange(delete) => rights.may_delete(delete),
-            Body::Txn(txn) => rights.may_txn(txn, &may_lease),
+        let permitted = match operation {
+            Operation::Put(put) => rights.may_put(put, &may_lease),
+            Operation::DeleteRange(delete) => rights.may_delete(delete),
+            Operation::Txn(txn) => rights.may_txn(txn, &may_lease),
             // A new lease has no keys, so every user may grant one.
-            Body::LeaseGrant { .. } => true,
-            Body::LeaseRevoke { id } | Body::LeaseRenew { id } => may_lease(*id),
-            Body::LeaseRenewBatch { ids } => ids.iter().copied().all(may_lease),
-            Body::Tree(request) => self.may_write_tree(rights, request),
+            Operation::LeaseGrant { .. } => true,
+            Operation::LeaseRevoke { id } | Operation::LeaseRenew { id } => may_lease(*id),
+            Operation::LeaseRenewBatch { ids } => ids.iter().copied().all(may_lease),
+            Operation::Tree(request) => self.may_write_tree(rights, request),
             // Only root and the members themselves may run these.
-            Body::Compact { .. }
-            | Body::LeaseEnds { .. }
-            | Body::Alarm { .. }
-            | Body::Auth(_)
-            | Body::Mirror(_)
-            | Body::Expire
-            | Body::Tick
-            | Body::Member { .. } => false,
+            Operation::Compact { .. }
+            | Operation::LeaseEnds { .. }
+            | Operation::Alarm { .. }
+            | Operation::Auth(_)
+            | Operation::Mirror(_)
+            | Operation::Expire
+            | Operation::Tick
+            | Operation::Member { .. } => false,
         };
         if permitted {
             Ok(())

@@ -1,30 +1,30 @@
 //! Estimates the size of the response to a command. Each member builds the whole response when it applies the
 //! command, so a command whose response would be too large must not be logged.
 
-use crate::command::{Body, DeleteRange, Op, Range, Txn};
+use crate::command::{DeleteRange, Op, Operation, Range, Txn};
 use crate::work::{Puts, ROW_BYTES};
 use crate::{KeyRange, Revision, Store};
 
 impl Store {
     /// Approximate size of the response to a command in the current state, in bytes. Counting stops above `max`.
-    pub fn response_bytes(&self, body: &Body, max: u64) -> u64 {
-        match body {
-            Body::Txn(txn) => self.txn_response_bytes(txn, max),
-            Body::DeleteRange(delete) => self.deleted_bytes(delete, max),
+    pub fn response_bytes(&self, operation: &Operation, max: u64) -> u64 {
+        match operation {
+            Operation::Txn(txn) => self.txn_response_bytes(txn, max),
+            Operation::DeleteRange(delete) => self.deleted_bytes(delete, max),
             // The response has at most one value.
-            Body::Put(_) | Body::Tree(_) => 0,
-            Body::Compact { .. }
-            | Body::LeaseGrant { .. }
-            | Body::LeaseRevoke { .. }
-            | Body::LeaseRenew { .. }
-            | Body::LeaseRenewBatch { .. }
-            | Body::LeaseEnds { .. }
-            | Body::Alarm { .. }
-            | Body::Expire
-            | Body::Tick
-            | Body::Member { .. }
-            | Body::Auth(_)
-            | Body::Mirror(_) => 0,
+            Operation::Put(_) | Operation::Tree(_) => 0,
+            Operation::Compact { .. }
+            | Operation::LeaseGrant { .. }
+            | Operation::LeaseRevoke { .. }
+            | Operation::LeaseRenew { .. }
+            | Operation::LeaseRenewBatch { .. }
+            | Operation::LeaseEnds { .. }
+            | Operation::Alarm { .. }
+            | Operation::Expire
+            | Operation::Tick
+            | Operation::Member { .. }
+            | Operation::Auth(_)
+            | Operation::Mirror(_) => 0,
         }
     }
 
@@ -134,7 +134,7 @@ mod tests {
         let row = ROW_BYTES + 2;
         let total = store.txn_response_bytes(&txn, u64::MAX);
         assert_eq!(total, 3 * row);
-        let deleted = Body::DeleteRange(delete.clone());
+        let deleted = Operation::DeleteRange(delete.clone());
         assert_eq!(store.response_bytes(&deleted, u64::MAX), total);
         let shorter = Txn {
             failure: vec![],
@@ -145,7 +145,7 @@ mod tests {
             success: vec![Op::Txn(Box::new(txn)), Op::DeleteRange(delete)],
             ..Txn::default()
         };
-        let nested = Body::Txn(Box::new(nested));
+        let nested = Operation::Txn(Box::new(nested));
         assert_eq!(store.response_bytes(&nested, u64::MAX), 2 * total);
         assert!((row..total).contains(&store.response_bytes(&nested, 1)));
     }

@@ -160,9 +160,9 @@ mod tests {
     use std::format;
 
     use super::*;
-    use crate::tree::tests::{Draw, apply_at, put, random_body};
+    use crate::tree::tests::{Draw, apply_at, put, random_operation};
     use crate::tree::{Path, Scan, Watch};
-    use crate::{Body, KeyKind};
+    use crate::{KeyKind, Operation};
 
     /// The changes that a watcher of `range` receives from `from` on, in as many steps as needed, and
     /// the cost: changes read and steps of the search.
@@ -199,11 +199,11 @@ mod tests {
         for seed in 0..6 {
             let (mut draw, mut store) = (Draw(seed), Store::default());
             for step in 0..3_000 {
-                apply_at(&mut store, step * 100, random_body(&mut draw));
+                apply_at(&mut store, step * 100, random_operation(&mut draw));
             }
             if seed % 2 == 1 {
                 let revision = store.revision().to_wire() / 3;
-                apply_at(&mut store, 300_000, Body::Compact { revision });
+                apply_at(&mut store, 300_000, Operation::Compact { revision });
                 while store.purge(100) {}
             }
             let after = store.revision().get() - store.oldest().get();

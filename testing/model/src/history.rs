@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use std::fmt;
 
 use bytes::Bytes;
-use quorate_store::command::{Body, Range};
+use quorate_store::command::{Operation, Range};
 use quorate_store::{KeyValue, tree};
 
 use crate::model::{File, Model, Name};
@@ -89,7 +89,7 @@ pub type Nodes = Vec<(Name, ObservedNode)>;
 #[derive(Clone, Debug, PartialEq)]
 pub enum Request {
     /// A command.
-    Command(Body),
+    Command(Operation),
     /// A v3 read.
     Range {
         /// The requested range.

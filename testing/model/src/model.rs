@@ -11,7 +11,7 @@ mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_store::command::{Body, Op, Range, Txn};
+use quorate_store::command::{Op, Operation, Range, Txn};
 use quorate_store::tree::Event;
 use quorate_store::{Alarm, AlarmBy, KeyRange, Member, Requester};
 
@@ -92,7 +92,7 @@ impl Model {
 
     /// Whether `requester` may read all of `range`.
     pub fn may_read(&self, requester: &Requester, range: &KeyRange) -> bool {
-        let read = Body::Txn(Box::new(Txn {
+        let read = Operation::Txn(Box::new(Txn {
             success: vec![Op::Range(Range::all(range.clone()))],
             ..Txn::default()
         }));

@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::fmt::Arguments;
 
 use quorate_member::{Halt, Input};
-use quorate_store::command::{Body, Draft, FORMAT, RequestId};
+use quorate_store::command::{Draft, FORMAT, Operation, RequestId};
 use quorate_store::{Command, MemberChange, Outcome};
 
 pub use alarms::orphaned_alarm;
@@ -437,18 +437,18 @@ impl Cluster {
                 self.stats.installed += 1;
                 self.requests.give_up(start);
             }
-            MemberEvent::Proposes(body) => drop(self.propose(id, &body)),
+            MemberEvent::Proposes(operation) => drop(self.propose(id, &operation)),
         }
     }
 
     /// Updates the simulated environment after a new command was committed.
     fn committed(&mut self, new: &NewCommand) {
-        if let Body::LeaseGrant { id, .. } = &new.body
+        if let Operation::LeaseGrant { id, .. } = &new.operation
             && new.is_ok
         {
             self.granted.insert(*id, new.index);
         }
-        let Body::Member { id, change } = &new.body else {
+        let Operation::Member { id, change } = &new.operation else {
             return;
         };
         if !new.is_ok {
@@ -501,8 +501,8 @@ impl Cluster {
         self.note(format_args!("{id} is gone by {crash:?}"));
     }
 
-    fn propose(&mut self, id: u64, body: &Body) -> Option<RequestId> {
-        let (now_ms, requester) = (self.now_ms, self.requester_of(body));
+    fn propose(&mut self, id: u64, operation: &Operation) -> Option<RequestId> {
+        let (now_ms, requester) = (self.now_ms, self.requester_of(operation));
         let node = self.nodes.get_mut(&id)?;
         let wall = node.now(now_ms).wall;
         let member = node
@@ -511,7 +511,7 @@ impl Cluster {
             .filter(|member| !member.is_quarantined())?;
         node.counter += 1;
         let request = member.request_id(node.counter);
-        let proposal = || Draft::requested_by(&requester, request, wall, body);
+        let proposal = || Draft::requested_by(&requester, request, wall, operation);
         self.requests.record(request, proposal(), now_ms);
         member.propose(proposal());
         Some(request)

@@ -8,7 +8,7 @@ mod client;
 use std::collections::BTreeMap;
 
 use quorate_member::{Committed, Renewal};
-use quorate_store::command::{Body, Draft, RequestId};
+use quorate_store::command::{Draft, Operation, RequestId};
 use quorate_store::{Outcome, Reply, Requester};
 use quorate_stream::{KeepAliveLimits, RenewalBatch};
 
@@ -38,7 +38,7 @@ pub fn keep_alive_streams(seed: u64, trace: Trace) -> KeepAliveStats {
     }
     let (count, ttl_s) = (world.leases as i64, world.ttl_s);
     for id in (1..=count).chain(OTHER_LEASES..OTHER_LEASES + 4) {
-        world.propose(&Body::LeaseGrant { id, ttl_s });
+        world.propose(&Operation::LeaseGrant { id, ttl_s });
     }
     for _ in 0..3 {
         // After half of its TTL, a lease can be renewed only through the log (LEASECLOCK-1).
@@ -145,8 +145,8 @@ impl World {
             0..=5 => (0..=rng.below(12)).for_each(|_| client.send(burst)),
             6..=9 => client.is_reading ^= true,
             10 => client.close(rng.one_in(2)),
-            11..=12 => drop(self.propose(&Body::LeaseRevoke { id })),
-            13..=18 => drop(self.propose(&Body::LeaseGrant { id, ttl_s: 2 })),
+            11..=12 => drop(self.propose(&Operation::LeaseRevoke { id })),
+            13..=18 => drop(self.propose(&Operation::LeaseGrant { id, ttl_s: 2 })),
             _ => {}
         }
     }
@@ -175,17 +175,17 @@ impl World {
             return self.clients[client].finish(renewing, Vec::new(), &mut self.stats);
         }
         self.stats.logged += ids.len() as u64;
-        let counter = self.propose(&Body::LeaseRenewBatch { ids });
+        let counter = self.propose(&Operation::LeaseRenewBatch { ids });
         self.logged.insert(counter, (client, renewing));
     }
 
     /// Returns the counter of the request.
-    fn propose(&mut self, body: &Body) -> u64 {
+    fn propose(&mut self, operation: &Operation) -> u64 {
         self.node.counter += 1;
         let (counter, wall) = (self.node.counter, self.node.now(self.now_ms).wall);
         let member = self.member();
         let id = member.request_id(counter);
-        member.propose(Draft::requested_by(&Requester::Member, id, wall, body));
+        member.propose(Draft::requested_by(&Requester::Member, id, wall, operation));
         counter
     }
 
@@ -209,7 +209,7 @@ impl World {
                 MemberEvent::Applied {
                     entries, outcomes, ..
                 } => self.applied(&entries, outcomes),
-                MemberEvent::Proposes(body) => drop(self.propose(&body)),
+                MemberEvent::Proposes(operation) => drop(self.propose(&operation)),
                 _ => {}
             }
         }

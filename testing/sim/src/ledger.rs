@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_log::EntryAt;
 use quorate_member::{Committed, Machine, Purged};
-use quorate_store::command::{Body, RequestId};
+use quorate_store::command::{Operation, RequestId};
 use quorate_store::{
     BytesError, ClusterTime, Command, FileVersion, Member, Outcome, Store, Value, ValueAt, Values,
     file_row, file_versions,
@@ -46,7 +46,7 @@ struct Entry {
 #[derive(Debug)]
 pub(crate) struct NewCommand {
     pub(crate) index: u64,
-    pub(crate) body: Body,
+    pub(crate) operation: Operation,
     pub(crate) is_ok: bool,
 }
 
@@ -158,11 +158,14 @@ impl Ledger {
             now: now_ms,
         };
         let expected = self.model.apply(&command, times);
-        let body = command.body;
-        assert_eq!(outcome, expected, "P3, LEDGER-2: entry {index}: {body:?}");
+        let operation = command.operation;
+        assert_eq!(
+            outcome, expected,
+            "P3, LEDGER-2: entry {index}: {operation:?}"
+        );
         let new = NewCommand {
             index,
-            body,
+            operation,
             is_ok: outcome.result.is_ok(),
         };
         (known, Some(new))
@@ -270,8 +273,13 @@ pub(crate) fn describe(entry: &Committed) -> String {
     let Ok(command) = Command::decode(&entry.data) else {
         return of;
     };
-    let Command { id, time, body, .. } = command;
-    let body: String = format!("{body:?}").chars().take(160).collect();
+    let Command {
+        id,
+        time,
+        operation,
+        ..
+    } = command;
+    let operation: String = format!("{operation:?}").chars().take(160).collect();
     let id = (id.member, id.incarnation, id.counter);
-    format!("{of} at {}, request {id:?}: {body}", time.0)
+    format!("{of} at {}, request {id:?}: {operation}", time.0)
 }

@@ -20,7 +20,7 @@ use quorate_member::{
     Upkeep,
 };
 use quorate_store::command::{Draft, RequestId};
-use quorate_store::{Body, Outcome, Values};
+use quorate_store::{Operation, Outcome, Values};
 
 use crate::disk::SimDisk;
 use crate::rng::Rng;
@@ -77,7 +77,7 @@ pub(crate) enum MemberEvent {
     /// A received snapshot replaced the state. It may include the results of pending requests.
     Installed(u64),
     /// The member proposes a command of its own.
-    Proposes(Body),
+    Proposes(Operation),
 }
 
 pub(crate) struct SimMember {
@@ -352,7 +352,7 @@ impl SimMember {
             Effect::CancelTasks => self.cancel_tasks(),
             Effect::Free(kept) => self.requests.push_back(LogRequest::Free(kept)),
             Effect::Reserve(bytes) => self.requests.push_back(LogRequest::Reserve(bytes)),
-            Effect::ProposeTick => out.push(MemberEvent::Proposes(Body::Tick)),
+            Effect::ProposeTick => out.push(MemberEvent::Proposes(Operation::Tick)),
             Effect::ReplaceState => {
                 let machine = std::mem::take(self.incoming.machine());
                 self.incoming = Incoming::None;

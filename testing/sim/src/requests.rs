@@ -76,7 +76,7 @@ impl Requests {
             request.response != Response::NotDone,
             "REQUEST-1: {id:?} was reported as not done, and is entry {index}"
         );
-        let entry = Draft::requested_by(&command.requester, id, command.wall, &command.body)
+        let entry = Draft::requested_by(&command.requester, id, command.wall, &command.operation)
             .stamp(ClusterTime(0));
         assert_eq!(
             entry, request.entry,

@@ -7,7 +7,7 @@ mod extremes;
 
 use bytes::Bytes;
 use quorate_store::command::{
-    Blob, Body, Compare, DeleteRange, Op, Operand, Put, Range, Relation, Txn,
+    Blob, Compare, DeleteRange, Op, Operand, Operation, Put, Range, Relation, Txn,
 };
 use quorate_store::{Alarm, AlarmBy, AlarmKind, KeyRange, tree};
 
@@ -24,15 +24,15 @@ pub(crate) const PAIR: [&str; 2] = ["pair/a", "pair/b"];
 const LEASES: i64 = 5;
 
 /// Returns a random request. It uses the model so that conditions often hold.
-pub(crate) fn request(rng: &mut Rng, model: &Model, plan: &Plan) -> Body {
-    let mut body = ordinary_request(rng, model, plan.longest_value);
+pub(crate) fn request(rng: &mut Rng, model: &Model, plan: &Plan) -> Operation {
+    let mut operation = ordinary_request(rng, model, plan.longest_value);
     if plan.has_extremes && rng.one_in(3) {
-        extremes::insert(rng, &mut body);
+        extremes::insert(rng, &mut operation);
     }
-    body
+    operation
 }
 
-fn ordinary_request(rng: &mut Rng, model: &Model, longest_value: u64) -> Body {
+fn ordinary_request(rng: &mut Rng, model: &Model, longest_value: u64) -> Operation {
     let mut draw = Generator {
         rng,
         model,
@@ -46,11 +46,11 @@ fn ordinary_request(rng: &mut Rng, model: &Model, longest_value: u64) -> Body {
         8..=9 => draw.delete(),
         10..=12 => draw.pair(),
         13..=14 => draw.txn(),
-        15..=16 => Body::LeaseGrant {
+        15..=16 => Operation::LeaseGrant {
             id: draw.lease(),
             ttl_s: 1 + draw.rng.below(6) as i64,
         },
-        17 => Body::LeaseRevoke { id: draw.lease() },
+        17 => Operation::LeaseRevoke { id: draw.lease() },
         18..=19 => draw.compact(),
         _ => draw.tree(),
     }
@@ -121,7 +121,7 @@ impl Generator<'_> {
         }
     }
 
-    fn put(&mut self) -> Body {
+    fn put(&mut self) -> Operation {
         let (key, value) = (self.key(), self.value());
         let mut put = self.put_of(key, value);
         match self.rng.below(10) {
@@ -135,7 +135,7 @@ impl Generator<'_> {
             }
             _ => {}
         }
-        Body::Put(put)
+        Operation::Put(put)
     }
 
     fn delete_of(&mut self) -> DeleteRange {
@@ -148,21 +148,21 @@ impl Generator<'_> {
         DeleteRange { range, prev_kv }
     }
 
-    fn delete(&mut self) -> Body {
-        Body::DeleteRange(self.delete_of())
+    fn delete(&mut self) -> Operation {
+        Operation::DeleteRange(self.delete_of())
     }
 
     /// Writes the same value to both keys of [`PAIR`].
-    fn pair(&mut self) -> Body {
+    fn pair(&mut self) -> Operation {
         let value = self.value();
         let success = PAIR.map(|key| Op::Put(put(key, value.clone())));
-        Body::Txn(Box::new(Txn {
+        Operation::Txn(Box::new(Txn {
             success: success.into(),
             ..Txn::default()
         }))
     }
 
-    fn txn(&mut self) -> Body {
+    fn txn(&mut self) -> Operation {
         let key = self.key();
         let file = self.model.files.get(&key[..]);
         let operand = match (self.rng.below(4), file) {
@@ -200,7 +200,7 @@ impl Generator<'_> {
             success.insert(0, Op::DeleteRange(delete));
         }
         let range = KeyRange::point(key);
-        Body::Txn(Box::new(Txn {
+        Operation::Txn(Box::new(Txn {
             compare: vec![Compare {
                 range,
                 relation,
@@ -212,11 +212,11 @@ impl Generator<'_> {
     }
 
     /// Clears an active alarm; if there is none, raises one or clears one that is not active.
-    fn alarm(&mut self) -> Body {
+    fn alarm(&mut self) -> Operation {
         let by = *self.rng.pick(&[AlarmBy::Client, AlarmBy::Member]);
         if let Some(alarm) = self.model.alarms.keys().next() {
             let (alarm, raise) = (*alarm, false);
-            return Body::Alarm { alarm, raise, by };
+            return Operation::Alarm { alarm, raise, by };
         }
         let kind = *self.rng.pick(&[AlarmKind::NoSpace, AlarmKind::Corrupt]);
         let alarm = Alarm {
@@ -224,15 +224,15 @@ impl Generator<'_> {
             kind,
         };
         let raise = !self.rng.one_in(4);
-        Body::Alarm { alarm, raise, by }
+        Operation::Alarm { alarm, raise, by }
     }
 
-    fn compact(&mut self) -> Body {
+    fn compact(&mut self) -> Operation {
         let latest = self.model.revision;
         let is_long_retention = self.rng.one_in(3);
         let max_retained = if is_long_retention { latest + 2 } else { 12 };
         let retained = self.rng.below(max_retained).min(latest);
-        Body::Compact {
+        Operation::Compact {
             revision: latest as i64 + 1 - retained as i64,
         }
     }
@@ -253,7 +253,7 @@ impl Generator<'_> {
         }
     }
 
-    fn tree(&mut self) -> Body {
+    fn tree(&mut self) -> Operation {
         let (path, op) = match self.rng.below(16) {
             0..=4 => {
                 let write = self.write();
@@ -310,7 +310,7 @@ impl Generator<'_> {
             }
         };
         let path = tree::Path::parse(path).expect("scripts use clean paths");
-        Body::Tree(tree::Request { path, op })
+        Operation::Tree(tree::Request { path, op })
     }
 
     fn condition(&mut self, path: &[u8]) -> tree::Condition {

@@ -8,7 +8,7 @@ mod script;
 use quorate_log::{Disk as _, DiskErrorKind, LogError};
 use quorate_member::OpenError;
 use quorate_planted::planted;
-use quorate_store::command::{Body, Draft};
+use quorate_store::command::{Draft, Operation};
 use quorate_store::{Alarm, AlarmBy, AlarmKind, ClusterTime, Command, MemberChange, StorageId};
 
 use crate::compare::READS;
@@ -143,10 +143,10 @@ impl World {
     pub fn put_something(&mut self) -> bool {
         for alarm in self.oracle.ledger.model.alarms.clone().into_keys() {
             let (raise, by) = (false, AlarmBy::Client);
-            self.propose(&Body::Alarm { alarm, raise, by });
+            self.propose(&Operation::Alarm { alarm, raise, by });
         }
         let before = self.oracle.ledger.model.revision;
-        self.propose(&Body::Put(workload::simple_put()));
+        self.propose(&Operation::Put(workload::simple_put()));
         let settled = self.settle();
         assert!(
             !settled || self.oracle.ledger.model.revision > before,
@@ -235,7 +235,7 @@ impl World {
             client_urls: vec!["http://127.0.0.1:2379".to_owned()],
             storage: StorageId::default(),
         };
-        self.propose(&Body::Member { id: ALONE, change });
+        self.propose(&Operation::Member { id: ALONE, change });
         Ok(())
     }
 
@@ -244,8 +244,8 @@ impl World {
         match self.rng.below(32) {
             0..=13 => {
                 let plan = &self.node.plan;
-                let body = workload::request(&mut self.rng, &self.oracle.ledger.model, plan);
-                self.propose(&body);
+                let operation = workload::request(&mut self.rng, &self.oracle.ledger.model, plan);
+                self.propose(&operation);
             }
             14..=16 => self.renew(),
             17..=18 => self.start_read(),
@@ -325,9 +325,10 @@ impl World {
                     "P2: a read at {index} misses entry {needed}"
                 );
             }
-            MemberEvent::Proposes(body) => {
-                self.stats.full_disks += u64::from(matches!(body, Body::Alarm { raise: true, .. }));
-                self.propose(&body);
+            MemberEvent::Proposes(operation) => {
+                self.stats.full_disks +=
+                    u64::from(matches!(operation, Operation::Alarm { raise: true, .. }));
+                self.propose(&operation);
             }
             MemberEvent::Sends(..)
             | MemberEvent::SendsState(_)
@@ -393,13 +394,13 @@ impl World {
         names.len()
     }
 
-    fn propose(&mut self, body: &Body) {
+    fn propose(&mut self, operation: &Operation) {
         let is_low_on_space = self
             .node
             .member
             .as_ref()
             .is_some_and(SimMember::is_low_on_space);
-        if is_low_on_space && body.growth_bytes().is_some() {
+        if is_low_on_space && operation.growth_bytes().is_some() {
             // The server rejects it before it reaches the log.
             return;
         }
@@ -408,7 +409,7 @@ impl World {
         let member = self.node.member.as_mut().expect("a member that is asked");
         self.node.counter += 1;
         let id = member.request_id(self.node.counter);
-        let proposal = || Draft::new(id, wall, body);
+        let proposal = || Draft::new(id, wall, operation);
         self.oracle.requests.record(id, proposal(), now_ms);
         member.propose(proposal());
     }

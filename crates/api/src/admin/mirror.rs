@@ -7,7 +7,7 @@ use quorate_proto::convert::mirror as convert;
 use quorate_proto::method::MirrorMethod;
 use quorate_proto::mirrorpb::StatusRequest;
 use quorate_store::mirror::{Batch, Change, Refusal};
-use quorate_store::{Body, Revision};
+use quorate_store::{Operation, Revision};
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -47,7 +47,8 @@ impl Api {
         if let Change::Write(batch) = &change {
             self.await_turn(batch).await;
         }
-        self.propose(&requester, 0, Body::Mirror(change)).await?;
+        self.propose(&requester, 0, Operation::Mirror(change))
+            .await?;
         Ok(self.mirror_status(false).await)
     }
 

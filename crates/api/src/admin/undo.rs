@@ -16,7 +16,9 @@ use quorate_node::Pace;
 use quorate_node::common_command_bytes;
 use quorate_proto::inspect::{KeyDifference, UndoRequest, UndoResponse};
 use quorate_store::command::{Compare, Op, Operand, Relation, Txn};
-use quorate_store::{Body, Key, KeyRange, Reply, Requester, Revision, Store, ValueError, Values};
+use quorate_store::{
+    Key, KeyRange, Operation, Reply, Requester, Revision, Store, ValueError, Values,
+};
 use tonic::{Code, Status};
 
 use super::inspect::history::version;
@@ -54,9 +56,11 @@ impl Api {
         let scope = Scope::new(self.node.reader(), &request).await?;
         let keys = scope.changed_keys(requester).await?;
         let differences = self.differences(&scope, &keys).await?;
-        let body = Body::Txn(Box::new(txn(&differences)));
-        self.permit(requester, |store, _| store.permit(requester, &body).is_ok())
-            .await?;
+        let operation = Operation::Txn(Box::new(txn(&differences)));
+        self.permit(requester, |store, _| {
+            store.permit(requester, &operation).is_ok()
+        })
+        .await?;
         // Read before the write: a compaction could follow it.
         let preview = preview(&scope, &differences, limit(request.limit, LIMIT)).await?;
         let mut response = UndoResponse {
@@ -69,7 +73,7 @@ impl Api {
                 refuse_changed_again(&differences)?;
             }
             let (header, reply) = self
-                .propose(requester, 0, body)
+                .propose(requester, 0, operation)
                 .await
                 .map_err(explain_lease)?;
             match reply {

@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::method::KvMethod;
 use quorate_store::command::Txn;
-use quorate_store::{Body, Reply, Requester, Revision, TxnReply};
+use quorate_store::{Operation, Reply, Requester, Revision, TxnReply};
 use tonic::Status;
 
 use super::listing::Listing;
@@ -29,20 +29,20 @@ impl Api {
     ) -> Result<UnaryResponse, Status> {
         let bytes = message.len();
         let mut awaits_purge = false;
-        let body = match method {
+        let operation = match method {
             KvMethod::Range => return self.range(requester, decode(message)?).await,
-            KvMethod::Put => convert::put(decode(message)?).map(Body::Put),
-            KvMethod::DeleteRange => convert::delete(decode(message)?).map(Body::DeleteRange),
+            KvMethod::Put => convert::put(decode(message)?).map(Operation::Put),
+            KvMethod::DeleteRange => convert::delete(decode(message)?).map(Operation::DeleteRange),
             // Boxed to keep the future of the other calls small.
             KvMethod::Txn => return Box::pin(self.txn(requester, message)).await,
             KvMethod::Compact => {
                 let CompactionRequest { revision, physical } = decode(message)?;
                 awaits_purge = physical;
-                Ok(Body::Compact { revision })
+                Ok(Operation::Compact { revision })
             }
         };
-        let body = body.map_err(status::refused)?;
-        let (header, reply) = self.propose(&requester, bytes, body).await?;
+        let operation = operation.map_err(status::refused)?;
+        let (header, reply) = self.propose(&requester, bytes, operation).await?;
         let message = match reply {
             Reply::Put { prev } => framed(&encode::put(header, prev)),
             Reply::Deleted { count, prev } => framed(&encode::deleted(header, count, prev)),
@@ -106,7 +106,7 @@ impl Api {
     ) -> Result<(ResponseHeader, TxnReply), Status> {
         if !txn.only_reads() {
             return match self
-                .propose(requester, bytes, Body::Txn(Box::new(txn)))
+                .propose(requester, bytes, Operation::Txn(Box::new(txn)))
                 .await?
             {
                 (header, Reply::Txn(reply)) => Ok((header, reply)),

@@ -16,7 +16,7 @@ use quorate_proto::etcdserverpb::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use quorate_proto::method::LeaseMethod;
-use quorate_store::{AlarmKind, Body, Refusal, Reply, Requester};
+use quorate_store::{AlarmKind, Operation, Refusal, Reply, Requester};
 use quorate_stream::{KeepAliveLimits, KeepAliveStream, RenewalBatch};
 use tonic::Status;
 
@@ -60,10 +60,10 @@ impl Api {
             id => id,
         };
         let ttl_s = request.ttl.max(self.minimum_ttl_s());
-        let body = Body::LeaseGrant { id, ttl_s };
-        let checked = body.check(limits::commands(self.node.config()));
+        let operation = Operation::LeaseGrant { id, ttl_s };
+        let checked = operation.check(limits::commands(self.node.config()));
         checked.map_err(status::refused)?;
-        match self.propose(requester, bytes, body).await? {
+        match self.propose(requester, bytes, operation).await? {
             (header, Reply::LeaseGranted { id, ttl_s: ttl }) => Ok(LeaseGrantResponse {
                 header: Some(header),
                 id,
@@ -84,8 +84,10 @@ impl Api {
         if self.view(|store| store.is_raised(AlarmKind::Corrupt)).await {
             return Err(status::refused(Refusal::Corrupt));
         }
-        let body = Body::LeaseRevoke { id: request.id };
-        let (header, _) = self.propose(requester, request.encoded_len(), body).await?;
+        let operation = Operation::LeaseRevoke { id: request.id };
+        let (header, _) = self
+            .propose(requester, request.encoded_len(), operation)
+            .await?;
         let header = Some(header);
         Ok(LeaseRevokeResponse { header })
     }

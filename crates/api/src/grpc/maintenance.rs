@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb::{
     downgrade_request::DowngradeAction,
 };
 use quorate_proto::method::MaintenanceMethod;
-use quorate_store::{Alarm, AlarmBy, Body, Reply, Requester, Revision, Store};
+use quorate_store::{Alarm, AlarmBy, Operation, Reply, Requester, Revision, Store};
 use tonic::Status;
 
 use super::messages::{self, Responses};
@@ -106,7 +106,7 @@ impl Api {
                 raised.keys().map(convert::alarm).collect()
             }
             (Ok(action), Some(kind)) => {
-                let body = Body::Alarm {
+                let operation = Operation::Alarm {
                     alarm: Alarm {
                         member: request.member_id,
                         kind,
@@ -114,7 +114,7 @@ impl Api {
                     raise: action == AlarmAction::Activate,
                     by: AlarmBy::Client,
                 };
-                match self.propose(requester, 0, body).await? {
+                match self.propose(requester, 0, operation).await? {
                     (_, Reply::Alarm(affected)) => affected.iter().map(convert::alarm).collect(),
                     (_, other) => return Err(status::mismatch(&other)),
                 }

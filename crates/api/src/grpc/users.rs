@@ -17,7 +17,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::method::AuthMethod;
 use quorate_store::auth::{Change, ROOT, Refusal};
-use quorate_store::{Body, KeyRange, Requester};
+use quorate_store::{KeyRange, Operation, Requester};
 use tonic::Status;
 
 use super::unary::{decode, framed};
@@ -74,7 +74,9 @@ impl Api {
             }
         };
         let requester = self.requester(caller).await?;
-        let (header, _) = self.propose(&requester, bytes, Body::Auth(change)).await?;
+        let (header, _) = self
+            .propose(&requester, bytes, Operation::Auth(change))
+            .await?;
         // The responses to all changes have only a header.
         let header = Some(header);
         Ok(framed(&AuthEnableResponse { header }))

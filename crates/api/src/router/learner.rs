@@ -7,7 +7,7 @@ use axum_core::body::Body;
 use http::header::{HeaderMap, HeaderName};
 use http::{Method, Response, StatusCode};
 use quorate_net::Url;
-use quorate_store::command::Body as Command;
+use quorate_store::command::Operation;
 use quorate_store::{Refusal, Requester, Store};
 
 use crate::audit::{AuditEntry, Outcome, Source};
@@ -70,7 +70,7 @@ async fn propose(node: &Node, urls: &[Url]) -> Result<(), (StatusCode, String)> 
     );
     let added = node
         .proposer()
-        .propose(&Requester::Anonymous, Command::Member { id, change });
+        .propose(&Requester::Anonymous, Operation::Member { id, change });
     match added.await.map(|outcome| outcome.result) {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(Refusal::Auth(_))) => {

@@ -9,7 +9,7 @@ use axum_core::body::Body;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Body as _;
-use quorate_store::command::{Blob, Body as Command};
+use quorate_store::command::{Blob, Operation};
 use quorate_store::tree::{self, Condition, Event, Op, Path, View, Write};
 use quorate_store::{Action, Outcome, Refusal, Reply, Requester, Revision, Store, Values};
 
@@ -182,7 +182,7 @@ async fn write(
     let kind = WriteKind::from(&request.op);
     let proposed = node
         .proposer()
-        .propose(&by.requester, Command::Tree(request))
+        .propose(&by.requester, Operation::Tree(request))
         .await;
     let outcome = proposed.map_err(unavailable)?;
     node.metrics().tree.wrote(kind, outcome.result.is_ok());

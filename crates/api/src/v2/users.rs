@@ -8,7 +8,7 @@ use axum_core::body::Body;
 use http::{Method, Request, Response, StatusCode};
 use quorate_store::auth::tree::{Patterns, Refusal, Write};
 use quorate_store::auth::{self, Change, ROOT, User};
-use quorate_store::command::Body as Command;
+use quorate_store::command::Operation;
 use quorate_store::{Auth, Reply, Requester};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -306,8 +306,8 @@ async fn delete_role(node: &Node, requester: &Requester, name: &str) -> UsersRes
 }
 
 async fn change(node: &Node, requester: &Requester, write: Write) -> Result<auth::Reply, V2Error> {
-    let body = Command::Auth(Change::Tree(write));
-    let done = node.proposer().propose(requester, body).await;
+    let operation = Operation::Auth(Change::Tree(write));
+    let done = node.proposer().propose(requester, operation).await;
     match done.map_err(V2Error::not_changed)?.result {
         Ok(Reply::Auth(reply)) => Ok(reply),
         Err(quorate_store::Refusal::Auth(auth::Refusal::Tree(refusal))) => Err(refused(refusal)),

@@ -50,7 +50,7 @@ fn a_time_is_found_among_thousands_of_misdated_chunks() {
 fn a_replayed_compaction_is_purged_in_many_steps() {
     let mut source = Source::filled();
     source.write_up_to(500, 0);
-    source.apply(&Body::Compact { revision: 500 }, 5_000);
+    source.apply(&Operation::Compact { revision: 500 }, 5_000);
     source.upload();
     let mut machine = source.restore(Latest).unwrap().machine;
     assert_eq!(machine.purge(1), quorate_member::Purged::All);

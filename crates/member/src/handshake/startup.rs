@@ -4,7 +4,7 @@
 //! will recognize it. After `--force-new-cluster`, it first removes all other members.
 
 use quorate_log::{Disk, Identity, LogError};
-use quorate_store::{Body, MemberChange};
+use quorate_store::{MemberChange, Operation};
 
 use super::force::mark_done;
 use super::hello::storage_id;
@@ -47,9 +47,9 @@ impl Startup {
 
     /// The command to propose until it is applied; if it is refused, the member must stop. `None`
     /// while the member waits for another one's state, because it joins or has lost its log.
-    pub fn command(&self, machine: &Machine, is_quarantined: bool) -> Option<Body> {
+    pub fn command(&self, machine: &Machine, is_quarantined: bool) -> Option<Operation> {
         let (id, change) = (self.member, self.changes.last()?.clone());
-        (machine.applied().0 > 0 && !is_quarantined).then_some(Body::Member { id, change })
+        (machine.applied().0 > 0 && !is_quarantined).then_some(Operation::Member { id, change })
     }
 
     /// Notes that [`Self::command`] was applied.

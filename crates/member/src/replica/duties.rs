@@ -1,6 +1,6 @@
 //! What a replica does at each tick, and how the leader promotes learners.
 
-use quorate_store::command::{Body, Draft, RequestId};
+use quorate_store::command::{Draft, Operation, RequestId};
 use quorate_store::{MemberChange, Requester, Role};
 
 use super::{Effect, Replica};
@@ -57,21 +57,21 @@ impl Replica {
         });
         if let Some(peer) = ready {
             let (id, change) = (peer.member, MemberChange::Promote);
-            self.propose_own(now, &Body::Member { id, change });
+            self.propose_own(now, &Operation::Member { id, change });
         }
     }
 
-    pub(super) fn propose_own(&mut self, now: Now, body: &Body) {
-        let draft = self.own_draft(now, body);
+    pub(super) fn propose_own(&mut self, now: Now, operation: &Operation) {
+        let draft = self.own_draft(now, operation);
         self.pending.push_back(draft);
     }
 
-    pub(super) fn own_draft(&self, now: Now, body: &Body) -> Draft {
+    pub(super) fn own_draft(&self, now: Now, operation: &Operation) -> Draft {
         // Counter 0 marks a command that no client waits for (REPLICA-2).
         let id = RequestId {
             member: self.member,
             ..RequestId::default()
         };
-        Draft::requested_by(&Requester::Member, id, now.wall, body)
+        Draft::requested_by(&Requester::Member, id, now.wall, operation)
     }
 }

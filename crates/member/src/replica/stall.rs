@@ -4,7 +4,7 @@
 //!     takes over.
 //! STALL-2: Two such transfers in a cluster are at least [`HAND_OVERS_APART`] election timeouts apart.
 
-use quorate_store::command::Body;
+use quorate_store::command::Operation;
 
 use super::{Effect, Replica};
 use crate::clocks::{Monotonic, Now};
@@ -52,7 +52,7 @@ impl Replica {
         if self.stall.ticks == timeout_ticks.div_ceil(2) {
             // A member that acknowledges this entry has a working disk.
             self.stall.first = self.core.last_index() + 1;
-            self.propose_own(now, &Body::Tick);
+            self.propose_own(now, &Operation::Tick);
         }
         if self.stall.ticks <= timeout_ticks {
             return;

@@ -2,7 +2,7 @@
 
 use quorate_planted::planted;
 use quorate_store::ClusterTime;
-use quorate_store::command::Body;
+use quorate_store::command::Operation;
 
 use super::Replica;
 use crate::clocks::Now;
@@ -26,14 +26,14 @@ impl Replica {
         let time = self.clock.at(now.monotonic);
         // Queue these before all waiting commands. If a client revokes a lease and grants a new one with the
         // same id, they would otherwise apply to the new lease (promise P5).
-        let format = Body::LeaseEnds { leases: vec![] }.format();
+        let format = Operation::LeaseEnds { leases: vec![] }.format();
         // These entries must not introduce a new format: see `is_understood`.
         let is_loggable = self.format >= format;
         let max = NOTE_ENTRIES * LEASE_NOTES;
         let unlogged = self.leases.take_unlogged(time, max, is_loggable);
         if !planted!(LeaseTimesNotLogged) {
             for leases in unlogged.chunks(LEASE_NOTES).map(<[_]>::to_vec) {
-                let draft = self.own_draft(now, &Body::LeaseEnds { leases });
+                let draft = self.own_draft(now, &Operation::LeaseEnds { leases });
                 self.pending.push_front(draft);
             }
         }
@@ -45,7 +45,7 @@ impl Replica {
         // idle cluster would lose all the time since its last write.
         let timed = self.next_deadline.is_some() || !self.leases.is_empty();
         if timed && time.0 >= self.last_stamp.0.saturating_add(self.stamp_apart_ms()) {
-            self.propose_own(now, &Body::Tick);
+            self.propose_own(now, &Operation::Tick);
         }
     }
 
@@ -73,7 +73,7 @@ impl Replica {
         let expired = self.leases.take_expired(time, REVOCATION_ROUND);
         // In reverse, so that they end up at the front in the order of their expiration.
         for id in expired.into_iter().rev() {
-            let draft = self.own_draft(now, &Body::LeaseRevoke { id });
+            let draft = self.own_draft(now, &Operation::LeaseRevoke { id });
             self.pending.push_front(draft);
         }
     }
@@ -82,7 +82,7 @@ impl Replica {
     fn propose_expire(&mut self, now: Now, count: usize) {
         if self.expiring == 0 {
             self.expiring = count;
-            (0..count).for_each(|_| self.propose_own(now, &Body::Expire));
+            (0..count).for_each(|_| self.propose_own(now, &Operation::Expire));
         }
     }
 

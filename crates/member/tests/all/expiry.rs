@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use quorate_log::{EntryAt, MemoryDisk};
 use quorate_member::{DiskValues, Effect, Input, Machine, Now, Persisted, Renewal, Replica};
-use quorate_store::command::{Blob, Body, Draft, Put, RequestId};
+use quorate_store::command::{Blob, Draft, Operation, Put, RequestId};
 use quorate_store::{Requester, tree};
 
 /// Duration of a sync, in milliseconds.
@@ -79,15 +79,15 @@ impl Leader {
     }
 
     /// Proposes commands at once, and waits for one sync.
-    fn write(&mut self, bodies: impl Iterator<Item = Body>) {
-        let drafts = bodies.map(|body| {
+    fn write(&mut self, operations: impl Iterator<Item = Operation>) {
+        let drafts = operations.map(|operation| {
             self.counter += 1;
             let id = RequestId {
                 member: 1,
                 incarnation: 1,
                 counter: self.counter,
             };
-            Draft::requested_by(&Requester::Member, id, self.now.wall, &body)
+            Draft::requested_by(&Requester::Member, id, self.now.wall, &operation)
         });
         let drafts = drafts.collect();
         self.step(Input::Propose(drafts));
@@ -99,7 +99,9 @@ impl Leader {
         let ttl_s = TTL_MS as i64 / 1_000;
         self.write((1..=count).flat_map(|id| {
             let keys = (0..keys_each).map(move |key| put(format!("{id}/{key}"), id));
-            [Body::LeaseGrant { id, ttl_s }].into_iter().chain(keys)
+            [Operation::LeaseGrant { id, ttl_s }]
+                .into_iter()
+                .chain(keys)
         }));
         assert_eq!(self.leases(), count as usize);
         self.max_changes = 0;
@@ -110,8 +112,8 @@ impl Leader {
     }
 }
 
-fn put(key: String, lease: i64) -> Body {
-    Body::Put(Put {
+fn put(key: String, lease: i64) -> Operation {
+    Operation::Put(Put {
         key: key.into(),
         value: Blob::new(Bytes::new()),
         lease,
@@ -149,7 +151,7 @@ fn expire_v2_keys(count: u64, late_ms: u64) {
             ttl_s: Some(TTL_MS / 1_000),
             refresh: false,
         };
-        Body::Tree(tree::Request {
+        Operation::Tree(tree::Request {
             path: tree::Path::parse(format!("/{key}").into()).expect("a valid path"),
             op: tree::Op::Set { dir: false, write },
         })
@@ -197,7 +199,7 @@ fn batch_of_renewals_protects_its_leases_while_it_is_in_flight() {
     assert_eq!(leader.replica.renew(leader.now, 1), Renewal::ByLog);
     // Lease 1 is left out, and the last one does not exist.
     let ids = (2..=1_501).collect();
-    leader.write([Body::LeaseRenewBatch { ids }].into_iter());
+    leader.write([Operation::LeaseRenewBatch { ids }].into_iter());
     let renewed = Renewal::Done { ttl_s: 4 };
     assert_eq!(leader.replica.renew(leader.now, 2), renewed);
     leader.run(TTL_MS - 1);

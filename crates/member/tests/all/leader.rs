@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_log::EntryAt;
 use quorate_member::{Effect, Input, Monotonic, NotDone, Now, Persisted, Replica};
 use quorate_store::codec::{Read, Write as _};
-use quorate_store::command::{Blob, Body, Draft, Put, RequestId};
+use quorate_store::command::{Blob, Draft, Operation, Put, RequestId};
 use quorate_store::{MemberChange, Requester, Role};
 
 const FORWARD_FRAME: u8 = 2;
@@ -142,7 +142,12 @@ fn write(member: u64) -> Input {
         incarnation: 1,
         counter: 1,
     };
-    let draft = Draft::requested_by(&Requester::Member, id, Now::default().wall, &Body::Tick);
+    let draft = Draft::requested_by(
+        &Requester::Member,
+        id,
+        Now::default().wall,
+        &Operation::Tick,
+    );
     if member == 1 {
         return Input::Propose(vec![draft]);
     }
@@ -234,7 +239,12 @@ fn large_put(member: u64, counter: u64) -> Draft {
         incarnation: 1,
         counter,
     };
-    Draft::requested_by(&Requester::Member, id, Now::default().wall, &Body::Put(put))
+    Draft::requested_by(
+        &Requester::Member,
+        id,
+        Now::default().wall,
+        &Operation::Put(put),
+    )
 }
 
 #[test]
@@ -321,7 +331,7 @@ fn refused_membership_changes_do_not_fill_the_queue_of_forwarded_commands() {
         role: Role::Learner,
         max_learners: 1,
     };
-    let body = Body::Member { id: 4, change };
+    let operation = Operation::Member { id: 4, change };
     // The queue has room for 63 of them.
     for counter in 1..200 {
         let id = RequestId {
@@ -332,7 +342,7 @@ fn refused_membership_changes_do_not_fill_the_queue_of_forwarded_commands() {
         let mut frame = vec![FORWARD_FRAME];
         frame.u64(2);
         frame.u32(1);
-        frame.bytes(&Draft::new(id, now.wall, &body).into_bytes());
+        frame.bytes(&Draft::new(id, now.wall, &operation).into_bytes());
         let (input, mut effects) = (
             Input::Peer {
                 from: 2,

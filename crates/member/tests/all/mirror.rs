@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use quorate_log::EntryAt;
 use quorate_member::{Committed, LeaseEvent, Machine};
-use quorate_store::command::{Body, Draft, RequestId};
+use quorate_store::command::{Draft, Operation, RequestId};
 use quorate_store::mirror::{Change, V2Tree};
 use quorate_store::{BytesError, ClusterTime, Revision, UnixMs, ValueAt, Values};
 
@@ -19,8 +19,8 @@ impl Values for NoValues {
 
 /// Applies a command, and returns what the leader learns of leases.
 fn apply(machine: &mut Machine, change: Change) -> Vec<LeaseEvent> {
-    let body = Body::Mirror(change);
-    let draft = Draft::new(RequestId::default(), UnixMs(0), &body);
+    let operation = Operation::Mirror(change);
+    let draft = Draft::new(RequestId::default(), UnixMs(0), &operation);
     let (index, term) = machine.applied();
     let entry = Committed {
         index: index + 1,

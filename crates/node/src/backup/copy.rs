@@ -7,7 +7,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use quorate_backup::{BackupError, CopyUpload, MemberRole, Point, Repository};
 use quorate_member::transfer::Sending;
-use quorate_store::{Body, Requester};
+use quorate_store::{Operation, Requester};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
@@ -37,7 +37,9 @@ pub(super) fn take_full_copy(
 ) -> Result<u64, BackupError> {
     let began = Instant::now();
     // Even in an idle cluster, each copy gets an index of its own, and the current cluster time.
-    let tick = backups.proposer.propose(&Requester::Member, Body::Tick);
+    let tick = backups
+        .proposer
+        .propose(&Requester::Member, Operation::Tick);
     runtime.block_on(tick).map_err(member_error)?;
     let ((sending, point, digest), guard) = backups.state.begin_walk(unlocked, |machine| {
         let (point, digest) = (Point::of(machine, wall_clock()), machine.store().digest());

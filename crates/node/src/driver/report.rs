@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_member::{Committed, Done, Reclaimed};
-use quorate_store::command::Body;
+use quorate_store::command::Operation;
 use quorate_store::{Alarm, AlarmBy, AlarmKind};
 
 use crate::cluster::Cluster;
@@ -78,6 +78,6 @@ pub(super) fn diverged(proposer: &Arc<Proposer>, members: &[u64], index: u64) {
             kind: AlarmKind::Corrupt,
         };
         let (raise, by) = (true, AlarmBy::Member);
-        proposer.propose_own(Body::Alarm { alarm, raise, by });
+        proposer.propose_own(Operation::Alarm { alarm, raise, by });
     }
 }

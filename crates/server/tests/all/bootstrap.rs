@@ -9,7 +9,7 @@ use quorate::config::{self, Config, Invocation};
 use quorate::serve;
 use quorate_net::tls::Tls;
 use quorate_node::Plan;
-use quorate_store::command::{Blob, Body, Put};
+use quorate_store::command::{Blob, Operation, Put};
 use quorate_store::{MemberChange, Requester, Role};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixStream};
@@ -347,7 +347,7 @@ fn a_running_member_reports_its_cluster() {
 
 /// Restarts the only member of a cluster with these settings, and executes the commands. Returns the warning about its
 /// data, or why it must not start.
-async fn restart(line: &str, commands: &[Body]) -> Result<String, String> {
+async fn restart(line: &str, commands: &[Operation]) -> Result<String, String> {
     let settings = settings(line);
     let warning = with_node(&settings, async |running| {
         running.publish().await.expect("a leader");
@@ -413,7 +413,7 @@ fn a_member_with_data_may_grow_into_a_cluster() {
             directory.path().join("member").display()
         );
         let two = format!("{alone} --initial-cluster m1=http://127.0.0.1:1,m2=http://127.0.0.1:2");
-        let put = Body::Put(Put {
+        let put = Operation::Put(Put {
             key: "a".into(),
             value: Blob::new("1".into()),
             lease: 0,
@@ -427,7 +427,7 @@ fn a_member_with_data_may_grow_into_a_cluster() {
             role: Role::Learner,
             max_learners: 1,
         };
-        let add = Body::Member { id: 2, change };
+        let add = Operation::Member { id: 2, change };
         let warning = restart(&two, &[add]).await.expect("it has data");
         assert!(warning.contains("quoratectl member add"), "{warning}");
         // From now on, it has another member.

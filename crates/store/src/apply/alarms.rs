@@ -1,6 +1,6 @@
 //! Raises, clears and enforces alarms.
 
-use crate::command::Body;
+use crate::command::Operation;
 use crate::{Alarm, AlarmBy, AlarmKind, Refusal, Reply, Store};
 
 impl Store {
@@ -21,15 +21,15 @@ impl Store {
     }
 
     /// Refuses a command that a raised alarm forbids.
-    pub(crate) fn check_alarms(&self, body: &Body) -> Result<(), Refusal> {
+    pub(crate) fn check_alarms(&self, operation: &Operation) -> Result<(), Refusal> {
         if self.alarms.is_empty() {
             return Ok(());
         }
-        if writes(body) && self.is_raised(AlarmKind::Corrupt) {
+        if writes(operation) && self.is_raised(AlarmKind::Corrupt) {
             return Err(Refusal::Corrupt);
         }
         // Commands that add nothing still work, so that clients can free space.
-        if body.growth_bytes().is_some() && self.is_raised(AlarmKind::NoSpace) {
+        if operation.growth_bytes().is_some() && self.is_raised(AlarmKind::NoSpace) {
             return Err(Refusal::NoSpace);
         }
         Ok(())
@@ -37,23 +37,23 @@ impl Store {
 }
 
 /// Whether the CORRUPT alarm refuses it. Revoking stays allowed, because leases must still expire.
-fn writes(body: &Body) -> bool {
-    match body {
-        Body::Put(_)
-        | Body::DeleteRange(_)
-        | Body::Txn(_)
-        | Body::Compact { .. }
-        | Body::LeaseGrant { .. }
-        | Body::Tree(_)
-        | Body::Mirror(_) => true,
-        Body::LeaseRevoke { .. }
-        | Body::LeaseRenew { .. }
-        | Body::LeaseRenewBatch { .. }
-        | Body::LeaseEnds { .. }
-        | Body::Alarm { .. }
-        | Body::Expire
-        | Body::Tick
-        | Body::Member { .. }
-        | Body::Auth(_) => false,
+fn writes(operation: &Operation) -> bool {
+    match operation {
+        Operation::Put(_)
+        | Operation::DeleteRange(_)
+        | Operation::Txn(_)
+        | Operation::Compact { .. }
+        | Operation::LeaseGrant { .. }
+        | Operation::Tree(_)
+        | Operation::Mirror(_) => true,
+        Operation::LeaseRevoke { .. }
+        | Operation::LeaseRenew { .. }
+        | Operation::LeaseRenewBatch { .. }
+        | Operation::LeaseEnds { .. }
+        | Operation::Alarm { .. }
+        | Operation::Expire
+        | Operation::Tick
+        | Operation::Member { .. }
+        | Operation::Auth(_) => false,
     }
 }

@@ -3,14 +3,14 @@
 //! Source: docs/spec/v3-api.md §2.2 to §2.5.
 
 use super::writes::Writes;
-use super::{Body, Op, Put, Txn};
+use super::{Op, Operation, Put, Txn};
 use crate::Refusal;
 
 /// Maximum time to live of a lease, in seconds.
 ///
 /// Source: etcd, `MaxLeaseTTL`.
 const MAX_TTL_S: i64 = 9_000_000_000;
-/// Maximum depth of nested txns, so that recursion cannot overflow the stack. [`Body::check`] refuses deeper ones.
+/// Maximum depth of nested txns, so that recursion cannot overflow the stack. [`Operation::check`] refuses deeper ones.
 pub(super) const MAX_DEPTH: usize = 128;
 
 /// Configured limits on a request.
@@ -20,7 +20,7 @@ pub struct Limits {
     pub max_txn_ops: usize,
 }
 
-impl Body {
+impl Operation {
     /// Checks everything that does not depend on the state of the store.
     ///
     /// # Errors
@@ -54,7 +54,7 @@ impl Put {
     /// Checks what does not depend on the state of the store.
     ///
     /// # Errors
-    /// As [`Body::check`].
+    /// As [`Operation::check`].
     pub fn check(&self) -> Result<(), Refusal> {
         if self.key.is_empty() {
             return Err(Refusal::EmptyKey);
@@ -73,7 +73,7 @@ impl Txn {
     /// Checks what does not depend on the state of the store.
     ///
     /// # Errors
-    /// As [`Body::check`].
+    /// As [`Operation::check`].
     pub fn check(&self, limits: Limits) -> Result<(), Refusal> {
         // The order decides which error a txn with several faults gets, and is the same as in etcd.
         self.check_ops(limits.max_txn_ops, MAX_DEPTH)?;

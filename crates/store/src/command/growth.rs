@@ -1,11 +1,11 @@
 //! How much a command may add to the bytes that the quota counts.
 
 use super::tree;
-use super::{Body, Op, Put, Txn};
+use super::{Op, Operation, Put, Txn};
 use crate::path;
 use crate::quota::{LEASE_BYTES, VERSION_BYTES, dir_bytes};
 
-impl Body {
+impl Operation {
     /// Maximum bytes that it adds; `None` if the quota never refuses it.
     pub fn growth_bytes(&self) -> Option<u64> {
         match self {

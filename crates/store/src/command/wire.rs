@@ -13,7 +13,7 @@ use crate::{Alarm, AlarmBy, ClusterTime, KeyEnd, KeyRange, MemberChange, Request
 
 use super::check::MAX_DEPTH;
 use super::{
-    Blob, Body, Command, Compare, DeleteRange, Limits, Op, Operand, Put, Range, Relation,
+    Blob, Command, Compare, DeleteRange, Limits, Op, Operand, Operation, Put, Range, Relation,
     RequestId, Sort, SortTarget, Txn, mirror, tree,
 };
 
@@ -33,15 +33,20 @@ pub struct Draft {
 
 impl Draft {
     /// Encodes a command from [`Requester::Anonymous`].
-    pub fn new(id: RequestId, wall: UnixMs, body: &Body) -> Self {
-        Self::requested_by(&Requester::Anonymous, id, wall, body)
+    pub fn new(id: RequestId, wall: UnixMs, operation: &Operation) -> Self {
+        Self::requested_by(&Requester::Anonymous, id, wall, operation)
     }
 
     /// Encodes a command.
-    pub fn requested_by(requester: &Requester, id: RequestId, wall: UnixMs, body: &Body) -> Self {
-        let mut out = Vec::with_capacity(96 + body.size_hint());
-        out.u8(body.format());
-        out.u8(body.kind());
+    pub fn requested_by(
+        requester: &Requester,
+        id: RequestId,
+        wall: UnixMs,
+        operation: &Operation,
+    ) -> Self {
+        let mut out = Vec::with_capacity(96 + operation.size_hint());
+        out.u8(operation.format());
+        out.u8(operation.kind());
         // The required cluster version: always 0 so far.
         out.extend_from_slice(&0u16.to_le_bytes());
         out.u64(id.member);
@@ -52,15 +57,15 @@ impl Draft {
         out.u64(0);
         out.u64(wall.0);
         requester.encode(&mut out);
-        body.encode(&mut out);
-        Self::with(out, body)
+        operation.encode(&mut out);
+        Self::with(out, operation)
     }
 
-    fn with(bytes: Vec<u8>, body: &Body) -> Self {
+    fn with(bytes: Vec<u8>, operation: &Operation) -> Self {
         // The leader needs these ids for every command, and should not have to decode it again.
-        let leases = match body {
-            Body::LeaseRevoke { id } | Body::LeaseRenew { id } => Vec::from([*id]),
-            Body::LeaseRenewBatch { ids } => ids.clone(),
+        let leases = match operation {
+            Operation::LeaseRevoke { id } | Operation::LeaseRenew { id } => Vec::from([*id]),
+            Operation::LeaseRenewBatch { ids } => ids.clone(),
             _ => Vec::new(),
         };
         assert!(bytes.len() >= TIME_AT + 8, "COMMAND-1: no cluster time");
@@ -75,7 +80,7 @@ impl Draft {
         // Decode all of it: a command that cannot be decoded would stop every member once
         // committed.
         let command = Command::decode(bytes)?;
-        Ok(Self::with(bytes.to_vec(), &command.body))
+        Ok(Self::with(bytes.to_vec(), &command.operation))
     }
 
     /// The encoded command, without its cluster time.
@@ -108,8 +113,8 @@ impl Draft {
             return None;
         }
         let command = Command::decode(&Bytes::copy_from_slice(&self.bytes)).ok()?;
-        match command.body {
-            Body::Member { id, change } => Some((id, change)),
+        match command.operation {
+            Operation::Member { id, change } => Some((id, change)),
             _ => None,
         }
     }
@@ -178,7 +183,7 @@ impl Command {
         let time = ClusterTime(read.u64()?);
         let wall = UnixMs(read.u64()?);
         let requester = Requester::decode(&mut read)?;
-        let body = Body::decode(kind, &mut read)?;
+        let operation = Operation::decode(kind, &mut read)?;
         // Trailing bytes are refused: they could be a field whose meaning this version would
         // ignore.
         read.finish()?;
@@ -188,14 +193,15 @@ impl Command {
         let limits = Limits {
             max_txn_ops: usize::MAX,
         };
-        body.check(limits)
+        operation
+            .check(limits)
             .map_err(|_| DecodeError::Bad("request"))?;
         Ok(Self {
             id,
             time,
             wall,
             requester,
-            body,
+            operation,
         })
     }
 }
@@ -218,7 +224,7 @@ const AUTH: u8 = 15;
 const MIRROR: u8 = 16;
 const LEASE_RENEW_BATCH: u8 = 17;
 
-impl Body {
+impl Operation {
     fn kind(&self) -> u8 {
         match self {
             Self::Put(_) => PUT,

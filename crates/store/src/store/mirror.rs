@@ -3,7 +3,7 @@
 use core::ops::Bound;
 
 use super::Store;
-use crate::command::Body;
+use crate::command::Operation;
 use crate::mirror::{Mirror, Refusal};
 use crate::{LeaseTime, Revision, auth};
 
@@ -58,26 +58,26 @@ impl Store {
     }
 
     /// Refuses a command that would make a mirror differ from its source.
-    pub(crate) fn check_mirror(&self, body: &Body) -> Result<(), Refusal> {
-        let differs = match body {
-            Body::Put(_)
-            | Body::DeleteRange(_)
-            | Body::Txn(_)
-            | Body::Compact { .. }
-            | Body::LeaseGrant { .. }
-            | Body::LeaseRevoke { .. }
-            | Body::LeaseRenew { .. }
-| Body::LeaseRenewBatch { .. }
-            | Body::Expire
+    pub(crate) fn check_mirror(&self, operation: &Operation) -> Result<(), Refusal> {
+        let differs = match operation {
+            Operation::Put(_)
+            | Operation::DeleteRange(_)
+            | Operation::Txn(_)
+            | Operation::Compact { .. }
+            | Operation::LeaseGrant { .. }
+            | Operation::LeaseRevoke { .. }
+            | Operation::LeaseRenew { .. }
+| Operation::LeaseRenewBatch { .. }
+            | Operation::Expire
             // Only changes by v2 have revisions.
-            | Body::Auth(auth::Change::Tree(_))
-            | Body::Tree(_) => true,
-            Body::LeaseEnds { .. }
-            | Body::Alarm { .. }
-            | Body::Tick
-            | Body::Member { .. }
-            | Body::Auth(_)
-            | Body::Mirror(_) => false,
+            | Operation::Auth(auth::Change::Tree(_))
+            | Operation::Tree(_) => true,
+            Operation::LeaseEnds { .. }
+            | Operation::Alarm { .. }
+            | Operation::Tick
+            | Operation::Member { .. }
+            | Operation::Auth(_)
+            | Operation::Mirror(_) => false,
         };
         match self.mirror() {
             Some(_) if differs => Err(Refusal::ReadOnly),

@@ -9,7 +9,9 @@ use bytes::Bytes;
 
 use super::*;
 use crate::codec::Read;
-use crate::command::{Blob, Body, Command, DeleteRange, Draft, Op as TxnOp, Put, RequestId, Txn};
+use crate::command::{
+    Blob, Command, DeleteRange, Draft, Op as TxnOp, Operation, Put, RequestId, Txn,
+};
 use crate::{
     BytesError, ClusterTime, KeyRange, LogPosition, Outcome, Revision, Store, UnixMs, ValueAt,
     Values,
@@ -41,7 +43,7 @@ impl Draw {
     }
 }
 
-pub(crate) fn apply_at(store: &mut Store, time_ms: u64, body: Body) -> Outcome {
+pub(crate) fn apply_at(store: &mut Store, time_ms: u64, operation: Operation) -> Outcome {
     let id = RequestId::default();
     let (time, wall) = (ClusterTime(time_ms), UnixMs(1_000_000 + time_ms));
     store
@@ -51,7 +53,7 @@ pub(crate) fn apply_at(store: &mut Store, time_ms: u64, body: Body) -> Outcome {
                 id,
                 time,
                 wall,
-                body,
+                operation,
             },
             LogPosition::default(),
             &NoLog,
@@ -71,7 +73,7 @@ fn put_of(key: &str, value: &str) -> Put {
 }
 
 pub(crate) fn put(store: &mut Store, key: &str) {
-    apply_at(store, 0, Body::Put(put_of(key, "")))
+    apply_at(store, 0, Operation::Put(put_of(key, "")))
         .result
         .unwrap();
 }
@@ -93,9 +95,9 @@ fn write(value: &str, ttl_s: Option<u64>) -> Write {
     }
 }
 
-fn request(path: &str, op: Op) -> Body {
+fn request(path: &str, op: Op) -> Operation {
     let path = Path::parse(Bytes::copy_from_slice(path.as_bytes())).unwrap();
-    Body::Tree(Request { path, op })
+    Operation::Tree(Request { path, op })
 }
 
 fn set_with_ttl(store: &mut Store, path: &str, dir: bool, ttl_s: u64) {
@@ -129,12 +131,12 @@ fn nodes_expire_in_order_of_deadline_and_path() {
         set_with_ttl(&mut store, path, dir, ttl_s);
     }
     let before = store.revision();
-    apply_at(&mut store, 999, Body::Expire);
+    apply_at(&mut store, 999, Operation::Expire);
     assert_eq!(store.revision(), before, "nothing ends early");
-    apply_at(&mut store, 1000, Body::Expire);
+    apply_at(&mut store, 1000, Operation::Expire);
     assert_eq!(ended_since(&store, before), ["8 /a", "9 /a-first", "10 /b"]);
     assert_eq!(store.next_deadline(), Some(ClusterTime(2000)));
-    apply_at(&mut store, 5000, Body::Expire);
+    apply_at(&mut store, 5000, Operation::Expire);
     assert_eq!(ended_since(&store, before).last().unwrap(), "11 /late");
     assert_eq!(store.next_deadline(), None);
 }
@@ -146,9 +148,9 @@ fn expire_is_bounded_but_never_splits_a_directory() {
         set_with_ttl(&mut store, &format!("/f{number:04}"), false, 1);
     }
     let before = store.revision().get();
-    apply_at(&mut store, 1000, Body::Expire);
+    apply_at(&mut store, 1000, Operation::Expire);
     assert_eq!(store.revision().get(), before + 1000);
-    apply_at(&mut store, 1000, Body::Expire);
+    apply_at(&mut store, 1000, Operation::Expire);
     assert_eq!(store.revision().get(), before + 1500);
 
     set_with_ttl(&mut store, "/d", true, 2);
@@ -156,7 +158,7 @@ fn expire_is_bounded_but_never_splits_a_directory() {
         put(&mut store, &format!("/d/{number}"));
     }
     let before = store.revision().get();
-    apply_at(&mut store, 5000, Body::Expire);
+    apply_at(&mut store, 5000, Operation::Expire);
     assert_eq!(store.revision().get(), before + 1);
     assert!(View::new(&store, store.revision()).get(b"/d").is_none());
 }
@@ -201,9 +203,9 @@ fn requests_round_trip_and_truncated_ones_are_refused() {
             path: Path::parse(Bytes::from("/a/b")).unwrap(),
             op,
         };
-        let body = Body::Tree(request.clone());
-        let entry = Draft::new(RequestId::default(), UnixMs(1), &body).stamp(ClusterTime(2));
-        let Body::Tree(mut decoded) = Command::decode(&entry).unwrap().body else {
+        let operation = Operation::Tree(request.clone());
+        let entry = Draft::new(RequestId::default(), UnixMs(1), &operation).stamp(ClusterTime(2));
+        let Operation::Tree(mut decoded) = Command::decode(&entry).unwrap().operation else {
             panic!()
         };
         clear_offsets(&mut decoded);
@@ -256,7 +258,7 @@ fn image(store: &Store, at: Revision) -> Vec<String> {
     }
 }
 
-pub(crate) fn random_body(draw: &mut Draw) -> Body {
+pub(crate) fn random_operation(draw: &mut Draw) -> Operation {
     let mut path = String::new();
     for _ in 0..=draw.below(3) {
         path += *draw.of(&["/a", "/b", "/a-", "/c"]);
@@ -295,19 +297,19 @@ pub(crate) fn random_body(draw: &mut Draw) -> Body {
             },
         ),
         7 => request(&path, Op::CompareAndDelete { condition }),
-        8 | 9 => Body::Put(put_of(&path, value)),
-        10 => Body::DeleteRange(DeleteRange {
+        8 | 9 => Operation::Put(put_of(&path, value)),
+        10 => Operation::DeleteRange(DeleteRange {
             range,
             prev_kv: false,
         }),
-        11 => Body::Txn(alloc::boxed::Box::new(Txn {
+        11 => Operation::Txn(alloc::boxed::Box::new(Txn {
             success: Vec::from([
                 TxnOp::Put(put_of("/t/x", value)),
                 TxnOp::Put(put_of("/t/y", value)),
             ]),
             ..Txn::default()
         })),
-        _ => Body::Expire,
+        _ => Operation::Expire,
     }
 }
 
@@ -321,9 +323,9 @@ fn past_revisions_and_their_events_never_change() {
         let mut delivered = Vec::new();
         for step in 0..150 {
             let before = store.revision();
-            let body = random_body(&mut draw);
-            let is_tree = matches!(body, Body::Tree(_));
-            let outcome = apply_at(&mut store, step * 100, body);
+            let operation = random_operation(&mut draw);
+            let is_tree = matches!(operation, Operation::Tree(_));
+            let outcome = apply_at(&mut store, step * 100, operation);
             let new = store.changes(before.next());
             let events: Vec<Event> = new
                 .filter_map(|change| Event::of(&store, change, &NoLog).unwrap())
@@ -356,7 +358,7 @@ fn past_revisions_and_their_events_never_change() {
         apply_at(
             &mut store,
             20_000,
-            Body::Compact {
+            Operation::Compact {
                 revision: compacted.to_wire(),
             },
         );

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use quorate_store::codec::Write as _;
-use quorate_store::command::{Blob, Body, DeleteRange, Draft, Put, RequestId};
+use quorate_store::command::{Blob, DeleteRange, Draft, Operation, Put, RequestId};
 use quorate_store::{ClusterTime, Command, KeyRange, Requester, Revision, UnixMs, auth, mirror};
 
 use crate::support::{World, load, rows};
@@ -59,8 +59,8 @@ fn variants(bytes: &[u8]) -> Vec<Bytes> {
     variants
 }
 
-fn put(key: &'static str) -> Body {
-    Body::Put(Put {
+fn put(key: &'static str) -> Operation {
+    Operation::Put(Put {
         key: key.into(),
         value: Blob::new("value".into()),
         lease: 0,
@@ -73,7 +73,7 @@ fn put(key: &'static str) -> Body {
 /// A store with a key and a lease.
 fn ordinary_world() -> World {
     let mut world = World::default();
-    world.apply(&Body::LeaseGrant { id: -7, ttl_s: 60 });
+    world.apply(&Operation::LeaseGrant { id: -7, ttl_s: 60 });
     world.apply(&put("key"));
     world
 }
@@ -96,7 +96,7 @@ fn mirror_at(revision: u64) -> World {
     });
     for change in [begin, write] {
         world
-            .apply(&Body::Mirror(change))
+            .apply(&Operation::Mirror(change))
             .result
             .expect("no refusal");
     }
@@ -107,25 +107,30 @@ fn mirror_at(revision: u64) -> World {
 fn keep_working(world: &mut World) {
     let (revision, v2) = (world.store.revision(), mirror::V2Tree::default());
     let attempt = world.store.mirror().map_or(0, |mirror| mirror.attempt);
-    let end = Body::Mirror(mirror::Change::End {
+    let end = Operation::Mirror(mirror::Change::End {
         revision,
         v2,
         attempt,
     });
     let name = "new role".to_owned();
     let (range, prev_kv) = (KeyRange::from_parts("".into(), "\0".into()), false);
-    let mut bodies = vec![end, put("key"), put("key"), put("key"), Body::Expire];
-    bodies.push(Body::Auth(auth::Change::AddRole { name }));
+    let mut operations = vec![end, put("key"), put("key"), put("key"), Operation::Expire];
+    operations.push(Operation::Auth(auth::Change::AddRole { name }));
     let leases = world.store.leases().keys();
-    bodies.extend(leases.map(|id| Body::LeaseRevoke { id: *id }));
-    bodies.push(Body::DeleteRange(DeleteRange { range, prev_kv }));
+    operations.extend(leases.map(|id| Operation::LeaseRevoke { id: *id }));
+    operations.push(Operation::DeleteRange(DeleteRange { range, prev_kv }));
     let revision = revision.to_wire();
-    bodies.push(Body::Compact { revision });
+    operations.push(Operation::Compact { revision });
     for change in world.store.changes(Revision::ZERO) {
         assert!(change.sub < u32::MAX, "no position follows {change:?}");
     }
-    for body in bodies {
-        let draft = Draft::requested_by(&Requester::Member, RequestId::default(), UnixMs(0), &body);
+    for operation in operations {
+        let draft = Draft::requested_by(
+            &Requester::Member,
+            RequestId::default(),
+            UnixMs(0),
+            &operation,
+        );
         apply(world, &draft.stamp(ClusterTime(u64::MAX)));
     }
     while world.store.purge(100) {}
@@ -137,7 +142,7 @@ fn apply(world: &mut World, entry: &Bytes) -> bool {
         return false;
     };
     let position = world.log.append(entry);
-    world.store.response_bytes(&command.body, u64::MAX);
+    world.store.response_bytes(&command.operation, u64::MAX);
     let outcome = world.store.apply(command, position, &world.log);
     outcome.is_ok_and(|outcome| outcome.result.is_ok())
 }

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use quorate_store::auth::tree::{Patterns, Write};
 use quorate_store::auth::{Access, Change, Login};
 use quorate_store::command::{
-    Blob, Body, Compare, DeleteRange, Draft, Op, Operand, Put, Range, Relation, RequestId, Sort,
-    SortTarget, Txn,
+    Blob, Compare, DeleteRange, Draft, Op, Operand, Operation, Put, Range, Relation, RequestId,
+    Sort, SortTarget, Txn,
 };
 use quorate_store::{
     Alarm, AlarmBy, AlarmKind, ClusterTime, Command, KeyRange, MemberChange, Requester, Revision,
@@ -32,37 +32,43 @@ const TIME: ClusterTime = ClusterTime(60_000);
 
 #[test]
 fn command_encoding_is_stable() {
-    commands_are(Golden::open("golden_v1/commands"), bodies());
+    commands_are(Golden::open("golden_v1/commands"), operations());
     let (id, ends) = (-7, ClusterTime(90_000));
     let leases = vec![(7, TIME), (id, ends)];
     let mut newer = vec![
-        ("renew a lease", Body::LeaseRenew { id }),
-        ("ends of leases", Body::LeaseEnds { leases }),
+        ("renew a lease", Operation::LeaseRenew { id }),
+        ("ends of leases", Operation::LeaseEnds { leases }),
     ];
     let changes = user_changes().into_iter();
-    newer.extend(changes.map(|(name, change)| (name, Body::Auth(change))));
+    newer.extend(changes.map(|(name, change)| (name, Operation::Auth(change))));
     commands_are(Golden::open("golden_v2/commands"), newer);
     let mut newest = mirror_bodies();
-    newest.push(("renew leases", Body::LeaseRenewBatch { ids: vec![7, id] }));
+    newest.push((
+        "renew leases",
+        Operation::LeaseRenewBatch { ids: vec![7, id] },
+    ));
     commands_are(Golden::open("golden_v3/commands"), newest);
 }
 
-fn commands_are(mut golden: Golden, bodies: Vec<(&'static str, Body)>) {
-    for (name, mut body) in bodies {
-        let entry = Draft::new(ID, WALL, &body).stamp(TIME);
+fn commands_are(mut golden: Golden, operations: Vec<(&'static str, Operation)>) {
+    for (name, mut operation) in operations {
+        let entry = Draft::new(ID, WALL, &operation).stamp(TIME);
         let stored = golden.line(name, &entry);
         let mut command = Command::decode(&stored).expect("bytes of a command");
         assert_eq!((command.id, command.wall, command.time), (ID, WALL, TIME));
-        for_each_blob(&mut command.body, &mut |blob| {
+        for_each_blob(&mut command.operation, &mut |blob| {
             let start = blob.at as usize;
             let there = &stored[start..start + blob.bytes.len()];
             assert_eq!(there, blob.bytes, "COMMAND-2: {name}");
             assert_eq!(crc_of(there), blob.crc, "COMMAND-2: {name}");
         });
-        for body in [&mut body, &mut command.body] {
-            for_each_blob(body, &mut |blob| blob.at = 0);
+        for operation in [&mut operation, &mut command.operation] {
+            for_each_blob(operation, &mut |blob| blob.at = 0);
         }
-        assert_eq!(command.body, body, "{name} is read back as it was");
+        assert_eq!(
+            command.operation, operation,
+            "{name} is read back as it was"
+        );
         assert_eq!(entry, stored, "{name} is written as it was");
     }
     golden.close();
@@ -77,7 +83,7 @@ fn requester_encoding_is_stable() {
         ("a guest", Requester::Guest),
         ("a user", Requester::User { name, revision }),
     ] {
-        let entry = Draft::requested_by(&requester, ID, WALL, &Body::Tick).stamp(TIME);
+        let entry = Draft::requested_by(&requester, ID, WALL, &Operation::Tick).stamp(TIME);
         let stored = golden.line(who, &entry);
         assert_eq!(entry, stored, "{who} is written as it was");
         let command = Command::decode(&stored).expect("bytes of format 1");
@@ -91,7 +97,7 @@ fn user_rows_are_stable() {
     let mut world = World::default();
     for (_, change) in user_changes() {
         world.requester = Requester::Member;
-        world.apply(&Body::Auth(change));
+        world.apply(&Operation::Auth(change));
     }
     rows_are("users", &world);
 }
@@ -187,26 +193,26 @@ impl Golden {
     }
 }
 
-fn for_each_blob(body: &mut Body, act: &mut dyn FnMut(&mut Blob)) {
+fn for_each_blob(operation: &mut Operation, act: &mut dyn FnMut(&mut Blob)) {
     use tree::Op::{CompareAndDelete, CompareAndSwap, Create, Delete, Set, Update};
-    match body {
-        Body::Put(put) => act(&mut put.value),
-        Body::Txn(txn) => for_each_blob_of_txn(txn, act),
-        Body::Tree(request) => match &mut request.op {
+    match operation {
+        Operation::Put(put) => act(&mut put.value),
+        Operation::Txn(txn) => for_each_blob_of_txn(txn, act),
+        Operation::Tree(request) => match &mut request.op {
             Set { write, .. }
             | Create { write, .. }
             | Update { write }
             | CompareAndSwap { write, .. } => act(&mut write.value),
             Delete { .. } | CompareAndDelete { .. } => {}
         },
-        Body::Mirror(mirror::Change::End { v2, .. }) => {
+        Operation::Mirror(mirror::Change::End { v2, .. }) => {
             v2.nodes.iter_mut().for_each(|node| act(&mut node.value));
         }
-        Body::Mirror(mirror::Change::WriteV2(batch)) => {
+        Operation::Mirror(mirror::Change::WriteV2(batch)) => {
             let writes = batch.writes.iter_mut();
             writes.for_each(|write| act(&mut write.node.value));
         }
-        Body::Mirror(mirror::Change::Write(batch)) => {
+        Operation::Mirror(mirror::Change::Write(batch)) => {
             batch
                 .writes
                 .iter_mut()
@@ -241,9 +247,9 @@ fn put(key: &str, value: &str) -> Put {
     }
 }
 
-fn request(path: &str, op: tree::Op) -> Body {
+fn request(path: &str, op: tree::Op) -> Operation {
     let path = tree::Path::parse(text(path)).expect("a path");
-    Body::Tree(tree::Request { path, op })
+    Operation::Tree(tree::Request { path, op })
 }
 
 fn write(value: &str, ttl_s: Option<u64>, refresh: bool) -> tree::Write {
@@ -268,10 +274,10 @@ fn delete(start: &str, end: &str) -> DeleteRange {
     }
 }
 
-fn alarm(kind: AlarmKind, raise: bool, by: AlarmBy) -> Body {
+fn alarm(kind: AlarmKind, raise: bool, by: AlarmBy) -> Operation {
     let member = 0x8e9e_05c5_2164_694d;
     let alarm = Alarm { member, kind };
-    Body::Alarm { alarm, raise, by }
+    Operation::Alarm { alarm, raise, by }
 }
 
 #[test]
@@ -288,9 +294,9 @@ fn alarm_row_is_stable() {
 fn row_of_a_lease_with_a_logged_end_is_stable() {
     let mut world = World::default();
     let (id, ttl_s) = (7, 60);
-    world.apply(&Body::LeaseGrant { id, ttl_s });
+    world.apply(&Operation::LeaseGrant { id, ttl_s });
     let leases = vec![(id, ClusterTime(0x1234))];
-    world.apply(&Body::LeaseEnds { leases });
+    world.apply(&Operation::LeaseEnds { leases });
     let rows = rows(&world.store, 1);
     let row: &[u8] = &[
         2, 7, 0, 0, 0, 0, 0, 0, 0, 60, 0, 0, 0, 0, 0, 0, 0, 0x34, 0x12, 0, 0, 0, 0, 0, 0,
@@ -302,12 +308,12 @@ fn row_of_a_lease_with_a_logged_end_is_stable() {
 }
 
 /// Every kind of command of format 1, with every kind of part.
-fn bodies() -> Vec<(&'static str, Body)> {
+fn operations() -> Vec<(&'static str, Operation)> {
     let mut all = vec![
-        ("put", Body::Put(put("key", "value"))),
+        ("put", Operation::Put(put("key", "value"))),
         (
             "put with lease",
-            Body::Put(Put {
+            Operation::Put(Put {
                 lease: -2,
                 prev_kv: true,
                 ..put("key", "value of more bytes than the index takes")
@@ -315,22 +321,28 @@ fn bodies() -> Vec<(&'static str, Body)> {
         ),
         (
             "put that keeps",
-            Body::Put(Put {
+            Operation::Put(Put {
                 ignore_value: true,
                 ignore_lease: true,
                 ..put("key", "")
             }),
         ),
-        ("delete of a key", Body::DeleteRange(delete("key", ""))),
-        ("delete of a range", Body::DeleteRange(delete("a", "b"))),
-        ("delete from a key on", Body::DeleteRange(delete("a", "\0"))),
-        ("empty txn", Body::Txn(Box::default())),
-        ("txn", Body::Txn(Box::new(txn()))),
-        ("compact", Body::Compact { revision: 77 }),
-        ("grant", Body::LeaseGrant { id: 7, ttl_s: 60 }),
-        ("revoke", Body::LeaseRevoke { id: -7 }),
-        ("expire", Body::Expire),
-        ("tick", Body::Tick),
+        ("delete of a key", Operation::DeleteRange(delete("key", ""))),
+        (
+            "delete of a range",
+            Operation::DeleteRange(delete("a", "b")),
+        ),
+        (
+            "delete from a key on",
+            Operation::DeleteRange(delete("a", "\0")),
+        ),
+        ("empty txn", Operation::Txn(Box::default())),
+        ("txn", Operation::Txn(Box::new(txn()))),
+        ("compact", Operation::Compact { revision: 77 }),
+        ("grant", Operation::LeaseGrant { id: 7, ttl_s: 60 }),
+        ("revoke", Operation::LeaseRevoke { id: -7 }),
+        ("expire", Operation::Expire),
+        ("tick", Operation::Tick),
         (
             "raise an alarm",
             alarm(AlarmKind::NoSpace, true, AlarmBy::Member),
@@ -342,14 +354,14 @@ fn bodies() -> Vec<(&'static str, Body)> {
     ];
     all.extend(member_changes().map(|(name, change)| {
         let id = 0x8e9e_05c5_2164_694d;
-        (name, Body::Member { id, change })
+        (name, Operation::Member { id, change })
     }));
     all.extend(tree_bodies());
     all
 }
 
 /// Every command to a mirror.
-fn mirror_bodies() -> Vec<(&'static str, Body)> {
+fn mirror_bodies() -> Vec<(&'static str, Operation)> {
     use mirror::{Batch, Change, V2Batch, V2Node, V2Tree, V2Write, Write};
     let revision = Revision::new(300);
     let write = Write {
@@ -435,7 +447,7 @@ fn mirror_bodies() -> Vec<(&'static str, Body)> {
     ];
     let changes = changes.into_iter();
     changes
-        .map(|(name, change)| (name, Body::Mirror(change)))
+        .map(|(name, change)| (name, Operation::Mirror(change)))
         .collect()
 }
 
@@ -607,7 +619,7 @@ fn member_changes() -> [(&'static str, MemberChange); 6] {
     ]
 }
 
-fn tree_bodies() -> Vec<(&'static str, Body)> {
+fn tree_bodies() -> Vec<(&'static str, Operation)> {
     use tree::Op::{CompareAndDelete, CompareAndSwap, Create, Delete, Set, Update};
     let write_once = write("value", Some(5), false);
     vec![
@@ -734,12 +746,12 @@ fn lived() -> World {
         dir: true,
         write: write("", ttl_s, false),
     };
-    let mut done: Vec<Body> = bodies()
+    let mut done: Vec<Operation> = operations()
         .into_iter()
         .filter(|(name, _)| matches!(*name, "add a member" | "publish" | "grant"))
-        .map(|(_, body)| body)
+        .map(|(_, operation)| operation)
         .collect();
-    let leaver = |change| Body::Member { id: 5, change };
+    let leaver = |change| Operation::Member { id: 5, change };
     let add = MemberChange::Add {
         peer_urls: vec!["http://b:2380".to_owned()],
         role: Role::Learner,
@@ -747,17 +759,17 @@ fn lived() -> World {
     };
     done.extend([leaver(add), leaver(MemberChange::Remove)]);
     done.extend([
-        Body::Put(put("gone", "before the compaction")),
-        Body::Put(put("a", "1")),
-        Body::DeleteRange(delete("gone", "")),
-        Body::Put(put("a", "value of more bytes than the index takes")),
-        Body::Compact { revision: 5 },
-        Body::Put(Put {
+        Operation::Put(put("gone", "before the compaction")),
+        Operation::Put(put("a", "1")),
+        Operation::DeleteRange(delete("gone", "")),
+        Operation::Put(put("a", "value of more bytes than the index takes")),
+        Operation::Compact { revision: 5 },
+        Operation::Put(Put {
             lease: 7,
             ..put("leased", "")
         }),
-        Body::Put(put("gone", "again")),
-        Body::DeleteRange(delete("gone", "")),
+        Operation::Put(put("gone", "again")),
+        Operation::DeleteRange(delete("gone", "")),
         request("/d/f", set("v", Some(5))),
         request(
             "/d/f",
@@ -790,11 +802,11 @@ fn lived() -> World {
         request("/short", set("v", Some(1))),
         request("/long", set("v", Some(1000))),
     ]);
-    for body in &done {
-        let outcome = world.apply(body);
-        assert!(outcome.result.is_ok(), "{body:?}: {outcome:?}");
+    for operation in &done {
+        let outcome = world.apply(operation);
+        assert!(outcome.result.is_ok(), "{operation:?}: {outcome:?}");
     }
     world.time.0 += 2000;
-    world.apply(&Body::Expire);
+    world.apply(&Operation::Expire);
     world
 }

@@ -5,8 +5,8 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use quorate_store::command::{
-    Blob, Body, Compare, DecodeError, DeleteRange, Draft, FORMAT, Limits, Op, Operand, Put, Range,
-    Relation, RequestId, SortTarget, Txn,
+    Blob, Compare, DecodeError, DeleteRange, Draft, FORMAT, Limits, Op, Operand, Operation, Put,
+    Range, Relation, RequestId, SortTarget, Txn,
 };
 use quorate_store::{
     BytesError, ClusterTime, Command, KeyRange, Loader, ReadError, Refusal, Revision, Store,
@@ -38,9 +38,9 @@ fn lived(seed: u64, commands: usize) -> (World, Vec<Bytes>) {
     for _ in 0..commands {
         let rng = &mut rng;
         let revision = world.store.revision().to_wire();
-        let body = Generator { rng, revision }.body();
-        if body.check(Limits { max_txn_ops: 128 }).is_ok() {
-            let entry = world.append(&body);
+        let operation = Generator { rng, revision }.operation();
+        if operation.check(Limits { max_txn_ops: 128 }).is_ok() {
+            let entry = world.append(&operation);
             crate::support::apply(&mut world.store, &entry, &world.log);
             entries.push(entry.1);
         }
@@ -53,7 +53,7 @@ fn lived(seed: u64, commands: usize) -> (World, Vec<Bytes>) {
             refresh: false,
         };
         let op = tree::Op::Set { dir: true, write };
-        let entry = world.append(&Body::Tree(tree::Request { path, op }));
+        let entry = world.append(&Operation::Tree(tree::Request { path, op }));
         crate::support::apply(&mut world.store, &entry, &world.log);
         entries.push(entry.1);
     }
@@ -62,7 +62,7 @@ fn lived(seed: u64, commands: usize) -> (World, Vec<Bytes>) {
 }
 
 /// Refused by this store, which is no mirror.
-fn mirror_write() -> Body {
+fn mirror_write() -> Operation {
     let (after, revision) = (Revision::FIRST, Revision::new(200));
     let write = mirror::Write {
         revision,
@@ -73,7 +73,7 @@ fn mirror_write() -> Body {
         lease: 7,
         value: Blob::new(Bytes::from_static(b"value")),
     };
-    Body::Mirror(mirror::Change::Write(mirror::Batch {
+    Operation::Mirror(mirror::Change::Write(mirror::Batch {
         after,
         revision,
         compacted: 2,
@@ -133,7 +133,7 @@ fn commands_are_decoded_or_refused() {
         };
         decoded += 1;
         let encode = |command: &Command| {
-            Draft::new(command.id, command.wall, &command.body).stamp(command.time)
+            Draft::new(command.id, command.wall, &command.operation).stamp(command.time)
         };
         let written = encode(&command);
         let again = Command::decode(&written).expect("what was decoded can be written");
@@ -195,10 +195,10 @@ fn use_up(mut world: World) {
     let leases: Vec<i64> = world.store.leases().keys().copied().collect();
     let all = || KeyRange::from_parts(Bytes::new(), Bytes::from_static(b"\0"));
     world.time = ClusterTime(u64::MAX);
-    let mut bodies = vec![
-        Body::Put(put("/d/e/k")),
-        Body::Put(put("a")),
-        Body::Tree(tree::Request {
+    let mut operations = vec![
+        Operation::Put(put("/d/e/k")),
+        Operation::Put(put("a")),
+        Operation::Tree(tree::Request {
             path: tree::Path::parse(Bytes::from_static(b"/d")).expect("a path"),
             op: tree::Op::Delete {
                 dir: true,
@@ -206,14 +206,14 @@ fn use_up(mut world: World) {
             },
         }),
     ];
-    bodies.extend(leases.into_iter().map(|id| Body::LeaseRevoke { id }));
-    bodies.push(Body::Expire);
-    bodies.push(Body::DeleteRange(DeleteRange {
+    operations.extend(leases.into_iter().map(|id| Operation::LeaseRevoke { id }));
+    operations.push(Operation::Expire);
+    operations.push(Operation::DeleteRange(DeleteRange {
         range: all(),
         prev_kv: false,
     }));
-    for body in &bodies {
-        let (position, entry) = world.append(body);
+    for operation in &operations {
+        let (position, entry) = world.append(operation);
         let command = Command::decode(&entry).expect("a command");
         // A reference may be bad: that is told, not read.
         let _ = world.store.apply(command, position, &world.log);
@@ -230,7 +230,7 @@ fn use_up(mut world: World) {
 
 fn compact(world: &mut World) {
     let revision = world.store.revision().to_wire();
-    world.apply(&Body::Compact { revision });
+    world.apply(&Operation::Compact { revision });
 }
 
 fn put(key: &'static str) -> Put {
@@ -245,7 +245,7 @@ fn put(key: &'static str) -> Put {
 }
 
 /// `depth` txns within the outermost.
-fn nested(depth: usize) -> Body {
+fn nested(depth: usize) -> Operation {
     let compare = Compare {
         range: KeyRange::point(Bytes::from_static(b"k")),
         relation: Relation::Equal,
@@ -263,7 +263,7 @@ fn nested(depth: usize) -> Body {
             failure: Vec::new(),
         };
     }
-    Body::Txn(Box::new(txn))
+    Operation::Txn(Box::new(txn))
 }
 
 /// A log whose values came back with a bit flipped, or too short.
@@ -290,20 +290,20 @@ fn corrupt_values_are_never_returned() {
     let mut large = put("k");
     large.value = Blob::new(value.clone());
     let mut world = World::default();
-    world.apply(&Body::Put(large));
+    world.apply(&Operation::Put(large));
     let all = || KeyRange::from_parts(Bytes::new(), Bytes::from_static(b"\0"));
     let mut sorted = Range::all(all());
     sorted.sort.target = SortTarget::Value;
     let needs_it = [
-        Body::Put(Put {
+        Operation::Put(Put {
             prev_kv: true,
             ..put("k")
         }),
-        Body::DeleteRange(DeleteRange {
+        Operation::DeleteRange(DeleteRange {
             range: all(),
             prev_kv: true,
         }),
-        Body::Txn(Box::new(Txn {
+        Operation::Txn(Box::new(Txn {
             compare: vec![Compare {
                 range: all(),
                 relation: Relation::Equal,
@@ -311,20 +311,23 @@ fn corrupt_values_are_never_returned() {
             }],
             ..Txn::default()
         })),
-        Body::Txn(Box::new(Txn {
+        Operation::Txn(Box::new(Txn {
             success: vec![Op::Range(Range::all(all()))],
             ..Txn::default()
         })),
     ];
-    for body in &needs_it {
-        let (position, entry) = world.append(body);
+    for operation in &needs_it {
+        let (position, entry) = world.append(operation);
         for is_truncated in [false, true] {
             let log = &world.log;
             let corrupt = CorruptValue { log, is_truncated };
             let command = Command::decode(&entry).expect("a command");
             let mut store = world.reloaded(1);
             let refused = store.apply(command, position, &corrupt);
-            assert!(matches!(refused, Err(ValueError::Corrupt(_))), "{body:?}");
+            assert!(
+                matches!(refused, Err(ValueError::Corrupt(_))),
+                "{operation:?}"
+            );
             let refused = world.store.range(&sorted, &corrupt).map(drop);
             assert!(matches!(refused, Err(ReadError::Value(_))), "{refused:?}");
         }
@@ -349,7 +352,7 @@ fn deepest_txn_fits_a_thread_and_deeper_ones_are_refused() {
 
 #[test]
 fn newer_formats_are_refused_as_needing_an_upgrade() {
-    let entry = Draft::new(RequestId::default(), UnixMs(0), &Body::Tick).stamp(ClusterTime(0));
+    let entry = Draft::new(RequestId::default(), UnixMs(0), &Operation::Tick).stamp(ClusterTime(0));
     for (at, newer) in [(0, FORMAT + 1), (2, 1), (3, 1)] {
         let mut bytes = entry.to_vec();
         bytes[at] = newer;

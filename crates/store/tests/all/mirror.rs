@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use quorate_store::command::{Blob, Body, Limits, Range};
+use quorate_store::command::{Blob, Limits, Operation, Range};
 use quorate_store::mirror::{Batch, Change, V2Batch, V2Node, V2Tree, V2Write, Write};
 use quorate_store::tree::{Path, View, ancestors};
 use quorate_store::{FileVersion, Key, KeyRange, Revision, Store, file_versions};
@@ -108,23 +108,23 @@ fn v2_batch(after: Revision, rng: &mut Rng) -> V2Batch {
 /// Applies a random v3 request.
 fn change(source: &mut World, rng: &mut Rng) {
     let revision = source.store.revision().to_wire();
-    let body = Generator { rng, revision }.body();
-    let body = match body {
-        Body::LeaseGrant { id, ttl_s } => Body::LeaseGrant {
+    let operation = Generator { rng, revision }.operation();
+    let operation = match operation {
+        Operation::LeaseGrant { id, ttl_s } => Operation::LeaseGrant {
             id,
             ttl_s: ttl_s.max(1),
         },
-        Body::Put(_)
-        | Body::DeleteRange(_)
-        | Body::Txn(_)
-        | Body::Compact { .. }
-        | Body::LeaseRevoke { .. } => body,
+        Operation::Put(_)
+        | Operation::DeleteRange(_)
+        | Operation::Txn(_)
+        | Operation::Compact { .. }
+        | Operation::LeaseRevoke { .. } => operation,
         _ => return,
     };
     let limits = Limits { max_txn_ops: 99 };
-    if body.check(limits).is_ok() {
+    if operation.check(limits).is_ok() {
         // It may be refused.
-        let _ = source.apply(&body);
+        let _ = source.apply(&operation);
     }
 }
 
@@ -198,7 +198,7 @@ fn send(source: &World, copy: &mut World, mut writes: Vec<Write>, rng: &mut Rng)
 }
 
 fn mirror(copy: &mut World, change: Change) {
-    let outcome = copy.apply(&Body::Mirror(change));
+    let outcome = copy.apply(&Operation::Mirror(change));
     assert!(outcome.result.is_ok(), "{outcome:?}");
 }
 

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_model::{Model, Times};
-use quorate_store::command::{Body, Command, Limits};
+use quorate_store::command::{Command, Limits, Operation};
 use quorate_store::{ClusterTime, Cursor, Outcome, Reply};
 
 use crate::support::generate::Generator;
@@ -141,31 +141,31 @@ impl Run {
         self.world.time = ClusterTime(self.world.time.0 + self.rng.below(500));
         let revision = self.world.store.revision().to_wire();
         let rng = &mut self.rng;
-        let body = Generator { rng, revision }.body();
-        let checked = body.check(LIMITS);
+        let operation = Generator { rng, revision }.operation();
+        let checked = operation.check(LIMITS);
         assert_eq!(
             checked,
-            quorate_model::check_shape(&body, LIMITS),
-            "{body:?}"
+            quorate_model::check_shape(&operation, LIMITS),
+            "{operation:?}"
         );
         if checked.is_err() {
             seen.refused_before += 1;
             return;
         }
-        let entry = self.world.append(&body);
+        let entry = self.world.append(&operation);
         let outcome = apply(&mut self.world.store, &entry, &self.world.log);
         let revision = self.model.revision;
         let command = Command::decode(&entry.1).expect("it was decoded before");
         let now = command.time.0;
         let expected = self.model.apply(&command, Times { sent: now, now });
-        assert_eq!(outcome, expected, "{body:?}");
+        assert_eq!(outcome, expected, "{operation:?}");
         let revisions = revision + 1..=self.model.revision;
         self.segments
             .extend(revisions.map(|revision| (revision, entry.0.segment)));
         seen.applied += 1;
         seen.refused += u64::from(expected.result.is_err());
-        seen.expired += match body {
-            Body::Expire => self.model.revision - revision,
+        seen.expired += match operation {
+            Operation::Expire => self.model.revision - revision,
             _ => 0,
         };
         seen.compacted += u64::from(outcome.result == Ok(Reply::Compacted));

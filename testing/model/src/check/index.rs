@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use quorate_store::command::{Body, Op, Put, Range};
+use quorate_store::command::{Op, Operation, Put, Range};
 use quorate_store::tree;
 
 use super::watches::Log;
@@ -61,7 +61,7 @@ impl<'a> Index<'a> {
             self.note_seen(response.revision, call.returned);
         }
         match &call.request {
-            Request::Command(Body::LeaseGrant { id: lease, ttl_s })
+            Request::Command(Operation::LeaseGrant { id: lease, ttl_s })
             | Request::KeepAlive { lease, ttl_s } => {
                 if response.is_some() {
                     let until = call.invoked + ttl_s.unsigned_abs() * 1_000_000_000;
@@ -69,12 +69,12 @@ impl<'a> Index<'a> {
                     *granted = until.max(*granted);
                 }
             }
-            Request::Command(Body::LeaseRevoke { id }) => {
+            Request::Command(Operation::LeaseRevoke { id }) => {
                 self.revoked.insert(*id);
             }
-            Request::Command(body) => {
-                let values = values(body);
-                let key = key(body).filter(|_| values.is_empty() && response.is_none());
+            Request::Command(operation) => {
+                let values = values(operation);
+                let key = key(operation).filter(|_| values.is_empty() && response.is_none());
                 key.into_iter()
                     .for_each(|key| self.keys.entry(key).or_default().push(at));
                 values
@@ -96,8 +96,8 @@ impl<'a> Index<'a> {
     }
 }
 
-fn values(body: &Body) -> Vec<&[u8]> {
-    if let Body::Tree(request) = body {
+fn values(operation: &Operation) -> Vec<&[u8]> {
+    if let Operation::Tree(request) = operation {
         return match &request.op {
             tree::Op::Set { dir: false, write }
             | tree::Op::Create {
@@ -108,15 +108,15 @@ fn values(body: &Body) -> Vec<&[u8]> {
             _ => Vec::new(),
         };
     }
-    let values = puts(body).into_iter().map(|put| &put.value.bytes[..]);
+    let values = puts(operation).into_iter().map(|put| &put.value.bytes[..]);
     values.collect()
 }
 
 /// The puts in a v3 request, in either branch.
-pub(super) fn puts(body: &Body) -> Vec<&Put> {
-    match body {
-        Body::Put(put) => vec![put],
-        Body::Txn(txn) => {
+pub(super) fn puts(operation: &Operation) -> Vec<&Put> {
+    match operation {
+        Operation::Put(put) => vec![put],
+        Operation::Txn(txn) => {
             let ops = txn.success.iter().chain(&txn.failure);
             let puts = ops.filter_map(|op| match op {
                 Op::Put(put) => Some(put),
@@ -128,10 +128,10 @@ pub(super) fn puts(body: &Body) -> Vec<&Put> {
     }
 }
 
-fn key(body: &Body) -> Option<&[u8]> {
-    match body {
-        Body::DeleteRange(delete) => Some(&delete.range.start),
-        Body::Tree(request) => Some(request.path.as_bytes()),
+fn key(operation: &Operation) -> Option<&[u8]> {
+    match operation {
+        Operation::DeleteRange(delete) => Some(&delete.range.start),
+        Operation::Tree(request) => Some(request.path.as_bytes()),
         _ => None,
     }
 }
@@ -140,7 +140,7 @@ fn key(body: &Body) -> Option<&[u8]> {
 pub(super) fn ranges(request: &Request, succeeded: bool) -> Vec<(usize, &Range)> {
     match request {
         Request::Range { range, .. } => vec![(0, range)],
-        Request::Command(Body::Txn(txn)) => {
+        Request::Command(Operation::Txn(txn)) => {
             let ops = txn.branch(succeeded).iter().enumerate();
             let ranges = ops.filter_map(|(at, op)| match op {
                 Op::Range(range) => Some((at, range)),

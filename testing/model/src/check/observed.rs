@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_store::command::{Body, Command, RequestId};
+use quorate_store::command::{Command, Operation, RequestId};
 use quorate_store::{Action, ClusterTime, Reply, Requester, UnixMs};
 
 use crate::history::{Change, Nodes, Observation, ObservedNode};
@@ -92,7 +92,7 @@ pub(super) fn changes(model: &Model) -> [Vec<(Name, Change)>; 2] {
 }
 
 /// Applies a command and returns its response as clients see it.
-pub(super) fn perform(model: &mut Model, body: &Body) -> Observation {
+pub(super) fn perform(model: &mut Model, operation: &Operation) -> Observation {
     let command = Command {
         id: RequestId {
             counter: 1,
@@ -101,7 +101,7 @@ pub(super) fn perform(model: &mut Model, body: &Body) -> Observation {
         time: ClusterTime(0),
         wall: UnixMs(0),
         requester: Requester::Anonymous,
-        body: body.clone(),
+        operation: operation.clone(),
     };
     let outcome = model.apply(&command, Times::default());
     let (succeeded, results) = match &outcome.result {

@@ -7,7 +7,7 @@
 use std::collections::{HashMap, HashSet};
 
 use quorate_store::Reply;
-use quorate_store::command::{Body, Op, Range};
+use quorate_store::command::{Op, Operation, Range};
 
 use super::index::{Index, puts, ranges};
 use super::observed::{changes, list, nodes_match, observed, perform};
@@ -50,7 +50,7 @@ pub(super) fn replay(history: &History, log: &Log<'_>, violations: &mut Violatio
 
 /// Whether a call's response reports a change.
 fn reports_a_write(call: &Call) -> bool {
-    let (Request::Command(body), Some(response)) = (&call.request, call.response()) else {
+    let (Request::Command(operation), Some(response)) = (&call.request, call.response()) else {
         return false;
     };
     let deleted = |at: usize| {
@@ -59,20 +59,19 @@ fn reports_a_write(call: &Call) -> bool {
             .get(at)
             .is_some_and(|before| !before.is_empty())
     };
-    match body {
-        Body::Put(_) => true,
-        Body::DeleteRange(_) => deleted(0),
-        Body::Tree(_) => response.succeeded,
-        Body::Txn(txn) => {
-            txn.branch(response.succeeded)
-                .iter()
-                .enumerate()
-                .any(|(at, op)| match op {
-                    Op::Put(_) => true,
-                    Op::DeleteRange(_) => deleted(at),
-                    Op::Range(_) | Op::Txn(_) => false,
-                })
-        }
+    match operation {
+        Operation::Put(_) => true,
+        Operation::DeleteRange(_) => deleted(0),
+        Operation::Tree(_) => response.succeeded,
+        Operation::Txn(txn) => txn
+            .branch(response.succeeded)
+            .iter()
+            .enumerate()
+            .any(|(at, op)| match op {
+                Op::Put(_) => true,
+                Op::DeleteRange(_) => deleted(at),
+                Op::Range(_) | Op::Txn(_) => false,
+            }),
         _ => false,
     }
 }
@@ -125,14 +124,14 @@ impl<'a> Replay<'a, '_> {
     }
 
     /// Applies a command as if it created `revision`. Returns the new state, with its changes, and the response.
-    fn apply(&self, body: &Body, revision: u64) -> (Model, Observation) {
+    fn apply(&self, operation: &Operation, revision: u64) -> (Model, Observation) {
         let mut next = self.model.clone();
         next.revision = revision - 1;
         // The checker does not know when leases are granted, so it creates every lease that is used.
-        for lease in leases(body) {
+        for lease in leases(operation) {
             next.leases.entry(lease).or_insert(Lease::new(1));
         }
-        let response = perform(&mut next, body);
+        let response = perform(&mut next, operation);
         (next, response)
     }
 
@@ -143,10 +142,10 @@ impl<'a> Replay<'a, '_> {
         events: Events<'_, '_>,
     ) -> Option<Model> {
         let call = &self.history.calls[at];
-        let Request::Command(body) = &call.request else {
+        let Request::Command(operation) = &call.request else {
             unreachable!("only commands write");
         };
-        let (next, response) = self.apply(body, revision);
+        let (next, response) = self.apply(operation, revision);
         self.compare_response(call, &response);
         if are(events, &next) {
             return Some(next);
@@ -158,13 +157,16 @@ impl<'a> Replay<'a, '_> {
 
     /// Finds the cause of a revision that no response names: an expired lease, or a call with an unknown outcome.
     fn unacknowledged_write(&mut self, revision: u64, events: Events<'_, '_>) -> Option<Model> {
-        let fits =
-            |body: &Body| Some(self.apply(body, revision).0).filter(|next| are(events, next));
+        let fits = |operation: &Operation| {
+            Some(self.apply(operation, revision).0).filter(|next| are(events, next))
+        };
         // The response to a revocation does not show whether the lease had keys.
         let revoked =
             self.acknowledged_at(revision)
                 .find_map(|at| match &self.history.calls[at].request {
-                    Request::Command(body @ Body::LeaseRevoke { .. }) => Some((at, fits(body)?)),
+                    Request::Command(operation @ Operation::LeaseRevoke { .. }) => {
+                        Some((at, fits(operation)?))
+                    }
                     _ => None,
                 });
         if let Some((at, next)) = revoked {
@@ -178,14 +180,14 @@ impl<'a> Replay<'a, '_> {
         let lease = first.map_or(0, |file| file.lease);
         let ended = Some(lease)
             .filter(|id| *id != 0)
-            .and_then(|id| fits(&Body::LeaseRevoke { id }));
+            .and_then(|id| fits(&Operation::LeaseRevoke { id }));
         if ended.is_some() && self.may_have_ended(lease, revision) {
             return ended;
         }
         let unknown =
             self.unanswered_calls(events)
                 .filter_map(|at| match &self.history.calls[at].request {
-                    Request::Command(body) => Some((at, fits(body)?)),
+                    Request::Command(operation) => Some((at, fits(operation)?)),
                     _ => None,
                 });
         if let Some((at, next)) = unknown.min_by_key(|(at, _)| self.history.calls[*at].invoked) {
@@ -285,9 +287,9 @@ impl<'a> Replay<'a, '_> {
             }
             match &call.request {
                 // The checker does not know which leases exist.
-                Request::Command(Body::LeaseGrant { .. }) => {}
-                Request::Command(body) => {
-                    let (next, response) = self.apply(body, revision + 1);
+                Request::Command(Operation::LeaseGrant { .. }) => {}
+                Request::Command(operation) => {
+                    let (next, response) = self.apply(operation, revision + 1);
                     self.compare_response(call, &response);
                     if let Some((_, key, _)) = next.file_log.first() {
                         let text = format!("it should have changed {}: {call}", key.escape_ascii());
@@ -354,11 +356,11 @@ impl<'a> Replay<'a, '_> {
     }
 }
 
-fn leases(body: &Body) -> Vec<i64> {
-    if let Body::LeaseRevoke { id } = body {
+fn leases(operation: &Operation) -> Vec<i64> {
+    if let Operation::LeaseRevoke { id } = operation {
         return vec![*id];
     }
-    let leases = puts(body).into_iter().map(|put| put.lease);
+    let leases = puts(operation).into_iter().map(|put| put.lease);
     leases.filter(|lease| *lease != 0).collect()
 }
 

@@ -2,7 +2,7 @@
 
 mod builder;
 
-use quorate_store::command::Body;
+use quorate_store::command::Operation;
 
 use super::Kind;
 use crate::history::{Api, Change, Observation, Outcome, Request};
@@ -180,7 +180,7 @@ fn history_3_a_read_of_a_past_revision_shows_its_state() {
 
 #[test]
 fn history_3_a_revoked_lease_leaves_no_keys() {
-    let revoke = || Request::Command(Body::LeaseRevoke { id: 7 });
+    let revoke = || Request::Command(Operation::LeaseRevoke { id: 7 });
     let response = |revision| {
         Outcome::Ok(Observation {
             revision,
@@ -189,7 +189,7 @@ fn history_3_a_revoked_lease_leaves_no_keys() {
         })
     };
     let mut builder = leased();
-    builder.apply(&Body::LeaseRevoke { id: 7 });
+    builder.apply(&Operation::LeaseRevoke { id: 7 });
     builder.note(revoke(), response(BASE + 2));
     builder.is_good();
     let mut builder = leased();
@@ -312,11 +312,11 @@ fn leased() -> HistoryBuilder {
 fn history_6_a_lease_does_not_end_early() {
     let mut builder = leased();
     builder.now = 2 * SECOND;
-    builder.apply(&Body::LeaseRevoke { id: 7 });
+    builder.apply(&Operation::LeaseRevoke { id: 7 });
     builder.is_good();
     let mut builder = leased();
     builder.now = SECOND;
-    builder.apply(&Body::LeaseRevoke { id: 7 });
+    builder.apply(&Operation::LeaseRevoke { id: 7 });
     builder.finds(Kind::EarlyExpiry);
 }
 
@@ -327,6 +327,6 @@ fn history_6_a_renewed_lease_ends_later() {
     let renewed = Outcome::Ok(Observation::default());
     builder.note(Request::KeepAlive { lease: 7, ttl_s: 2 }, renewed);
     builder.now = 2 * SECOND;
-    builder.apply(&Body::LeaseRevoke { id: 7 });
+    builder.apply(&Operation::LeaseRevoke { id: 7 });
     builder.finds(Kind::EarlyExpiry);
 }

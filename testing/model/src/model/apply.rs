@@ -1,6 +1,6 @@
 //! The effects of commands.
 
-use quorate_store::command::{Body, Command, DeleteRange, Op, Put};
+use quorate_store::command::{Command, DeleteRange, Op, Operation, Put};
 use quorate_store::{
     Action, AlarmBy, AlarmKind, KeyRange, KeyValue, Outcome, Refusal, Reply, Revision, tree,
 };
@@ -19,45 +19,45 @@ pub(super) struct Apply<'a> {
 }
 
 impl Apply<'_> {
-    pub(super) fn perform(&mut self, body: &Body) -> Result<Reply, Refusal> {
+    pub(super) fn perform(&mut self, operation: &Operation) -> Result<Reply, Refusal> {
         let model = &self.model;
         model
             .users
-            .permit(&self.command.requester, body, &model.files)?;
-        self.check_alarms(body)?;
-        Ok(match body {
-            Body::Put(put) => {
+            .permit(&self.command.requester, operation, &model.files)?;
+        self.check_alarms(operation)?;
+        Ok(match operation {
+            Operation::Put(put) => {
                 self.check_put(put)?;
                 self.put(put)
             }
-            Body::DeleteRange(delete) => self.delete_range(delete),
-            Body::Txn(txn) => {
+            Operation::DeleteRange(delete) => self.delete_range(delete),
+            Operation::Txn(txn) => {
                 self.check_txn(txn)?;
                 let before = self.model.files.clone();
                 Reply::Txn(self.txn(txn, &before))
             }
-            Body::Compact { revision } => {
+            Operation::Compact { revision } => {
                 self.model.check_compaction(*revision)?;
                 self.model.compacted = *revision;
                 Reply::Compacted
             }
-            Body::LeaseGrant { id, ttl_s } => self.grant(*id, *ttl_s)?,
-            Body::LeaseRevoke { id } => self.revoke(*id)?,
-            Body::LeaseRenew { id } => {
+            Operation::LeaseGrant { id, ttl_s } => self.grant(*id, *ttl_s)?,
+            Operation::LeaseRevoke { id } => self.revoke(*id)?,
+            Operation::LeaseRenew { id } => {
                 let ttl_s = self.renew(*id).ok_or(Refusal::LeaseNotFound { id: *id })?;
                 Reply::LeaseRenewed { ttl_s }
             }
-            Body::LeaseRenewBatch { ids } => {
+            Operation::LeaseRenewBatch { ids } => {
                 Reply::LeasesRenewed(ids.iter().map(|id| self.renew(*id)).collect())
             }
-            Body::LeaseEnds { leases } => {
+            Operation::LeaseEnds { leases } => {
                 for (id, ends) in leases {
                     let lease = self.model.leases.entry(*id);
                     lease.and_modify(|lease| lease.logged = Some(ends.0));
                 }
                 Reply::Done
             }
-            Body::Alarm { alarm, raise, by } => {
+            Operation::Alarm { alarm, raise, by } => {
                 let raised_by = self.model.alarms.get(alarm).copied();
                 // Members cannot change alarms that a client has raised.
                 let stays = raised_by == Some(AlarmBy::Client) && *by == AlarmBy::Member;
@@ -69,47 +69,47 @@ impl Apply<'_> {
                 let is_reported = *raise || (raised_by.is_some() && !stays);
                 Reply::Alarm(is_reported.then_some(*alarm))
             }
-            Body::Tree(request) => Reply::Tree(Box::new(self.tree(request)?)),
-            Body::Expire => {
+            Operation::Tree(request) => Reply::Tree(Box::new(self.tree(request)?)),
+            Operation::Expire => {
                 self.expire();
                 Reply::Done
             }
-            Body::Member { id, change } => {
+            Operation::Member { id, change } => {
                 self.model.change_member(*id, change)?;
                 Reply::Done
             }
-            Body::Auth(change) => Reply::Auth(self.model.users.change(change)?),
-            Body::Tick => Reply::Done,
-            Body::Mirror(_) => unreachable!("the model is never a mirror"),
+            Operation::Auth(change) => Reply::Auth(self.model.users.change(change)?),
+            Operation::Tick => Reply::Done,
+            Operation::Mirror(_) => unreachable!("the model is never a mirror"),
         })
     }
 
     /// Under an alarm, only commands that free space, expire something or clear the alarm are allowed. If members
     /// have diverged, not even deletes are allowed.
-    fn check_alarms(&self, body: &Body) -> Result<(), Refusal> {
+    fn check_alarms(&self, operation: &Operation) -> Result<(), Refusal> {
         let raised = |kind| self.model.alarms.keys().any(|alarm| alarm.kind == kind);
-        let only_frees = match body {
-            Body::LeaseRevoke { .. }
-            | Body::LeaseRenew { .. }
-            | Body::LeaseRenewBatch { .. }
-            | Body::LeaseEnds { .. }
-            | Body::Alarm { .. }
-            | Body::Expire
-            | Body::Tick
-            | Body::Member { .. }
-            | Body::Auth(_) => return Ok(()),
-            Body::DeleteRange(_) | Body::Compact { .. } => true,
-            Body::Tree(request) => {
+        let only_frees = match operation {
+            Operation::LeaseRevoke { .. }
+            | Operation::LeaseRenew { .. }
+            | Operation::LeaseRenewBatch { .. }
+            | Operation::LeaseEnds { .. }
+            | Operation::Alarm { .. }
+            | Operation::Expire
+            | Operation::Tick
+            | Operation::Member { .. }
+            | Operation::Auth(_) => return Ok(()),
+            Operation::DeleteRange(_) | Operation::Compact { .. } => true,
+            Operation::Tree(request) => {
                 matches!(
                     request.op,
                     tree::Op::Delete { .. } | tree::Op::CompareAndDelete { .. }
                 )
             }
-            Body::Txn(txn) => {
+            Operation::Txn(txn) => {
                 let mut ops = txn.success.iter().chain(&txn.failure);
                 !ops.any(|op| matches!(op, Op::Put(_)))
             }
-            Body::Put(_) | Body::LeaseGrant { .. } | Body::Mirror(_) => false,
+            Operation::Put(_) | Operation::LeaseGrant { .. } | Operation::Mirror(_) => false,
         };
         if raised(AlarmKind::Corrupt) {
             return Err(Refusal::Corrupt);
@@ -268,7 +268,7 @@ impl Model {
             written,
             model: self,
         };
-        let result = apply.perform(&command.body);
+        let result = apply.perform(&command.operation);
         if self.file_log.len() + self.dir_log.len() > written {
             assert!(result.is_ok(), "a refused command changes nothing");
             self.revision = self

@@ -1,16 +1,18 @@
 //! Structural checks of transactions.
 
 use quorate_store::Refusal;
-use quorate_store::command::{Body, Limits, Op, Txn};
+use quorate_store::command::{Limits, Op, Operation, Txn};
 
 use super::records::contains;
 
-/// Returns the expected result of [`Body::check`] if only a transaction's structure can be invalid.
+/// Returns the expected result of [`Operation::check`] if only a transaction's structure can be invalid.
 ///
 /// # Errors
 /// If a transaction has too many operations, or writes a key twice.
-pub fn check_shape(body: &Body, limits: Limits) -> Result<(), Refusal> {
-    let Body::Txn(txn) = body else { return Ok(()) };
+pub fn check_shape(operation: &Operation, limits: Limits) -> Result<(), Refusal> {
+    let Operation::Txn(txn) = operation else {
+        return Ok(());
+    };
     if length(txn) > limits.max_txn_ops {
         return Err(Refusal::TooManyOps);
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_store::auth::{Access, Change, Refusal, Reply};
-use quorate_store::command::{Body, DeleteRange, Op, Put, Txn};
+use quorate_store::command::{DeleteRange, Op, Operation, Put, Txn};
 use quorate_store::{KeyEnd, KeyRange, Requester};
 
 use super::records::contains;
@@ -97,7 +97,7 @@ impl Users {
     pub(super) fn permit(
         &self,
         requester: &Requester,
-        body: &Body,
+        operation: &Operation,
         files: &BTreeMap<Name, File>,
     ) -> Result<(), Refusal> {
         let name = match requester {
@@ -116,13 +116,15 @@ impl Users {
             permissions: permissions.flatten().collect(),
             files,
         };
-        let is_permitted = match body {
-            Body::Put(put) => rights.may_put(put),
-            Body::DeleteRange(delete) => rights.may_delete(delete),
-            Body::Txn(txn) => rights.may_txn(txn),
-            Body::LeaseGrant { .. } => true,
-            Body::LeaseRevoke { id } | Body::LeaseRenew { id } => rights.may_end_lease(*id),
-            Body::LeaseRenewBatch { ids } => ids.iter().all(|id| rights.may_end_lease(*id)),
+        let is_permitted = match operation {
+            Operation::Put(put) => rights.may_put(put),
+            Operation::DeleteRange(delete) => rights.may_delete(delete),
+            Operation::Txn(txn) => rights.may_txn(txn),
+            Operation::LeaseGrant { .. } => true,
+            Operation::LeaseRevoke { id } | Operation::LeaseRenew { id } => {
+                rights.may_end_lease(*id)
+            }
+            Operation::LeaseRenewBatch { ids } => ids.iter().all(|id| rights.may_end_lease(*id)),
             _ => false,
         };
         is_permitted.then_some(()).ok_or(Refusal::Denied)

@@ -1,7 +1,7 @@
 //! The way of a write through a member: the waits of `node::space`, and the queue of proposals.
 
 use quorate_member::admission::{SpaceCheck, SpaceStep};
-use quorate_store::command::{Blob, Body, Draft, Put, RequestId};
+use quorate_store::command::{Blob, Draft, Operation, Put, RequestId};
 use quorate_store::{AlarmKind, Outcome};
 
 use super::host::{Proposal, Response, Wait, Write};
@@ -13,8 +13,8 @@ const REQUEST_TIMEOUT_MS: u64 = 3_000;
 /// A refusal may come without an alarm after this time, in milliseconds.
 const ALARM_GRACE_MS: u64 = 2_000;
 
-pub(super) fn put(key: u64, value_bytes: u64) -> Body {
-    Body::Put(Put {
+pub(super) fn put(key: u64, value_bytes: u64) -> Operation {
+    Operation::Put(Put {
         key: format!("k{key}").into(),
         value: Blob::new(vec![b'v'; value_bytes as usize].into()),
         ..workload::simple_put()
@@ -22,17 +22,17 @@ pub(super) fn put(key: u64, value_bytes: u64) -> Body {
 }
 
 impl Site {
-    pub(super) fn random_put(&mut self, max_value_bytes: u64) -> Body {
+    pub(super) fn random_put(&mut self, max_value_bytes: u64) -> Operation {
         put(self.rng.below(6), 1 + self.rng.below(max_value_bytes))
     }
 
     /// Sends a write to a running host. Returns the key of its response in `self.responses`.
-    pub(super) fn submit(&mut self, index: usize, body: Body) -> u64 {
+    pub(super) fn submit(&mut self, index: usize, operation: Operation) -> u64 {
         let (ticket, history) = (self.next_number(), self.hosts[index].history);
         let write = Write {
             ticket,
-            check: SpaceCheck::of(&body),
-            body,
+            check: SpaceCheck::of(&operation),
+            operation,
             wait: None,
             sent_ms: self.now_ms,
             min_index: self.acknowledged.get(&history).copied().unwrap_or(0),
@@ -42,8 +42,8 @@ impl Site {
     }
 
     /// Sends a write to a running host, and waits for the response.
-    pub(super) fn call(&mut self, index: usize, body: Body) -> Response {
-        let ticket = self.submit(index, body);
+    pub(super) fn call(&mut self, index: usize, operation: Operation) -> Response {
+        let ticket = self.submit(index, operation);
         self.wait("a response", |site| {
             site.responses.contains_key(&ticket) || site.hosts[index].process.is_none()
         });
@@ -53,19 +53,19 @@ impl Site {
     }
 
     /// Sends a write to the leader until it is applied.
-    pub(super) fn execute(&mut self, history: u64, body: &Body) -> Outcome {
+    pub(super) fn execute(&mut self, history: u64, operation: &Operation) -> Outcome {
         for _ in 0..50 {
             self.wait("HANDSHAKE-4: a leader", |site| {
                 site.leader(history).is_some()
             });
             let leader = self.leader(history).expect("waited for");
-            match self.call(leader, body.clone()) {
+            match self.call(leader, operation.clone()) {
                 Response::Applied(outcome) => return outcome,
-                Response::NoSpace => panic!("ADMISSION-2: refused for space: {body:?}"),
+                Response::NoSpace => panic!("ADMISSION-2: refused for space: {operation:?}"),
                 Response::Unavailable => self.run_for(300),
             }
         }
-        panic!("HANDSHAKE-4: the cluster does not apply {body:?}");
+        panic!("HANDSHAKE-4: the cluster does not apply {operation:?}");
     }
 
     pub(super) fn run_clients(&mut self, index: usize) {
@@ -90,8 +90,9 @@ impl Site {
                 .command(&member.machine, member.is_quarantined());
             // `Alone` must be the first command of a forced member.
             let is_due = process.startup_ms <= self.now_ms || member.is_forced;
-            if let Some(body) = command.filter(|_| is_due) {
-                self.hosts[index].process_mut().startup_ticket = Some(self.submit(index, body));
+            if let Some(operation) = command.filter(|_| is_due) {
+                self.hosts[index].process_mut().startup_ticket =
+                    Some(self.submit(index, operation));
             }
             return;
         };
@@ -156,7 +157,7 @@ impl Site {
             "ADMISSION-3: refused at index {applied}, after a client has seen {min_index}"
         );
         let has_alarm = member.machine.store().is_raised(AlarmKind::NoSpace);
-        let growth_bytes = write.body.growth_bytes().expect("ADMISSION-2");
+        let growth_bytes = write.operation.growth_bytes().expect("ADMISSION-2");
         let is_oversized = member
             .limits
             .quota_bytes
@@ -187,9 +188,9 @@ impl Site {
         let peers = host.store().members().len().saturating_sub(1);
         if !self
             .queue
-            .admits(&write.body, proposals.len(), bytes, peers)
+            .admits(&write.operation, proposals.len(), bytes, peers)
         {
-            let is_alarm = matches!(write.body, Body::Alarm { .. });
+            let is_alarm = matches!(write.operation, Operation::Alarm { .. });
             assert!(
                 !is_alarm,
                 "ADMISSION-2: an alarm is refused for a full queue"
@@ -199,7 +200,7 @@ impl Site {
         }
         host.node.counter += 1;
         let (counter, wall) = (host.node.counter, host.node.now(self.now_ms).wall);
-        let command = Draft::new(host.member().request_id(counter), wall, &write.body);
+        let command = Draft::new(host.member().request_id(counter), wall, &write.operation);
         let proposal = Proposal {
             ticket: write.ticket,
             bytes: command.len(),

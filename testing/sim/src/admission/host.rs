@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_log::Identity;
 use quorate_member::admission::SpaceCheck;
 use quorate_member::handshake::{Dial, Handshake, Hello, MemberView, PeerUrls, Startup};
-use quorate_store::{Body, Outcome, Store};
+use quorate_store::{Operation, Outcome, Store};
 
 use crate::member::SimMember;
 use crate::node::Node;
@@ -96,7 +96,7 @@ pub(super) enum LinkState {
 /// A write that is not admitted yet.
 pub(super) struct Write {
     pub(super) ticket: u64,
-    pub(super) body: Body,
+    pub(super) operation: Operation,
     pub(super) check: Option<SpaceCheck>,
     /// What it waits for, and until when.
     pub(super) wait: Option<(Wait, u64)>,

@@ -6,7 +6,7 @@
 //! operator replaces the members that are left out, as the error texts advise.
 
 use quorate_member::{Input, Machine};
-use quorate_store::{Body, MemberChange, Role};
+use quorate_store::{MemberChange, Operation, Role};
 
 use super::clients::put;
 use super::host::{Fate, LinkState, NEVER, address, url};
@@ -125,7 +125,7 @@ impl Site {
     /// A repeated change is refused, so the result does not matter.
     fn change(&mut self, history: u64, id: u64, change: MemberChange) {
         self.stats.tally.add(Fault::Membership, 1);
-        self.execute(history, &Body::Member { id, change });
+        self.execute(history, &Operation::Member { id, change });
     }
 
     fn add(&mut self, history: u64, index: usize) {

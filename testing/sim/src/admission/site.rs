@@ -8,7 +8,7 @@ use quorate_log::{Config, Identity};
 use quorate_member::admission::QueueLimits;
 use quorate_member::handshake::{Handshake, PeerUrls, Startup, cluster_id};
 use quorate_member::{Committed, has_no_state};
-use quorate_store::{Body, Member};
+use quorate_store::{Member, Operation};
 
 use super::host::{Fate, Host, NEVER, Process, Response, url};
 use crate::disk::{Crash, SimDisk};
@@ -336,11 +336,11 @@ impl Site {
             MemberEvent::Read(id, _) => drop(process.confirmed_reads.insert(id)),
             MemberEvent::Sends(peer, frame) => self.send(index, peer, frame),
             MemberEvent::SendsState(peer) => self.send_state(index, peer),
-            MemberEvent::Proposes(body) => {
-                if let Body::Alarm { alarm, raise, .. } = &body {
+            MemberEvent::Proposes(operation) => {
+                if let Operation::Alarm { alarm, raise, .. } = &operation {
                     self.note(format_args!("host {index} proposes {alarm:?}: {raise}"));
                 }
-                self.submit(index, body);
+                self.submit(index, operation);
             }
             MemberEvent::Diverged(_) | MemberEvent::Quarantined => {
                 panic!("HANDSHAKE-1: host {index} reports {event:?}")

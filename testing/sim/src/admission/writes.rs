@@ -1,7 +1,7 @@
 //! Clients that fill the quota or a disk, and then free space.
 
 use bytes::Bytes;
-use quorate_store::command::{Body, DeleteRange};
+use quorate_store::command::{DeleteRange, Operation};
 use quorate_store::{AlarmKind, KeyRange};
 
 use super::clients::put;
@@ -150,15 +150,18 @@ impl Site {
     fn delete_all(&mut self) {
         let range = KeyRange::from_parts(Bytes::from("k"), Bytes::from("l"));
         let prev_kv = false;
-        let outcome = self.execute(HISTORY, &Body::DeleteRange(DeleteRange { range, prev_kv }));
+        let outcome = self.execute(
+            HISTORY,
+            &Operation::DeleteRange(DeleteRange { range, prev_kv }),
+        );
         assert!(outcome.result.is_ok(), "ADMISSION-2: {outcome:?}");
         self.compact();
     }
 
     /// Compacts all history. If it is repeated after a timeout, it is refused as compacted.
     fn compact(&mut self) {
-        let revision = self.execute(HISTORY, &Body::Tick).revision;
-        let compact = Body::Compact {
+        let revision = self.execute(HISTORY, &Operation::Tick).revision;
+        let compact = Operation::Compact {
             revision: revision.to_wire(),
         };
         self.execute(HISTORY, &compact);

@@ -8,7 +8,7 @@ use quorate_backup::{
     Response, Step, StoreResult,
 };
 use quorate_member::transfer::Sending;
-use quorate_store::command::Body;
+use quorate_store::command::Operation;
 
 use super::member::{Call, CopyJob, Job, WriterEvent};
 use super::world::BackupWorld;
@@ -119,7 +119,7 @@ impl BackupWorld {
         if now < member.isolated_until {
             return self.end_copy(id, began_ms, Err(no_quorum()));
         }
-        history.commit(&Body::Tick, now, wall);
+        history.commit(&Operation::Tick, now, wall);
         member.catch_up(history, now);
         let (point, digest) = (
             Point::of(&member.machine, wall),

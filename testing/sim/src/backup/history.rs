@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_log::EntryAt;
 use quorate_member::Committed;
 use quorate_model::{Model, Times};
-use quorate_store::command::{Body, Draft, RequestId};
+use quorate_store::command::{Draft, Operation, RequestId};
 use quorate_store::{BytesError, ClusterTime, Command, UnixMs, ValueAt, Values};
 
 /// Index of the first entry: a new cluster starts at index 1.
@@ -80,13 +80,13 @@ impl History {
     }
 
     /// Commits a command that a member has received when its wall clock showed `wall`.
-    pub(super) fn commit(&mut self, body: &Body, now: u64, wall: UnixMs) {
+    pub(super) fn commit(&mut self, operation: &Operation, now: u64, wall: UnixMs) {
         // With the counter 0, the model would take a revocation for an expiry.
         let id = RequestId {
             counter: 1,
             ..RequestId::default()
         };
-        let data = Draft::new(id, wall, body).stamp(ClusterTime(now));
+        let data = Draft::new(id, wall, operation).stamp(ClusterTime(now));
         let command = Command::decode(&data).expect("the workload is valid");
         self.model.apply(&command, Times::default());
         self.push(data, now, wall.0 != EPOCH_MS + now);

@@ -1,7 +1,7 @@
 //! The phases of a run: writes with faults, catching up without them, and then one more incident.
 
 use quorate_backup::{Input, MemberRole, RecoveryTarget, verify};
-use quorate_store::command::Body;
+use quorate_store::command::Operation;
 
 use super::audit::empty_journal;
 use super::bucket::MAX_LATE_ROUNDS;
@@ -91,8 +91,8 @@ impl BackupWorld {
             &mut self.histories[cluster],
             self.rng.pick(&members).wall(self.now),
         );
-        let body = workload::request(&mut self.rng, &history.model, &self.plan.workload);
-        history.commit(&body, self.now, wall);
+        let operation = workload::request(&mut self.rng, &history.model, &self.plan.workload);
+        history.commit(&operation, self.now, wall);
         for member in members {
             if !self.rng.one_in(4) {
                 member.catch_up(history, self.now);
@@ -211,7 +211,7 @@ impl BackupWorld {
             );
             for _ in 0..3 {
                 let wall = self.members[0].wall(self.now);
-                self.histories[cluster].commit(&Body::Tick, self.now, wall);
+                self.histories[cluster].commit(&Operation::Tick, self.now, wall);
             }
             self.members[0].catch_up(&self.histories[cluster], self.now);
             self.members[0].process = Process::new(&self.plan, self.now, ORIGINAL_KEY);

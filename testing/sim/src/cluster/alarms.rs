@@ -1,6 +1,6 @@
 //! The NOSPACE alarm of a member that cannot clear it (UPKEEP-2).
 
-use quorate_store::command::{Body, DeleteRange};
+use quorate_store::command::{DeleteRange, Operation};
 use quorate_store::{Alarm, AlarmBy, AlarmKind, KeyRange, MemberChange, Outcome};
 
 use super::{Cluster, ClusterPlan, ClusterStats};
@@ -19,7 +19,7 @@ pub fn orphaned_alarm(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) 
     plan.sizes.quota_bytes = Some(QUOTA_BYTES);
     let mut cluster = Cluster::new(plan, trace);
     let put = workload::simple_put();
-    while cluster.execute(&Body::Put(put.clone())).result.is_ok() {}
+    while cluster.execute(&Operation::Put(put.clone())).result.is_ok() {}
     let (&alarm, _) = (cluster.ledger.model.alarms.first_key_value()).expect("a put was refused");
     let id = alarm.member;
     cluster.crash(id);
@@ -33,13 +33,13 @@ pub fn orphaned_alarm(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) 
     assert!(is_raised, "UPKEEP-2: the quota is still full");
 
     let (range, prev_kv) = (KeyRange::point(put.key.clone()), false);
-    let deleted = cluster.execute(&Body::DeleteRange(DeleteRange { range, prev_kv }));
+    let deleted = cluster.execute(&Operation::DeleteRange(DeleteRange { range, prev_kv }));
     let revision = deleted.revision.to_wire();
-    cluster.execute(&Body::Compact { revision });
+    cluster.execute(&Operation::Compact { revision });
     cluster.wait("a state without alarms", |cluster| {
         cluster.ledger.model.alarms.is_empty()
     });
-    let written = cluster.execute(&Body::Put(put));
+    let written = cluster.execute(&Operation::Put(put));
     assert!(written.result.is_ok(), "UPKEEP-2: {written:?}");
     cluster.settle_and_end()
 }
@@ -48,18 +48,18 @@ impl Cluster {
     fn remove_with_late_alarm(&mut self, alarm: Alarm) {
         assert_eq!(alarm.kind, AlarmKind::NoSpace);
         let (id, change) = (alarm.member, MemberChange::Remove);
-        self.execute(&Body::Member { id, change });
+        self.execute(&Operation::Member { id, change });
         self.node(id).is_gone = true;
         let (raise, by) = (true, AlarmBy::Member);
-        self.execute(&Body::Alarm { alarm, raise, by });
+        self.execute(&Operation::Alarm { alarm, raise, by });
     }
 
     /// Sends a command to the leader until it is applied.
-    fn execute(&mut self, body: &Body) -> Outcome {
+    fn execute(&mut self, operation: &Operation) -> Outcome {
         loop {
             self.wait("a leader", |cluster| cluster.leader().is_some());
             let leader = self.leader().expect("waited for");
-            let request = self.propose(leader, body).expect("it leads");
+            let request = self.propose(leader, operation).expect("it leads");
             let until_ms = self.now_ms + 5_000;
             self.wait("a response", |cluster| {
                 cluster.outcome_of(&request).is_some() || cluster.now_ms >= until_ms

@@ -1,7 +1,7 @@
 //! Clients that send requests to any member and never retry them.
 
 use quorate_member::Input;
-use quorate_store::command::{Body, RequestId};
+use quorate_store::command::{Operation, RequestId};
 use quorate_store::{MemberChange, Role, StorageId};
 
 use super::Cluster;
@@ -27,13 +27,13 @@ impl Cluster {
     }
 
     /// Sends a request to a random running member. Returns its id and the time at which the client gives up.
-    pub(super) fn propose_anywhere(&mut self, body: &Body) -> Option<(RequestId, u64)> {
+    pub(super) fn propose_anywhere(&mut self, operation: &Operation) -> Option<(RequestId, u64)> {
         let awake = self.awake();
         if awake.is_empty() {
             return None;
         }
         let member = *self.rng.pick(&awake);
-        let request = self.propose(member, body)?;
+        let request = self.propose(member, operation)?;
         Some((request, self.now_ms + RETRY_AFTER_MS))
     }
 
@@ -45,11 +45,12 @@ impl Cluster {
         let id = *self.rng.pick(&awake);
         match self.rng.below(24) {
             0..=7 => {
-                let body = workload::request(&mut self.rng, &self.ledger.model, &self.plan.sizes);
+                let operation =
+                    workload::request(&mut self.rng, &self.ledger.model, &self.plan.sizes);
                 // While an alarm is active, nearly every request is refused.
-                let raises = matches!(body, Body::Alarm { raise: true, .. });
+                let raises = matches!(operation, Operation::Alarm { raise: true, .. });
                 if !raises || self.rng.one_in(8) {
-                    self.propose(id, &body);
+                    self.propose(id, &operation);
                 }
             }
             8..=9 => drop(self.start_read(id)),
@@ -102,7 +103,7 @@ impl Cluster {
                     incarnation,
                 },
             };
-            self.propose(id, &Body::Member { id, change });
+            self.propose(id, &Operation::Member { id, change });
         }
     }
 
@@ -198,7 +199,7 @@ impl Cluster {
             _ => return,
         };
         if self.injects(Fault::Membership) {
-            self.propose(at, &Body::Member { id, change });
+            self.propose(at, &Operation::Member { id, change });
         }
     }
 }

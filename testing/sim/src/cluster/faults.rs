@@ -1,6 +1,6 @@
 //! Fault injection: crashes, disk faults, pauses, clock jumps and network faults.
 
-use quorate_store::command::Body;
+use quorate_store::command::Operation;
 use quorate_store::{MemberChange, Role};
 
 use super::stalls::SETTLED_MS;
@@ -19,7 +19,7 @@ pub fn last_of_two(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     let mut cluster = quiet_pair(plan, trace);
     let leader = cluster.leader().expect("nothing went wrong");
     let (id, change) = (*cluster.rng.pick(&[1, 2]), MemberChange::Remove);
-    cluster.propose(leader, &Body::Member { id, change });
+    cluster.propose(leader, &Operation::Member { id, change });
     cluster.wait("a removal", |cluster| {
         cluster.nodes[&id].removed_index.is_some()
     });
@@ -44,7 +44,7 @@ pub fn third_of_three(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) 
         max_learners: 1,
     };
     cluster.next_id = 4;
-    cluster.propose(leader, &Body::Member { id: 3, change });
+    cluster.propose(leader, &Operation::Member { id: 3, change });
     cluster.wait("three voters", |cluster| {
         cluster.ledger.store().voters().count() == 3
     });

@@ -1,7 +1,7 @@
 //! Checks of leases in a cluster (P5).
 
 use quorate_member::Renewal;
-use quorate_store::command::Body;
+use quorate_store::command::Operation;
 
 use super::{Cluster, ClusterPlan, ClusterStats, RenewalRequest};
 use crate::trace::Trace;
@@ -26,7 +26,7 @@ pub fn abandoned_lease(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats)
         cluster.step();
         if let Some(leader) = cluster.leader().filter(|_| cluster.rng.one_in(100)) {
             let (id, ttl_s) = (ABANDONED, ABANDONED_S);
-            cluster.propose(leader, &Body::LeaseGrant { id, ttl_s });
+            cluster.propose(leader, &Operation::LeaseGrant { id, ttl_s });
         }
     }
     let mut latest_ms = cluster.now_ms + ABANDONED_S as u64 * 1000 + LATE_MS;
@@ -66,7 +66,7 @@ impl Cluster {
         match member.renew(now, lease) {
             Renewal::Done { .. } => {}
             Renewal::ByLog => {
-                self.propose(id, &Body::LeaseRenew { id: lease });
+                self.propose(id, &Operation::LeaseRenew { id: lease });
                 return false;
             }
             Renewal::Unknown => return false,

@@ -10,7 +10,7 @@
 use bytes::Bytes;
 use quorate_planted::planted;
 use quorate_recipes::{Contender, LockGrant, Next, Op, Txn, TxnResponse};
-use quorate_store::command::{Body, RequestId};
+use quorate_store::command::{Operation, RequestId};
 use quorate_store::{Outcome, Reply};
 
 use super::RenewalRequest;
@@ -138,15 +138,15 @@ impl Workers {
                 let (id, ttl_s) = (worker.lease, TTL_S);
                 worker.in_flight = self
                     .cluster
-                    .propose_anywhere(&Body::LeaseGrant { id, ttl_s });
+                    .propose_anywhere(&Operation::LeaseGrant { id, ttl_s });
             }
             Step::In(_, txn, from_ms) if *from_ms <= now_ms => {
-                worker.in_flight = self.cluster.propose_anywhere(&body(txn));
+                worker.in_flight = self.cluster.propose_anywhere(&operation(txn));
             }
             Step::In(..) | Step::Writes(_) => {}
             Step::Holds(grant) => match self.cluster.rng.below(40) {
                 0 => {
-                    self.cluster.propose_anywhere(&body(&grant.release()));
+                    self.cluster.propose_anywhere(&operation(&grant.release()));
                     *worker = Worker::default();
                 }
                 1..=4 => worker.step = Step::Writes(grant.clone()),
@@ -195,7 +195,7 @@ impl Workers {
             then: vec![put],
             otherwise: Vec::new(),
         };
-        let request = self.cluster.propose_anywhere(&body(&write));
+        let request = self.cluster.propose_anywhere(&operation(&write));
         self.writes.extend(request.map(|(request, _)| request));
     }
 
@@ -232,7 +232,7 @@ impl Workers {
     }
 }
 
-pub(super) fn body(txn: &Txn) -> Body {
+pub(super) fn operation(txn: &Txn) -> Operation {
     let command = txn.command().expect("no key is empty");
-    Body::Txn(Box::new(command))
+    Operation::Txn(Box::new(command))
 }

@@ -6,7 +6,7 @@ use quorate_recipes::{Semaphore, SemaphoreError, Txn, TxnResponse};
 use quorate_store::command::RequestId;
 use quorate_store::{Outcome, Reply};
 
-use super::lock::body;
+use super::lock::operation;
 use super::{Cluster, ClusterPlan, ClusterStats};
 use crate::trace::Trace;
 
@@ -80,7 +80,7 @@ impl Machine {
 
     fn propose(&mut self, cluster: &mut Cluster, txn: &Txn) {
         self.has_written = !txn.when.is_empty();
-        self.in_flight = cluster.propose_anywhere(&body(txn));
+        self.in_flight = cluster.propose_anywhere(&operation(txn));
     }
 
     fn handle_outcome(&mut self, cluster: &mut Cluster, outcome: Outcome) {

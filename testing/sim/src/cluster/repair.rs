@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_member::Wanted;
 use quorate_planted::without;
-use quorate_store::command::Body;
+use quorate_store::command::Operation;
 
 use super::plan::ClusterPlan;
 use super::{Cluster, ClusterStats, stalls};
@@ -71,7 +71,7 @@ pub fn corrupt_leader(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) 
     let id = cluster.leader().expect("nothing went wrong");
     cluster.isolate(id);
     for _ in 0..500 {
-        cluster.propose(id, &Body::Put(workload::simple_put()));
+        cluster.propose(id, &Operation::Put(workload::simple_put()));
     }
     let until = cluster.now_ms + 500;
     while cluster.now_ms < until {
@@ -111,7 +111,7 @@ pub fn quarantined_successor(plan: ClusterPlan, trace: Trace) -> (Trace, Cluster
         cluster.advance();
     }
     cluster.network.cut_both((leader, behind));
-    let put = cluster.propose(leader, &Body::Put(workload::simple_put()));
+    let put = cluster.propose(leader, &Operation::Put(workload::simple_put()));
     let put = put.expect("it leads");
     while cluster.outcome_of(&put).is_none() {
         cluster.advance();

@@ -1,7 +1,7 @@
 //! The end of a run: all faults are repaired, and the cluster must become idle, complete and writable.
 
 use quorate_store::AlarmBy;
-use quorate_store::command::Body;
+use quorate_store::command::Operation;
 
 use super::Cluster;
 use crate::workload;
@@ -128,7 +128,7 @@ impl Cluster {
 
     /// Checks that a write succeeds. Earlier client requests may still change the leader meanwhile.
     fn put_something(&mut self) {
-        let put = Body::Put(workload::simple_put());
+        let put = Operation::Put(workload::simple_put());
         for _ in 0..3 {
             self.wait("a leader", |cluster| cluster.sure_leader().is_some());
             let leader = self.sure_leader().expect("waited for");
@@ -148,13 +148,13 @@ impl Cluster {
     fn clear_alarms(&mut self, leader: u64) {
         for alarm in self.ledger.model.alarms.clone().into_keys() {
             let (raise, by) = (false, AlarmBy::Client);
-            self.propose(leader, &Body::Alarm { alarm, raise, by });
+            self.propose(leader, &Operation::Alarm { alarm, raise, by });
         }
     }
 
     /// Makes a member skip a put. Clears alarms first, because the others would refuse the put as well.
     pub(super) fn miss_put_at(&mut self, id: u64, leader: u64) {
-        let put = Body::Put(workload::simple_put());
+        let put = Operation::Put(workload::simple_put());
         // The skipped put may be another client's that the others refuse.
         while !self.nodes[&id].is_diverging() {
             self.clear_alarms(leader);

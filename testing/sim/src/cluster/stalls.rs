@@ -1,7 +1,7 @@
 //! Stalled disks.
 
 use quorate_member::Input;
-use quorate_store::command::Body;
+use quorate_store::command::Operation;
 
 use super::{Cluster, ClusterPlan, ClusterStats};
 use crate::tally::Fault;
@@ -34,7 +34,7 @@ pub fn slow_disk(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     cluster.run_until(cluster.now_ms + HANDED_OVER_MS);
     let next = cluster.leader().filter(|leader| *leader != slow);
     let next = next.expect("it hands over");
-    let put = cluster.propose(next, &Body::Put(workload::simple_put()));
+    let put = cluster.propose(next, &Operation::Put(workload::simple_put()));
     cluster.run_until(cluster.now_ms + 1000);
     let put = put.expect("it leads");
     // STALL-1.

@@ -1,7 +1,7 @@
 //! Users whose permissions change during the run.
 
 use quorate_store::auth::{Access, Change};
-use quorate_store::command::Body;
+use quorate_store::command::Operation;
 use quorate_store::{KeyRange, Requester};
 
 use super::Cluster;
@@ -13,13 +13,16 @@ const EDGES: [&str; 6] = ["/", "0", "k0", "k1", "k3", "p"];
 
 impl Cluster {
     /// Chooses who sends a request: sometimes a user, otherwise a member, which has all permissions.
-    pub(super) fn requester_of(&mut self, body: &Body) -> Requester {
+    pub(super) fn requester_of(&mut self, operation: &Operation) -> Requester {
         if !self.plan.has_users {
             return Requester::Anonymous;
         }
         let auth = self.ledger.store().auth();
         let name = *self.rng.pick(&USERS[1..]);
-        let is_theirs = !matches!(body, Body::Tree(_) | Body::Auth(_) | Body::Member { .. });
+        let is_theirs = !matches!(
+            operation,
+            Operation::Tree(_) | Operation::Auth(_) | Operation::Member { .. }
+        );
         if !is_theirs || !auth.users().contains_key(name) || self.rng.one_in(3) {
             return Requester::Member;
         }
@@ -60,6 +63,6 @@ impl Cluster {
                 }
             }
         };
-        self.propose(at, &Body::Auth(change));
+        self.propose(at, &Operation::Auth(change));
     }
 }

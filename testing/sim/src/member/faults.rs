@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use quorate_log::segment_name;
 use quorate_member::{Applied, Committed, Halt, Wanted};
-use quorate_store::command::{Body, Draft};
+use quorate_store::command::{Draft, Operation};
 use quorate_store::{Command, Revision};
 
 use super::SimMember;
@@ -81,7 +81,7 @@ impl SimMember {
     pub(super) fn apply(&mut self, batch: &[Committed]) -> Result<Applied, Halt> {
         let is_put = |entry: &Committed| {
             let command = Command::decode(&entry.data);
-            command.is_ok_and(|command| matches!(command.body, Body::Put(_)))
+            command.is_ok_and(|command| matches!(command.operation, Operation::Put(_)))
         };
         let missed = batch.iter().position(is_put);
         let Some(missed) = missed.filter(|_| self.misses_put) else {
@@ -96,5 +96,5 @@ impl SimMember {
 
 fn without_effect(data: &Bytes) -> Bytes {
     let command = Command::decode(data).expect("it was decoded before");
-    Draft::new(command.id, command.wall, &Body::Tick).stamp(command.time)
+    Draft::new(command.id, command.wall, &Operation::Tick).stamp(command.time)
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_migrate::Side;
 use quorate_store::command::{Blob, Compare, DeleteRange, Op, Operand, Put, Relation, Txn};
 use quorate_store::tree::{self, Path};
-use quorate_store::{Body, KeyRange, Reply};
+use quorate_store::{KeyRange, Operation, Reply};
 
 use super::world::World;
 
@@ -56,7 +56,7 @@ impl Clients {
             clients.write(world);
         }
         if world.plan.has_v3() {
-            let written = world.apply(Side::Source, Body::Put(put("k0", 0, 0)));
+            let written = world.apply(Side::Source, Operation::Put(put("k0", 0, 0)));
             written.expect("etcd is writable");
         }
         if world.plan.has_v2() {
@@ -101,11 +101,11 @@ impl Clients {
     fn write(&mut self, world: &mut World) {
         self.counter += 1;
         if world.plan.has_v2() && !world.etcd.refuses_v2_writes() {
-            let body = match world.rng.one_in(4) {
+            let operation = match world.rng.one_in(4) {
                 true => v2_delete(world),
                 false => v2_set(world.rng.pick::<&str>(&V2_KEYS), self.counter),
             };
-            world.etcd.apply_v2(body, world.now);
+            world.etcd.apply_v2(operation, world.now);
         }
         let is_stray = world.is_back_open && world.announced == Side::Target;
         if world.plan.has_v3() && (!is_stray || world.plan.has_stray_writes && world.rng.one_in(4))
@@ -126,20 +126,20 @@ impl Clients {
             range,
             prev_kv: false,
         };
-        let body = match world.rng.below(10) {
+        let operation = match world.rng.below(10) {
             _ if world.rng.one_in(world.plan.compacts_one_in) => {
                 // Not beyond etcd, or `--back` would rarely have the history that it needs.
                 let newest = world.history(side).2.min(world.etcd.revision());
-                Body::Compact {
+                Operation::Compact {
                     revision: (newest - world.rng.below(3).cast_signed()).max(1),
                 }
             }
-            0 | 1 => Body::DeleteRange(delete(KeyRange::point(key(0).into()))),
-            2 => Body::DeleteRange(delete(KeyRange::from_parts(key(0).into(), "l".into()))),
+            0 | 1 => Operation::DeleteRange(delete(KeyRange::point(key(0).into()))),
+            2 => Operation::DeleteRange(delete(KeyRange::from_parts(key(0).into(), "l".into()))),
             3..6 => {
                 let puts = (1..2 + world.rng.below(4)).map(|n| Op::Put(put(&key(n), counter, 0)));
                 let deletion = Op::DeleteRange(delete(KeyRange::point(key(0).into())));
-                Body::Txn(Box::new(Txn {
+                Operation::Txn(Box::new(Txn {
                     success: puts.chain([deletion]).collect(),
                     ..Txn::default()
                 }))
@@ -147,12 +147,12 @@ impl Clients {
             6 => {
                 // A lease that nobody renews.
                 let ttl_s = 2 + world.rng.below(10).cast_signed();
-                let _ = world.apply(side, Body::LeaseGrant { id: counter, ttl_s });
-                Body::Put(put(&key(0), counter, counter))
+                let _ = world.apply(side, Operation::LeaseGrant { id: counter, ttl_s });
+                Operation::Put(put(&key(0), counter, counter))
             }
-            _ => Body::Put(put(&key(0), counter, 0)),
+            _ => Operation::Put(put(&key(0), counter, 0)),
         };
-        let _ = world.apply(side, body);
+        let _ = world.apply(side, operation);
     }
 
     /// One step of a worker.
@@ -171,8 +171,9 @@ impl Clients {
             }
         } else if world.rng.one_in(world.plan.releases_one_in) {
             worker.holds_until = 0;
-            let _ = world.apply(side, Body::LeaseRevoke { id });
-        } else if let Ok(Reply::LeaseRenewed { ttl_s }) = world.apply(side, Body::LeaseRenew { id })
+            let _ = world.apply(side, Operation::LeaseRevoke { id });
+        } else if let Ok(Reply::LeaseRenewed { ttl_s }) =
+            world.apply(side, Operation::LeaseRenew { id })
         {
             worker.holds_until = world.now + ttl_s.cast_unsigned() * 1_000;
             if side == Side::Source && world.new.is_writable() {
@@ -192,7 +193,7 @@ impl Clients {
         }
         self.counter += 1;
         let (id, ttl_s) = (self.counter, 3 + world.rng.below(8).cast_signed());
-        let _ = world.apply(side, Body::LeaseGrant { id, ttl_s });
+        let _ = world.apply(side, Operation::LeaseGrant { id, ttl_s });
         let range = KeyRange::point(LOCK.into());
         let txn = Txn {
             compare: vec![Compare {
@@ -203,7 +204,7 @@ impl Clients {
             success: vec![Op::Put(put(LOCK, id, id))],
             failure: Vec::new(),
         };
-        let result = world.apply(side, Body::Txn(Box::new(txn)));
+        let result = world.apply(side, Operation::Txn(Box::new(txn)));
         if matches!(result, Ok(Reply::Txn(txn)) if txn.succeeded) {
             let holder = self
                 .workers
@@ -227,9 +228,9 @@ impl Clients {
 /// Between two commands, root may delete a v2 key although etcd refuses v2 writes.
 pub(super) fn delete_v2_as_root(world: &mut World) {
     if world.plan.has_stray_writes && world.etcd.refuses_v2_writes() && world.rng.one_in(2) {
-        let body = v2_delete(world);
-        world.log(format_args!("root: {body:?}"));
-        world.has_v2_stray |= world.etcd.apply_v2(body, world.now);
+        let operation = v2_delete(world);
+        world.log(format_args!("root: {operation:?}"));
+        world.has_v2_stray |= world.etcd.apply_v2(operation, world.now);
     }
 }
 
@@ -244,7 +245,7 @@ fn put(key: &str, value: i64, lease: i64) -> Put {
     }
 }
 
-fn v2_set(path: &'static str, value: i64) -> Body {
+fn v2_set(path: &'static str, value: i64) -> Operation {
     let write = tree::Write {
         value: Blob::new(value.to_string().into()),
         ttl_s: path
@@ -255,7 +256,7 @@ fn v2_set(path: &'static str, value: i64) -> Body {
     v2_request(path, tree::Op::Set { dir: false, write })
 }
 
-fn v2_delete(world: &mut World) -> Body {
+fn v2_delete(world: &mut World) -> Operation {
     let path = match world.rng.one_in(3) {
         true => *world.rng.pick(&V2_DIRECTORIES),
         false => *world.rng.pick(&V2_KEYS),
@@ -269,7 +270,7 @@ fn v2_delete(world: &mut World) -> Body {
     )
 }
 
-fn v2_request(path: &'static str, op: tree::Op) -> Body {
+fn v2_request(path: &'static str, op: tree::Op) -> Operation {
     let path = Path::parse(path.into()).expect("a path");
-    Body::Tree(tree::Request { path, op })
+    Operation::Tree(tree::Request { path, op })
 }

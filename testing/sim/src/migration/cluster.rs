@@ -13,7 +13,7 @@ use quorate_store::command::Range;
 use quorate_store::mirror::Change;
 use quorate_store::tree::View;
 use quorate_store::{
-    Body, BytesError, KeyKind, LogPosition, Refusal, Reply, Store, ValueAt, Values,
+    BytesError, KeyKind, LogPosition, Operation, Refusal, Reply, Store, ValueAt, Values,
 };
 use serde_json::json;
 
@@ -63,17 +63,20 @@ impl NewCluster {
         self.store.mirror().is_some() && !self.is_frozen()
     }
 
-    pub(super) fn apply(&mut self, body: Body, now: u64) -> Result<Reply, Refusal> {
-        let (before, is_mirror) = (self.store.revision(), matches!(body, Body::Mirror(_)));
-        let lease = match body {
-            Body::LeaseGrant { id, .. } | Body::LeaseRenew { id } => id,
+    pub(super) fn apply(&mut self, operation: Operation, now: u64) -> Result<Reply, Refusal> {
+        let (before, is_mirror) = (
+            self.store.revision(),
+            matches!(operation, Operation::Mirror(_)),
+        );
+        let lease = match operation {
+            Operation::LeaseGrant { id, .. } | Operation::LeaseRenew { id } => id,
             _ => 0,
         };
         let position = LogPosition {
             segment: 0,
             offset: 0,
         };
-        let outcome = self.store.apply(command(body, now), position, &NoLog);
+        let outcome = self.store.apply(command(operation, now), position, &NoLog);
         let result = outcome.expect("no value is in a log").result;
         if let Ok(Reply::LeaseGranted { ttl_s, .. } | Reply::LeaseRenewed { ttl_s }) = result {
             let end = now + ttl_s.cast_unsigned() * 1_000;
@@ -115,12 +118,12 @@ impl NewCluster {
         for lease in Vec::from_iter(running) {
             let restarted = now + lease.ttl_s.cast_unsigned() * 1_000;
             if *self.lease_ends.entry(lease.id).or_insert(restarted) <= now {
-                let revoked = self.apply(Body::LeaseRevoke { id: lease.id }, now);
+                let revoked = self.apply(Operation::LeaseRevoke { id: lease.id }, now);
                 revoked.expect("the lease exists");
             }
         }
         if self.is_writable() && self.store.next_deadline().is_some_and(|at| at.0 <= now) {
-            self.apply(Body::Expire, now).expect("it is writable");
+            self.apply(Operation::Expire, now).expect("it is writable");
         }
     }
 
@@ -140,7 +143,8 @@ impl NewCluster {
             Request::HashKv(request) => return Ok(Box::new(self.hash(request.revision)?)),
             Request::Names(request) => return Ok(Box::new(self.names(&request))),
             Request::Compact(pb::CompactionRequest { revision, .. }) => {
-                self.apply(Body::Compact { revision }, now).map_err(error)?;
+                self.apply(Operation::Compact { revision }, now)
+                    .map_err(error)?;
                 return Ok(Box::new(pb::CompactionResponse::default()));
             }
             Request::Begin(request) => convert::begin(&request),
@@ -155,7 +159,7 @@ impl NewCluster {
         };
         let change = change.and_then(|change| change.check().map(|()| change));
         let change = change.map_err(|refusal| error(refusal.into()))?;
-        self.apply(Body::Mirror(change), now).map_err(error)?;
+        self.apply(Operation::Mirror(change), now).map_err(error)?;
         Ok(self.status(false))
     }
 

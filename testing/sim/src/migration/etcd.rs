@@ -10,7 +10,7 @@ use quorate_proto::convert;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{self as pb, ResponseHeader};
 use quorate_store::command::RequestId;
-use quorate_store::{Body, ClusterTime, Command, Refusal, Reply, Requester, UnixMs, mirror};
+use quorate_store::{ClusterTime, Command, Operation, Refusal, Reply, Requester, UnixMs, mirror};
 use serde_json::json;
 
 use super::history::{History, deletion, key_value};
@@ -48,17 +48,17 @@ impl Etcd {
     }
 
     /// Applies a v3 command. The alarm stops all but renewals.
-    pub(super) fn apply(&mut self, body: Body, now: u64) -> Result<Reply, Refusal> {
-        match body {
-            Body::LeaseRenew { id } if self.lease_end(id) <= Some(now) => {
+    pub(super) fn apply(&mut self, operation: Operation, now: u64) -> Result<Reply, Refusal> {
+        match operation {
+            Operation::LeaseRenew { id } if self.lease_end(id) <= Some(now) => {
                 return Err(Refusal::LeaseNotFound { id });
             }
-            Body::LeaseRenew { .. } => {}
+            Operation::LeaseRenew { .. } => {}
             _ if self.has_alarm => return Err(Refusal::Corrupt),
             _ => {}
         }
         let known = self.v3.file_log.len();
-        let outcome = self.v3.apply(&command(body, now), times(now));
+        let outcome = self.v3.apply(&command(operation, now), times(now));
         for (revision, key, file) in &self.v3.file_log[known..] {
             self.history.append(match file {
                 Some(file) => key_value(&quorate_model::key_value(key, file)),
@@ -69,9 +69,9 @@ impl Etcd {
     }
 
     /// Applies a v2 command, as root.
-    pub(super) fn apply_v2(&mut self, body: Body, now: u64) -> bool {
+    pub(super) fn apply_v2(&mut self, operation: Operation, now: u64) -> bool {
         self.v2
-            .apply(&command(body, now), times(now))
+            .apply(&command(operation, now), times(now))
             .result
             .is_ok()
     }
@@ -80,11 +80,11 @@ impl Etcd {
     pub(super) fn expire(&mut self, now: u64) {
         let due = self.v3.leases.iter().filter(|(_, lease)| lease.ends <= now);
         for (id, ends) in Vec::from_iter(due.map(|(id, lease)| (*id, lease.ends))) {
-            if self.apply(Body::LeaseRevoke { id }, now).is_ok() {
+            if self.apply(Operation::LeaseRevoke { id }, now).is_ok() {
                 self.expired.insert(id, ends);
             }
         }
-        self.apply_v2(Body::Expire, now);
+        self.apply_v2(Operation::Expire, now);
     }
 
     /// Answers a keep-alive stream; `None` if it hangs at an expired lease that is not revoked.
@@ -94,7 +94,7 @@ impl Etcd {
         now: u64,
     ) -> Option<Vec<pb::LeaseKeepAliveResponse>> {
         let renew = |&id: &i64| {
-            let ttl = match self.apply(Body::LeaseRenew { id }, now) {
+            let ttl = match self.apply(Operation::LeaseRenew { id }, now) {
                 Ok(Reply::LeaseRenewed { ttl_s }) => ttl_s,
                 _ if self.v3.leases.contains_key(&id) => return None,
                 _ => 0,
@@ -114,7 +114,9 @@ impl Etcd {
             Request::Range(request) => Box::new(self.range(request)?),
             Request::Txn(request) => {
                 let txn = convert::unchecked_txn(request).expect("a valid transaction");
-                let reply = self.apply(Body::Txn(Box::new(txn)), now).map_err(error)?;
+                let reply = self
+                    .apply(Operation::Txn(Box::new(txn)), now)
+                    .map_err(error)?;
                 let succeeded = matches!(reply, Reply::Txn(txn) if txn.succeeded);
                 let (header, responses) = (self.header(), Vec::new());
                 Box::new(pb::TxnResponse {
@@ -124,16 +126,18 @@ impl Etcd {
                 })
             }
             Request::Compact(pb::CompactionRequest { revision, .. }) => {
-                self.apply(Body::Compact { revision }, now).map_err(error)?;
+                self.apply(Operation::Compact { revision }, now)
+                    .map_err(error)?;
                 Box::new(pb::CompactionResponse::default())
             }
             Request::Grant(pb::LeaseGrantRequest { id, ttl: ttl_s }) => {
-                self.apply(Body::LeaseGrant { id, ttl_s }, now)
+                self.apply(Operation::LeaseGrant { id, ttl_s }, now)
                     .map_err(error)?;
                 Box::new(pb::LeaseGrantResponse::default())
             }
             Request::Revoke(pb::LeaseRevokeRequest { id }) => {
-                self.apply(Body::LeaseRevoke { id }, now).map_err(error)?;
+                self.apply(Operation::LeaseRevoke { id }, now)
+                    .map_err(error)?;
                 Box::new(pb::LeaseRevokeResponse::default())
             }
             Request::Alarm(request) => Box::new(self.alarm(&request)),
@@ -299,7 +303,7 @@ pub(super) const COMPACTED: &str = "etcdserver: mvcc: required revision has been
 pub(super) const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
 
 /// A command of a client.
-pub(super) fn command(body: Body, now: u64) -> Command {
+pub(super) fn command(operation: Operation, now: u64) -> Command {
     Command {
         id: RequestId {
             counter: 1,
@@ -308,7 +312,7 @@ pub(super) fn command(body: Body, now: u64) -> Command {
         time: ClusterTime(now),
         wall: UnixMs(now),
         requester: Requester::Anonymous,
-        body,
+        operation,
     }
 }
 

@@ -87,9 +87,9 @@ impl Listing {
     }
 }
 
-pub(super) fn respond(status: u16, body: &Value) -> http::Response<Bytes> {
+pub(super) fn respond(status: u16, operation: &Value) -> http::Response<Bytes> {
     let response = http::Response::builder().status(status);
     response
-        .body(body.to_string().into())
+        .body(operation.to_string().into())
         .expect("a valid status")
 }

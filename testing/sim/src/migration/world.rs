@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Arguments;
 
 use quorate_migrate::{Migrate, Side};
-use quorate_store::{Body, Refusal, Reply};
+use quorate_store::{Operation, Refusal, Reply};
 
 use super::cluster::NewCluster;
 use super::etcd::Etcd;
@@ -130,12 +130,12 @@ impl World {
     }
 
     /// Executes the v3 request of a client.
-    pub(super) fn apply(&mut self, side: Side, body: Body) -> Result<Reply, Refusal> {
+    pub(super) fn apply(&mut self, side: Side, operation: Operation) -> Result<Reply, Refusal> {
         self.tally.operations += 1;
-        let request = (!self.trace.is_silent()).then(|| format!("{body:?}"));
+        let request = (!self.trace.is_silent()).then(|| format!("{operation:?}"));
         let result = match side {
-            Side::Source => self.etcd.apply(body, self.now),
-            Side::Target => self.new.apply(body, self.now),
+            Side::Source => self.etcd.apply(operation, self.now),
+            Side::Target => self.new.apply(operation, self.now),
         };
         if let (Some(request), Ok(_)) = (request, &result) {
             let revision = self.history(side).2;

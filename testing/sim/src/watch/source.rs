@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_member::Committed;
 use quorate_model::{Model, Times};
 use quorate_store::auth::{Access, Change};
-use quorate_store::command::{Blob, Body, Draft, RequestId};
+use quorate_store::command::{Blob, Draft, Operation, RequestId};
 use quorate_store::{ClusterTime, Command, KeyRange, Requester, Revision, Store, UnixMs, mirror};
 
 use super::state::{State, USER};
@@ -30,8 +30,10 @@ pub(super) fn first_batch(state: &mut State) -> Vec<Committed> {
         changes.push(Change::GrantRole { user, role });
     }
     changes.extend(GRANTS.map(grant));
-    let bodies = changes.into_iter().map(Body::Auth);
-    bodies.map(|body| commit(state, &body)).collect()
+    let operations = changes.into_iter().map(Operation::Auth);
+    operations
+        .map(|operation| commit(state, &operation))
+        .collect()
 }
 
 pub(super) fn next_batch(state: &mut State) -> Vec<Committed> {
@@ -41,10 +43,10 @@ pub(super) fn next_batch(state: &mut State) -> Vec<Committed> {
     };
     let mut batch = Vec::new();
     for _ in 0..count {
-        let body = draw_command(state);
+        let operation = draw_command(state);
         match state.plan.is_mirror {
-            true => drop(execute(state, &body)),
-            false => batch.push(commit(state, &body)),
+            true => drop(execute(state, &operation)),
+            false => batch.push(commit(state, &operation)),
         }
     }
     if state.plan.is_mirror {
@@ -53,19 +55,19 @@ pub(super) fn next_batch(state: &mut State) -> Vec<Committed> {
     batch
 }
 
-fn draw_command(state: &mut State) -> Body {
+fn draw_command(state: &mut State) -> Operation {
     let (plan, rng) = (state.plan, &mut state.rng);
     if plan.has_users && rng.one_in(16) {
         let bounds = *rng.pick(&GRANTS);
         let (role, range) = (ROLE.into(), range(bounds));
-        return Body::Auth(match rng.below(8) {
+        return Operation::Auth(match rng.below(8) {
             0 => Change::Enable,
             1 => Change::RevokePermission { role, range },
             _ => grant(bounds),
         });
     }
     if !plan.is_mirror && rng.one_in(30) {
-        return Body::Expire;
+        return Operation::Expire;
     }
     let sizes = Plan {
         longest_value: 300,
@@ -74,10 +76,10 @@ fn draw_command(state: &mut State) -> Body {
     loop {
         match workload::request(rng, &state.model, &sizes) {
             // An alarm would refuse most writes.
-            Body::Alarm { .. } => {}
-            Body::Tree(_) if plan.is_mirror => {}
-            Body::Compact { .. } if !rng.one_in(plan.compacts_every) => {}
-            body => return body,
+            Operation::Alarm { .. } => {}
+            Operation::Tree(_) if plan.is_mirror => {}
+            Operation::Compact { .. } if !rng.one_in(plan.compacts_every) => {}
+            operation => return operation,
         }
     }
 }
@@ -96,34 +98,35 @@ fn grant(bounds: (&'static str, &'static str)) -> Change {
 }
 
 /// Applies a command to the model, and appends it to the member's log.
-fn commit(state: &mut State, body: &Body) -> Committed {
-    let entry = execute(state, body);
+fn commit(state: &mut State, operation: &Operation) -> Committed {
+    let entry = execute(state, operation);
     state.append(entry)
 }
 
 /// Applies a command to the model, and returns its entry.
-fn execute(state: &mut State, body: &Body) -> Bytes {
+fn execute(state: &mut State, operation: &Operation) -> Bytes {
     state.commands += 1;
-    let entry = encode(state, body);
+    let entry = encode(state, operation);
     let command = Command::decode(&entry).expect("a valid command");
     let now = command.time.0;
     state.model.apply(&command, Times { sent: now, now });
     entry
 }
 
-fn encode(state: &mut State, body: &Body) -> Bytes {
-    state.note(format_args!("commits {body:?}"));
+fn encode(state: &mut State, operation: &Operation) -> Bytes {
+    state.note(format_args!("commits {operation:?}"));
     let id = RequestId {
         member: 1,
         incarnation: 1,
         counter: 1 + state.commands,
     };
     let now_ms = state.commands * COMMAND_MS;
-    Draft::requested_by(&Requester::Member, id, UnixMs(now_ms), body).stamp(ClusterTime(now_ms))
+    Draft::requested_by(&Requester::Member, id, UnixMs(now_ms), operation)
+        .stamp(ClusterTime(now_ms))
 }
 
 fn append_mirror(state: &mut State, change: mirror::Change) -> Committed {
-    let entry = encode(state, &Body::Mirror(change));
+    let entry = encode(state, &Operation::Mirror(change));
     state.append(entry)
 }
 

@@ -33,7 +33,7 @@ pub(super) struct TreeClient {
 }
 
 /// The output of one step: each event with the number of its later siblings.
-struct Body<'a> {
+struct Operation<'a> {
     rules: &'a Watch,
     events: Vec<(Event, usize)>,
 }
@@ -148,14 +148,14 @@ impl TreeClient {
 
     fn step(&mut self, state: &mut State) {
         let (rules, events) = (&self.rules, Vec::new());
-        let mut body = Body { rules, events };
+        let mut operation = Operation { rules, events };
         let values = state.values(&self.loaded);
-        let stepped = self.watch.step(state.store(), &values, &mut body);
+        let stepped = self.watch.step(state.store(), &values, &mut operation);
         let Some(next) = self.loaded.after(stepped) else {
             state.stats.cold_reads += 1;
             return;
         };
-        let (events, limit) = (body.events, state.plan.limits.chunk_bytes);
+        let (events, limit) = (operation.events, state.plan.limits.chunk_bytes);
         assert!(
             events.len() <= limit.div_ceil(EVENT_BYTES),
             "P8: a long chunk"
@@ -232,7 +232,7 @@ impl TreeClient {
     }
 }
 
-impl TreeOutput for Body<'_> {
+impl TreeOutput for Operation<'_> {
     fn may_read(&self, store: &Store, requester: &Requester) -> bool {
         store.permit_read(requester, &range(self.rules)).is_ok()
     }

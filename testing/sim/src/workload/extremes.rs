@@ -1,6 +1,6 @@
 //! Puts extreme values into the integer fields of requests.
 
-use quorate_store::command::{Body, Op, Operand, Txn};
+use quorate_store::command::{Op, Operand, Operation, Txn};
 use quorate_store::tree;
 
 use crate::rng::Rng;
@@ -18,24 +18,24 @@ const UNSIGNED: [u64; 6] = [
 const LEASE_TTLS_S: [i64; 5] = [i64::MIN, -1, 0, 1 << 32, 9_000_000_000];
 
 /// Replaces about half of the integers of a request.
-pub(super) fn insert(rng: &mut Rng, body: &mut Body) {
-    match body {
-        Body::Put(put) if !put.ignore_lease => replace(rng, &mut put.lease, &SIGNED),
-        Body::Txn(txn) => insert_into_txn(rng, txn),
-        Body::Compact { revision } => replace(rng, revision, &SIGNED),
-        Body::LeaseGrant { id, ttl_s } => {
+pub(super) fn insert(rng: &mut Rng, operation: &mut Operation) {
+    match operation {
+        Operation::Put(put) if !put.ignore_lease => replace(rng, &mut put.lease, &SIGNED),
+        Operation::Txn(txn) => insert_into_txn(rng, txn),
+        Operation::Compact { revision } => replace(rng, revision, &SIGNED),
+        Operation::LeaseGrant { id, ttl_s } => {
             replace(rng, id, &SIGNED);
             replace(rng, ttl_s, &LEASE_TTLS_S);
         }
-        Body::LeaseRevoke { id } => {
+        Operation::LeaseRevoke { id } => {
             replace(rng, id, &SIGNED);
             if rng.one_in(2) {
                 let ids = vec![*id, *rng.pick(&SIGNED), *id];
-                *body = Body::LeaseRenewBatch { ids };
+                *operation = Operation::LeaseRenewBatch { ids };
             }
         }
-        Body::Alarm { alarm, .. } => replace(rng, &mut alarm.member, &UNSIGNED),
-        Body::Tree(request) => insert_into_tree(rng, &mut request.op),
+        Operation::Alarm { alarm, .. } => replace(rng, &mut alarm.member, &UNSIGNED),
+        Operation::Tree(request) => insert_into_tree(rng, &mut request.op),
         _ => {}
     }
 }

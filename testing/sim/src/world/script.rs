@@ -1,14 +1,14 @@
 //! Manual control of a world, for tests of specific cases.
 
 use quorate_member::{Machine, Renewal};
-use quorate_store::command::Body;
+use quorate_store::command::Operation;
 
 use super::World;
 
 impl World {
     /// Sends a client's request. [`World::settle`] or [`World::pass`] run until it is answered.
-    pub fn request(&mut self, body: &Body) {
-        self.propose(body);
+    pub fn request(&mut self, operation: &Operation) {
+        self.propose(operation);
     }
 
     /// Runs the member for `ms` milliseconds.
@@ -78,7 +78,7 @@ impl World {
         ));
         match renewal {
             Renewal::Done { .. } => self.oracle.renewed(lease, self.now_ms),
-            Renewal::ByLog => self.propose(&Body::LeaseRenew { id: lease }),
+            Renewal::ByLog => self.propose(&Operation::LeaseRenew { id: lease }),
             Renewal::Unknown => return false,
         }
         true

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 use quorate_model::history::{Outcome, Request};
 use quorate_store::command::{
-    Blob, Body, Compare, DeleteRange, Op, Operand, Put, Range, Relation, Txn,
+    Blob, Compare, DeleteRange, Op, Operand, Operation, Put, Range, Relation, Txn,
 };
 use quorate_store::{KeyRange, tree};
 
@@ -65,10 +65,10 @@ impl Drawn {
     /// Records granted leases, and forgets ended ones.
     pub(super) fn learn(&mut self, request: &Request, outcome: &Outcome) {
         match (request, outcome) {
-            (Request::Command(Body::LeaseGrant { id, ttl_s }), Outcome::Ok(_)) => {
+            (Request::Command(Operation::LeaseGrant { id, ttl_s }), Outcome::Ok(_)) => {
                 self.leases.push((*id, *ttl_s));
             }
-            (Request::Command(Body::LeaseRevoke { id: lease }), _)
+            (Request::Command(Operation::LeaseRevoke { id: lease }), _)
             | (Request::KeepAlive { lease, .. }, Outcome::NotDone(_)) => {
                 self.leases.retain(|(known, _)| known != lease);
             }
@@ -95,7 +95,7 @@ pub(super) fn put(key: &str, value: Blob, lease: i64) -> Put {
 
 /// A put of a short value, as a request.
 pub(super) fn put_text(key: &str, value: String) -> Request {
-    Request::Command(Body::Put(put(key, Blob::new(value.into()), 0)))
+    Request::Command(Operation::Put(put(key, Blob::new(value.into()), 0)))
 }
 
 fn point(key: &str) -> KeyRange {
@@ -134,19 +134,19 @@ pub(super) fn list_all(is_local: bool) -> Request {
 
 pub(super) fn v3(drawn: &mut Drawn, shared: &Shared, rng: &mut Rng) -> Request {
     if let Some((key, value)) = drawn.long_write(rng) {
-        return Request::Command(Body::Put(put(&key, value, 0)));
+        return Request::Command(Operation::Put(put(&key, value, 0)));
     }
     let (key, now) = (key(rng), all(0));
     match rng.u8(..100) {
         0..25 => {
             let lease = rng.choice(&drawn.leases).map_or(0, |(lease, _)| *lease);
             let lease = if rng.bool() { lease } else { 0 };
-            Request::Command(Body::Put(put(&key, drawn.value(), lease)))
+            Request::Command(Operation::Put(put(&key, drawn.value(), lease)))
         }
-        25..33 => Request::Command(Body::DeleteRange(delete(&key))),
+        25..33 => Request::Command(Operation::DeleteRange(delete(&key))),
         33..55 => {
             let txn = transaction(drawn, shared, &key, rng);
-            Request::Command(Body::Txn(Box::new(txn)))
+            Request::Command(Operation::Txn(Box::new(txn)))
         }
         55..62 => {
             let (range, is_local) = (Range::all(point(&key)), false);
@@ -209,10 +209,10 @@ fn transaction(drawn: &mut Drawn, shared: &Shared, key: &str, rng: &mut Rng) -> 
 fn lease(drawn: &mut Drawn, rng: &mut Rng) -> Request {
     match rng.choice(&drawn.leases).copied() {
         Some((lease, ttl_s)) if drawn.leases.len() > 2 || rng.bool() => match rng.u8(..3) {
-            0 => Request::Command(Body::LeaseRevoke { id: lease }),
+            0 => Request::Command(Operation::LeaseRevoke { id: lease }),
             _ => Request::KeepAlive { lease, ttl_s },
         },
-        _ => Request::Command(Body::LeaseGrant {
+        _ => Request::Command(Operation::LeaseGrant {
             id: rng.i64(1..i64::MAX),
             ttl_s: TTLS_S[rng.usize(..TTLS_S.len())],
         }),
@@ -296,5 +296,5 @@ pub(super) fn delete_directory(path: &str, recursive: bool) -> Request {
 
 fn node(path: &str, op: tree::Op) -> Request {
     let path = tree::Path::parse(path.to_owned().into()).expect("a clean path");
-    Request::Command(Body::Tree(tree::Request { path, op }))
+    Request::Command(Operation::Tree(tree::Request { path, op }))
 }

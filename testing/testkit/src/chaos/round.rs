@@ -11,7 +11,7 @@ use quorate_model::check::{self, Counts};
 use quorate_model::history::{Api, Call, History, Member, Outcome, Request, Watch};
 use quorate_proto::etcdserverpb::HashKvRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use quorate_store::command::Body;
+use quorate_store::command::Operation;
 use tokio::sync::watch as signal;
 use tokio::task::JoinSet;
 
@@ -177,13 +177,13 @@ impl Busy {
     async fn end_leases(&self, cluster: &Cluster, history: &mut History) -> Result<()> {
         let granted = |call: &Call| match (&call.request, &call.outcome) {
             (_, Outcome::NotDone(_)) => None,
-            (Request::Command(Body::LeaseGrant { id, .. }), _) => Some(*id),
+            (Request::Command(Operation::LeaseGrant { id, .. }), _) => Some(*id),
             _ => None,
         };
         let leases: Vec<i64> = history.calls.iter().filter_map(granted).collect();
         let mut client = Client::new(Api::V3, "revoker", one(cluster)?, &self.shared)?;
         for id in leases {
-            let revoke = Request::Command(Body::LeaseRevoke { id });
+            let revoke = Request::Command(Operation::LeaseRevoke { id });
             client.call(revoke).await?;
         }
         history.calls.extend(client.into_calls());
@@ -256,7 +256,7 @@ async fn await_writes(cluster: &mut Cluster, started: Instant) -> Result<()> {
         loop {
             cluster.check_processes()?;
             // Goes through the log, but changes nothing.
-            let probe = Request::Command(Body::DeleteRange(draw::delete("chaos-probe")));
+            let probe = Request::Command(Operation::DeleteRange(draw::delete("chaos-probe")));
             match client.call(probe).await? {
                 Outcome::Ok(_) => break,
                 other if since.elapsed() < RECOVERY => drop(other),

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 use hyper_util::client::legacy::Error as ClientError;
 use quorate_model::Name;
 use quorate_model::history::{Nodes, Observation, ObservedNode, Outcome, Request};
-use quorate_store::command::Body;
+use quorate_store::command::Operation;
 use quorate_store::tree;
 use serde_json::Value;
 
@@ -44,7 +44,7 @@ fn encode(request: &Request) -> (&'static str, String, String) {
             let path = format!("/v2/keys{}?recursive=true{quorum}", path.escape_ascii());
             return ("GET", path, String::new());
         }
-        Request::Command(Body::Tree(request)) => request,
+        Request::Command(Operation::Tree(request)) => request,
         other => unreachable!("v2 has no {other:?}"),
     };
     let path = format!("/v2/keys{}", path.as_bytes().escape_ascii());

@@ -15,7 +15,9 @@ use quorate_proto::etcdserverpb::{
     response_op,
 };
 use quorate_proto::mvccpb::KeyValue;
-use quorate_store::command::{Body, Compare, DeleteRange, Op, Operand, Put, Range, Relation, Txn};
+use quorate_store::command::{
+    Compare, DeleteRange, Op, Operand, Operation, Put, Range, Relation, Txn,
+};
 use quorate_store::{KeyEnd, KeyRange};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -50,8 +52,8 @@ impl V3 {
     }
 
     async fn perform(&mut self, request: &Request) -> Result<Observation, Status> {
-        let body = match request {
-            Request::Command(body) => body,
+        let operation = match request {
+            Request::Command(operation) => operation,
             Request::Range { range, is_local } => {
                 let request = RangeRequest {
                     serializable: *is_local,
@@ -63,17 +65,17 @@ impl V3 {
             Request::KeepAlive { lease, .. } => return self.keep_alive(*lease).await,
             Request::List { .. } => unreachable!("a request of v2"),
         };
-        Ok(match body {
-            Body::Put(put) => {
+        Ok(match operation {
+            Operation::Put(put) => {
                 let response = self.kv.put(put_request(put)).await?.into_inner();
                 done(response.header.as_ref(), observed(&response.prev_kv))
             }
-            Body::DeleteRange(delete) => {
+            Operation::DeleteRange(delete) => {
                 let response = self.kv.delete_range(delete_request(delete)).await?;
                 let response = response.into_inner();
                 done(response.header.as_ref(), observed(&response.prev_kvs))
             }
-            Body::Txn(txn) => {
+            Operation::Txn(txn) => {
                 let response = self.kv.txn(txn_request(txn)).await?.into_inner();
                 Observation {
                     succeeded: response.succeeded,
@@ -81,7 +83,7 @@ impl V3 {
                     ..done(response.header.as_ref(), Nodes::new())
                 }
             }
-            Body::LeaseGrant { id, ttl_s } => {
+            Operation::LeaseGrant { id, ttl_s } => {
                 let request = LeaseGrantRequest {
                     id: *id,
                     ttl: *ttl_s,
@@ -89,7 +91,7 @@ impl V3 {
                 let response = self.lease.lease_grant(request).await?.into_inner();
                 done(response.header.as_ref(), Nodes::new())
             }
-            Body::LeaseRevoke { id } => {
+            Operation::LeaseRevoke { id } => {
                 let request = LeaseRevokeRequest { id: *id };
                 let response = self.lease.lease_revoke(request).await?.into_inner();
                 done(response.header.as_ref(), Nodes::new())

@@ -4,7 +4,7 @@ use axum::body::{Body, BodyDataStream, to_bytes};
 use axum::http::Request;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
-use quorate_store::command::{Blob, Body as Command, DeleteRange, Put};
+use quorate_store::command::{Blob, DeleteRange, Operation, Put};
 use quorate_store::{KeyRange, Requester, Revision};
 
 use super::session::Session;
@@ -24,7 +24,7 @@ async fn put_many(session: &Session) {
     let put = |number: usize| {
         session.node.proposer().propose(
             &Requester::Member,
-            Command::Put(Put {
+            Operation::Put(Put {
                 key: format!("/d/{number:04}").into(),
                 value: Blob::new(Bytes::from(vec![b'v'; 40])),
                 lease: 0,
@@ -41,7 +41,7 @@ async fn put_many(session: &Session) {
 
 async fn delete_all(session: &Session) {
     let range = KeyRange::from_parts(Bytes::from("/d/"), Bytes::from("/d0"));
-    let delete = Command::DeleteRange(DeleteRange {
+    let delete = Operation::DeleteRange(DeleteRange {
         range,
         prev_kv: false,
     });
@@ -56,7 +56,7 @@ async fn delete_all(session: &Session) {
 }
 
 async fn compact(session: &Session, revision: Revision) {
-    let compact = Command::Compact {
+    let compact = Operation::Compact {
         revision: revision.to_wire(),
     };
     session

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 
 use bytes::Bytes;
 use quorate_node::Node;
-use quorate_store::command::{Blob, Body, DeleteRange, Op, Put, Range, Txn};
+use quorate_store::command::{Blob, DeleteRange, Op, Operation, Put, Range, Txn};
 use quorate_store::{
     KeyKind, KeyRange, KeyValue, Outcome, Reply, Requester, Revision, Store, Values,
 };
@@ -14,30 +14,30 @@ use super::session::bytes;
 pub(super) async fn run(node: &Node, request: &str) -> String {
     let (verb, rest) = request.split_once(' ').unwrap_or((request, ""));
     let number = |word: &str| word.parse::<i64>().expect("a number");
-    let body = match verb {
+    let operation = match verb {
         "get" => return print(node, |store, values| get(store, values, rest)).await,
         "revision" => return format!("revision {}", node.reader().revision()),
         "events" => return print(node, |store, values| events(store, values, number(rest))).await,
-        "put" => Body::Put(put(rest)),
-        "del" => Body::DeleteRange(delete(rest)),
-        "txn" => Body::Txn(Box::new(txn(rest))),
-        "compact" => Body::Compact {
+        "put" => Operation::Put(put(rest)),
+        "del" => Operation::DeleteRange(delete(rest)),
+        "txn" => Operation::Txn(Box::new(txn(rest))),
+        "compact" => Operation::Compact {
             revision: number(rest),
         },
         "grant" => {
             let (id, ttl) = rest.split_once(' ').expect("an id and a ttl");
-            Body::LeaseGrant {
+            Operation::LeaseGrant {
                 id: number(id),
                 ttl_s: number(ttl),
             }
         }
-        "revoke" => Body::LeaseRevoke { id: number(rest) },
+        "revoke" => Operation::LeaseRevoke { id: number(rest) },
         other => panic!("no v3 request {other}"),
     };
     outcome(
         &node
             .proposer()
-            .propose(&Requester::Member, body)
+            .propose(&Requester::Member, operation)
             .await
             .expect("an answer"),
     )

@@ -182,7 +182,7 @@ fn a_replay_of_100_000_revisions_can_be_resumed_from_every_header() {
     block_on(async {
         let member = Member::start().await;
         let write = async |number: usize| {
-            let put = quorate_store::Body::Put(convert::put(put(number % 7)).unwrap());
+            let put = quorate_store::Operation::Put(convert::put(put(number % 7)).unwrap());
             member
                 .node
                 .proposer()

@@ -342,7 +342,7 @@ fn a_physical_compaction_does_not_take_the_grace_period_of_the_next_one() {
     block_on(async {
         let (member, ..) = filled().await;
         // This task continues after the purge has run, but before the member reports that.
-        let compaction = quorate_store::Body::Compact { revision: 2 };
+        let compaction = quorate_store::Operation::Compact { revision: 2 };
         let outcome = member
             .node
             .proposer()

@@ -3,12 +3,12 @@
 use futures_util::FutureExt as _;
 use quorate_node::{MAX_WAITING, Node, Unavailable};
 use quorate_store::command::{Blob, Op, Put, Range, Txn};
-use quorate_store::{Body, KeyRange, Requester};
+use quorate_store::{KeyRange, Operation, Requester};
 
 use quorate_embedded::{Member, block_on};
 
-fn put(value_bytes: usize) -> Body {
-    Body::Put(Put {
+fn put(value_bytes: usize) -> Operation {
+    Operation::Put(Put {
         key: "key".into(),
         value: Blob::new(vec![0; value_bytes].into()),
         lease: 0,
@@ -20,8 +20,11 @@ fn put(value_bytes: usize) -> Body {
 
 /// Proposes a command `count` times while the driver, which runs on this thread, has no turn.
 /// Returns how many were accepted.
-fn flood(node: &Node, body: &Body, count: usize) -> usize {
-    let proposals = (0..count).map(|_| node.proposer().propose(&Requester::Member, body.clone()));
+fn flood(node: &Node, operation: &Operation, count: usize) -> usize {
+    let proposals = (0..count).map(|_| {
+        node.proposer()
+            .propose(&Requester::Member, operation.clone())
+    });
     let refusals = proposals.filter_map(|proposal| proposal.now_or_never());
     let refusals =
         refusals.inspect(|result| assert_eq!(*result, Err(Unavailable::TooManyRequests)));
@@ -36,10 +39,10 @@ fn requests_beyond_the_waiting_limits_are_refused_and_the_member_recovers() {
         let node = &member.node;
         let floods = [
             (put(1 << 20), 6_400, 64),
-            (Body::Tick, 5 * MAX_WAITING, MAX_WAITING),
+            (Operation::Tick, 5 * MAX_WAITING, MAX_WAITING),
         ];
-        for (body, count, accepted) in floods {
-            assert_eq!(flood(node, &body, count), accepted);
+        for (operation, count, accepted) in floods {
+            assert_eq!(flood(node, &operation, count), accepted);
             while node.proposer().waiting().requests > 0 {
                 tokio::time::sleep(std::time::Duration::from_millis(10)).await;
             }
@@ -58,13 +61,18 @@ fn requests_beyond_the_waiting_limits_are_refused_and_the_member_recovers() {
 fn transaction_with_a_response_of_gigabytes_is_refused_before_the_log() {
     block_on(async {
         let member = Member::start().await;
-        let propose = |body| member.node.proposer().propose(&Requester::Member, body);
+        let propose = |operation| {
+            member
+                .node
+                .proposer()
+                .propose(&Requester::Member, operation)
+        };
         propose(put(1 << 20)).await.expect("a put");
         let txn = Txn {
             success: vec![Op::Range(Range::all(KeyRange::point("key".into()))); 25_600],
             ..Txn::default()
         };
-        let result = propose(Body::Txn(Box::new(txn))).await;
+        let result = propose(Operation::Txn(Box::new(txn))).await;
         assert_eq!(result, Err(Unavailable::AnswerTooLong));
         member.stop().await;
     });

@@ -16,7 +16,7 @@ use quorate_proto::etcdserverpb::{
     CompactionRequest, LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, WatchCreateRequest,
     WatchRequest, WatchResponse, watch_request::RequestUnion,
 };
-use quorate_store::{Body, Requester};
+use quorate_store::{Operation, Requester};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -189,7 +189,7 @@ fn a_request_that_is_not_polled_again_delays_no_other() {
         let member = Member::start_with(no_ticks).await;
         let (node, (polled, is_polled)) = (member.node.clone(), oneshot::channel());
         let stalled = async move {
-            let mut write = pin!(node.proposer().propose(&Requester::Member, Body::Tick));
+            let mut write = pin!(node.proposer().propose(&Requester::Member, Operation::Tick));
             assert!(write.as_mut().now_or_never().is_none());
             polled.send(()).expect("the test waits");
             node.closed().await;

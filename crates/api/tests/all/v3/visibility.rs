@@ -8,7 +8,7 @@ use futures_util::FutureExt as _;
 use quorate_node::Node;
 use quorate_proto::etcdserverpb::PutRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_store::{AlarmKind, Body, Requester};
+use quorate_store::{AlarmKind, Operation, Requester};
 use tokio::sync::oneshot;
 
 use quorate_embedded::{Member, block_on};
@@ -26,12 +26,16 @@ impl Wake for Probe {
 
 /// Proposes a command, and calls `inspect` at the moment when the driver sends the response. No
 /// client thread can be faster.
-async fn at_response<T: Send + 'static>(node: &Node, body: Body, inspect: fn(&Node) -> T) -> T {
+async fn at_response<T: Send + 'static>(
+    node: &Node,
+    operation: Operation,
+    inspect: fn(&Node) -> T,
+) -> T {
     let (sender, receiver) = oneshot::channel();
     let inspected = node.clone();
     let probe = Box::new(move || drop(sender.send(inspect(&inspected))));
     let waker = Waker::from(Arc::new(Probe(Mutex::new(Some(probe)))));
-    let mut proposal = pin!(node.proposer().propose(&Requester::Member, body));
+    let mut proposal = pin!(node.proposer().propose(&Requester::Member, operation));
     let polled = proposal.as_mut().poll(&mut Context::from_waker(&waker));
     assert!(polled.is_pending());
     let value = receiver.await.expect("the driver responds");
@@ -46,12 +50,12 @@ fn lease_table_is_updated_before_the_response() {
     block_on(async {
         let member = Member::start().await;
         let (node, id) = (&member.node, 7);
-        let grant = Body::LeaseGrant { id, ttl_s: 600 };
+        let grant = Operation::LeaseGrant { id, ttl_s: 600 };
         assert_eq!(
             at_response(node, grant, |node| node.leases().leases_by_end()).await,
             [id]
         );
-        let revoke = Body::LeaseRevoke { id };
+        let revoke = Operation::LeaseRevoke { id };
         let leases = at_response(node, revoke, |node| node.leases().leases_by_end()).await;
         assert!(leases.is_empty());
         member.stop().await;
@@ -62,7 +66,10 @@ fn lease_table_is_updated_before_the_response() {
 fn applied_index_is_updated_before_the_response() {
     block_on(async {
         let member = Member::start().await;
-        let status = at_response(&member.node, Body::Tick, |node| node.cluster().status()).await;
+        let status = at_response(&member.node, Operation::Tick, |node| {
+            node.cluster().status()
+        })
+        .await;
         assert_eq!(status.applied, status.committed);
         member.stop().await;
     });
@@ -74,7 +81,7 @@ fn physical_compaction_does_not_mistake_the_previous_purge_for_its_own() {
         let member = Member::start().await;
         member.node.state().purged().await;
         let is_purged = |node: &Node| node.state().purged().now_or_never().is_some();
-        let compaction = Body::Compact { revision: 1 };
+        let compaction = Operation::Compact { revision: 1 };
         assert!(!at_response(&member.node, compaction, is_purged).await);
         member.node.state().purged().await;
         member.stop().await;
@@ -92,11 +99,11 @@ fn nospace_alarm_is_raised_before_the_write_is_refused() {
         };
         let mut client = KvClient::new(member.channel().await);
         client.put(put.clone()).await.unwrap();
-        let body = Body::Put(quorate_proto::convert::put(put).unwrap());
+        let operation = Operation::Put(quorate_proto::convert::put(put).unwrap());
         let outcome = member
             .node
             .proposer()
-            .propose(&Requester::Member, body)
+            .propose(&Requester::Member, operation)
             .await;
         assert!(outcome.unwrap().result.is_err());
         let reader = member.node.reader();

@@ -27,7 +27,7 @@
 
 use bytes::Bytes;
 use quorate_store::command::{
-    Blob, Body, Compare, DeleteRange, Limits, Op, Operand, Put, Range, Relation, Sort, Txn,
+    Blob, Compare, DeleteRange, Limits, Op, Operand, Operation, Put, Range, Relation, Sort, Txn,
 };
 use quorate_store::{
     Alarm, AlarmBy, AlarmKind, ClusterTime, KeyRange, MemberChange, Refusal, Role, StorageId, auth,
@@ -39,7 +39,7 @@ use super::{mirror, users};
 /// What a line asks for.
 pub(crate) enum Command {
     /// At this cluster time, in milliseconds, from now on.
-    Body(Option<u64>, Body),
+    Operation(Option<u64>, Operation),
     Get(Range),
     ReadTxn(Txn),
     Limits(Limits),
@@ -187,33 +187,33 @@ fn command(lines: &mut &[&str]) -> Read<Command> {
     let mut words = Words::of(line);
     let name = words.next()?;
     let command = match name {
-        "put" => Body::Put(put(&mut words)?).into(),
-        "del" => Body::DeleteRange(delete(&mut words)?).into(),
+        "put" => Operation::Put(put(&mut words)?).into(),
+        "del" => Operation::DeleteRange(delete(&mut words)?).into(),
         "get" => Command::Get(range(&mut words)?),
-        "txn" => Body::Txn(Box::new(txn(lines, 0)?)).into(),
+        "txn" => Operation::Txn(Box::new(txn(lines, 0)?)).into(),
         "read_txn" => Command::ReadTxn(txn(lines, 0)?),
-        "compact" => Body::Compact {
+        "compact" => Operation::Compact {
             revision: words.number()?,
         }
         .into(),
         "grant" => {
             let (id, ttl_s) = (words.number()?, words.numbered("ttl")?);
-            Body::LeaseGrant { id, ttl_s }.into()
+            Operation::LeaseGrant { id, ttl_s }.into()
         }
-        "revoke" => Body::LeaseRevoke {
+        "revoke" => Operation::LeaseRevoke {
             id: words.number()?,
         }
         .into(),
-        "renew" => Body::LeaseRenew {
+        "renew" => Operation::LeaseRenew {
             id: words.number()?,
         }
         .into(),
         "ends" => {
             let leases = vec![(words.number()?, ClusterTime(words.size()? as u64))];
-            Body::LeaseEnds { leases }.into()
+            Operation::LeaseEnds { leases }.into()
         }
-        "tick" => Command::Body(Some(words.size()? as u64), Body::Tick),
-        "expire" => Command::Body(Some(words.size()? as u64), Body::Expire),
+        "tick" => Command::Operation(Some(words.size()? as u64), Operation::Tick),
+        "expire" => Command::Operation(Some(words.size()? as u64), Operation::Expire),
         "alarm" => alarm(&mut words)?.into(),
         "member" => member(&mut words)?.into(),
         "as" => Command::Caller(users::Caller::parse(&mut words)?),
@@ -221,14 +221,14 @@ fn command(lines: &mut &[&str]) -> Read<Command> {
             let write = words.next()? == "write";
             Command::May(key_range(words.next()?)?, write)
         }
-        "enable" => Body::Auth(auth::Change::Enable).into(),
-        "disable" => Body::Auth(auth::Change::Disable).into(),
+        "enable" => Operation::Auth(auth::Change::Enable).into(),
+        "disable" => Operation::Auth(auth::Change::Disable).into(),
         "login" => users::login(&mut words)?.into(),
         "user" => users::user(&mut words)?.into(),
         "role" => users::role(&mut words)?.into(),
         "v2" => users::tree(&mut words)?.into(),
-        "mirror" => Body::Mirror(mirror::change(&mut words, lines)?).into(),
-        "set" | "mkdir" | "rm" => Body::Tree(tree(name, &mut words)?).into(),
+        "mirror" => Operation::Mirror(mirror::change(&mut words, lines)?).into(),
+        "set" | "mkdir" | "rm" => Operation::Tree(tree(name, &mut words)?).into(),
         "purge" => Command::Purge(words.size()?),
         "history" => Command::History(words.size()? as u64),
         "reload" => Command::Reload(words.size()?),
@@ -246,14 +246,14 @@ fn command(lines: &mut &[&str]) -> Read<Command> {
     Ok(command)
 }
 
-fn alarm(words: &mut Words<'_>) -> Read<Body> {
+fn alarm(words: &mut Words<'_>) -> Read<Operation> {
     let (action, member) = (words.next()?, words.size()? as u64);
     let kind = match words.next()? {
         "nospace" => AlarmKind::NoSpace,
         "corrupt" => AlarmKind::Corrupt,
         other => return Err(ParseError::Script(format!("{other:?} is no alarm"))),
     };
-    Ok(Body::Alarm {
+    Ok(Operation::Alarm {
         alarm: Alarm { member, kind },
         raise: action == "raise",
         by: match words.next() {
@@ -397,7 +397,7 @@ fn tree(name: &str, words: &mut Words<'_>) -> Read<tree::Request> {
     Ok(tree::Request { path, op })
 }
 
-fn member(words: &mut Words<'_>) -> Read<Body> {
+fn member(words: &mut Words<'_>) -> Read<Operation> {
     let what = words.next()?.to_owned();
     let mut urls = |name| words.option(name).map(str::to_owned).into_iter().collect();
     let (peer_urls, client_urls) = (urls("peer"), urls("client"));
@@ -427,7 +427,7 @@ fn member(words: &mut Words<'_>) -> Read<Body> {
         },
         _ => return wrong(format!("what is {what:?}?")),
     };
-    Ok(Body::Member { id, change })
+    Ok(Operation::Member { id, change })
 }
 
 pub(crate) fn key_range(word: &str) -> Read<KeyRange> {

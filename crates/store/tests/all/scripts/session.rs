@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use quorate_store::command::{Body, Limits};
+use quorate_store::command::{Limits, Operation};
 use quorate_store::{AlarmBy, ClusterTime, Cursor, Refusal, Revision, Store};
 
 use super::parse::{self, Command, Parsed};
@@ -59,10 +59,10 @@ impl Session {
             world.requester = requester.requester(world.store.auth());
         }
         match command.map_err(refused)? {
-            Command::Body(time, body) => {
+            Command::Operation(time, operation) => {
                 world.time = time.map_or(world.time, ClusterTime);
-                body.check(self.limits).map_err(refused)?;
-                print::outcome(&world.apply(&body))
+                operation.check(self.limits).map_err(refused)?;
+                print::outcome(&world.apply(&operation))
             }
             Command::Get(range) => {
                 let reply = world.store.range_reply(&range, &world.log);
@@ -222,9 +222,9 @@ fn show(world: &World, what: &str) -> Result<String, String> {
     Ok(out)
 }
 
-/// For the parser: a body that is none of the store's own time.
-impl From<Body> for Command {
-    fn from(body: Body) -> Self {
-        Self::Body(None, body)
+/// For the parser: an operation that is none of the store's own time.
+impl From<Operation> for Command {
+    fn from(operation: Operation) -> Self {
+        Self::Operation(None, operation)
     }
 }

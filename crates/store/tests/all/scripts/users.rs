@@ -19,7 +19,7 @@ use std::fmt::Write as _;
 
 use quorate_store::auth::tree::{Patterns, Write};
 use quorate_store::auth::{Access, Change, Login};
-use quorate_store::command::Body;
+use quorate_store::command::Operation;
 use quorate_store::{Auth, KeyEnd, KeyRange, Requester};
 
 use super::parse::{Read, Words, key_range, wrong};
@@ -51,18 +51,18 @@ impl Caller {
     }
 }
 
-pub(crate) fn login(words: &mut Words<'_>) -> Read<Body> {
-    Ok(Body::Auth(Change::Login(Login {
+pub(crate) fn login(words: &mut Words<'_>) -> Read<Operation> {
+    Ok(Operation::Auth(Change::Login(Login {
         user: words.next()?.into(),
         token: words.next()?.into(),
         revision: words.number().unwrap_or(i64::MAX) as u64,
     })))
 }
 
-pub(crate) fn user(words: &mut Words<'_>) -> Read<Body> {
+pub(crate) fn user(words: &mut Words<'_>) -> Read<Operation> {
     let (what, name) = (words.next()?, words.next()?.trim_matches('"').to_owned());
     let mut second = || words.next().map(str::to_owned);
-    Ok(Body::Auth(match what {
+    Ok(Operation::Auth(match what {
         "add" => Change::AddUser {
             name,
             password: second().ok(),
@@ -84,9 +84,9 @@ pub(crate) fn user(words: &mut Words<'_>) -> Read<Body> {
     }))
 }
 
-pub(crate) fn role(words: &mut Words<'_>) -> Read<Body> {
+pub(crate) fn role(words: &mut Words<'_>) -> Read<Operation> {
     let (what, name) = (words.next()?, words.next()?.trim_matches('"').to_owned());
-    Ok(Body::Auth(match what {
+    Ok(Operation::Auth(match what {
         "add" => Change::AddRole { name },
         "delete" => Change::DeleteRole { name },
         "grant" => {
@@ -108,7 +108,7 @@ pub(crate) fn role(words: &mut Words<'_>) -> Read<Body> {
     }))
 }
 
-pub(crate) fn tree(words: &mut Words<'_>) -> Read<Body> {
+pub(crate) fn tree(words: &mut Words<'_>) -> Read<Operation> {
     let what = words.next()?;
     let name = words.next().unwrap_or_default().to_owned();
     let password = words.option("password").map(str::to_owned);
@@ -121,7 +121,7 @@ pub(crate) fn tree(words: &mut Words<'_>) -> Read<Body> {
         read: list("read"),
         write: list("write"),
     };
-    Ok(Body::Auth(Change::Tree(match what {
+    Ok(Operation::Auth(Change::Tree(match what {
         "enable" => Write::Enable,
         "disable" => Write::Disable,
         "user" => Write::PutUser {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_store::command::{
-    Blob, Body, Compare, DeleteRange, Op, Operand, Put, Range, Relation, Sort, SortTarget, Txn,
+    Blob, Compare, DeleteRange, Op, Operand, Operation, Put, Range, Relation, Sort, SortTarget, Txn,
 };
 use quorate_store::{ClusterTime, KeyRange, MemberChange, Role, StorageId, tree};
 
@@ -21,35 +21,35 @@ pub(crate) struct Generator<'a> {
 
 impl Generator<'_> {
     /// A command of any kind.
-    pub(crate) fn body(&mut self) -> Body {
+    pub(crate) fn operation(&mut self) -> Operation {
         match self.rng.below(100) {
-            0..40 => Body::Put(self.put()),
-            40..50 => Body::DeleteRange(self.delete()),
-            50..72 => Body::Txn(Box::new(self.txn(2))),
-            72..76 => Body::Compact {
+            0..40 => Operation::Put(self.put()),
+            40..50 => Operation::DeleteRange(self.delete()),
+            50..72 => Operation::Txn(Box::new(self.txn(2))),
+            72..76 => Operation::Compact {
                 revision: self.revision(),
             },
-            76..82 => Body::LeaseGrant {
+            76..82 => Operation::LeaseGrant {
                 id: self.rng.pick(&LEASES),
                 ttl_s: self.rng.below(100) as i64,
             },
-            82..85 => Body::LeaseRevoke {
+            82..85 => Operation::LeaseRevoke {
                 id: self.rng.pick(&LEASES),
             },
-            85 if self.revision % 2 == 0 => Body::LeaseRenewBatch {
+            85 if self.revision % 2 == 0 => Operation::LeaseRenewBatch {
                 ids: vec![self.rng.pick(&LEASES), LEASES[0]],
             },
-            85 => Body::LeaseRenew {
+            85 => Operation::LeaseRenew {
                 id: self.rng.pick(&LEASES),
             },
             86 => {
                 let ends = ClusterTime(self.rng.below(1 << 40));
                 let leases = vec![(self.rng.pick(&LEASES), ends)];
-                Body::LeaseEnds { leases }
+                Operation::LeaseEnds { leases }
             }
-            87..94 => Body::Tree(self.set()),
-            94..97 => Body::Expire,
-            97..99 => Body::Tick,
+            87..94 => Operation::Tree(self.set()),
+            94..97 => Operation::Expire,
+            97..99 => Operation::Tick,
             _ => self.member(),
         }
     }
@@ -200,7 +200,7 @@ impl Generator<'_> {
         }
     }
 
-    fn member(&mut self) -> Body {
+    fn member(&mut self) -> Operation {
         let id = 1 + self.rng.below(5);
         let peer_urls = vec![format!("http://127.0.0.1:{}", self.rng.below(9))];
         let change = match self.rng.below(6) {
@@ -221,6 +221,6 @@ impl Generator<'_> {
                 },
             },
         };
-        Body::Member { id, change }
+        Operation::Member { id, change }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_store::command::{
-    Blob, Body, Compare, DeleteRange, Op, Operand, Put, Range, Relation, Txn,
+    Blob, Compare, DeleteRange, Op, Operand, Operation, Put, Range, Relation, Txn,
 };
 use quorate_store::{KeyRange, Reply, tree};
 
@@ -49,15 +49,15 @@ impl HistoryBuilder {
     }
 
     /// Applies a command and records the call. Returns its position.
-    pub(super) fn call(&mut self, body: Body) -> usize {
-        let response = self.apply(&body);
-        self.note(Request::Command(body), Outcome::Ok(response))
+    pub(super) fn call(&mut self, operation: Operation) -> usize {
+        let response = self.apply(&operation);
+        self.note(Request::Command(operation), Outcome::Ok(response))
     }
 
     /// Applies a command without recording a call.
-    pub(super) fn apply(&mut self, body: &Body) -> Observation {
+    pub(super) fn apply(&mut self, operation: &Operation) -> Observation {
         self.model.forget_past();
-        let response = perform(&mut self.model, body);
+        let response = perform(&mut self.model, operation);
         let (at, revision) = (self.now + 9, self.model.revision);
         let history = &mut self.history;
         for (api, changes) in [Api::V3, Api::V2].into_iter().zip(changes(&self.model)) {
@@ -139,7 +139,7 @@ impl HistoryBuilder {
             results: Vec::new(),
         };
         self.note(
-            Request::Command(Body::LeaseGrant { id, ttl_s }),
+            Request::Command(Operation::LeaseGrant { id, ttl_s }),
             Outcome::Ok(response),
         );
     }
@@ -201,12 +201,12 @@ fn put_op(key: &str, value: &str, lease: i64) -> Put {
     }
 }
 
-pub(super) fn put(key: &str, value: &str, lease: i64) -> Body {
-    Body::Put(put_op(key, value, lease))
+pub(super) fn put(key: &str, value: &str, lease: i64) -> Operation {
+    Operation::Put(put_op(key, value, lease))
 }
 
-pub(super) fn delete(key: &str) -> Body {
-    Body::DeleteRange(delete_op(key))
+pub(super) fn delete(key: &str) -> Operation {
+    Operation::DeleteRange(delete_op(key))
 }
 
 fn delete_op(key: &str) -> DeleteRange {
@@ -225,13 +225,13 @@ fn all(revision: u64) -> Range {
 }
 
 /// Writes two keys if the value of `/k` is `before`; otherwise deletes `/m`.
-pub(super) fn pair(before: &str) -> Body {
+pub(super) fn pair(before: &str) -> Operation {
     let compare = Compare {
         range: KeyRange::point("/k".into()),
         relation: Relation::Equal,
         operand: Operand::Value(before.to_owned().into()),
     };
-    Body::Txn(Box::new(Txn {
+    Operation::Txn(Box::new(Txn {
         compare: vec![compare],
         success: vec![
             Op::Put(put_op("/k", "k2", 0)),
@@ -242,7 +242,7 @@ pub(super) fn pair(before: &str) -> Body {
 }
 
 /// Creates a v2 directory, or deletes it with its content.
-pub(super) fn directory(path: &str, is_made: bool) -> Body {
+pub(super) fn directory(path: &str, is_made: bool) -> Operation {
     let path = tree::Path::parse(path.to_owned().into()).expect("a clean path");
     let write = tree::Write {
         value: Blob::new("".into()),
@@ -260,5 +260,5 @@ pub(super) fn directory(path: &str, is_made: bool) -> Body {
             recursive: true,
         },
     };
-    Body::Tree(tree::Request { path, op })
+    Operation::Tree(tree::Request { path, op })
 }

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use quorate_sim::disk::Crash;
 use quorate_sim::{Plan, Trace, World};
-use quorate_store::command::{Blob, Body, Put};
+use quorate_store::command::{Blob, Operation, Put};
 use quorate_store::tree::{Op, Path, Request, Write};
 
 const KEY: &str = "/t/leased";
@@ -15,12 +15,12 @@ fn started() -> World {
     world
 }
 
-fn grant(id: i64, ttl_s: i64) -> Body {
-    Body::LeaseGrant { id, ttl_s }
+fn grant(id: i64, ttl_s: i64) -> Operation {
+    Operation::LeaseGrant { id, ttl_s }
 }
 
-fn put(key: &'static str, lease: i64) -> Body {
-    Body::Put(Put {
+fn put(key: &'static str, lease: i64) -> Operation {
+    Operation::Put(Put {
         key: key.into(),
         value: Blob::new(Bytes::from_static(b"v")),
         lease,
@@ -30,14 +30,14 @@ fn put(key: &'static str, lease: i64) -> Body {
     })
 }
 
-fn set(ttl_s: u64) -> Body {
+fn set(ttl_s: u64) -> Operation {
     let write = Write {
         value: Blob::new(Bytes::from_static(b"v")),
         ttl_s: Some(ttl_s),
         refresh: false,
     };
     let path = Path::parse(Bytes::from_static(KEY.as_bytes())).expect("a clean path");
-    Body::Tree(Request {
+    Operation::Tree(Request {
         path,
         op: Op::Set { dir: false, write },
     })
@@ -151,7 +151,7 @@ fn a_regranted_lease_outlives_the_deadline_of_its_predecessor() {
     world.pass(900);
     // The old lease is revoked when it is due to expire, in the same turn in which the new one is granted.
     world.pause(300);
-    world.request(&Body::LeaseRevoke { id: 1 });
+    world.request(&Operation::LeaseRevoke { id: 1 });
     world.request(&grant(1, 60));
     world.turn_only();
     world.pass(2_000);
