@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use quorate_store::Command;
-use quorate_store::command::{Draft, Limits};
+use quorate_store::command::{Limits, Proposal};
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let Ok(command) = Command::decode(&Bytes::copy_from_slice(bytes)) else {
@@ -14,9 +14,9 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
         max_txn_ops: usize::MAX,
     };
     command.operation.check(limits).expect("a valid request");
-    let entry = Draft::new(command.id, command.wall, &command.operation).stamp(command.time);
+    let entry = Proposal::new(command.id, command.wall, &command.operation).stamp(command.time);
     let again = Command::decode(&entry).expect("what was written is read");
-    let twice = Draft::new(again.id, again.wall, &again.operation).stamp(again.time);
+    let twice = Proposal::new(again.id, again.wall, &again.operation).stamp(again.time);
     assert_eq!(entry, twice);
     quorate_fuzz::apply(&Bytes::copy_from_slice(bytes));
 });

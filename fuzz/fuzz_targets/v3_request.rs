@@ -7,7 +7,7 @@ use quorate_proto::etcdserverpb::{
     AlarmRequest, DeleteRangeRequest, DowngradeRequest, LeaseGrantRequest, PutRequest,
     RangeRequest, TxnRequest, WatchRequest,
 };
-use quorate_store::command::{Draft, Limits, Operation, RequestId};
+use quorate_store::command::{Limits, Operation, Proposal, RequestId};
 use quorate_store::{ClusterTime, Command, UnixMs};
 
 const LIMITS: Limits = Limits { max_txn_ops: 128 };
@@ -33,12 +33,12 @@ fn txn(bytes: &[u8]) {
     let Some(Ok(txn)) = request.map(|request| convert::txn(request, LIMITS)) else {
         return;
     };
-    let draft = Draft::new(
+    let proposal = Proposal::new(
         RequestId::default(),
         UnixMs(0),
         &Operation::Txn(Box::new(txn)),
     );
-    let entry = draft.stamp(ClusterTime(0));
+    let entry = proposal.stamp(ClusterTime(0));
     Command::decode(&entry).expect("a converted request is a valid command");
     quorate_fuzz::apply(&entry);
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_log::{Disk, MemoryDisk};
 use quorate_member::DiskValues;
-use quorate_store::command::{Blob, Draft, Operation, Put, RequestId};
+use quorate_store::command::{Blob, Operation, Proposal, Put, RequestId};
 use quorate_store::{
     ClusterTime, Command, LogPosition, Requester, Revision, Store, UnixMs, mirror,
 };
@@ -11,13 +11,13 @@ use quorate_store::{
 /// Applies an entry to a store with a key and to a new mirror, and then continues to use both.
 pub fn apply(entry: &Bytes) {
     let encode = |operation: Operation| {
-        let draft = Draft::requested_by(
+        let proposal = Proposal::requested_by(
             &Requester::Member,
             RequestId::default(),
             UnixMs(0),
             &operation,
         );
-        draft.stamp(ClusterTime(u64::MAX))
+        proposal.stamp(ClusterTime(u64::MAX))
     };
     let put = encode(Operation::Put(Put {
         key: "/a".into(),

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_log::{Config, EntryAt, Identity, Journal, MemoryDisk};
 use quorate_member::transfer::Sending;
 use quorate_member::{Committed, DiskValues, Machine};
-use quorate_store::command::{Blob, Draft, Put, RequestId};
+use quorate_store::command::{Blob, Proposal, Put, RequestId};
 use quorate_store::{BytesError, ClusterTime, Operation, UnixMs, ValueAt, Values};
 
 use super::RecoveryTarget::{Latest, Revision, Time};
@@ -129,7 +129,7 @@ impl Source {
 
     fn apply(&mut self, operation: &Operation, time: u64) {
         let wall = UnixMs(self.clock + time);
-        let data = Draft::new(RequestId::default(), wall, operation).stamp(ClusterTime(time));
+        let data = Proposal::new(RequestId::default(), wall, operation).stamp(ClusterTime(time));
         let (index, term) = (self.log.0.len() as u64, 1);
         let place = EntryAt {
             segment: index as u32,

@@ -7,7 +7,7 @@ mod txn;
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use quorate_store::command::{Draft, Limits, Op, RequestId, Txn};
+use quorate_store::command::{Limits, Op, Proposal, RequestId, Txn};
 use quorate_store::mirror::{Batch, Change};
 use quorate_store::{
     AlarmKind, BytesError, ClusterTime, Command, FileVersion, InlineValue, KeyKind, LogPosition,
@@ -158,7 +158,7 @@ impl<'a> Replay<'a> {
             writes,
         }));
         // The store refers to long values by their positions in an encoded command.
-        let bytes = Draft::new(RequestId::default(), UnixMs(0), &body).stamp(time);
+        let bytes = Proposal::new(RequestId::default(), UnixMs(0), &body).stamp(time);
         let command = Command::decode(&bytes).expect("each key is written once");
         let Operation::Mirror(Change::Write(batch)) = command.operation else {
             unreachable!("a command is decoded as it was encoded");
@@ -174,7 +174,7 @@ impl<'a> Replay<'a> {
         operation: &Operation,
         (time, wall): (ClusterTime, UnixMs),
     ) -> Result<Option<Reply>, ValueError> {
-        let proposal = Draft::requested_by(requester, RequestId::default(), wall, operation);
+        let proposal = Proposal::requested_by(requester, RequestId::default(), wall, operation);
         let bytes = proposal.stamp(time);
         let Ok(command) = Command::decode(&bytes) else {
             return Ok(None);

@@ -1,7 +1,7 @@
 //! The inputs of a replica.
 
 use bytes::Bytes;
-use quorate_store::command::Draft;
+use quorate_store::command::Proposal;
 
 use crate::effect::ReadId;
 use crate::log_writer::Persisted;
@@ -15,7 +15,7 @@ pub enum Input {
     /// The time of [`crate::Replica::flush_due`] has come. Any other input has the same effect then.
     Flush,
     /// Commands from this member's clients, to be proposed.
-    Propose(Vec<Draft>),
+    Propose(Vec<Proposal>),
     /// A client waits for a linearizable read. Read ids must ascend.
     Read(ReadId),
     /// A [`crate::Persist`] has become durable. These arrive in the order of the effects.

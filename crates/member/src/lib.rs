@@ -76,7 +76,7 @@
 //!     DiskValues, Effect, Engine, Input, Now, Opened, Persisted, Settings, Sizes, write_genesis,
 //! };
 //! use quorate_store::UnixMs;
-//! use quorate_store::command::{Operation, Draft, RequestId};
+//! use quorate_store::command::{Operation, Proposal, RequestId};
 //!
 //! // Create a data directory, and start from it.
 //! let (disk, config) = (MemoryDisk::default(), Config { segment_bytes: 4096 });
@@ -110,7 +110,7 @@
 //!
 //! // A client asks for a lease. The only voter has elected itself, so it proposes at once.
 //! let id = RequestId { member: 1, incarnation: 1, counter: 1 };
-//! let grant = Draft::new(id, UnixMs(0), &Operation::LeaseGrant { id: 7, ttl_s: 60 });
+//! let grant = Proposal::new(id, UnixMs(0), &Operation::LeaseGrant { id: 7, ttl_s: 60 });
 //! let mut inputs = VecDeque::from([Input::Propose(vec![grant])]);
 //! let (mut effects, mut outcomes) = (Vec::new(), Vec::new());
 //! while let Some(input) = inputs.pop_front() {

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use quorate_planted::planted;
-use quorate_store::command::{Draft, Operation};
+use quorate_store::command::{Operation, Proposal};
 use quorate_store::{ClusterTime, Command, Member, Role};
 
 use self::hand_over::HandOver;
@@ -65,7 +65,7 @@ pub struct Replica {
     /// Whether it led after the last step.
     led: bool,
     /// Commands that cannot be proposed or forwarded yet.
-    pending: VecDeque<Draft>,
+    pending: VecDeque<Proposal>,
     /// Bytes of the pending commands that other members forwarded.
     foreign_bytes: usize,
     /// Last command counter of this member sent in each term (REPLICA-1).
@@ -325,7 +325,7 @@ impl Replica {
             Input::Tick => self.tick(now, out)?,
             // `process_ready` below sends the appends that are due.
             Input::Flush => {}
-            Input::Propose(drafts) => self.enqueue(drafts, out),
+            Input::Propose(proposals) => self.enqueue(proposals, out),
             // Read ids ascend, so the last one stands for all reads that wait.
             Input::Read(id) => self.reads.own = Some(id),
             Input::Persisted(Persisted { ready, at }) => {

@@ -490,14 +490,14 @@ mod tests {
     }
 
     fn apply(store: &mut Store, operation: Option<Operation>) {
-        use quorate_store::command::{Draft, RequestId};
+        use quorate_store::command::{Proposal, RequestId};
         use quorate_store::{ClusterTime, Command, LogPosition, UnixMs};
-        let draft = Draft::new(
+        let proposal = Proposal::new(
             RequestId::default(),
             UnixMs(0),
             &operation.expect("a command"),
         );
-        let command = Command::decode(&draft.stamp(ClusterTime(0))).expect("valid");
+        let command = Command::decode(&proposal.stamp(ClusterTime(0))).expect("valid");
         let values = crate::DiskValues(quorate_log::MemoryDisk::default());
         store
             .apply(command, LogPosition::default(), &values)

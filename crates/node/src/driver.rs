@@ -168,8 +168,8 @@ impl Driver {
         if let Some(counter) = expired {
             self.step(unlocked, Input::Forget { counter })?;
         }
-        if !arrived.drafts.is_empty() {
-            self.step(unlocked, Input::Propose(arrived.drafts))?;
+        if !arrived.proposals.is_empty() {
+            self.step(unlocked, Input::Propose(arrived.proposals))?;
         }
         if !arrived.reads.is_empty() {
             let id = self.turns.reads.add(arrived.reads, self.process.deadline());

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_log::LogError;
 use quorate_member::{Done, Input, Machine, Persisted};
-use quorate_store::command::Draft;
+use quorate_store::command::Proposal;
 use tokio::runtime::Handle;
 use tokio::sync::watch::Sender;
 use tokio::sync::{Notify, oneshot};
@@ -52,7 +52,7 @@ pub(crate) struct Inbox {
 /// Input for the driver's next turn.
 #[derive(Default)]
 pub(crate) struct Arrived {
-    pub(crate) drafts: Vec<Draft>,
+    pub(crate) proposals: Vec<Proposal>,
     pub(crate) reads: Vec<oneshot::Sender<()>>,
     pub(crate) peers: Vec<PeerInput>,
     /// Size of the frames in `peers`.
@@ -64,7 +64,7 @@ pub(crate) struct Arrived {
 
 impl Arrived {
     pub(crate) fn has_requests(&self) -> bool {
-        !self.drafts.is_empty() || !self.reads.is_empty()
+        !self.proposals.is_empty() || !self.reads.is_empty()
     }
 }
 

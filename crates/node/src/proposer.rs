@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use quorate_member::admission::{SpaceCheck, SpaceStep};
-use quorate_store::command::{Draft, Operation, RequestId};
+use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::{Outcome, Refusal, Requester, Store};
 use tokio::time::timeout;
 
@@ -92,13 +92,13 @@ impl Proposer {
                 incarnation: self.process.incarnation(),
                 counter: inbox.waiters.next_counter(),
             };
-            let draft = Draft::requested_by(requester, id, wall_clock(), &operation);
-            if draft.len() > self.space.longest_entry {
+            let proposal = Proposal::requested_by(requester, id, wall_clock(), &operation);
+            if proposal.len() > self.space.longest_entry {
                 return Err(Unavailable::TooLarge);
             }
-            let answer = inbox.waiters.add(draft.len(), deadline);
+            let answer = inbox.waiters.add(proposal.len(), deadline);
             let is_first = !inbox.arrived.has_requests();
-            inbox.arrived.drafts.push(draft);
+            inbox.arrived.proposals.push(proposal);
             (answer, is_first)
         };
         if is_first {

@@ -13,7 +13,7 @@ mod writes;
 
 pub use blob::Blob;
 pub use check::Limits;
-pub use wire::{DecodeError, Draft, FORMAT};
+pub use wire::{DecodeError, FORMAT, Proposal};
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;

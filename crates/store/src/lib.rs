@@ -8,7 +8,7 @@
 //! # Commands
 //!
 //! A write begins as an [`Operation`], such as a put or a transaction. The member that received the
-//! request checks it ([`Operation::check`]) and encodes it as a [`Draft`](command::Draft). The leader
+//! request checks it ([`Operation::check`]) and encodes it as a [`Proposal`](command::Proposal). The leader
 //! stamps that with the cluster time, which makes it an entry of the log. Once the entry is
 //! committed, every member decodes it into a [`Command`] and passes it to [`Store::apply`].
 //!
@@ -72,7 +72,7 @@
 //! use std::borrow::Cow;
 //!
 //! use bytes::Bytes;
-//! use quorate_store::command::{Blob, Operation, Draft, Put, Range, RequestId};
+//! use quorate_store::command::{Blob, Operation, Proposal, Put, Range, RequestId};
 //! use quorate_store::{
 //!     BytesError, ClusterTime, Command, KeyRange, LogPosition, ReadError, Refusal, Revision,
 //!     Store, UnixMs, ValueAt, Values,
@@ -89,7 +89,7 @@
 //!
 //! // What a member does with a write, without Raft: encode it, log it, and apply it.
 //! fn commit(store: &mut Store, log: &mut Log, operation: Operation) -> Revision {
-//!     let entry = Draft::new(RequestId::default(), UnixMs(0), &operation).stamp(ClusterTime(0));
+//!     let entry = Proposal::new(RequestId::default(), UnixMs(0), &operation).stamp(ClusterTime(0));
 //!     let position = LogPosition { segment: 1, offset: log.0.len() as u32 };
 //!     log.0.extend_from_slice(&entry);
 //!     let command = Command::decode(&entry).expect("a valid command");

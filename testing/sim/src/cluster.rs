@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::fmt::Arguments;
 
 use quorate_member::{Halt, Input};
-use quorate_store::command::{Draft, FORMAT, Operation, RequestId};
+use quorate_store::command::{FORMAT, Operation, Proposal, RequestId};
 use quorate_store::{Command, MemberChange, Outcome};
 
 pub use alarms::orphaned_alarm;
@@ -511,7 +511,7 @@ impl Cluster {
             .filter(|member| !member.is_quarantined())?;
         node.counter += 1;
         let request = member.request_id(node.counter);
-        let proposal = || Draft::requested_by(&requester, request, wall, operation);
+        let proposal = || Proposal::requested_by(&requester, request, wall, operation);
         self.requests.record(request, proposal(), now_ms);
         member.propose(proposal());
         Some(request)

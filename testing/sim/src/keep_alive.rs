@@ -8,7 +8,7 @@ mod client;
 use std::collections::BTreeMap;
 
 use quorate_member::{Committed, Renewal};
-use quorate_store::command::{Draft, Operation, RequestId};
+use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::{Outcome, Reply, Requester};
 use quorate_stream::{KeepAliveLimits, RenewalBatch};
 
@@ -185,7 +185,12 @@ impl World {
         let (counter, wall) = (self.node.counter, self.node.now(self.now_ms).wall);
         let member = self.member();
         let id = member.request_id(counter);
-        member.propose(Draft::requested_by(&Requester::Member, id, wall, operation));
+        member.propose(Proposal::requested_by(
+            &Requester::Member,
+            id,
+            wall,
+            operation,
+        ));
         counter
     }
 

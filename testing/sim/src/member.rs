@@ -19,7 +19,7 @@ use quorate_member::{
     Machine, Now, OpenError, Persisted, ReadId, Renewal, Replica, Space, StateLimits, Status,
     Upkeep,
 };
-use quorate_store::command::{Draft, RequestId};
+use quorate_store::command::{Proposal, RequestId};
 use quorate_store::{Operation, Outcome, Values};
 
 use crate::disk::SimDisk;
@@ -100,7 +100,7 @@ pub(crate) struct SimMember {
     requests: VecDeque<LogRequest>,
     persisted: Vec<Persisted>,
     done: Vec<Done>,
-    proposals: Vec<Draft>,
+    proposals: Vec<Proposal>,
     inputs: VecDeque<Input>,
     /// Linearizable reads whose threads have not looked at `Replica::reads_at_once` yet.
     new_reads: Vec<ReadId>,
@@ -179,7 +179,7 @@ impl SimMember {
         self.checkpoint.is_some() || self.reclaim.is_some() || !self.done.is_empty()
     }
 
-    pub(crate) fn propose(&mut self, proposal: Draft) {
+    pub(crate) fn propose(&mut self, proposal: Proposal) {
         self.proposals.push(proposal);
     }
 

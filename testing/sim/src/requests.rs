@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use quorate_store::command::{Draft, RequestId};
+use quorate_store::command::{Proposal, RequestId};
 use quorate_store::{ClusterTime, Command};
 
 /// Member, incarnation, and request number.
@@ -45,7 +45,7 @@ enum Response {
 }
 
 impl Requests {
-    pub(crate) fn record(&mut self, id: RequestId, proposal: Draft, at_ms: u64) {
+    pub(crate) fn record(&mut self, id: RequestId, proposal: Proposal, at_ms: u64) {
         let request = SentRequest {
             entry: proposal.stamp(ClusterTime(0)),
             at_ms,
@@ -76,8 +76,9 @@ impl Requests {
             request.response != Response::NotDone,
             "REQUEST-1: {id:?} was reported as not done, and is entry {index}"
         );
-        let entry = Draft::requested_by(&command.requester, id, command.wall, &command.operation)
-            .stamp(ClusterTime(0));
+        let entry =
+            Proposal::requested_by(&command.requester, id, command.wall, &command.operation)
+                .stamp(ClusterTime(0));
         assert_eq!(
             entry, request.entry,
             "REQUEST-1: {id:?} is not as it was asked"

@@ -8,7 +8,7 @@ mod script;
 use quorate_log::{Disk as _, DiskErrorKind, LogError};
 use quorate_member::OpenError;
 use quorate_planted::planted;
-use quorate_store::command::{Draft, Operation};
+use quorate_store::command::{Operation, Proposal};
 use quorate_store::{Alarm, AlarmBy, AlarmKind, ClusterTime, Command, MemberChange, StorageId};
 
 use crate::compare::READS;
@@ -409,7 +409,7 @@ impl World {
         let member = self.node.member.as_mut().expect("a member that is asked");
         self.node.counter += 1;
         let id = member.request_id(self.node.counter);
-        let proposal = || Draft::new(id, wall, operation);
+        let proposal = || Proposal::new(id, wall, operation);
         self.oracle.requests.record(id, proposal(), now_ms);
         member.propose(proposal());
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_planted::planted;
-use quorate_store::command::{Draft, RequestId};
+use quorate_store::command::{Proposal, RequestId};
 use quorate_store::{ClusterTime, MemberChange};
 
 use super::{Effect, NotDone, Replica};
@@ -25,8 +25,8 @@ const FOREIGN_BYTES: usize = 64 << 20;
 impl Replica {
     pub(super) fn forget(&mut self, counter: u64) {
         let member = self.member;
-        self.pending.retain(|draft| {
-            let id = draft.id();
+        self.pending.retain(|proposal| {
+            let id = proposal.id();
             // Forwarded commands stay, and so do those that the leader has created (counter 0).
             id.member != member || id.counter == 0 || id.counter > counter
         });
@@ -36,24 +36,24 @@ impl Replica {
     /// those that other members forwarded (REPLICA-1).
     pub(super) fn drop_on_step_down(&mut self, out: &mut Vec<Effect>) {
         let member = self.member;
-        for draft in std::mem::take(&mut self.pending) {
-            let id = draft.id();
+        for proposal in std::mem::take(&mut self.pending) {
+            let id = proposal.id();
             if id.member != member {
                 self.refuse(id, NotDone::LeaderChanged, out);
             } else if id.counter > 0 {
                 // A client's command that was never sent can go to the next leader.
-                self.pending.push_back(draft);
+                self.pending.push_back(proposal);
             }
         }
         self.foreign_bytes = 0;
     }
 
     /// Queues commands of this member's clients. Refuses those that not every member understands.
-    pub(super) fn enqueue(&mut self, drafts: Vec<Draft>, out: &mut Vec<Effect>) {
-        for draft in drafts {
-            match self.is_understood(&draft) {
-                true => self.pending.push_back(draft),
-                false => self.refuse(draft.id(), NotDone::NotUnderstood, out),
+    pub(super) fn enqueue(&mut self, proposals: Vec<Proposal>, out: &mut Vec<Effect>) {
+        for proposal in proposals {
+            match self.is_understood(&proposal) {
+                true => self.pending.push_back(proposal),
+                false => self.refuse(proposal.id(), NotDone::NotUnderstood, out),
             }
         }
     }
@@ -63,14 +63,15 @@ impl Replica {
     ///
     /// Commands that end or renew a lease never introduce a new format: until another command needs it, an
     /// older version can still use the data directory.
-    fn is_understood(&self, draft: &Draft) -> bool {
-        let format = draft.format();
+    fn is_understood(&self, proposal: &Proposal) -> bool {
+        let format = proposal.format();
         let reads = |id: &u64| self.formats.get(id).is_some_and(|newest| *newest >= format);
         let mut others = self
             .members
             .iter()
             .filter(|member| member.id != self.member);
-        format <= self.format || draft.leases().is_empty() && others.all(|member| reads(&member.id))
+        format <= self.format
+            || proposal.leases().is_empty() && others.all(|member| reads(&member.id))
     }
 
     /// Reports that a command is not in the log to the member that sent it.
@@ -96,30 +97,30 @@ impl Replica {
             let time = self.clock.at(now.monotonic).max(self.last_stamp);
             let (mut batch, mut bytes) = (Vec::new(), 0);
             let conf_before = self.conf_index;
-            while let Some(draft) = self.pending.front() {
-                bytes += draft.len();
+            while let Some(proposal) = self.pending.front() {
+                bytes += proposal.len();
                 if !batch.is_empty() && bytes > BATCH_BYTES {
                     break;
                 }
-                let changes = draft.member_change();
+                let changes = proposal.member_change();
                 let waits = !planted!(ConcurrentChanges);
                 if changes.is_some() && self.conf_index > self.applied && waits {
                     // One change of the configuration at a time.
                     break;
                 }
-                let draft = self.pending.pop_front().expect("just seen");
+                let proposal = self.pending.pop_front().expect("just seen");
                 if let Some((id, change)) = changes {
                     if let Err(why) = self.may_change(now, id, &change) {
-                        if !self.is_own(&draft) {
-                            self.foreign_bytes = self.foreign_bytes.saturating_sub(draft.len());
+                        if !self.is_own(&proposal) {
+                            self.foreign_bytes = self.foreign_bytes.saturating_sub(proposal.len());
                         }
-                        self.refuse(draft.id(), why, out);
+                        self.refuse(proposal.id(), why, out);
                         continue;
                     }
                     // The index that this change will have.
                     self.conf_index = self.core.last_index() + batch.len() as u64 + 1;
                 }
-                batch.push(draft);
+                batch.push(proposal);
             }
             if batch.is_empty() {
                 break;
@@ -134,32 +135,35 @@ impl Replica {
     }
 
     /// Returns whether the batch is in the log. If not, it waits at the front of the queue again.
-    fn append(&mut self, time: ClusterTime, batch: Vec<Draft>) -> Result<bool, Halt> {
+    fn append(&mut self, time: ClusterTime, batch: Vec<Proposal>) -> Result<bool, Halt> {
         // Stamping consumes the commands, so first collect what is needed once they are in the log.
         let mut last_own = 0;
         let mut foreign = 0;
         let mut leases = Vec::new();
         // The last index of each member's commands.
         let mut origins = BTreeMap::new();
-        for (index, draft) in (self.core.last_index() + 1..).zip(&batch) {
-            leases.extend(draft.leases().iter().map(|id| (*id, index)));
+        for (index, proposal) in (self.core.last_index() + 1..).zip(&batch) {
+            leases.extend(proposal.leases().iter().map(|id| (*id, index)));
             if self.core.batching.is_enabled() {
-                origins.insert(draft.id().member, index);
+                origins.insert(proposal.id().member, index);
             }
-            if self.is_own(draft) {
-                last_own = draft.id().counter.max(last_own);
+            if self.is_own(proposal) {
+                last_own = proposal.id().counter.max(last_own);
             } else {
-                foreign += draft.len();
+                foreign += proposal.len();
             }
         }
         let last_index = self.core.last_index() + batch.len() as u64;
-        let entries: Vec<Bytes> = batch.into_iter().map(|draft| draft.stamp(time)).collect();
+        let entries: Vec<Bytes> = batch
+            .into_iter()
+            .map(|proposal| proposal.stamp(time))
+            .collect();
         if let Err(Dropped) = self.core.propose(entries.clone())? {
             // Too much is uncommitted. Put the commands back in their order; they are stamped
             // again.
             for entry in entries.iter().rev() {
-                let draft = Draft::received(entry).expect("it was a draft");
-                self.pending.push_front(draft);
+                let proposal = Proposal::received(entry).expect("it was a proposal");
+                self.pending.push_front(proposal);
             }
             return Ok(false);
         }
@@ -205,8 +209,8 @@ impl Replica {
         }
     }
 
-    fn is_own(&self, draft: &Draft) -> bool {
-        draft.id().member == self.member
+    fn is_own(&self, proposal: &Proposal) -> bool {
+        proposal.id().member == self.member
     }
 
     /// Notes the last counter sent in this term (REPLICA-1).
@@ -238,18 +242,18 @@ impl Replica {
         };
         while !self.pending.is_empty() {
             let (mut commands, mut bytes, mut last) = (Vec::new(), 0, 0);
-            while let Some(draft) = self.pending.front() {
-                bytes += draft.len();
+            while let Some(proposal) = self.pending.front() {
+                bytes += proposal.len();
                 if !commands.is_empty() && bytes > FORWARD_BYTES {
                     break;
                 }
-                let draft = self.pending.pop_front().expect("just seen");
-                last = draft.id().counter;
+                let proposal = self.pending.pop_front().expect("just seen");
+                last = proposal.id().counter;
                 assert!(
-                    last > 0 && self.is_own(&draft),
+                    last > 0 && self.is_own(&proposal),
                     "REPLICA-2: only commands of this member's clients are forwarded"
                 );
-                commands.push(draft.into_bytes());
+                commands.push(proposal.into_bytes());
             }
             self.note_sent(last);
             let frame = Frame::Forward(self.core.term(), commands).encode();
@@ -284,10 +288,10 @@ impl Replica {
         out: &mut Vec<Effect>,
     ) {
         for command in commands {
-            let Ok(draft) = Draft::received(command) else {
+            let Ok(proposal) = Proposal::received(command) else {
                 continue;
             };
-            let id = draft.id();
+            let id = proposal.id();
             // A member forwards only its own clients' commands (REPLICA-2).
             if id.member != from || id.counter == 0 {
                 continue;
@@ -298,13 +302,13 @@ impl Replica {
             let is_old = is_old && !planted!(AcceptsOldForwards);
             if !self.core.is_leader() || is_old {
                 self.refuse(id, NotDone::LeaderChanged, out);
-            } else if !self.is_understood(&draft) {
+            } else if !self.is_understood(&proposal) {
                 self.refuse(id, NotDone::NotUnderstood, out);
-            } else if self.foreign_bytes + draft.len() > FOREIGN_BYTES {
+            } else if self.foreign_bytes + proposal.len() > FOREIGN_BYTES {
                 self.refuse(id, NotDone::TooMany, out);
             } else {
-                self.foreign_bytes += draft.len();
-                self.pending.push_back(draft);
+                self.foreign_bytes += proposal.len();
+                self.pending.push_back(proposal);
             }
         }
     }

@@ -1,6 +1,6 @@
 //! What a replica does at each tick, and how the leader promotes learners.
 
-use quorate_store::command::{Draft, Operation, RequestId};
+use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::{MemberChange, Requester, Role};
 
 use super::{Effect, Replica};
@@ -62,16 +62,16 @@ impl Replica {
     }
 
     pub(super) fn propose_own(&mut self, now: Now, operation: &Operation) {
-        let draft = self.own_draft(now, operation);
-        self.pending.push_back(draft);
+        let proposal = self.own_proposal(now, operation);
+        self.pending.push_back(proposal);
     }
 
-    pub(super) fn own_draft(&self, now: Now, operation: &Operation) -> Draft {
+    pub(super) fn own_proposal(&self, now: Now, operation: &Operation) -> Proposal {
         // Counter 0 marks a command that no client waits for (REPLICA-2).
         let id = RequestId {
             member: self.member,
             ..RequestId::default()
         };
-        Draft::requested_by(&Requester::Member, id, now.wall, operation)
+        Proposal::requested_by(&Requester::Member, id, now.wall, operation)
     }
 }

@@ -33,8 +33,8 @@ impl Replica {
         let unlogged = self.leases.take_unlogged(time, max, is_loggable);
         if !planted!(LeaseTimesNotLogged) {
             for leases in unlogged.chunks(LEASE_NOTES).map(<[_]>::to_vec) {
-                let draft = self.own_draft(now, &Operation::LeaseEnds { leases });
-                self.pending.push_front(draft);
+                let proposal = self.own_proposal(now, &Operation::LeaseEnds { leases });
+                self.pending.push_front(proposal);
             }
         }
         self.revoke_expired(now);
@@ -73,8 +73,8 @@ impl Replica {
         let expired = self.leases.take_expired(time, REVOCATION_ROUND);
         // In reverse, so that they end up at the front in the order of their expiration.
         for id in expired.into_iter().rev() {
-            let draft = self.own_draft(now, &Operation::LeaseRevoke { id });
-            self.pending.push_front(draft);
+            let proposal = self.own_proposal(now, &Operation::LeaseRevoke { id });
+            self.pending.push_front(proposal);
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use quorate_log::{EntryAt, MemoryDisk};
 use quorate_member::{DiskValues, Effect, Input, Machine, Now, Persisted, Renewal, Replica};
-use quorate_store::command::{Blob, Draft, Operation, Put, RequestId};
+use quorate_store::command::{Blob, Operation, Proposal, Put, RequestId};
 use quorate_store::{Requester, tree};
 
 /// Duration of a sync, in milliseconds.
@@ -80,17 +80,17 @@ impl Leader {
 
     /// Proposes commands at once, and waits for one sync.
     fn write(&mut self, operations: impl Iterator<Item = Operation>) {
-        let drafts = operations.map(|operation| {
+        let proposals = operations.map(|operation| {
             self.counter += 1;
             let id = RequestId {
                 member: 1,
                 incarnation: 1,
                 counter: self.counter,
             };
-            Draft::requested_by(&Requester::Member, id, self.now.wall, &operation)
+            Proposal::requested_by(&Requester::Member, id, self.now.wall, &operation)
         });
-        let drafts = drafts.collect();
-        self.step(Input::Propose(drafts));
+        let proposals = proposals.collect();
+        self.step(Input::Propose(proposals));
         self.run(SYNC_MS);
     }
 

@@ -5,7 +5,7 @@ use quorate_log::EntryAt;
 use quorate_member::transfer::Receiving;
 use quorate_member::{Effect, Input, Monotonic, Now, Persist, Persisted, Replica};
 use quorate_store::codec::Write as _;
-use quorate_store::command::{Draft, Operation, RequestId};
+use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::{ClusterTime, UnixMs};
 
 /// An id that no member has.
@@ -78,7 +78,7 @@ fn command(time: u64) -> Bytes {
         incarnation: 1,
         counter: 1,
     };
-    Draft::new(id, UnixMs(0), &Operation::Tick).stamp(ClusterTime(time))
+    Proposal::new(id, UnixMs(0), &Operation::Tick).stamp(ClusterTime(time))
 }
 
 #[test]

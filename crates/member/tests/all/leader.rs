@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_log::EntryAt;
 use quorate_member::{Effect, Input, Monotonic, NotDone, Now, Persisted, Replica};
 use quorate_store::codec::{Read, Write as _};
-use quorate_store::command::{Blob, Draft, Operation, Put, RequestId};
+use quorate_store::command::{Blob, Operation, Proposal, Put, RequestId};
 use quorate_store::{MemberChange, Requester, Role};
 
 const FORWARD_FRAME: u8 = 2;
@@ -142,19 +142,19 @@ fn write(member: u64) -> Input {
         incarnation: 1,
         counter: 1,
     };
-    let draft = Draft::requested_by(
+    let proposal = Proposal::requested_by(
         &Requester::Member,
         id,
         Now::default().wall,
         &Operation::Tick,
     );
     if member == 1 {
-        return Input::Propose(vec![draft]);
+        return Input::Propose(vec![proposal]);
     }
     let (from, mut frame) = (member, vec![2]);
     frame.u64(2);
     frame.u32(1);
-    frame.bytes(&draft.into_bytes());
+    frame.bytes(&proposal.into_bytes());
     let frame = frame.into();
     Input::Peer { from, frame }
 }
@@ -225,7 +225,7 @@ fn a_lost_connection_and_a_leader_transfer_end_the_delay() {
 }
 
 /// A put of about 1 MiB by a client of `member`.
-fn large_put(member: u64, counter: u64) -> Draft {
+fn large_put(member: u64, counter: u64) -> Proposal {
     let put = Put {
         key: "key".into(),
         value: Blob::new(vec![0; 1 << 20].into()),
@@ -239,7 +239,7 @@ fn large_put(member: u64, counter: u64) -> Draft {
         incarnation: 1,
         counter,
     };
-    Draft::requested_by(
+    Proposal::requested_by(
         &Requester::Member,
         id,
         Now::default().wall,
@@ -294,8 +294,8 @@ fn leader_without_a_quorum_refuses_forwarded_commands_beyond_its_limits() {
 #[test]
 fn commands_beyond_one_batch_are_appended_as_the_log_commits() {
     let (mut replica, now) = leading(3);
-    let drafts = (1..=160).map(|counter| large_put(1, counter)).collect();
-    step(&mut replica, now, Input::Propose(drafts));
+    let proposals = (1..=160).map(|counter| large_put(1, counter)).collect();
+    step(&mut replica, now, Input::Propose(proposals));
     assert!(replica.last_index() <= 2 + 64);
     for index in 3..=162 {
         step(&mut replica, now, response(3, APPEND_RESPONSE, index));
@@ -342,7 +342,7 @@ fn refused_membership_changes_do_not_fill_the_queue_of_forwarded_commands() {
         let mut frame = vec![FORWARD_FRAME];
         frame.u64(2);
         frame.u32(1);
-        frame.bytes(&Draft::new(id, now.wall, &operation).into_bytes());
+        frame.bytes(&Proposal::new(id, now.wall, &operation).into_bytes());
         let (input, mut effects) = (
             Input::Peer {
                 from: 2,

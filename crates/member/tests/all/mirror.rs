@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use quorate_log::EntryAt;
 use quorate_member::{Committed, LeaseEvent, Machine};
-use quorate_store::command::{Draft, Operation, RequestId};
+use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::mirror::{Change, V2Tree};
 use quorate_store::{BytesError, ClusterTime, Revision, UnixMs, ValueAt, Values};
 
@@ -20,12 +20,12 @@ impl Values for NoValues {
 /// Applies a command, and returns what the leader learns of leases.
 fn apply(machine: &mut Machine, change: Change) -> Vec<LeaseEvent> {
     let operation = Operation::Mirror(change);
-    let draft = Draft::new(RequestId::default(), UnixMs(0), &operation);
+    let proposal = Proposal::new(RequestId::default(), UnixMs(0), &operation);
     let (index, term) = machine.applied();
     let entry = Committed {
         index: index + 1,
         term,
-        data: draft.stamp(ClusterTime(0)),
+        data: proposal.stamp(ClusterTime(0)),
         place: EntryAt::default(),
     };
     let applied = machine.apply(&[entry], &NoValues).expect("no halt");

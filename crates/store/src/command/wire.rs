@@ -26,12 +26,12 @@ const TIME_AT: usize = ID_AT + 24;
 
 /// An encoded command without its cluster time.
 #[derive(Debug)]
-pub struct Draft {
+pub struct Proposal {
     bytes: Vec<u8>,
     leases: Vec<i64>,
 }
 
-impl Draft {
+impl Proposal {
     /// Encodes a command from [`Requester::Anonymous`].
     pub fn new(id: RequestId, wall: UnixMs, operation: &Operation) -> Self {
         Self::requested_by(&Requester::Anonymous, id, wall, operation)

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::*;
 use crate::codec::Read;
 use crate::command::{
-    Blob, Command, DeleteRange, Draft, Op as TxnOp, Operation, Put, RequestId, Txn,
+    Blob, Command, DeleteRange, Op as TxnOp, Operation, Proposal, Put, RequestId, Txn,
 };
 use crate::{
     BytesError, ClusterTime, KeyRange, LogPosition, Outcome, Revision, Store, UnixMs, ValueAt,
@@ -204,7 +204,8 @@ fn requests_round_trip_and_truncated_ones_are_refused() {
             op,
         };
         let operation = Operation::Tree(request.clone());
-        let entry = Draft::new(RequestId::default(), UnixMs(1), &operation).stamp(ClusterTime(2));
+        let entry =
+            Proposal::new(RequestId::default(), UnixMs(1), &operation).stamp(ClusterTime(2));
         let Operation::Tree(mut decoded) = Command::decode(&entry).unwrap().operation else {
             panic!()
         };

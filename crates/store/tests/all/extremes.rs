@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use quorate_store::codec::Write as _;
-use quorate_store::command::{Blob, DeleteRange, Draft, Operation, Put, RequestId};
+use quorate_store::command::{Blob, DeleteRange, Operation, Proposal, Put, RequestId};
 use quorate_store::{ClusterTime, Command, KeyRange, Requester, Revision, UnixMs, auth, mirror};
 
 use crate::support::{World, load, rows};
@@ -125,13 +125,13 @@ fn keep_working(world: &mut World) {
         assert!(change.sub < u32::MAX, "no position follows {change:?}");
     }
     for operation in operations {
-        let draft = Draft::requested_by(
+        let proposal = Proposal::requested_by(
             &Requester::Member,
             RequestId::default(),
             UnixMs(0),
             &operation,
         );
-        apply(world, &draft.stamp(ClusterTime(u64::MAX)));
+        apply(world, &proposal.stamp(ClusterTime(u64::MAX)));
     }
     while world.store.purge(100) {}
 }

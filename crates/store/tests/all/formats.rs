@@ -12,7 +12,7 @@ use bytes::Bytes;
 use quorate_store::auth::tree::{Patterns, Write};
 use quorate_store::auth::{Access, Change, Login};
 use quorate_store::command::{
-    Blob, Compare, DeleteRange, Draft, Op, Operand, Operation, Put, Range, Relation, RequestId,
+    Blob, Compare, DeleteRange, Op, Operand, Operation, Proposal, Put, Range, Relation, RequestId,
     Sort, SortTarget, Txn,
 };
 use quorate_store::{
@@ -52,7 +52,7 @@ fn command_encoding_is_stable() {
 
 fn commands_are(mut golden: Golden, operations: Vec<(&'static str, Operation)>) {
     for (name, mut operation) in operations {
-        let entry = Draft::new(ID, WALL, &operation).stamp(TIME);
+        let entry = Proposal::new(ID, WALL, &operation).stamp(TIME);
         let stored = golden.line(name, &entry);
         let mut command = Command::decode(&stored).expect("bytes of a command");
         assert_eq!((command.id, command.wall, command.time), (ID, WALL, TIME));
@@ -83,7 +83,7 @@ fn requester_encoding_is_stable() {
         ("a guest", Requester::Guest),
         ("a user", Requester::User { name, revision }),
     ] {
-        let entry = Draft::requested_by(&requester, ID, WALL, &Operation::Tick).stamp(TIME);
+        let entry = Proposal::requested_by(&requester, ID, WALL, &Operation::Tick).stamp(TIME);
         let stored = golden.line(who, &entry);
         assert_eq!(entry, stored, "{who} is written as it was");
         let command = Command::decode(&stored).expect("bytes of format 1");

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use quorate_store::command::{
-    Blob, Compare, DecodeError, DeleteRange, Draft, FORMAT, Limits, Op, Operand, Operation, Put,
+    Blob, Compare, DecodeError, DeleteRange, FORMAT, Limits, Op, Operand, Operation, Proposal, Put,
     Range, Relation, RequestId, SortTarget, Txn,
 };
 use quorate_store::{
@@ -133,7 +133,7 @@ fn commands_are_decoded_or_refused() {
         };
         decoded += 1;
         let encode = |command: &Command| {
-            Draft::new(command.id, command.wall, &command.operation).stamp(command.time)
+            Proposal::new(command.id, command.wall, &command.operation).stamp(command.time)
         };
         let written = encode(&command);
         let again = Command::decode(&written).expect("what was decoded can be written");
@@ -345,14 +345,15 @@ fn deepest_txn_fits_a_thread_and_deeper_ones_are_refused() {
     outcome.result.expect("it was done");
     let deeper = nested(129);
     assert_eq!(deeper.check(limits), Err(Refusal::TooManyOps));
-    let deeper = Draft::new(RequestId::default(), UnixMs(0), &deeper);
+    let deeper = Proposal::new(RequestId::default(), UnixMs(0), &deeper);
     let refused = Command::decode(&deeper.stamp(ClusterTime(0)));
     assert_eq!(refused, Err(DecodeError::Bad("depth of nested txns")));
 }
 
 #[test]
 fn newer_formats_are_refused_as_needing_an_upgrade() {
-    let entry = Draft::new(RequestId::default(), UnixMs(0), &Operation::Tick).stamp(ClusterTime(0));
+    let entry =
+        Proposal::new(RequestId::default(), UnixMs(0), &Operation::Tick).stamp(ClusterTime(0));
     for (at, newer) in [(0, FORMAT + 1), (2, 1), (3, 1)] {
         let mut bytes = entry.to_vec();
         bytes[at] = newer;

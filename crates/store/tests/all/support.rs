@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use quorate_store::command::{Draft, Operation, Range, RequestId};
+use quorate_store::command::{Operation, Proposal, Range, RequestId};
 use quorate_store::{
     BytesError, ClusterTime, Command, KeyRange, Loader, LogPosition, Outcome, Requester, Store,
     UnixMs, ValueAt, Values,
@@ -102,11 +102,11 @@ impl World {
             counter: self.count,
         };
         let wall = UnixMs(self.time.0.saturating_add(1_800_000_000_000));
-        let entry = Draft::requested_by(&self.requester, id, wall, operation).stamp(self.time);
+        let entry = Proposal::requested_by(&self.requester, id, wall, operation).stamp(self.time);
         assert_eq!(Command::stamp_of(&entry), Some(self.time));
         let command = Command::decode(&entry).expect("what was encoded is decoded");
         assert_eq!((command.id, command.wall), (id, wall));
-        let again = Draft::requested_by(&command.requester, id, wall, &command.operation);
+        let again = Proposal::requested_by(&command.requester, id, wall, &command.operation);
         let again = again.stamp(command.time);
         assert_eq!(entry, again, "decoding loses nothing of {operation:?}");
         (self.log.append(&entry), entry)

@@ -1,10 +1,10 @@
 //! The way of a write through a member: the waits of `node::space`, and the queue of proposals.
 
 use quorate_member::admission::{SpaceCheck, SpaceStep};
-use quorate_store::command::{Blob, Draft, Operation, Put, RequestId};
+use quorate_store::command::{Blob, Operation, Proposal, Put, RequestId};
 use quorate_store::{AlarmKind, Outcome};
 
-use super::host::{Proposal, Response, Wait, Write};
+use super::host::{AdmittedWrite, Response, Wait, Write};
 use super::site::Site;
 use crate::workload;
 
@@ -70,7 +70,7 @@ impl Site {
 
     pub(super) fn run_clients(&mut self, index: usize) {
         let now_ms = self.now_ms;
-        self.fail_proposals(index, |_, proposal| proposal.deadline_ms <= now_ms);
+        self.fail_proposals(index, |_, admitted| admitted.deadline_ms <= now_ms);
         for write in std::mem::take(&mut self.hosts[index].process_mut().writes) {
             let write = self.advance_write(index, write);
             self.hosts[index].process_mut().writes.extend(write);
@@ -184,7 +184,7 @@ impl Site {
         }
         let host = &mut self.hosts[index];
         let proposals = &host.process().proposals;
-        let bytes = proposals.values().map(|proposal| proposal.bytes).sum();
+        let bytes = proposals.values().map(|admitted| admitted.bytes).sum();
         let peers = host.store().members().len().saturating_sub(1);
         if !self
             .queue
@@ -200,13 +200,13 @@ impl Site {
         }
         host.node.counter += 1;
         let (counter, wall) = (host.node.counter, host.node.now(self.now_ms).wall);
-        let command = Draft::new(host.member().request_id(counter), wall, &write.operation);
-        let proposal = Proposal {
+        let command = Proposal::new(host.member().request_id(counter), wall, &write.operation);
+        let admitted = AdmittedWrite {
             ticket: write.ticket,
             bytes: command.len(),
             deadline_ms: self.now_ms + REQUEST_TIMEOUT_MS,
         };
-        host.process_mut().proposals.insert(counter, proposal);
+        host.process_mut().proposals.insert(counter, admitted);
         host.member_mut().propose(command);
         None
     }
@@ -228,22 +228,26 @@ impl Site {
         let own = (process.identity.member, process.identity.incarnation);
         for (id, outcome) in outcomes {
             if (id.member, id.incarnation) == own
-                && let Some(proposal) = process.proposals.remove(&id.counter)
+                && let Some(admitted) = process.proposals.remove(&id.counter)
             {
                 self.stats.tally.operations += 1;
                 self.responses
-                    .insert(proposal.ticket, Response::Applied(outcome));
+                    .insert(admitted.ticket, Response::Applied(outcome));
                 let acknowledged = self.acknowledged.entry(history).or_default();
                 *acknowledged = last_index.max(*acknowledged);
             }
         }
     }
 
-    pub(super) fn fail_proposals(&mut self, index: usize, fails: impl Fn(u64, &Proposal) -> bool) {
+    pub(super) fn fail_proposals(
+        &mut self,
+        index: usize,
+        fails: impl Fn(u64, &AdmittedWrite) -> bool,
+    ) {
         let proposals = &mut self.hosts[index].process_mut().proposals;
-        for (_, proposal) in proposals.extract_if(.., |counter, one| fails(*counter, one)) {
+        for (_, admitted) in proposals.extract_if(.., |counter, one| fails(*counter, one)) {
             self.responses
-                .insert(proposal.ticket, Response::Unavailable);
+                .insert(admitted.ticket, Response::Unavailable);
         }
     }
 }

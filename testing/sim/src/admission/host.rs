@@ -60,7 +60,7 @@ pub(super) struct Process {
     pub(super) transfers: BTreeMap<u64, Endpoint>,
     pub(super) writes: Vec<Write>,
     /// By request counter.
-    pub(super) proposals: BTreeMap<u64, Proposal>,
+    pub(super) proposals: BTreeMap<u64, AdmittedWrite>,
     pub(super) confirmed_reads: BTreeSet<u64>,
 }
 
@@ -113,7 +113,7 @@ pub(super) enum Wait {
 }
 
 /// An admitted write that is not applied yet.
-pub(super) struct Proposal {
+pub(super) struct AdmittedWrite {
     pub(super) ticket: u64,
     pub(super) bytes: usize,
     pub(super) deadline_ms: u64,

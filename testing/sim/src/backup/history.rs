@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_log::EntryAt;
 use quorate_member::Committed;
 use quorate_model::{Model, Times};
-use quorate_store::command::{Draft, Operation, RequestId};
+use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::{BytesError, ClusterTime, Command, UnixMs, ValueAt, Values};
 
 /// Index of the first entry: a new cluster starts at index 1.
@@ -86,7 +86,7 @@ impl History {
             counter: 1,
             ..RequestId::default()
         };
-        let data = Draft::new(id, wall, operation).stamp(ClusterTime(now));
+        let data = Proposal::new(id, wall, operation).stamp(ClusterTime(now));
         let command = Command::decode(&data).expect("the workload is valid");
         self.model.apply(&command, Times::default());
         self.push(data, now, wall.0 != EPOCH_MS + now);

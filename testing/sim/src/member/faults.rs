@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use quorate_log::segment_name;
 use quorate_member::{Applied, Committed, Halt, Wanted};
-use quorate_store::command::{Draft, Operation};
+use quorate_store::command::{Operation, Proposal};
 use quorate_store::{Command, Revision};
 
 use super::SimMember;
@@ -96,5 +96,5 @@ impl SimMember {
 
 fn without_effect(data: &Bytes) -> Bytes {
     let command = Command::decode(data).expect("it was decoded before");
-    Draft::new(command.id, command.wall, &Operation::Tick).stamp(command.time)
+    Proposal::new(command.id, command.wall, &Operation::Tick).stamp(command.time)
 }

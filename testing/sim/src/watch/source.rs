@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_member::Committed;
 use quorate_model::{Model, Times};
 use quorate_store::auth::{Access, Change};
-use quorate_store::command::{Blob, Draft, Operation, RequestId};
+use quorate_store::command::{Blob, Operation, Proposal, RequestId};
 use quorate_store::{ClusterTime, Command, KeyRange, Requester, Revision, Store, UnixMs, mirror};
 
 use super::state::{State, USER};
@@ -121,7 +121,7 @@ fn encode(state: &mut State, operation: &Operation) -> Bytes {
         counter: 1 + state.commands,
     };
     let now_ms = state.commands * COMMAND_MS;
-    Draft::requested_by(&Requester::Member, id, UnixMs(now_ms), operation)
+    Proposal::requested_by(&Requester::Member, id, UnixMs(now_ms), operation)
         .stamp(ClusterTime(now_ms))
 }
 

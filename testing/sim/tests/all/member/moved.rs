@@ -9,7 +9,7 @@ use quorate_log::{
 };
 use quorate_member::{Opened, write_genesis};
 use quorate_sim::disk::SimDisk;
-use quorate_store::command::{Blob, Draft, Operation, Put, RequestId};
+use quorate_store::command::{Blob, Operation, Proposal, Put, RequestId};
 use quorate_store::{BytesError, ClusterTime, Store, UnixMs, ValueAt, Values};
 
 const CONFIG: Config = Config {
@@ -38,7 +38,7 @@ fn entry(index: u64, key: &'static str, value: &Bytes) -> Entry {
         ignore_value: false,
         ignore_lease: false,
     };
-    let proposal = Draft::new(RequestId::default(), UnixMs(0), &Operation::Put(put));
+    let proposal = Proposal::new(RequestId::default(), UnixMs(0), &Operation::Put(put));
     Entry {
         index,
         term: 1,
