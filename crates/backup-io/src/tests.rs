@@ -167,7 +167,7 @@ fn a_backup_of_format_1_is_restored() {
     let version = restored
         .machine
         .store()
-        .file_at(b"k", restored.head.revision);
+        .version_at(b"k", restored.head.revision);
     let values = DiskValues(disk);
     let value = version.unwrap().read(b"k", &values).unwrap();
     assert_eq!(value, &b"too long to be inline 30"[..]);

@@ -289,7 +289,7 @@ impl Restored {
         head.revision = revision;
         // If a lease has ended since that revision, its keys were deleted or moved to another one.
         let changed = store.changes(revision.next());
-        let versions = changed.filter_map(|change| store.file_at(&change.key, revision));
+        let versions = changed.filter_map(|change| store.version_at(&change.key, revision));
         let mut ended = BTreeSet::from_iter(versions.map(|version| version.expiry.lease()));
         ended.retain(|id| *id != 0 && !store.leases().contains_key(id));
         let (ttl_s, ends) = (UNKNOWN_TTL_S, None);

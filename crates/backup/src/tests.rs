@@ -261,7 +261,7 @@ fn restore_checked(
     let restored = restore(repository, &repository.catalog()?, target, &mut journal)?;
     journal.sync()?;
     let (revision, values) = (restored.head.revision, DiskValues(journal.disk().clone()));
-    let version = restored.machine.store().file_at(b"k", revision).unwrap();
+    let version = restored.machine.store().version_at(b"k", revision).unwrap();
     assert_eq!(
         version.read(b"k", &values).unwrap(),
         value(revision.get()).as_bytes()

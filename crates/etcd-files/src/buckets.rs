@@ -10,8 +10,8 @@ use quorate_proto::etcdserverpb::AlarmMember;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::codec::{DecodeError, Read, Write};
 use quorate_store::{
-    Action, Alarm, ClusterTime, Deadline, FileVersion, LeaseTime, Member, Revision, UnixMs,
-    V2Event, ValueError, Values,
+    Action, Alarm, ClusterTime, Deadline, KeyVersion, LeaseTime, Member, Revision, UnixMs, V2Event,
+    ValueError, Values,
 };
 
 pub(crate) const ALARM: &[u8] = b"alarm";
@@ -132,10 +132,10 @@ pub(crate) fn decode_revision_key(key: &[u8]) -> Option<(u64, u64, bool)> {
 /// The value of a version.
 ///
 /// # Errors
-/// See [`FileVersion::read`].
+/// See [`KeyVersion::read`].
 pub fn key_value(
     key: &[u8],
-    version: &FileVersion,
+    version: &KeyVersion,
     values: &dyn Values,
 ) -> Result<Vec<u8>, ValueError> {
     let mut message = KeyValue {
@@ -153,7 +153,7 @@ pub fn key_value(
 }
 
 /// The length of [`key_value`], computed without reading the value.
-pub(crate) fn key_value_bytes(key: &[u8], version: &FileVersion) -> usize {
+pub(crate) fn key_value_bytes(key: &[u8], version: &KeyVersion) -> usize {
     let bytes = |tag, len: usize| match len {
         0 => 0,
         len => key_len(tag) + encoded_len_varint(len as u64) + len,
@@ -282,12 +282,12 @@ pub(crate) fn default_v2_event(count: u64) -> V2Event {
 }
 
 /// Whether a version needs a [`V2Row`].
-pub(crate) fn has_v2_row(version: &FileVersion) -> bool {
+pub(crate) fn has_v2_row(version: &KeyVersion) -> bool {
     version.expiry.deadline().is_some() || version.v2_event != default_v2_event(version.count)
 }
 
 impl V2Row {
-    pub(crate) fn of(version: &FileVersion) -> Self {
+    pub(crate) fn of(version: &KeyVersion) -> Self {
         Self {
             v2_event: version.v2_event,
             deadline: version.expiry.deadline().copied(),

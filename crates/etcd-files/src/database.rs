@@ -6,7 +6,7 @@ use std::fs::File;
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::mvccpb::KeyValue;
-use quorate_store::{Alarm, Auth, ClusterTime, Expiry, FileVersion, Revision, Value};
+use quorate_store::{Alarm, Auth, ClusterTime, Expiry, KeyVersion, Revision, Value};
 
 use super::bolt::Database;
 use super::buckets::{self, LeaseRow, QuorateHead, V2Row};
@@ -35,7 +35,7 @@ pub(crate) struct Metadata {
 pub(crate) struct Row {
     pub(crate) key: Bytes,
     /// Without its value.
-    pub(crate) version: FileVersion,
+    pub(crate) version: KeyVersion,
     pub(crate) value: Bytes,
 }
 
@@ -166,7 +166,7 @@ impl Metadata {
             None => (buckets::default_v2_event(count), None),
             Some(V2Row { v2_event, deadline }) => (v2_event, deadline),
         };
-        let version = FileVersion {
+        let version = KeyVersion {
             revision: Revision::new(revision),
             create: Revision::new(create),
             count,

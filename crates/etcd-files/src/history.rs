@@ -16,7 +16,7 @@ pub struct History<'a> {
 }
 
 /// A version of a key.
-pub struct KeyVersion {
+pub struct HistoryRow {
     /// The key and its value. Version 0 is a deletion.
     pub kv: KeyValue,
     /// Its position among the writes of its revision.
@@ -48,7 +48,7 @@ impl<'a> History<'a> {
     ///
     /// # Errors
     /// [`ImportError`].
-    pub fn versions(&mut self, out: &mut dyn FnMut(KeyVersion)) -> Result<i64, ImportError> {
+    pub fn versions(&mut self, out: &mut dyn FnMut(HistoryRow)) -> Result<i64, ImportError> {
         let last = self.metadata.versions(self.database, &mut |row| {
             out(key_version(row));
             Ok(())
@@ -58,13 +58,13 @@ impl<'a> History<'a> {
     }
 }
 
-fn key_version(row: Row) -> KeyVersion {
+fn key_version(row: Row) -> HistoryRow {
     let Row {
         key,
         version,
         value,
     } = row;
-    KeyVersion {
+    HistoryRow {
         sub: version.sub,
         kv: KeyValue {
             key,

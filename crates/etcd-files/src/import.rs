@@ -10,8 +10,8 @@ use bytes::Bytes;
 use quorate_log::{Config as JournalConfig, DirectoryId, Disk, Journal};
 use quorate_member::{Opened, begin_restored};
 use quorate_store::{
-    AlarmBy, AlarmKind, ClusterTime, DirVersion, FileVersion, Head, Key, Loader, Member, Revision,
-    dir_row, file_row,
+    AlarmBy, AlarmKind, ClusterTime, DirVersion, Head, Key, KeyVersion, Loader, Member, Revision,
+    dir_row, key_row,
 };
 
 use super::bolt::Database;
@@ -255,8 +255,8 @@ impl<'a, D: Disk> Import<'a, D> {
         let mut row = Vec::new();
         for (key, versions) in &self.keys.versions {
             for versions in versions.chunks(ROW_VERSIONS) {
-                let versions: Vec<&FileVersion> = versions.iter().collect();
-                file_row(key, &versions, &mut row);
+                let versions: Vec<&KeyVersion> = versions.iter().collect();
+                key_row(key, &versions, &mut row);
                 out(&row)?;
             }
         }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_store::command::{Limits, Op, Proposal, RequestId, Txn};
 use quorate_store::mirror::{Batch, Change};
 use quorate_store::{
-    AlarmKind, BytesError, ClusterTime, Command, FileVersion, InlineValue, KeyKind, LogPosition,
+    AlarmKind, BytesError, ClusterTime, Command, InlineValue, KeyKind, KeyVersion, LogPosition,
     Operation, Reply, Requester, Revision, Store, UnixMs, Value, ValueAt, ValueError, Values,
 };
 
@@ -190,19 +190,21 @@ impl<'a> Replay<'a> {
         revision: Revision,
     ) -> impl Iterator<Item = Result<Row, ValueError>> {
         let changes = self.store.changes(revision.next());
-        let files = changes.filter(|change| matches!(change.kind, KeyKind::File));
+        let files = changes.filter(|change| matches!(change.kind, KeyKind::Key));
         files.filter_map(|change| {
-            let version = self.store.file_written_at(&change.key, change.revision)?;
+            let version = self
+                .store
+                .version_written_at(&change.key, change.revision)?;
             Some(self.row(&change.key, version))
         })
     }
 
     /// A version with its value.
-    pub(crate) fn row(&self, key: &[u8], version: &FileVersion) -> Result<Row, ValueError> {
+    pub(crate) fn row(&self, key: &[u8], version: &KeyVersion) -> Result<Row, ValueError> {
         Ok(Row {
             key: Bytes::copy_from_slice(key),
             value: Bytes::from(version.read(key, &self.values)?.into_owned()),
-            version: FileVersion {
+            version: KeyVersion {
                 value: Value::empty(),
                 ..version.clone()
             },

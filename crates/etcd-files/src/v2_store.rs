@@ -16,7 +16,7 @@ use quorate_store::auth::{Change, tree as auth};
 use quorate_store::command::Blob;
 use quorate_store::tree::{self, Condition, Op, View, Write};
 use quorate_store::{
-    Auth, ClusterTime, Deadline, DirVersion, Expiry, FileVersion, Key, Operation, Requester,
+    Auth, ClusterTime, Deadline, DirVersion, Expiry, Key, KeyVersion, Operation, Requester,
     Revision, UnixMs, Value,
 };
 use serde_json::Value as Json;
@@ -233,8 +233,8 @@ impl V2Store {
         })
     }
 
-    fn key(&self, path: &[u8]) -> Option<&FileVersion> {
-        self.replay.store.file(path)
+    fn key(&self, path: &[u8]) -> Option<&KeyVersion> {
+        self.replay.store.live_version(path)
     }
 
     /// Returns whether the store accepted the operation.

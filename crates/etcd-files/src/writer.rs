@@ -121,7 +121,7 @@ fn write_keys(
         let values = source.read(|store, values| {
             let (mut step, mut bytes) = (Vec::new(), 0);
             for Version { key, revision, .. } in rest.iter().take(VALUES_STEP) {
-                let version = store.file_written_at(key, *revision);
+                let version = store.version_written_at(key, *revision);
                 let version = version.expect("the source purges nothing");
                 let value = buckets::key_value(key, version, values)?;
                 bytes += value.len();
@@ -157,7 +157,7 @@ fn write_quorate(
     for step in with_v2_row.collect::<Vec<_>>().chunks(STEP) {
         let v2_rows = source.with_store(|store| {
             let row = |version: &&Version| {
-                let version = store.file_written_at(&version.key, version.revision);
+                let version = store.version_written_at(&version.key, version.revision);
                 V2Row::of(version.expect("the source purges nothing")).encode()
             };
             step.iter().map(row).collect::<Vec<_>>()

@@ -13,8 +13,7 @@ use quorate_planted::planted;
 use quorate_store::codec::{DecodeError, Read, Write};
 use quorate_store::command::Blob;
 use quorate_store::{
-    ClusterTime, FileVersion, Key, Loader, Value, ValueAt, ValueError, Values, file_row,
-    file_versions,
+    ClusterTime, Key, KeyVersion, Loader, Value, ValueAt, ValueError, Values, key_row, key_versions,
 };
 
 use crate::Halt;
@@ -100,17 +99,17 @@ impl Sending {
 /// A row. If it describes a key, `key_row` has the key and its versions.
 struct Item {
     row: Bytes,
-    key_row: Option<(Key, Vec<FileVersion>)>,
+    key_row: Option<(Key, Vec<KeyVersion>)>,
 }
 
 impl Item {
     fn of(row: Bytes) -> Self {
-        let key_row = file_versions(&row).expect("a walk's own row");
+        let key_row = key_versions(&row).expect("a walk's own row");
         Self { row, key_row }
     }
 
     /// The versions whose values are in the log, and the locations of these.
-    fn logged(&self) -> impl Iterator<Item = (&Key, &FileVersion, &ValueAt)> {
+    fn logged(&self) -> impl Iterator<Item = (&Key, &KeyVersion, &ValueAt)> {
         self.key_row.iter().flat_map(|(key, versions)| {
             versions
                 .iter()
@@ -271,7 +270,7 @@ impl Receiving {
 
     fn row(&mut self, row: Bytes) -> Result<(), DecodeError> {
         self.rows += 1;
-        let Some((key, mut versions)) = file_versions(&row)? else {
+        let Some((key, mut versions)) = key_versions(&row)? else {
             // Only rows of keys refer to values.
             return self.loader.row(row);
         };
@@ -285,9 +284,9 @@ impl Receiving {
                 *at = location.ok_or(DecodeError::Bad("value of a row"))?;
             }
         }
-        let versions: Vec<&FileVersion> = versions.iter().collect();
+        let versions: Vec<&KeyVersion> = versions.iter().collect();
         let mut own = Vec::with_capacity(row.len());
-        file_row(&key, &versions, &mut own);
+        key_row(&key, &versions, &mut own);
         self.loader.row(own.into())
     }
 

@@ -103,6 +103,6 @@ impl Repairer {
 
 /// Whether the version still refers to the corrupt copy.
 fn is_referenced(store: &Store, corrupt: &CorruptValue) -> bool {
-    let version = store.file_written_at(&corrupt.key, corrupt.revision);
+    let version = store.version_written_at(&corrupt.key, corrupt.revision);
     version.is_some_and(|version| version.value == Value::Logged(corrupt.at))
 }

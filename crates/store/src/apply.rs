@@ -17,7 +17,7 @@ use crate::chain::Chain;
 use crate::command::{Command, DeleteRange, Operation, Put};
 use crate::store::{NewVersion, WriteBatch};
 use crate::{
-    Action, Alarm, Expiry, FileVersion, Key, KeyRange, KeyValue, LeaseTime, LogPosition, Refusal,
+    Action, Alarm, Expiry, Key, KeyRange, KeyValue, KeyVersion, LeaseTime, LogPosition, Refusal,
     Revision, Store, V2Event, ValueError, Values, auth, tree,
 };
 
@@ -203,7 +203,7 @@ impl Store {
         if put.lease != 0 && !self.leases.contains_key(&put.lease) {
             return Err(Refusal::LeaseNotFound { id: put.lease });
         }
-        if (put.ignore_value || put.ignore_lease) && self.file(&put.key).is_none() {
+        if (put.ignore_value || put.ignore_lease) && self.live_version(&put.key).is_none() {
             return Err(Refusal::KeyNotFound);
         }
         Ok(())
@@ -283,12 +283,12 @@ impl Store {
     pub(crate) fn live_in<'a>(
         &'a self,
         range: &KeyRange,
-    ) -> impl Iterator<Item = (&'a Key, &'a FileVersion)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a Key, &'a KeyVersion)> + use<'a> {
         let found = range.bounds().map(|bounds| self.keys.range(bounds));
         found
             .into_iter()
             .flatten()
-            .filter_map(|(key, chain): (&Key, &Chain<FileVersion>)| Some((key, chain.live()?)))
+            .filter_map(|(key, chain): (&Key, &Chain<KeyVersion>)| Some((key, chain.live()?)))
     }
 
     fn compact(&mut self, asked: i64) -> Result<Reply, Refusal> {
@@ -328,7 +328,7 @@ impl Store {
         for key in &lease.keys {
             // STORE-4
             let named = self
-                .file(key)
+                .live_version(key)
                 .is_some_and(|version| version.expiry.lease() == id);
             assert!(named, "each key of a lease names it");
             self.delete_key(batch, key, V2Event::shown(Action::Expire));

@@ -137,7 +137,7 @@ impl Expiry {
 
 /// A version of a key. v2 shows the key as a file if its name is a valid path.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct FileVersion {
+pub struct KeyVersion {
     /// The revision that wrote it (v3 `mod_revision`, v2 `modifiedIndex`).
     pub revision: Revision,
     /// The revision that created the key, also in its tombstone.
@@ -154,7 +154,7 @@ pub struct FileVersion {
     pub expiry: Expiry,
 }
 
-impl FileVersion {
+impl KeyVersion {
     /// Reads the value and checks its CRC. `key` is used for the error.
     ///
     /// # Errors
@@ -215,7 +215,7 @@ pub(crate) trait Versioned {
     fn is_tombstone(&self) -> bool;
 }
 
-impl Versioned for FileVersion {
+impl Versioned for KeyVersion {
     fn revision(&self) -> Revision {
         self.revision
     }

@@ -1,8 +1,8 @@
 //! Digests of single versions, which [`crate::Store::digest`] sums up.
 
-use crate::{DirVersion, ExpiresBy, FileVersion, Key, Value};
+use crate::{DirVersion, ExpiresBy, Key, KeyVersion, Value};
 
-pub(crate) fn of_key(key: &Key, version: &FileVersion) -> u64 {
+pub(crate) fn of_key(key: &Key, version: &KeyVersion) -> u64 {
     // Only length and checksum of a value count. Its location differs between members, and reading
     // its bytes would need the disk.
     let (len, value) = match &version.value {

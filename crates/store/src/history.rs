@@ -18,7 +18,7 @@ pub enum KeyKind {
     /// A directory entry, which only v2 sees.
     Dir,
     /// A key.
-    File,
+    Key,
 }
 
 /// A new version of an entry.
@@ -159,7 +159,7 @@ mod tests {
         Change {
             revision: Revision::new(revision),
             sub: 0,
-            kind: KeyKind::File,
+            kind: KeyKind::Key,
             key: Key::from(&b"k"[..]),
             wall: UnixMs(0),
         }

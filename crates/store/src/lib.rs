@@ -20,7 +20,7 @@
 //! # Revisions and versions
 //!
 //! Nothing is overwritten. The store has one counter, the [`Revision`], which each command that
-//! writes keys increases. A put adds a [`FileVersion`] with that revision to the key's *chain* of
+//! writes keys increases. A put adds a [`KeyVersion`] with that revision to the key's *chain* of
 //! versions, and a delete adds a *tombstone*. After `put a`, `put b`, `put a` and `delete b`:
 //!
 //! ```text
@@ -176,13 +176,13 @@ pub mod tree;
 pub use alarm::{Alarm, AlarmBy, AlarmKind};
 pub use apply::{Outcome, RangeReply, Reply, TxnReply};
 pub use auth::{Auth, Requester};
-pub use chain::{Action, Deadline, DirVersion, ExpiresBy, Expiry, FileVersion, V2Event};
+pub use chain::{Action, Deadline, DirVersion, ExpiresBy, Expiry, KeyVersion, V2Event};
 pub use command::{Command, Operation};
 pub use history::{Change, KeyKind, Position};
 pub use key::Key;
 pub use key_set::KeySet;
 pub use lease::{Lease, LeaseTime};
-pub use load::{Loader, file_versions};
+pub use load::{Loader, key_versions};
 pub use member::{Member, MemberChange, Role, StorageId};
 pub use range::{KeyEnd, KeyRange};
 pub use read::{RangeRows, ReadError, Row};
@@ -192,4 +192,4 @@ pub use store::{KeyValue, Store};
 pub use value::{
     BytesError, CorruptValue, InlineValue, LogPosition, Value, ValueAt, ValueError, Values,
 };
-pub use walk::{Cursor, Head, dir_row, file_row};
+pub use walk::{Cursor, Head, dir_row, key_row};

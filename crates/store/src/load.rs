@@ -20,8 +20,8 @@ use crate::mirror::Mirror;
 use crate::quota::dir_bytes;
 use crate::walk::unzigzag;
 use crate::{
-    Action, Alarm, AlarmBy, Change, ClusterTime, Deadline, DirVersion, Expiry, FileVersion,
-    InlineValue, Key, KeyKind, LeaseTime, Member, Revision, Store, UnixMs, V2Event, Value, ValueAt,
+    Action, Alarm, AlarmBy, Change, ClusterTime, Deadline, DirVersion, Expiry, InlineValue, Key,
+    KeyKind, KeyVersion, LeaseTime, Member, Revision, Store, UnixMs, V2Event, Value, ValueAt,
 };
 
 /// Builds a store from the rows of a walk.
@@ -33,7 +33,7 @@ pub struct Loader {
     store: Store,
     has_head: bool,
     /// The last key and directory. More of their versions may follow.
-    key: Option<(Key, Chain<FileVersion>)>,
+    key: Option<(Key, Chain<KeyVersion>)>,
     dir: Option<(Key, Chain<DirVersion>)>,
     history: Changes,
     /// Rows of wall-clock times, by ascending revision, and their last revision.
@@ -117,7 +117,7 @@ impl Loader {
                     last,
                     history,
                     &mut read,
-                    KeyKind::File,
+                    KeyKind::Key,
                     decode_key_version,
                 )?;
                 self.take_key(done)?;
@@ -180,7 +180,7 @@ impl Loader {
 
     /// Adds a key whose versions are complete, without compacted ones that were not purged when the
     /// walk began.
-    fn take_key(&mut self, done: Option<(Key, Chain<FileVersion>)>) -> Result<(), DecodeError> {
+    fn take_key(&mut self, done: Option<(Key, Chain<KeyVersion>)>) -> Result<(), DecodeError> {
         let Some((key, mut chain)) = done else {
             return Ok(());
         };
@@ -364,18 +364,18 @@ fn versions<V: Versioned>(
     Ok(before)
 }
 
-/// Decodes a row of [`crate::file_row`]; `None` for another kind of row.
+/// Decodes a row of [`crate::key_row`]; `None` for another kind of row.
 ///
 /// # Errors
 /// [`DecodeError`].
-pub fn file_versions(row: &Bytes) -> Result<Option<(Key, Vec<FileVersion>)>, DecodeError> {
+pub fn key_versions(row: &Bytes) -> Result<Option<(Key, Vec<KeyVersion>)>, DecodeError> {
     let mut read = Read::new(row.clone());
     if read.u8()? != KEY {
         return Ok(None);
     }
     let key = read.short_bytes(|bytes| Key::from(bytes))?;
     let count = read.varint()?;
-    let mut versions: Vec<FileVersion> = Vec::new();
+    let mut versions: Vec<KeyVersion> = Vec::new();
     for _ in 0..count {
         let before = versions.last().map_or(Revision::ZERO, |last| last.revision);
         versions.push(decode_key_version(&mut read, before)?);
@@ -384,7 +384,7 @@ pub fn file_versions(row: &Bytes) -> Result<Option<(Key, Vec<FileVersion>)>, Dec
     Ok(Some((key, versions)))
 }
 
-fn decode_key_version(read: &mut Read, before: Revision) -> Result<FileVersion, DecodeError> {
+fn decode_key_version(read: &mut Read, before: Revision) -> Result<KeyVersion, DecodeError> {
     let (revision, sub, v2_event) = decode_stamp(read, before)?;
     let flags = read.u8()?;
     // The creation is stored as its distance from this version, which is usually small.
@@ -420,7 +420,7 @@ fn decode_key_version(read: &mut Read, before: Revision) -> Result<FileVersion, 
         2 => Expiry::from_deadline(Some(decode_deadline(read)?)),
         _ => return Err(DecodeError::Bad("expiry")),
     };
-    Ok(FileVersion {
+    Ok(KeyVersion {
         revision,
         create,
         count,

@@ -1,6 +1,6 @@
 //! Sizes of versions and leases for the quota.
 
-use crate::{FileVersion, Key};
+use crate::{Key, KeyVersion};
 
 /// Bytes of a version, in addition to its key and value.
 pub(crate) const VERSION_BYTES: u64 = 256;
@@ -9,11 +9,11 @@ pub(crate) const VERSION_BYTES: u64 = 256;
 pub(crate) const LEASE_BYTES: u64 = 64;
 
 /// Bytes of a key's version.
-pub(crate) fn key_bytes(key: &Key, version: &FileVersion) -> u64 {
+pub(crate) fn key_bytes(key: &Key, version: &KeyVersion) -> u64 {
     VERSION_BYTES + key.len() as u64 + version.value.len() as u64
 }
 
-impl FileVersion {
+impl KeyVersion {
     /// The bytes that this version of `key` counts against the quota.
     pub fn quota_bytes(&self, key: &Key) -> u64 {
         key_bytes(key, self)

@@ -9,8 +9,7 @@ use core::ops::Bound;
 
 use crate::command::{Range, SortTarget};
 use crate::{
-    FileVersion, Key, KeyEnd, KeyRange, Refusal, Revision, Store, Value, ValueAt, ValueError,
-    Values,
+    Key, KeyEnd, KeyRange, KeyVersion, Refusal, Revision, Store, Value, ValueAt, ValueError, Values,
 };
 
 /// A key in a [`RangeRows`]. Its value is not read yet.
@@ -19,7 +18,7 @@ pub struct Row<'a> {
     /// The key.
     pub key: &'a Key,
     /// Its version at the requested revision.
-    pub version: &'a FileVersion,
+    pub version: &'a KeyVersion,
 }
 
 /// The result of a range.
@@ -94,7 +93,7 @@ impl Store {
         &'a self,
         range: &KeyRange,
         revision: Revision,
-    ) -> impl Iterator<Item = (&'a Key, Option<&'a FileVersion>)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a Key, Option<&'a KeyVersion>)> + use<'a> {
         assert!(revision <= self.revision, "{revision} is in the future");
         // Not `oldest`: a long read may continue after a compaction, until its versions are purged.
         assert!(revision >= self.unpurged, "{revision} is purged");
@@ -120,7 +119,7 @@ impl Store {
         after: &mut Option<(Key, Revision)>,
         (oldest, last): (Revision, Revision),
         max: usize,
-        out: &mut dyn FnMut(&Key, &FileVersion, bool),
+        out: &mut dyn FnMut(&Key, &KeyVersion, bool),
     ) -> bool {
         assert!(max > 0, "each call makes progress");
         assert!(oldest <= last, "{last} is compacted");
@@ -158,7 +157,7 @@ impl Store {
         &self,
         key: &[u8],
         before: Revision,
-    ) -> impl Iterator<Item = &FileVersion> + use<'_> {
+    ) -> impl Iterator<Item = &KeyVersion> + use<'_> {
         let (chain, oldest) = (self.keys.get(key), self.oldest());
         let up_to = move |revision: Revision| chain?.at(revision);
         // The version that was current at the compaction is the oldest visible one. Older ones may
@@ -280,7 +279,7 @@ impl Store {
 
 impl Range {
     /// Whether a version is within the revision bounds.
-    pub fn admits(&self, version: &FileVersion) -> bool {
+    pub fn admits(&self, version: &KeyVersion) -> bool {
         within(version.revision, self.min_mod, self.max_mod)
             && within(version.create, self.min_create, self.max_create)
     }
@@ -400,7 +399,7 @@ mod tests {
         };
         assert!(step(&store));
         while store.purge(10) {}
-        assert!(store.file(b"b").is_some() && store.keys.get(b"a").is_none());
+        assert!(store.live_version(b"b").is_some() && store.keys.get(b"a").is_none());
         while step(&store) {}
         assert_eq!(names(keys), b"bc");
     }

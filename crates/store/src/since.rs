@@ -173,7 +173,7 @@ mod tests {
             for change in changes {
                 cost += 1;
                 assert!((from..=last).contains(&change.revision));
-                if change.kind == KeyKind::File && range.contains(&change.key) {
+                if change.kind == KeyKind::Key && range.contains(&change.key) {
                     received.push(position_of(change));
                 }
             }
@@ -215,7 +215,7 @@ mod tests {
                 let range = range(&start, end);
                 let walked = store
                     .changes(from)
-                    .filter(|change| change.kind == KeyKind::File && range.contains(&change.key));
+                    .filter(|change| change.kind == KeyKind::Key && range.contains(&change.key));
                 let walked: Vec<Position> = walked.map(position_of).collect();
                 assert_eq!(
                     received(&store, &range, from).0,

@@ -24,7 +24,7 @@ use crate::mirror::Mirror;
 use crate::quota::{dir_bytes, key_bytes};
 use crate::{
     Alarm, AlarmBy, AlarmKind, Change, ClusterTime, Deadline, DirVersion, ExpiresBy, Expiry,
-    FileVersion, InlineValue, Key, KeyKind, Lease, LogPosition, Member, Position, Revision, Role,
+    InlineValue, Key, KeyKind, KeyVersion, Lease, LogPosition, Member, Position, Revision, Role,
     UnixMs, V2Event, Value, ValueAt, ValueError, Values,
 };
 
@@ -48,7 +48,7 @@ pub struct KeyValue {
 /// The replicated state.
 #[derive(Debug)]
 pub struct Store {
-    pub(crate) keys: KeyMap<Chain<FileVersion>>,
+    pub(crate) keys: KeyMap<Chain<KeyVersion>>,
     pub(crate) dirs: KeyMap<Chain<DirVersion>>,
     pub(crate) history: History,
     pub(crate) revision: Revision,
@@ -331,7 +331,7 @@ impl Store {
         // The newest version of each key is the state itself, and no compaction frees it.
         let older = self.versions - keys;
         self.history.len() as u64 * size_of::<Change>() as u64
-            + older * size_of::<FileVersion>() as u64
+            + older * size_of::<KeyVersion>() as u64
     }
 
     /// The revision of the change at index `index`, counted from the oldest.
@@ -348,27 +348,27 @@ impl Store {
     }
 
     /// The version of `key` written exactly at `revision`; may be a tombstone.
-    pub fn file_written_at(&self, key: &[u8], revision: Revision) -> Option<&FileVersion> {
+    pub fn version_written_at(&self, key: &[u8], revision: Revision) -> Option<&KeyVersion> {
         self.keys.get(key)?.written_at(revision)
     }
 
     /// The version of `key` at `revision`, if the key existed then.
-    pub fn file_at(&self, key: &[u8], revision: Revision) -> Option<&FileVersion> {
+    pub fn version_at(&self, key: &[u8], revision: Revision) -> Option<&KeyVersion> {
         self.keys.get(key)?.live_at(revision)
     }
 
     /// The current version of `key`, if the key exists.
-    pub fn file(&self, key: &[u8]) -> Option<&FileVersion> {
+    pub fn live_version(&self, key: &[u8]) -> Option<&KeyVersion> {
         self.keys.get(key)?.live()
     }
 
     /// A version with its value.
     ///
     /// # Errors
-    /// As [`FileVersion::read`].
+    /// As [`KeyVersion::read`].
     pub fn key_value(
         key: &Key,
-        version: &FileVersion,
+        version: &KeyVersion,
         values: &dyn Values,
     ) -> Result<KeyValue, ValueError> {
         let value = Bytes::from(version.read(key, values)?.into_owned());
@@ -379,7 +379,7 @@ impl Store {
     }
 
     /// A version with `value` left empty.
-    pub fn without_value(key: &Key, version: &FileVersion) -> KeyValue {
+    pub fn without_value(key: &Key, version: &KeyVersion) -> KeyValue {
         KeyValue {
             key: key.clone(),
             create: version.create,
@@ -424,11 +424,11 @@ impl Store {
     pub(crate) fn put_key(&mut self, batch: &mut WriteBatch, key: &Key, new: NewVersion) {
         assert!(!key.is_empty(), "requests without a key are refused");
         // Start as a new key. If the key exists, the closure continues its creation and count.
-        let version = FileVersion {
+        let version = KeyVersion {
             revision: batch.revision,
             create: batch.revision,
             count: 1,
-            sub: self.record(batch, KeyKind::File, key),
+            sub: self.record(batch, KeyKind::Key, key),
             v2_event: new.v2_event,
             value: new.value,
             expiry: new.expiry,
@@ -442,11 +442,11 @@ impl Store {
 
     /// Deletes a key, which must exist.
     pub(crate) fn delete_key(&mut self, batch: &mut WriteBatch, key: &Key, v2_event: V2Event) {
-        let version = FileVersion {
+        let version = KeyVersion {
             revision: batch.revision,
             create: batch.revision,
             count: 0,
-            sub: self.record(batch, KeyKind::File, key),
+            sub: self.record(batch, KeyKind::Key, key),
             v2_event,
             value: Value::empty(),
             expiry: Expiry::NONE,
@@ -463,8 +463,8 @@ impl Store {
     pub(crate) fn write_key(
         &mut self,
         key: &Key,
-        mut version: FileVersion,
-        inherit: impl FnOnce(&mut FileVersion, &FileVersion),
+        mut version: KeyVersion,
+        inherit: impl FnOnce(&mut KeyVersion, &KeyVersion),
     ) -> bool {
         // Every version counts against the quota until it is purged, tombstones included.
         self.count(key, &version);
@@ -618,7 +618,7 @@ impl Store {
 
     fn compact_chain(&mut self, kind: KeyKind, key: &Key, oldest: Revision) {
         match kind {
-            KeyKind::File => {
+            KeyKind::Key => {
                 // An earlier step of the purge may have removed the whole key.
                 let Some(chain) = self.keys.get_mut(key) else {
                     return;
@@ -665,7 +665,7 @@ impl Store {
         sub
     }
 
-    pub(crate) fn count(&mut self, key: &Key, version: &FileVersion) {
+    pub(crate) fn count(&mut self, key: &Key, version: &KeyVersion) {
         self.live_bytes += key_bytes(key, version);
         self.versions += 1;
         // These counts decide which segments a checkpoint keeps, and which are worth reclaiming.
@@ -674,7 +674,7 @@ impl Store {
         }
     }
 
-    fn uncount(&mut self, key: &Key, version: &FileVersion) {
+    fn uncount(&mut self, key: &Key, version: &KeyVersion) {
         self.subtract_bytes(key_bytes(key, version));
         assert!(self.versions > 0, "each version was counted");
         self.versions -= 1;
@@ -710,7 +710,7 @@ impl Store {
                 assert!(is_new, "a key is detached before it is attached again");
             }
             Some(ExpiresBy::Deadline(deadline)) => {
-                let due = (deadline.at, key.clone(), KeyKind::File);
+                let due = (deadline.at, key.clone(), KeyKind::Key);
                 assert!(self.deadlines.insert(due), "a key has one deadline");
             }
         }
@@ -730,7 +730,7 @@ impl Store {
             Some(ExpiresBy::Deadline(deadline)) => {
                 // A copied node's deadline may be paused. Overwriting the node ends the pause
                 // (MIRROR-3).
-                let due = (deadline.at, key.clone(), KeyKind::File);
+                let due = (deadline.at, key.clone(), KeyKind::Key);
                 assert!(
                     self.deadlines.remove(&due) || self.paused_deadlines.remove(&due),
                     "every deadline of a live key is queued"

@@ -16,7 +16,7 @@ use crate::codec::row::{ALARM, CLOCK_TIMES, DIR, HEAD, KEY, LEASE, MEMBER, MIRRO
 use crate::map::KeyMap;
 use crate::mirror::Mirror;
 use crate::{
-    Alarm, AlarmBy, Deadline, DirVersion, ExpiresBy, FileVersion, Key, LeaseTime, Member, Revision,
+    Alarm, AlarmBy, Deadline, DirVersion, ExpiresBy, Key, KeyVersion, LeaseTime, Member, Revision,
     Store, UnixMs, V2Event, Value,
 };
 
@@ -120,7 +120,7 @@ impl Store {
                 }
             }
             Stage::Keys(after) => {
-                match walk_map(&self.keys, after, (oldest, revision), max, out, file_row) {
+                match walk_map(&self.keys, after, (oldest, revision), max, out, key_row) {
                     Some(last) => Stage::Keys(Some(last)),
                     None => Stage::Dirs(None),
                 }
@@ -310,7 +310,7 @@ impl Head {
 }
 
 /// Encodes a key and some of its versions, oldest first.
-pub fn file_row(key: &Key, versions: &[&FileVersion], row: &mut Vec<u8>) {
+pub fn key_row(key: &Key, versions: &[&KeyVersion], row: &mut Vec<u8>) {
     begin_row(KEY, key, versions.len(), row);
     let mut before = Revision::ZERO;
     for version in versions {

@@ -134,7 +134,7 @@ impl Hub {
         }
         for change in changes {
             match change.kind {
-                KeyKind::File => index.notify(&change.key, change.revision),
+                KeyKind::Key => index.notify(&change.key, change.revision),
                 KeyKind::Dir => {}
             }
         }
@@ -352,7 +352,7 @@ mod tests {
         Change {
             revision: Revision::new(revision),
             sub: 0,
-            kind: KeyKind::File,
+            kind: KeyKind::Key,
             key: key.as_bytes().into(),
             wall: UnixMs(0),
         }

@@ -86,7 +86,7 @@ impl TreeHub {
         }
         for change in changes {
             let key = &change.key[..];
-            if change.kind == KeyKind::File && !tree::is_path(key) {
+            if change.kind == KeyKind::Key && !tree::is_path(key) {
                 continue;
             }
             watchers.wake_at(key, change.revision, false);
@@ -239,7 +239,7 @@ mod tests {
             register("/x", true),
         ];
         for (kind, woken) in [
-            (KeyKind::File, [true, false, true, true, false, false]),
+            (KeyKind::Key, [true, false, true, true, false, false]),
             (KeyKind::Dir, [true, false, true, true, true, false]),
         ] {
             let change = Change {

@@ -174,7 +174,7 @@ impl Watcher {
     }
 
     fn watches(&self, change: &Change) -> bool {
-        change.kind == KeyKind::File && self.registration.range().contains(&change.key)
+        change.kind == KeyKind::Key && self.registration.range().contains(&change.key)
     }
 
     /// Returns the event of a change, or `None` if the client does not want it.

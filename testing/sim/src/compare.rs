@@ -75,7 +75,7 @@ pub(crate) fn check_revision(model: &Model, store: &Store, values: &dyn Values, 
     assert_eq!(reply.kvs.len(), files.len(), "keys at revision {revision}");
     for (found, (key, file)) in reply.kvs.iter().zip(&files) {
         assert_eq!(*found, key_value(key, file), "P3: at revision {revision}");
-        let version = store.file_at(key, Revision::new(revision));
+        let version = store.version_at(key, Revision::new(revision));
         let due = version.and_then(|version| version.expiry.deadline());
         let found = due.map(|due| (due.at.0, due.shown.0));
         let expected = file.due.map(|due| (due.at, due.shown));

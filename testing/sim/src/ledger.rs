@@ -14,8 +14,8 @@ use quorate_log::EntryAt;
 use quorate_member::{Committed, Machine, Purged};
 use quorate_store::command::{Operation, RequestId};
 use quorate_store::{
-    BytesError, ClusterTime, Command, FileVersion, Member, Outcome, Store, Value, ValueAt, Values,
-    file_row, file_versions,
+    BytesError, ClusterTime, Command, KeyVersion, Member, Outcome, Store, Value, ValueAt, Values,
+    key_row, key_versions,
 };
 
 use crate::compare::{check_revision, check_state, rows};
@@ -238,7 +238,7 @@ impl Clone for Ledger {
 fn placeless(store: &Store) -> Vec<Bytes> {
     let rows = rows(store).into_iter().map(Bytes::from);
     let placeless = rows.map(|row| {
-        let Some((key, mut versions)) = file_versions(&row).expect("a walk's own row") else {
+        let Some((key, mut versions)) = key_versions(&row).expect("a walk's own row") else {
             return row;
         };
         for version in &mut versions {
@@ -246,9 +246,9 @@ fn placeless(store: &Store) -> Vec<Bytes> {
                 (at.segment, at.offset) = (0, 0);
             }
         }
-        let versions: Vec<&FileVersion> = versions.iter().collect();
+        let versions: Vec<&KeyVersion> = versions.iter().collect();
         let mut row = Vec::new();
-        file_row(&key, &versions, &mut row);
+        key_row(&key, &versions, &mut row);
         row.into()
     });
     placeless.collect()

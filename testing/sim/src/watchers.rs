@@ -221,10 +221,10 @@ pub(crate) fn store_event(
     values: &dyn Values,
 ) -> Result<Event, ValueError> {
     let key = &change.key;
-    let version = store.file_written_at(key, change.revision);
+    let version = store.version_written_at(key, change.revision);
     let version = version.expect("a change has a version");
     let value = (version.count > 0).then(|| version.read(key, values));
-    let previous = with_previous.then(|| store.file_at(key, change.revision.previous()));
+    let previous = with_previous.then(|| store.version_at(key, change.revision.previous()));
     let previous = previous.flatten().map(|version| version.read(key, values));
     let (value, previous) = (value.transpose()?, previous.transpose()?);
     let values = [value.as_deref(), previous.as_deref()];

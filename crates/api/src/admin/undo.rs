@@ -146,7 +146,7 @@ impl Difference {
 
     fn describe(&self, store: &Store, values: &dyn Values) -> Result<KeyDifference, ValueError> {
         let written_at = |revision: Option<Revision>| {
-            let found = revision.and_then(|revision| store.file_written_at(&self.key, revision));
+            let found = revision.and_then(|revision| store.version_written_at(&self.key, revision));
             let found = found.map(|found| version(store, &self.key, found, values));
             found.transpose()
         };
@@ -238,7 +238,7 @@ fn explain_lease(status: Status) -> Status {
 /// The error for a transaction whose comparisons failed.
 fn changed_meanwhile(store: &Store, differences: &[Difference]) -> Status {
     let changed = differences.iter().find(|one| {
-        let now = store.file(&one.key).map(|now| now.revision);
+        let now = store.live_version(&one.key).map(|now| now.revision);
         one.op.is_ok() && now != one.now
     });
     let key = changed.map_or_else(String::new, |one| {

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use bytes::BytesMut;
 use quorate_proto::mvccpb::event::EventType;
-use quorate_store::{Change, FileVersion, Key, Revision, Row, Store, ValueError, Values};
+use quorate_store::{Change, Key, KeyVersion, Revision, Row, Store, ValueError, Values};
 use quorate_stream::Event;
 
 use super::rows::{self, bytes_len, nested_len, number_len, put_bytes, put_len, put_number};
@@ -76,11 +76,11 @@ impl EventCache {
             return Ok(event.clone());
         }
         let version = store
-            .file_written_at(&change.key, change.revision)
+            .version_written_at(&change.key, change.revision)
             .expect("history names no version that is compacted");
         let prev = event_key
             .has_prev
-            .then(|| store.file_at(&change.key, before));
+            .then(|| store.version_at(&change.key, before));
         let event = encode(&change.key, version, prev.flatten(), values)?;
         let previous = cached.replace((event_key, event.clone()));
         self.bytes.fetch_add(event.bytes.len(), Relaxed);
@@ -115,8 +115,8 @@ impl Default for EventCache {
 /// Encodes an event as a field of a `WatchResponse`.
 fn encode(
     key: &Key,
-    version: &FileVersion,
-    prev: Option<&FileVersion>,
+    version: &KeyVersion,
+    prev: Option<&KeyVersion>,
     values: &dyn Values,
 ) -> Result<Event, ValueError> {
     let is_delete = version.count == 0;

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use crc_fast::{CrcAlgorithm, Digest};
 use quorate_etcd_files::{key_value, revision_key};
-use quorate_store::{FileVersion, Key, ReadError, Refusal, Revision};
+use quorate_store::{Key, KeyVersion, ReadError, Refusal, Revision};
 use tonic::Status;
 
 use super::status;
@@ -94,7 +94,7 @@ async fn digest(reader: &Arc<Reader>, revision: i64) -> Result<KeyspaceDigest, S
         let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
         digest.update(TABLE);
         scan.for_each(&mut versions, STEP, |(revision, _, key), store, values| {
-            let version = store.file_written_at(key, *revision);
+            let version = store.version_written_at(key, *revision);
             let version = version.ok_or_else(|| Refusal::Compacted {
                 asked: revision.to_wire(),
                 oldest: store.oldest(),
@@ -127,7 +127,7 @@ fn in_order(
     let mut replaced = Vec::new();
     let mut is_any_alive = false;
     let mut after = None;
-    let mut add = |key: &Key, version: &FileVersion, stands: bool| {
+    let mut add = |key: &Key, version: &KeyVersion, stands: bool| {
         // No version of etcd hashes a tombstone at the compacted revision.
         if version.count == 0 && version.revision == oldest {
             return;

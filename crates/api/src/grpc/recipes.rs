@@ -339,7 +339,7 @@ impl Api {
                 let (mut changes, last) = store.changes_for(range, from, &mut 0);
                 from = from.max(last.next());
                 match changes
-                    .find(|change| change.kind == KeyKind::File && range.contains(&change.key))
+                    .find(|change| change.kind == KeyKind::Key && range.contains(&change.key))
                 {
                     Some(change) => ControlFlow::Break(Some(change.revision)),
                     None => ControlFlow::Continue(last < store.revision()),

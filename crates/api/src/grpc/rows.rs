@@ -307,8 +307,7 @@ mod tests {
 
     use quorate_proto::{etcdserverpb::RangeResponse, mvccpb::KeyValue};
     use quorate_store::{
-        Action, BytesError, Expiry, FileVersion, InlineValue, Key, Revision, V2Event, Value,
-        ValueAt,
+        Action, BytesError, Expiry, InlineValue, Key, KeyVersion, Revision, V2Event, Value, ValueAt,
     };
 
     /// A log with one value.
@@ -320,8 +319,8 @@ mod tests {
         }
     }
 
-    fn version(value: Value, count: u64, expiry: Expiry) -> FileVersion {
-        FileVersion {
+    fn version(value: Value, count: u64, expiry: Expiry) -> KeyVersion {
+        KeyVersion {
             revision: Revision::new(1 << 40),
             create: Revision::new(300),
             count,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_log::{CopiedValue, Disk, EntryAt, Journal, LogError};
-use quorate_store::{Expiry, FileVersion, InlineValue, Key, Value, ValueAt};
+use quorate_store::{Expiry, InlineValue, Key, KeyVersion, Value, ValueAt};
 
 use super::super::database::Row;
 
@@ -15,7 +15,7 @@ const RECORD_BYTES: usize = 64;
 pub(super) struct Keys<D> {
     pub(super) journal: Journal<D>,
     /// All versions of each key, oldest first.
-    pub(super) versions: BTreeMap<Key, Vec<FileVersion>>,
+    pub(super) versions: BTreeMap<Key, Vec<KeyVersion>>,
     buffer: Vec<Row>,
     buffered_bytes: usize,
 }
@@ -67,7 +67,7 @@ impl<D: Disk> Keys<D> {
                 Some(inline) => Value::Inline(inline),
                 None => logged(positions.next().expect("one per long value"), &row.value),
             };
-            let version = FileVersion {
+            let version = KeyVersion {
                 value,
                 ..row.version
             };
@@ -76,7 +76,7 @@ impl<D: Disk> Keys<D> {
         Ok(())
     }
 
-    fn push(&mut self, key: &[u8], mut version: FileVersion) {
+    fn push(&mut self, key: &[u8], mut version: KeyVersion) {
         let versions = self.versions.entry(Key::from(key)).or_default();
         if let Some(last) = versions.last().filter(|last| last.count > 0)
             && version.count == 0
@@ -91,7 +91,7 @@ impl<D: Disk> Keys<D> {
     /// Detaches keys from leases that do not exist. Returns how many.
     pub(super) fn detach_leases(&mut self, exists: impl Fn(i64) -> bool) -> usize {
         let last = self.versions.values_mut().filter_map(|all| all.last_mut());
-        let is_orphan = |last: &&mut FileVersion| {
+        let is_orphan = |last: &&mut KeyVersion| {
             let lease = last.expiry.lease();
             lease != 0 && !exists(lease)
         };

@@ -83,7 +83,7 @@ impl Pending<'_> {
     fn put(&mut self, put: &Put) -> Result<bool, ValueError> {
         let previous = self
             .store
-            .file(&put.key)
+            .live_version(&put.key)
             .filter(|_| !self.writes.contains_key(&put.key));
         let (mut value, mut lease) = (put.value.clone(), put.lease);
         match previous {

@@ -106,7 +106,7 @@ fn v2_keys_are_moved_below_a_prefix_or_excluded() {
     imported(&case, "v2", Some("/from/v2"));
     let (machine, _) = case.opened().unwrap();
     let store = machine.store();
-    assert!(store.file(b"/from/v2/a").is_some() && store.file(b"/a").is_none());
+    assert!(store.live_version(b"/from/v2/a").is_some() && store.live_version(b"/a").is_none());
     let view = View::new(store, store.revision());
     let entries: Vec<_> = view
         .entries_below(b"")

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_store::tree::Path;
 use quorate_store::{
-    Action, ClusterTime, Deadline, DirVersion, Expiry, FileVersion, Head, Key, Loader, Revision,
-    Store, UnixMs, V2Event, Value, dir_row, file_row,
+    Action, ClusterTime, Deadline, DirVersion, Expiry, Head, Key, KeyVersion, Loader, Revision,
+    Store, UnixMs, V2Event, Value, dir_row, key_row,
 };
 use serde::Deserialize;
 
@@ -38,7 +38,7 @@ pub(super) struct Node {
 /// Keys and directories by path.
 #[derive(Default)]
 pub(super) struct Nodes {
-    keys: BTreeMap<Key, FileVersion>,
+    keys: BTreeMap<Key, KeyVersion>,
     directories: BTreeMap<Key, DirVersion>,
 }
 
@@ -70,7 +70,7 @@ impl Nodes {
         deadline: Option<Deadline>,
         value: Value,
     ) {
-        let version = FileVersion {
+        let version = KeyVersion {
             revision: modified,
             create: created,
             // The snapshot does not say how often the key was written.
@@ -100,7 +100,7 @@ impl Nodes {
         head.rows(&mut |row| rows.push(Bytes::copy_from_slice(row)));
         let mut row = Vec::new();
         for (key, version) in &self.keys {
-            file_row(key, &[version], &mut row);
+            key_row(key, &[version], &mut row);
             rows.push(Bytes::copy_from_slice(&row));
         }
         for (path, version) in &self.directories {

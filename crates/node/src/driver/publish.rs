@@ -68,11 +68,11 @@ impl Driver {
             ..
         } = change;
         match kind {
-            KeyKind::File => {
-                let file = store.file_written_at(key, *revision);
+            KeyKind::Key => {
+                let file = store.version_written_at(key, *revision);
                 let expired =
                     file.is_some_and(|file| file.v2_event == V2Event::shown(Action::Expire));
-                let before = || store.file_at(key, revision.previous());
+                let before = || store.version_at(key, revision.previous());
                 expired && before().is_some_and(|file| file.expiry.deadline().is_some())
             }
             KeyKind::Dir => {

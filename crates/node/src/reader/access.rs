@@ -210,7 +210,7 @@ impl Reader {
         let mut waits = Waits::default();
         let read = poll_fn(|context| {
             waits.poll(context, &self.state, |machine, values| {
-                let version = machine.store().file_written_at(&key, revision);
+                let version = machine.store().version_written_at(&key, revision);
                 let value = version
                     .map(|version| version.read(&key, values))
                     .transpose();

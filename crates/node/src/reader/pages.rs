@@ -138,7 +138,7 @@ impl<E: RangeEncoder> Pages<E> {
         let candidates: &mut dyn Iterator<Item = _> = match &self.rest {
             Rest::InOrder(range) => &mut store.visit(range, revision),
             Rest::Sorted(keys) => &mut keys.as_slice().iter().map(|key| {
-                let version = store.file_at(key, revision);
+                let version = store.version_at(key, revision);
                 (key, Some(version.expect("PAGES-1")))
             }),
         };

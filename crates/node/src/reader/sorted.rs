@@ -12,7 +12,7 @@ use std::ops;
 use std::sync::Arc;
 
 use quorate_store::command::{Range, SortTarget};
-use quorate_store::{FileVersion, Key, ReadError, Revision, Row};
+use quorate_store::{Key, KeyVersion, ReadError, Revision, Row};
 
 use super::encoder::RangeEncoder;
 use super::pinned::Pinned;
@@ -83,7 +83,7 @@ fn collect(
 }
 
 /// Returns the sort key of a version; 0 for targets that are not numbers.
-fn rank(target: SortTarget, version: &FileVersion) -> u64 {
+fn rank(target: SortTarget, version: &KeyVersion) -> u64 {
     match target {
         SortTarget::Key | SortTarget::Value => 0,
         SortTarget::Version => version.count,
@@ -151,7 +151,7 @@ fn rank_values(
     }
     let mut read_values = |rows: &mut [Ranked], visit: &mut dyn FnMut(&mut Ranked, &[u8])| {
         scan.for_each(rows, STEP_KEYS, |row, store, values| {
-            let version = store.file_at(&row.key, revision).expect("PAGES-1");
+            let version = store.version_at(&row.key, revision).expect("PAGES-1");
             visit(row, &version.read(&row.key, values)?);
             Ok(version.value.len())
         })

@@ -9,7 +9,7 @@ use quorate_planted::planted;
 use crate::mirror::{Batch, Change, Mirror, Refusal, V2Batch, V2Tree, Write};
 use crate::store::WriteBatch;
 use crate::{
-    Action, Auth, ClusterTime, Expiry, FileVersion, Key, KeyKind, LeaseTime, LogPosition, Revision,
+    Action, Auth, ClusterTime, Expiry, Key, KeyKind, KeyVersion, LeaseTime, LogPosition, Revision,
     Store, UnixMs, V2Event, tree,
 };
 
@@ -123,7 +123,7 @@ impl Store {
         };
         let (keys, dirs) = (&self.keys, &self.dirs);
         let written_at = |key: &Key, kind: KeyKind| match kind {
-            KeyKind::File => Some(keys.get(key)?.live()?.revision),
+            KeyKind::Key => Some(keys.get(key)?.live()?.revision),
             KeyKind::Dir => Some(dirs.get(key)?.live()?.revision),
         };
         let deadlines = core::mem::take(&mut self.deadlines).into_iter();
@@ -257,7 +257,7 @@ impl Store {
             1 => Action::Create,
             _ => Action::Update,
         };
-        let version = FileVersion {
+        let version = KeyVersion {
             revision: write.revision,
             create: if is_deletion {
                 write.revision
@@ -265,7 +265,7 @@ impl Store {
                 write.create
             },
             count: write.version,
-            sub: self.record(&mut batch, KeyKind::File, &key),
+            sub: self.record(&mut batch, KeyKind::Key, &key),
             v2_event: V2Event::shown(action),
             value: batch.value(&write.value),
             expiry: Expiry::from_lease(write.lease),

@@ -13,7 +13,7 @@ use core::cmp::Ordering;
 use crate::command::{Compare, Op, Operand, Range, Relation, Txn};
 use crate::store::WriteBatch;
 use crate::{
-    FileVersion, Key, RangeReply, ReadError, Refusal, Reply, Store, TxnReply, ValueError, Values,
+    Key, KeyVersion, RangeReply, ReadError, Refusal, Reply, Store, TxnReply, ValueError, Values,
 };
 
 /// Whether each txn, outer before inner, takes its success branch.
@@ -215,10 +215,10 @@ impl Compare {
     /// For a missing key, numbers compare as 0 and value comparisons fail.
     fn holds_for(
         &self,
-        found: Option<(&Key, &FileVersion)>,
+        found: Option<(&Key, &KeyVersion)>,
         values: &dyn Values,
     ) -> Result<bool, ValueError> {
-        let number = |of: fn(&FileVersion) -> i64| found.map_or(0, |(_, version)| of(version));
+        let number = |of: fn(&KeyVersion) -> i64| found.map_or(0, |(_, version)| of(version));
         let ordering = match &self.operand {
             Operand::Version(operand) => number(|v| v.count as i64).cmp(operand),
             Operand::Create(operand) => number(|v| v.create.to_wire()).cmp(operand),

@@ -11,7 +11,7 @@ use crate::command::mirror::{V2Node, V2Tree, V2Write};
 use crate::path;
 use crate::store::{NewVersion, WriteBatch};
 use crate::{
-    Action, ClusterTime, Deadline, Expiry, FileVersion, Key, Revision, Store, UnixMs, V2Event,
+    Action, ClusterTime, Deadline, Expiry, Key, KeyVersion, Revision, Store, UnixMs, V2Event,
     Value, ValueError, Values,
 };
 
@@ -83,7 +83,7 @@ pub(crate) fn expire(store: &mut Store, batch: &mut WriteBatch) {
         };
         let mut tree = Tree { store, batch };
         match kind {
-            crate::KeyKind::File => {
+            crate::KeyKind::Key => {
                 tree.store
                     .delete_key(tree.batch, &key, V2Event::shown(Action::Expire));
             }
@@ -327,12 +327,12 @@ impl Tree<'_> {
             self.store
                 .put_dir(self.batch, &key, v2_event, (*create, *create), deadline);
         } else {
-            let version = FileVersion {
+            let version = KeyVersion {
                 revision: self.batch.revision,
                 create: *create,
                 // v2 does not count the versions of a key.
                 count: 1 + u64::from(*create < self.batch.revision),
-                sub: self.store.record(self.batch, crate::KeyKind::File, &key),
+                sub: self.store.record(self.batch, crate::KeyKind::Key, &key),
                 v2_event,
                 value: self.batch.value(&node.value),
                 expiry: Expiry::from_deadline(deadline),
@@ -350,7 +350,7 @@ impl Tree<'_> {
         dir: bool,
         write: &Write,
         v2_event: V2Event,
-        old: Option<&FileVersion>,
+        old: Option<&KeyVersion>,
     ) {
         let key = Key::from(path.as_bytes());
         let deadline = self.deadline(write.ttl_s);
@@ -380,7 +380,7 @@ impl Tree<'_> {
     }
 
     /// Replaces the content of an existing file and keeps its `createdIndex`.
-    fn rewrite(&mut self, key: &Key, old: &FileVersion, write: &Write, action: Action) {
+    fn rewrite(&mut self, key: &Key, old: &KeyVersion, write: &Write, action: Action) {
         let new = NewVersion {
             value: self.value(write, Some(old)),
             // The TTL is replaced, too: an update without one makes the file permanent.
@@ -440,7 +440,7 @@ impl Tree<'_> {
         path: &Path,
         condition: &Condition,
         values: &dyn Values,
-    ) -> Result<Result<FileVersion, Refusal>, ValueError> {
+    ) -> Result<Result<KeyVersion, Refusal>, ValueError> {
         let version = match self.view().find(path) {
             Ok(FileOrDir::File(version)) => version,
             Ok(FileOrDir::Dir(_)) => {
@@ -466,7 +466,7 @@ impl Tree<'_> {
     }
 
     /// The value to write; a refresh keeps the old one.
-    fn value(&self, write: &Write, old: Option<&FileVersion>) -> Value {
+    fn value(&self, write: &Write, old: Option<&KeyVersion>) -> Value {
         assert!(old.is_some() || !write.refresh, "nothing to refresh");
         match old {
             Some(old) if write.refresh => old.value.clone(),

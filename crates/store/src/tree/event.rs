@@ -7,8 +7,8 @@ use core::ops::Bound;
 use crate::path;
 use crate::since::{FEW, Search};
 use crate::{
-    Action, Change, Deadline, FileVersion, Key, KeyKind, Position, Revision, Store, UnixMs,
-    V2Event, ValueError, Values,
+    Action, Change, Deadline, Key, KeyKind, KeyVersion, Position, Revision, Store, UnixMs, V2Event,
+    ValueError, Values,
 };
 
 use super::Path;
@@ -62,7 +62,7 @@ impl Event {
     /// The event of a refresh is only returned to its writer, not to watchers.
     ///
     /// # Errors
-    /// As [`FileVersion::read`].
+    /// As [`KeyVersion::read`].
     pub fn of(
         store: &Store,
         change: &Change,
@@ -82,9 +82,9 @@ impl Event {
         // The previous node is not stored with the event. It is read from the revision before.
         let before = View::new(store, revision.previous());
         let (node, previous) = match kind {
-            KeyKind::File => {
+            KeyKind::Key => {
                 let version = store
-                    .file_written_at(key, *revision)
+                    .version_written_at(key, *revision)
                     .expect("a change's version");
                 let mut node = Node::of_file(key, version, values)?;
                 if version.count == 0 {
@@ -112,7 +112,9 @@ impl Event {
                     },
                 );
                 // If the directory replaced a file, the previous node is the file.
-                let replaced = store.file_written_at(key, *revision).and(before.file(key));
+                let replaced = store
+                    .version_written_at(key, *revision)
+                    .and(before.file(key));
                 let found = replaced.map(FileOrDir::File);
                 (node, found.or_else(|| before.dir(key).map(FileOrDir::Dir)))
             }
@@ -135,7 +137,7 @@ impl Event {
 }
 
 impl Node {
-    fn of_file(path: &Key, version: &FileVersion, values: &dyn Values) -> Result<Self, ValueError> {
+    fn of_file(path: &Key, version: &KeyVersion, values: &dyn Values) -> Result<Self, ValueError> {
         Ok(Self {
             path: path.clone(),
             value: Some(Bytes::from(version.read(path, values)?.into_owned())),
@@ -172,8 +174,8 @@ fn v2_event(store: &Store, change: &Change) -> Option<V2Event> {
         ..
     } = change;
     match kind {
-        KeyKind::File => {
-            let version = store.file_written_at(key, *revision);
+        KeyKind::Key => {
+            let version = store.version_written_at(key, *revision);
             version
                 .map(|version| version.v2_event)
                 .filter(|_| path::is_path(key))

@@ -15,7 +15,7 @@ use core::ops::Bound;
 use crate::chain::Chain;
 use crate::map::Range;
 use crate::path::{self, Path};
-use crate::{DirVersion, FileVersion, Key, Revision, Store};
+use crate::{DirVersion, Key, KeyVersion, Revision, Store};
 
 use super::view::{DirImage, FileOrDir, View};
 
@@ -105,7 +105,7 @@ pub struct Walk<'l, 'a> {
     lister: &'l mut Lister,
     store: &'a Store,
     view: View<'a>,
-    keys: Near<'a, FileVersion>,
+    keys: Near<'a, KeyVersion>,
     dirs: Near<'a, DirVersion>,
 }
 
@@ -196,7 +196,7 @@ impl<'a> Walk<'_, 'a> {
         &mut self,
         from: &[u8],
         prefix: &[u8],
-    ) -> Option<(&'a Key, Option<&'a FileVersion>, Option<&'a DirVersion>)> {
+    ) -> Option<(&'a Key, Option<&'a KeyVersion>, Option<&'a DirVersion>)> {
         let at = self.lister.at;
         let store = self.store;
         let search = |from: &[u8]| store.keys.range(starting_at(from));

@@ -3,7 +3,7 @@
 use core::ops::Bound;
 
 use crate::path;
-use crate::{Deadline, DirVersion, FileVersion, Key, Revision, Store};
+use crate::{Deadline, DirVersion, Key, KeyVersion, Revision, Store};
 
 use super::{Path, Refusal};
 
@@ -18,7 +18,7 @@ pub struct View<'a> {
 #[derive(Clone, Copy, Debug)]
 pub enum FileOrDir<'a> {
     /// A file. There may be keys below it (one-store.md M2).
-    File(&'a FileVersion),
+    File(&'a KeyVersion),
     /// A directory.
     Dir(DirImage<'a>),
 }
@@ -45,7 +45,7 @@ impl<'a> DirImage<'a> {
     }
 
     /// For a directory without an entry, from the first key below it.
-    pub(super) fn implied(first: &FileVersion) -> Self {
+    pub(super) fn implied(first: &KeyVersion) -> Self {
         Self {
             created: first.create,
             modified: first.create,
@@ -61,7 +61,7 @@ impl<'a> View<'a> {
     }
 
     /// The file at a path or key.
-    pub fn file(&self, path: &[u8]) -> Option<&'a FileVersion> {
+    pub fn file(&self, path: &[u8]) -> Option<&'a KeyVersion> {
         self.store.keys.get(path)?.live_at(self.at)
     }
 
@@ -130,7 +130,7 @@ impl<'a> View<'a> {
     pub(super) fn keys_below(
         &self,
         path: &[u8],
-    ) -> impl Iterator<Item = (&'a Key, &'a FileVersion)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a Key, &'a KeyVersion)> + use<'a> {
         let at = self.at;
         let [start, end] = bounds_below(path);
         let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));

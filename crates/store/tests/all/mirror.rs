@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_store::command::{Blob, Limits, Operation, Range};
 use quorate_store::mirror::{Batch, Change, V2Batch, V2Node, V2Tree, V2Write, Write};
 use quorate_store::tree::{Path, View, ancestors};
-use quorate_store::{FileVersion, Key, KeyRange, Revision, Store, file_versions};
+use quorate_store::{Key, KeyRange, KeyVersion, Revision, Store, key_versions};
 
 use crate::support::generate::Generator;
 use crate::support::{FakeLog, Rng, World, print, rows};
@@ -219,7 +219,7 @@ fn versions(source: &World) -> Vec<Write> {
     let rows = rows(&source.store, 100);
     let keys = rows
         .iter()
-        .filter_map(|row| file_versions(row).expect("a row"));
+        .filter_map(|row| key_versions(row).expect("a row"));
     let mut writes = Vec::new();
     for (key, versions) in keys {
         writes.extend(versions.into_iter().map(|version| Write {
@@ -236,7 +236,7 @@ fn versions(source: &World) -> Vec<Write> {
     writes
 }
 
-fn read(log: &FakeLog, key: &Key, version: &FileVersion) -> Bytes {
+fn read(log: &FakeLog, key: &Key, version: &KeyVersion) -> Bytes {
     let value = version.read(key, log).expect("the log has every value");
     Bytes::from(value.into_owned())
 }
@@ -267,7 +267,7 @@ fn all_reads(world: &World) -> String {
         }
     }
     for change in store.changes(store.oldest()) {
-        let version = store.file_written_at(&change.key, change.revision);
+        let version = store.version_written_at(&change.key, change.revision);
         // When a deleted key was created is not part of etcd's event, and may have been compacted.
         let version = version.filter(|version| version.count > 0);
         let version = version.map(|version| (version.create, version.count));

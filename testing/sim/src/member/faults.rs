@@ -65,7 +65,7 @@ impl SimMember {
 
     /// Returns the value that the member would send to a peer for a repair.
     pub(crate) fn value(&self, key: &[u8], revision: Revision) -> Option<Bytes> {
-        let version = self.machine.store().file_written_at(key, revision)?;
+        let version = self.machine.store().version_written_at(key, revision)?;
         let value = version.read(key, &self.values).ok()?;
         Some(Bytes::copy_from_slice(&value))
     }

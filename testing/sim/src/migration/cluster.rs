@@ -96,9 +96,9 @@ impl NewCluster {
         for change in self
             .store
             .changes(from)
-            .filter(|change| change.kind == KeyKind::File)
+            .filter(|change| change.kind == KeyKind::Key)
         {
-            let version = self.store.file_written_at(&change.key, change.revision);
+            let version = self.store.version_written_at(&change.key, change.revision);
             let kv = match version.filter(|version| version.count > 0) {
                 Some(version) => {
                     key_value(&Store::key_value(&change.key, version, &NoLog).expect("inline"))

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_proto::inspect::{HistoryRequest, HistoryResponse, Version};
 use quorate_store::{
-    FileVersion, Key, KeyRange, Position, Refusal, Requester, Revision, Store, ValueError, Values,
+    Key, KeyRange, KeyVersion, Position, Refusal, Requester, Revision, Store, ValueError, Values,
 };
 use tonic::Status;
 
@@ -55,7 +55,7 @@ impl Api {
 pub(crate) fn version(
     store: &Store,
     key: &Key,
-    version: &FileVersion,
+    version: &KeyVersion,
     values: &dyn Values,
 ) -> Result<Version, ValueError> {
     let (revision, sub) = (version.revision, version.sub);

@@ -11,7 +11,7 @@ use quorate_proto::inspect::{
     Usage, UsageRequest, UsageResponse, Writes, WritesRequest, WritesResponse,
 };
 use quorate_recipes::prefix_end;
-use quorate_store::{FileVersion, Key, KeyKind, KeyRange, Position, Requester, Revision, Store};
+use quorate_store::{Key, KeyKind, KeyRange, KeyVersion, Position, Requester, Revision, Store};
 use tonic::Status;
 
 use super::largest::Largest;
@@ -226,7 +226,7 @@ impl Api {
                 if store.oldest() > last {
                     last = store.revision();
                 }
-                let mut add = |key: &Key, version: &FileVersion, is_newest: bool| {
+                let mut add = |key: &Key, version: &KeyVersion, is_newest: bool| {
                     let value_bytes = (is_newest && version.count > 0).then(|| version.value.len());
                     piece.push((key.clone(), version.quota_bytes(key), value_bytes));
                 };

@@ -8,7 +8,7 @@ use quorate_proto::inspect::UndoRequest;
 use quorate_store::command::{Blob, DeleteRange, Op, Put};
 use quorate_store::tree::View;
 use quorate_store::{
-    FileVersion, Key, KeyKind, KeyRange, Position, ReadError, Refusal, Requester, Revision, Store,
+    Key, KeyKind, KeyRange, KeyVersion, Position, ReadError, Refusal, Requester, Revision, Store,
     ValueError, Values,
 };
 use tonic::Status;
@@ -112,7 +112,7 @@ impl Scope {
                 }
                 next.sub = change.sub + 1;
                 match &self.range {
-                    _ if change.kind != KeyKind::File => continue,
+                    _ if change.kind != KeyKind::Key => continue,
                     Some(range) if !range.contains(key) => continue,
                     Some(_) => {}
                     None => store
@@ -133,8 +133,8 @@ impl Scope {
             let (mut pace, mut last) = (Pace::default(), None);
             let visited = store.visit(&rest, self.pinned.revision());
             for (key, before) in visited.take_while(|(key, _)| pace.admit(key)) {
-                let written = |version: Option<&FileVersion>| version.map(|one| one.revision);
-                if written(before) != written(store.file_at(key, self.now)) {
+                let written = |version: Option<&KeyVersion>| version.map(|one| one.revision);
+                if written(before) != written(store.version_at(key, self.now)) {
                     keys.push(key.clone());
                 }
                 last = Some(key);
@@ -153,7 +153,7 @@ impl Scope {
         key: &Key,
         values: &dyn Values,
     ) -> Result<Option<Difference>, ValueError> {
-        let before = store.file_at(key, self.pinned.revision());
+        let before = store.version_at(key, self.pinned.revision());
         // May be a deletion.
         let newest = store.versions(key, self.now.next()).next();
         let now = newest.filter(|version| version.count > 0);
@@ -185,8 +185,8 @@ impl Scope {
         &self,
         store: &Store,
         key: &Key,
-        before: &FileVersion,
-        now: Option<&FileVersion>,
+        before: &KeyVersion,
+        now: Option<&KeyVersion>,
     ) -> Option<String> {
         let lease = before.expiry.lease();
         if lease != 0 && !store.leases().contains_key(&lease) {
@@ -211,7 +211,7 @@ pub(super) fn range(request: &UndoRequest) -> Option<KeyRange> {
 }
 
 /// The operation that writes an earlier version again.
-fn put(key: &Key, before: &FileVersion, values: &dyn Values) -> Result<Op, ValueError> {
+fn put(key: &Key, before: &KeyVersion, values: &dyn Values) -> Result<Op, ValueError> {
     Ok(Op::Put(Put {
         key: Bytes::copy_from_slice(key),
         value: Blob::new(before.read(key, values)?.into_owned().into()),
@@ -225,16 +225,16 @@ fn put(key: &Key, before: &FileVersion, values: &dyn Values) -> Result<Op, Value
 /// Whether two versions have the same value, and expire in the same way.
 fn is_same(
     key: &Key,
-    one: &FileVersion,
-    other: &FileVersion,
+    one: &KeyVersion,
+    other: &KeyVersion,
     values: &dyn Values,
 ) -> Result<bool, ValueError> {
-    let expiry = |version: &FileVersion| (version.expiry.lease(), has_ttl(version));
+    let expiry = |version: &KeyVersion| (version.expiry.lease(), has_ttl(version));
     let is_alike = expiry(one) == expiry(other) && one.value.len() == other.value.len();
     Ok(is_alike && one.read(key, values)? == other.read(key, values)?)
 }
 
-fn has_ttl(version: &FileVersion) -> bool {
+fn has_ttl(version: &KeyVersion) -> bool {
     version.expiry.deadline().is_some()
 }
 

@@ -150,13 +150,13 @@ fn events(store: &Store, values: &dyn Values, from: i64) -> String {
     let mut printed = format!("revision {}", store.revision());
     for change in store
         .changes(from)
-        .filter(|change| change.kind == KeyKind::File)
+        .filter(|change| change.kind == KeyKind::Key)
     {
         let version = store
-            .file_written_at(&change.key, change.revision)
+            .version_written_at(&change.key, change.revision)
             .expect("its version");
         let kv = Store::key_value(&change.key, version, values).expect("its value");
-        let prev = store.file_at(&change.key, change.revision.previous());
+        let prev = store.version_at(&change.key, change.revision.previous());
         let prev = prev.map(|version| {
             let read = version.read(&change.key, values).expect("its value");
             Bytes::from(read.into_owned())

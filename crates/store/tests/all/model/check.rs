@@ -102,7 +102,7 @@ fn history(world: &World, model: &Model) {
         assert_eq!((change.revision.get(), change.sub), last);
         assert_eq!(change.key[..], key[..]);
         let version = store
-            .file_written_at(key, change.revision)
+            .version_written_at(key, change.revision)
             .expect("its version");
         match file {
             None => assert_eq!(version.count, 0),

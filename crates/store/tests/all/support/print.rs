@@ -48,7 +48,7 @@ pub(crate) fn change(store: &Store, change: &Change, values: &dyn Values) -> Str
     if change.kind == KeyKind::Dir {
         return format!("{at} directory {}", bytes(key));
     }
-    let version = store.file_written_at(key, *revision);
+    let version = store.version_written_at(key, *revision);
     let Some(version) = version else {
         return format!("{at} {} compacted", bytes(key));
     };

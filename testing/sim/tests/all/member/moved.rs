@@ -92,7 +92,7 @@ fn a_moved_value_is_read_from_its_copy_after_a_restart() {
         ("a", first, to[0].segment),
         ("b", second, positions[1].1.segment),
     ] {
-        let version = store.file(key.as_bytes()).expect("it was put");
+        let version = store.live_version(key.as_bytes()).expect("it was put");
         let read = Store::key_value(&key.as_bytes().into(), version, &log).expect("it verifies");
         assert_eq!(read.value, value);
         assert_eq!(store.bytes_in_segment(segment), 1500, "{key}");

@@ -44,7 +44,11 @@ fn set(ttl_s: u64) -> Operation {
 }
 
 fn lives(world: &World) -> bool {
-    world.machine().store().file(KEY.as_bytes()).is_some()
+    world
+        .machine()
+        .store()
+        .live_version(KEY.as_bytes())
+        .is_some()
 }
 
 #[test]
@@ -105,7 +109,7 @@ fn a_wall_clock_jump_changes_only_the_displayed_expiry() {
     world.pass(1_000);
     let displayed_expiry = |world: &World| {
         let store = world.machine().store();
-        let file = store.file(KEY.as_bytes()).unwrap();
+        let file = store.live_version(KEY.as_bytes()).unwrap();
         file.expiry.deadline().unwrap().shown.0
     };
     let before = displayed_expiry(&world);
