@@ -10,8 +10,8 @@ use quorate_proto::etcdserverpb::AlarmMember;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::codec::{DecodeError, Read, Write};
 use quorate_store::{
-    Action, Alarm, ClusterTime, Deadline, KeyVersion, LeaseTime, Member, Revision, UnixMs, V2Event,
-    ValueError, Values,
+    Action, Alarm, ClusterTime, Deadline, KeyVersion, LeaseTime, MemberInfo, Revision, UnixMs,
+    V2Event, ValueError, Values,
 };
 
 pub(crate) const ALARM: &[u8] = b"alarm";
@@ -183,7 +183,7 @@ pub(crate) fn decode_alarm_key(key: &[u8]) -> Option<Alarm> {
 }
 
 /// Key and value of a member.
-pub(crate) fn member(member: &Member) -> (Vec<u8>, Vec<u8>) {
+pub(crate) fn member(member: &MemberInfo) -> (Vec<u8>, Vec<u8>) {
     let json = serde_json::json!({
         "id": member.id,
         "peerURLs": member.peer_urls,
@@ -194,7 +194,7 @@ pub(crate) fn member(member: &Member) -> (Vec<u8>, Vec<u8>) {
 }
 
 /// The value of [`CONF_STATE`].
-pub(crate) fn conf_state(members: &[Member]) -> Vec<u8> {
+pub(crate) fn conf_state(members: &[MemberInfo]) -> Vec<u8> {
     let voters: Vec<u64> = members.iter().map(|member| member.id).collect();
     let json = serde_json::json!({ "voters": voters, "auto_leave": false });
     json.to_string().into()

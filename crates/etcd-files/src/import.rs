@@ -10,8 +10,8 @@ use bytes::Bytes;
 use quorate_log::{Config as JournalConfig, DirectoryId, Disk, Journal};
 use quorate_member::{Opened, begin_restored};
 use quorate_store::{
-    AlarmBy, AlarmKind, ClusterTime, DirVersion, Head, Key, KeyVersion, Loader, Member, Revision,
-    dir_row, key_row,
+    AlarmBy, AlarmKind, ClusterTime, DirVersion, Head, Key, KeyVersion, Loader, MemberInfo,
+    Revision, dir_row, key_row,
 };
 
 use super::bolt::Database;
@@ -33,7 +33,7 @@ pub struct Target<D> {
     /// The id in its identity.
     pub directory: DirectoryId,
     /// The first members of the new cluster.
-    pub members: Vec<Member>,
+    pub members: Vec<MemberInfo>,
 }
 
 /// What to change in an import.
@@ -302,7 +302,7 @@ impl<'a, D: Disk> Import<'a, D> {
 }
 
 /// The part of a checkpoint before the keys. `last` is the revision of the last version of a key.
-fn head(metadata: &mut Metadata, last: u64, members: Vec<Member>) -> Head {
+fn head(metadata: &mut Metadata, last: u64, members: Vec<MemberInfo>) -> Head {
     let quorate = metadata.quorate.map_or(0, |head| head.revision.get());
     let compacted = u64::try_from(metadata.compacted).unwrap_or(0);
     let revision = last.max(quorate).max(compacted).max(Revision::FIRST.get());

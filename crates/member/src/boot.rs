@@ -1,6 +1,6 @@
 //! The settings and the recovered state that a member starts with.
 
-use quorate_store::{ClusterTime, LeaseTime, Member};
+use quorate_store::{ClusterTime, LeaseTime, MemberInfo};
 
 use crate::clocks::Now;
 use crate::quarantine::Quarantine;
@@ -44,7 +44,7 @@ pub struct Boot {
     /// The members that do not vote.
     pub learners: Vec<u64>,
     /// All members.
-    pub members: Vec<Member>,
+    pub members: Vec<MemberInfo>,
     /// Raft's hard state from the log.
     pub hard: quorate_log::HardState,
     /// The part of the log that is available.

@@ -5,7 +5,7 @@
 //!
 //! Source: etcd's strict-reconfig-check, docs/spec/v3-api.md §2.11.
 
-use quorate_store::{Member, MemberChange, Role};
+use quorate_store::{MemberChange, MemberInfo, Role};
 
 use crate::effect::NotDone;
 use crate::progress::{PeerProgress, quorum};
@@ -13,7 +13,7 @@ use crate::progress::{PeerProgress, quorum};
 /// The current state of the cluster.
 pub(crate) struct ClusterView<'a> {
     pub(crate) own: u64,
-    pub(crate) members: &'a [Member],
+    pub(crate) members: &'a [MemberInfo],
     /// Other members that were heard from recently.
     pub(crate) active: &'a [u64],
     pub(crate) progress: &'a [PeerProgress],
@@ -106,14 +106,14 @@ impl ClusterView<'_> {
         Ok(())
     }
 
-    fn voters(&self) -> impl Iterator<Item = &Member> {
+    fn voters(&self) -> impl Iterator<Item = &MemberInfo> {
         self.members
             .iter()
             .filter(|member| member.role == Role::Voter)
     }
 
     /// Members that vote, or will once they have caught up.
-    fn voting(&self) -> impl Iterator<Item = &Member> {
+    fn voting(&self) -> impl Iterator<Item = &MemberInfo> {
         self.members
             .iter()
             .filter(|member| member.role != Role::Learner)
@@ -130,13 +130,13 @@ mod tests {
 
     #[test]
     fn no_removal_leaves_less_than_a_quorum() {
-        let member = |id| Member {
+        let member = |id| MemberInfo {
             id,
             name: "started".to_owned(),
-            ..Member::default()
+            ..MemberInfo::default()
         };
         let (three, four) = ([1, 2, 3].map(member), [1, 2, 3, 4].map(member));
-        let remove = |members: &[Member], active: &[u64], id| {
+        let remove = |members: &[MemberInfo], active: &[u64], id| {
             let view = ClusterView {
                 own: 1,
                 members,

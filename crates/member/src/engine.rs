@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 
 use quorate_log::{LogError, ReserveState};
 use quorate_planted::planted;
-use quorate_store::{Member, Revision};
+use quorate_store::{MemberInfo, Revision};
 
 use self::install::Install;
 use crate::Halt;
@@ -232,7 +232,7 @@ impl Engine {
                     self.is_purged = false;
                 }
                 let own = self.settings.member;
-                let is_in = |members: &[Member]| members.iter().any(|member| member.id == own);
+                let is_in = |members: &[MemberInfo]| members.iter().any(|member| member.id == own);
                 let members = notice.members.as_ref();
                 // The consensus layer has not seen this input yet, so it still has the previous
                 // members. A member that is joining, and was never among them, is not removed.

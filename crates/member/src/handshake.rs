@@ -42,7 +42,7 @@ use std::collections::BTreeMap;
 use quorate_log::Identity;
 use quorate_planted::planted;
 use quorate_store::command::FORMAT;
-use quorate_store::{Member, Refusal, Role, StorageId, Store};
+use quorate_store::{MemberInfo, Refusal, Role, StorageId, Store};
 
 pub use self::force::{FORCE_MARKER, Force, ForceError, ForceFlag};
 use self::hello::proof;
@@ -172,7 +172,7 @@ impl Handshake {
         // A cluster forgets the directories of removed members, so the lineages of two clusters may
         // show no conflict. Only a peer whose start is recorded here is surely of this cluster.
         let recorded = view.store().members().get(&peer);
-        let if_removed = if recorded.is_some_and(Member::has_started) {
+        let if_removed = if recorded.is_some_and(MemberInfo::has_started) {
             if_outdated
         } else if view.has_started_quorum() {
             // After a real removal, the members of that quorum report it, too.

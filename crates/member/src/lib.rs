@@ -81,7 +81,7 @@
 //! // Create a data directory, and start from it.
 //! let (disk, config) = (MemoryDisk::default(), Config { segment_bytes: 4096 });
 //! let directory = Identity::create(&disk, config, [7; 16], 1, 1)?.directory;
-//! let members = [quorate_store::Member { id: 1, ..Default::default() }];
+//! let members = [quorate_store::MemberInfo { id: 1, ..Default::default() }];
 //! write_genesis(disk.clone(), directory, members)?;
 //! let (values, now) = (DiskValues(disk.clone()), Now::default());
 //! let mut opened = Opened::read(disk, directory, config, 0, &values, &mut |_| {})?;

@@ -6,8 +6,8 @@ use quorate_store::codec::{DecodeError, Read, Write};
 use quorate_store::command::{FORMAT, Operation, RequestId};
 use quorate_store::mirror::Change;
 use quorate_store::{
-    ClusterTime, Command, Cursor, LeaseTime, Loader, LogPosition, Member, Outcome, Revision, Store,
-    ValueAt, Values,
+    ClusterTime, Command, Cursor, LeaseTime, Loader, LogPosition, MemberInfo, Outcome, Revision,
+    Store, ValueAt, Values,
 };
 
 use crate::Halt;
@@ -66,7 +66,7 @@ pub struct Notice {
     /// Digest of the state after each entry; see [`Store::digest`].
     pub digests: Vec<u64>,
     /// The members, if they changed.
-    pub members: Option<Vec<Member>>,
+    pub members: Option<Vec<MemberInfo>>,
     /// Changes of leases, in order.
     pub leases: Vec<LeaseEvent>,
     /// When the next v2 TTL expires.
@@ -162,7 +162,7 @@ impl Machine {
     }
 
     /// The state of a new cluster, as if a snapshot had been taken at index 1, term 1.
-    pub fn genesis(members: impl IntoIterator<Item = Member>) -> Self {
+    pub fn genesis(members: impl IntoIterator<Item = MemberInfo>) -> Self {
         Self {
             store: Store::with_members(members),
             applied: (1, 1),
@@ -172,7 +172,7 @@ impl Machine {
     }
 
     /// The members, as a replica needs to know them.
-    pub fn members(&self) -> Vec<Member> {
+    pub fn members(&self) -> Vec<MemberInfo> {
         self.store.members().values().cloned().collect()
     }
 

@@ -11,7 +11,7 @@ use quorate_log::{
 };
 use quorate_store::command::FORMAT;
 use quorate_store::{
-    ClusterTime, Command, Cursor, Head, Loader, Member, Operation, Store, ValueError, Values,
+    ClusterTime, Command, Cursor, Head, Loader, MemberInfo, Operation, Store, ValueError, Values,
 };
 
 use crate::Halt;
@@ -93,7 +93,7 @@ pub fn has_no_state<D: Disk>(disk: &D) -> Result<bool, LogError> {
 pub fn write_genesis<D: Disk>(
     disk: D,
     directory: DirectoryId,
-    members: impl IntoIterator<Item = Member>,
+    members: impl IntoIterator<Item = MemberInfo>,
 ) -> Result<(), LogError> {
     let machine = Machine::genesis(members);
     let (index, term) = machine.applied();

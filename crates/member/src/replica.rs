@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use quorate_planted::planted;
 use quorate_store::command::{Operation, Proposal};
-use quorate_store::{ClusterTime, Command, Member, Role};
+use quorate_store::{ClusterTime, Command, MemberInfo, Role};
 
 use self::hand_over::HandOver;
 use self::reads::{Reads, Round};
@@ -82,7 +82,7 @@ pub struct Replica {
     hand_over: Option<HandOver>,
     /// Number of `Expire` commands in flight.
     expiring: usize,
-    members: Vec<Member>,
+    members: Vec<MemberInfo>,
     /// Last entry that may change the configuration; the next change waits until it is applied.
     conf_index: u64,
     /// Commit index at the last tick.
@@ -229,7 +229,7 @@ impl Replica {
     }
 
     /// All members, according to the applied entries.
-    pub fn members(&self) -> &[Member] {
+    pub fn members(&self) -> &[MemberInfo] {
         &self.members
     }
 
@@ -470,7 +470,10 @@ impl Replica {
             return Ok(());
         };
         let member = self.members.iter().find(|member| member.id == from);
-        let (is_member, has_started) = (member.is_some(), member.is_some_and(Member::has_started));
+        let (is_member, has_started) = (
+            member.is_some(),
+            member.is_some_and(MemberInfo::has_started),
+        );
         match frame {
             Frame::Raft(time, message) => {
                 // A forged time would be adopted below, and end every lease.

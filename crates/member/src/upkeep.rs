@@ -463,7 +463,7 @@ mod tests {
     #[test]
     fn member_with_a_full_disk_raises_its_alarm_again_when_others_write() {
         use quorate_store::command::{Blob, Put};
-        let member = |id| quorate_store::Member {
+        let member = |id| quorate_store::MemberInfo {
             id,
             ..Default::default()
         };

@@ -30,7 +30,7 @@ use client::Client;
 use discovery::{Keys, Tree};
 use quorate_net::tls::Tls;
 use quorate_node::Plan;
-use quorate_store::Member;
+use quorate_store::MemberInfo;
 use rules::{flags_of, own};
 
 use crate::config::{ClusterState, Config, InitialCluster, PeerUrls};
@@ -48,7 +48,7 @@ pub use error::BootError;
 /// [`BootError`].
 pub async fn plan(config: &Config, is_retry: bool, tls: &Arc<Tls>) -> Result<Plan, BootError> {
     let plan = make_plan(config, is_retry, &Client(tls.clone())).await?;
-    let text = |one: &Member| format!("{:x}={}={}", one.id, one.name, one.peer_urls.join("|"));
+    let text = |one: &MemberInfo| format!("{:x}={}={}", one.id, one.name, one.peer_urls.join("|"));
     tracing::info!(
         cluster_id = format!("{:x}", plan.cluster_id),
         member_id = format!("{:x}", plan.member_id),

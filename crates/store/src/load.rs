@@ -21,7 +21,7 @@ use crate::quota::dir_bytes;
 use crate::walk::unzigzag;
 use crate::{
     Action, Alarm, AlarmBy, Change, ClusterTime, Deadline, DirVersion, Expiry, InlineValue, Key,
-    KeyKind, KeyVersion, LeaseTime, Member, Revision, Store, UnixMs, V2Event, Value, ValueAt,
+    KeyKind, KeyVersion, LeaseTime, MemberInfo, Revision, Store, UnixMs, V2Event, Value, ValueAt,
 };
 
 /// Builds a store from the rows of a walk.
@@ -95,7 +95,7 @@ impl Loader {
             HEAD => self.head(&mut read)?,
             LEASE => self.lease(&mut read)?,
             MEMBER => {
-                let member = Member::decode(&mut read)?;
+                let member = MemberInfo::decode(&mut read)?;
                 self.store.members.insert(member.id, member);
             }
             REMOVED => {

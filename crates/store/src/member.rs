@@ -3,9 +3,9 @@
 //! The membership is part of the replicated state. Each change is one log entry with the same result on every member.
 //! The `member` crate passes the result to Raft.
 //!
-//! MEMBER-1: the id of a removed member is never used again.
-//! MEMBER-2: no two members share a peer URL.
-//! MEMBER-3: the last voter is never removed.
+//! MEMBERSHIP-1: the id of a removed member is never used again.
+//! MEMBERSHIP-2: no two members share a peer URL.
+//! MEMBERSHIP-3: the last voter is never removed.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -15,7 +15,7 @@ use crate::codec::{DecodeError, Read, Write};
 
 /// A member of the cluster.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Member {
+pub struct MemberInfo {
     /// Its id.
     pub id: u64,
     /// Its name; empty until it has started.
@@ -128,7 +128,7 @@ impl StorageId {
     }
 }
 
-impl Member {
+impl MemberInfo {
     /// Whether it has started, and so published its name.
     pub fn has_started(&self) -> bool {
         !self.name.is_empty()

@@ -24,8 +24,8 @@ use crate::mirror::Mirror;
 use crate::quota::{dir_bytes, key_bytes};
 use crate::{
     Alarm, AlarmBy, AlarmKind, Change, ClusterTime, Deadline, DirVersion, ExpiresBy, Expiry,
-    InlineValue, Key, KeyKind, KeyVersion, Lease, LogPosition, Member, Position, Revision, Role,
-    UnixMs, V2Event, Value, ValueAt, ValueError, Values,
+    InlineValue, Key, KeyKind, KeyVersion, Lease, LogPosition, MemberInfo, Position, Revision,
+    Role, UnixMs, V2Event, Value, ValueAt, ValueError, Values,
 };
 
 /// One version of a key, as etcd's `KeyValue`.
@@ -63,7 +63,7 @@ pub struct Store {
     pub(crate) deadlines: BTreeSet<(ClusterTime, Key, KeyKind)>,
     /// Deadlines that are not in `deadlines`, because they are paused (MIRROR-3).
     pub(crate) paused_deadlines: BTreeSet<(ClusterTime, Key, KeyKind)>,
-    pub(crate) members: BTreeMap<u64, Member>,
+    pub(crate) members: BTreeMap<u64, MemberInfo>,
     /// Ids of removed members.
     pub(crate) removed: BTreeSet<u64>,
     pub(crate) alarms: BTreeMap<Alarm, AlarmBy>,
@@ -181,7 +181,7 @@ pub(crate) struct NewVersion {
 
 impl Store {
     /// The state of a new cluster with these members.
-    pub fn with_members(members: impl IntoIterator<Item = Member>) -> Self {
+    pub fn with_members(members: impl IntoIterator<Item = MemberInfo>) -> Self {
         let members = members.into_iter().map(|member| (member.id, member));
         Self {
             members: members.collect(),
@@ -260,7 +260,7 @@ impl Store {
     }
 
     /// The members, by id.
-    pub fn members(&self) -> &BTreeMap<u64, Member> {
+    pub fn members(&self) -> &BTreeMap<u64, MemberInfo> {
         &self.members
     }
 

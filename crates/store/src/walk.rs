@@ -16,8 +16,8 @@ use crate::codec::row::{ALARM, CLOCK_TIMES, DIR, HEAD, KEY, LEASE, MEMBER, MIRRO
 use crate::map::KeyMap;
 use crate::mirror::Mirror;
 use crate::{
-    Alarm, AlarmBy, Deadline, DirVersion, ExpiresBy, Key, KeyVersion, LeaseTime, Member, Revision,
-    Store, UnixMs, V2Event, Value,
+    Alarm, AlarmBy, Deadline, DirVersion, ExpiresBy, Key, KeyVersion, LeaseTime, MemberInfo,
+    Revision, Store, UnixMs, V2Event, Value,
 };
 
 /// The position of a walk.
@@ -41,7 +41,7 @@ pub struct Head {
     /// The leases.
     pub leases: Vec<LeaseTime>,
     /// The members.
-    pub members: Vec<Member>,
+    pub members: Vec<MemberInfo>,
     /// Ids of removed members.
     pub removed: Vec<u64>,
     /// The raised alarms.

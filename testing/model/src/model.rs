@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_store::command::{Op, Operation, Range, Txn};
 use quorate_store::tree::Event;
-use quorate_store::{Alarm, AlarmBy, KeyRange, Member, Requester};
+use quorate_store::{Alarm, AlarmBy, KeyRange, MemberInfo, Requester};
 
 use past::Log;
 use users::Users;
@@ -33,7 +33,7 @@ pub struct Model {
     /// The alarms, with their origin.
     pub alarms: BTreeMap<Alarm, AlarmBy>,
     /// The members, by id.
-    pub members: BTreeMap<u64, Member>,
+    pub members: BTreeMap<u64, MemberInfo>,
     /// Ids of removed members.
     pub removed: BTreeSet<u64>,
     /// The keys.
@@ -57,7 +57,7 @@ impl Default for Model {
 
 impl Model {
     /// An empty store with the initial members.
-    pub fn with_members(members: impl IntoIterator<Item = Member>) -> Self {
+    pub fn with_members(members: impl IntoIterator<Item = MemberInfo>) -> Self {
         let members = members.into_iter().map(|member| (member.id, member));
         Self {
             revision: 1,

@@ -14,8 +14,8 @@ use quorate_log::EntryAt;
 use quorate_member::{Committed, Machine, Purged};
 use quorate_store::command::{Operation, RequestId};
 use quorate_store::{
-    BytesError, ClusterTime, Command, KeyVersion, Member, Outcome, Store, Value, ValueAt, Values,
-    key_row, key_versions,
+    BytesError, ClusterTime, Command, KeyVersion, MemberInfo, Outcome, Store, Value, ValueAt,
+    Values, key_row, key_versions,
 };
 
 use crate::compare::{check_revision, check_state, rows};
@@ -29,7 +29,7 @@ const FIRST: u64 = 2;
 #[derive(Debug)]
 pub(crate) struct Ledger {
     pub(crate) model: Model,
-    first: Vec<Member>,
+    first: Vec<MemberInfo>,
     entries: Vec<Arc<Entry>>,
     /// Applies every entry, with the values in `entries`.
     reference: Machine,
@@ -52,7 +52,7 @@ pub(crate) struct NewCommand {
 
 impl Ledger {
     /// For a cluster with these initial members.
-    pub(crate) fn new(first: Vec<Member>) -> Self {
+    pub(crate) fn new(first: Vec<MemberInfo>) -> Self {
         Self {
             model: Model::with_members(first.clone()),
             entries: Vec::new(),

@@ -122,7 +122,7 @@ fn parse_urls(texts: &[String]) -> Result<Vec<Url>, Status> {
     urls.map_err(|_| Status::invalid_argument("etcdserver: given member URLs are invalid"))
 }
 
-fn member(member: &quorate_store::Member) -> Member {
+fn member(member: &quorate_store::MemberInfo) -> Member {
     Member {
         id: member.id,
         name: member.name.clone(),

@@ -8,7 +8,7 @@ use axum_core::body::Body;
 use axum_core::response::IntoResponse;
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, Response, StatusCode};
-use quorate_store::{Member, MemberChange, Refusal, Requester, Role, Store};
+use quorate_store::{MemberChange, MemberInfo, Refusal, Requester, Role, Store};
 use serde_json::Value;
 use serde_json::error::Category;
 
@@ -44,7 +44,7 @@ pub(crate) async fn peer_members(node: &Node, method: &Method) -> Response<Body>
 }
 
 /// Encodes a member for other members: the id is a number, and empty fields are omitted.
-fn peer_member(member: &Member) -> String {
+fn peer_member(member: &MemberInfo) -> String {
     let urls = encode(&member.peer_urls);
     let mut text = format!("{{\"id\":{},\"peerURLs\":{urls}", member.id);
     if member.role != Role::Voter {
@@ -59,13 +59,13 @@ fn peer_member(member: &Member) -> String {
     text + "}"
 }
 
-fn member(member: &Member) -> String {
+fn member(member: &MemberInfo) -> String {
     let (id, name) = (member.id, encode(&member.name));
     let (peers, clients) = (encode(&member.peer_urls), encode(&member.client_urls));
     format!(r#"{{"id":"{id:x}","name":{name},"peerURLs":{peers},"clientURLs":{clients}}}"#)
 }
 
-fn list(store: &Store, encode: fn(&Member) -> String) -> String {
+fn list(store: &Store, encode: fn(&MemberInfo) -> String) -> String {
     let members = store.members().values().map(encode);
     format!("[{}]", Vec::from_iter(members).join(","))
 }
@@ -140,10 +140,10 @@ async fn change(
             let urls = peer_urls(node, request).await?;
             let id = node.members().new_member_id();
             // The response has the added member, even if it has already been removed.
-            let added = Member {
+            let added = MemberInfo {
                 id,
                 peer_urls: urls.iter().map(Url::to_string).collect(),
-                ..Member::default()
+                ..MemberInfo::default()
             };
             (id, node.members().addition(&urls, false), Some(added))
         }

@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_store::Member;
+use quorate_store::MemberInfo;
 use sha2::{Digest as _, Sha256};
 
 /// A hash of the directory id of each member that has started. The ids themselves are secret.
@@ -21,7 +21,7 @@ use sha2::{Digest as _, Sha256};
 pub struct Lineage(BTreeMap<u64, u64>);
 
 impl Lineage {
-    pub(super) fn of<'a>(members: impl Iterator<Item = &'a Member>) -> Self {
+    pub(super) fn of<'a>(members: impl Iterator<Item = &'a MemberInfo>) -> Self {
         let mut lineage = Self::default();
         for member in members.filter(|member| member.has_started()) {
             lineage.insert(member.id, member.storage.directory);
@@ -65,15 +65,15 @@ mod tests {
     use super::*;
 
     /// Members 1, 2, ... with these directories; 0 for one that has not started.
-    fn members(directories: &[u128]) -> BTreeMap<u64, Member> {
-        let member = |(id, &directory)| Member {
+    fn members(directories: &[u128]) -> BTreeMap<u64, MemberInfo> {
+        let member = |(id, &directory)| MemberInfo {
             id,
             name: if directory == 0 { "" } else { "started" }.to_owned(),
             storage: StorageId {
                 directory,
                 incarnation: 1,
             },
-            ..Member::default()
+            ..MemberInfo::default()
         };
         let members = (1..).zip(directories).map(member);
         members.map(|member| (member.id, member)).collect()

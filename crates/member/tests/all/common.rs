@@ -2,7 +2,7 @@
 
 use quorate_log::HardState;
 use quorate_member::{Boot, Machine, Now, Replica, Settings};
-use quorate_store::{Member, Role, StorageId};
+use quorate_store::{MemberInfo, Role, StorageId};
 
 /// Member 1 of `voters` members, as it starts.
 pub(crate) fn replica(voters: u64) -> Replica {
@@ -15,7 +15,7 @@ pub(crate) fn replica(voters: u64) -> Replica {
 }
 
 pub(crate) fn genesis(voters: u64) -> Machine {
-    let member = |id| Member {
+    let member = |id| MemberInfo {
         id,
         name: "started".to_owned(),
         peer_urls: Vec::new(),

@@ -3,7 +3,7 @@
 use quorate_log::{DirectoryId, Identity};
 use quorate_member::handshake::{Handshake, Hello, MemberView, PeerRefusal, Reaction};
 use quorate_member::{Machine, Now};
-use quorate_store::Member;
+use quorate_store::MemberInfo;
 
 use crate::common::replica;
 
@@ -11,9 +11,9 @@ const MAX_UNKNOWN_PEERS: u64 = 8;
 
 /// Runs `test` on member 1 of a new cluster of three.
 fn with_new_member(test: impl FnOnce(&mut Handshake, MemberView<'_>)) {
-    let member = |id| Member {
+    let member = |id| MemberInfo {
         id,
-        ..Member::default()
+        ..MemberInfo::default()
     };
     let identity = Identity {
         directory: DirectoryId([7; 16]),

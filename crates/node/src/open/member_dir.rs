@@ -5,7 +5,7 @@ use std::os::unix::fs::DirBuilderExt;
 use quorate_log::{Config as JournalConfig, DiskErrorKind, Identity, LogError};
 use quorate_member::handshake::PeerUrls;
 use quorate_member::{has_no_state, write_genesis};
-use quorate_store::Member;
+use quorate_store::MemberInfo;
 
 use super::OpenError;
 use crate::config::Config;
@@ -28,7 +28,7 @@ pub struct Plan {
     /// This member's id.
     pub member_id: u64,
     /// All members with their peer URLs, sorted by id. Other members found through DNS have a number as their name.
-    pub members: Vec<Member>,
+    pub members: Vec<MemberInfo>,
     /// Whether the cluster already exists and has this member.
     pub joining: bool,
 }
@@ -36,8 +36,8 @@ pub struct Plan {
 impl Plan {
     /// The members of the initial state, without their names. The initial state must be equal on all members, but their
     /// settings may give one member different names. Each member publishes its own name once it runs.
-    pub fn first_members(&self) -> impl Iterator<Item = Member> + '_ {
-        self.members.iter().map(|member| Member {
+    pub fn first_members(&self) -> impl Iterator<Item = MemberInfo> + '_ {
+        self.members.iter().map(|member| MemberInfo {
             name: String::new(),
             ..member.clone()
         })

@@ -14,7 +14,7 @@
 //!   never had a leader: its first settings may have been wrong, but other members may also have changed since.
 
 use quorate_node::Node;
-use quorate_store::{Member, Store};
+use quorate_store::{MemberInfo, Store};
 
 use super::{BootError, rules};
 use crate::config::{ClusterState, Config, InitialCluster, PeerUrls, peer_urls_text};
@@ -92,13 +92,13 @@ fn is_unused(store: &Store) -> bool {
 }
 
 /// Whether one of these members has a peer URL of `own`.
-fn contains(named: &PeerUrls, own: &Member) -> bool {
+fn contains(named: &PeerUrls, own: &MemberInfo) -> bool {
     let mut urls = named.values().flatten();
     urls.any(|url| own.peer_urls.contains(&url.to_string()))
 }
 
 /// A member as in `--initial-cluster`. One that has not started has no name yet.
-fn member_text(member: &Member) -> String {
+fn member_text(member: &MemberInfo) -> String {
     let urls = member.peer_urls.join("|");
     match &member.name[..] {
         "" => urls,

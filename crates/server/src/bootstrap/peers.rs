@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant};
 
 use quorate_node::peer::{EtcdMember, is_etcd};
-use quorate_store::Member;
+use quorate_store::MemberInfo;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
@@ -25,7 +25,7 @@ pub(super) struct ClusterInfo {
     pub(super) url: String,
     pub(super) cluster_id: u64,
     /// Sorted by id.
-    pub(super) members: Vec<Member>,
+    pub(super) members: Vec<MemberInfo>,
     is_etcd: bool,
 }
 
@@ -45,7 +45,7 @@ pub(super) enum InfoError {
 }
 
 /// Whether a member has started. A member publishes its client URLs when it starts.
-pub(super) fn is_started(member: &Member) -> bool {
+pub(super) fn is_started(member: &MemberInfo) -> bool {
     !member.client_urls.is_empty()
 }
 
@@ -62,7 +62,7 @@ pub(super) async fn refuse_running(client: &Client, new: &Plan) -> Result<Option
         };
         refuse_etcd(new, &info)?;
         check_running(new, &info)?;
-        let id = |member: &Member| member.id;
+        let id = |member: &MemberInfo| member.id;
         let has_same_members = info.members.iter().map(id).eq(new.members.iter().map(id));
         if has_same_members && info.cluster_id != new.cluster_id {
             restored_id = Some(info.cluster_id);
@@ -148,7 +148,7 @@ async fn match_members(
                 if entry.id == listed.member_id {
                     own = Some(one);
                 }
-                members.push(Member {
+                members.push(MemberInfo {
                     name: entry.name.clone(),
                     ..one.clone()
                 });
@@ -200,10 +200,10 @@ struct NotListed {
 
 /// The entry of `listed` that has this member's URLs.
 async fn listed_as<'a>(
-    member: &Member,
+    member: &MemberInfo,
     listed: &'a Plan,
     deadline: Instant,
-) -> Result<&'a Member, NotListed> {
+) -> Result<&'a MemberInfo, NotListed> {
     let mut last = String::new();
     for entry in &listed.members {
         match address::compare(&member.peer_urls, &entry.peer_urls, deadline).await {
@@ -267,7 +267,7 @@ pub(super) fn read(url: &str, response: &Response) -> Result<ClusterInfo, InfoEr
     })
 }
 
-fn read_member(value: &Value) -> Option<Member> {
+fn read_member(value: &Value) -> Option<MemberInfo> {
     let urls = |field| {
         let all = match &value[field] {
             Value::Null => return Some(Vec::new()),
@@ -280,11 +280,11 @@ fn read_member(value: &Value) -> Option<Member> {
         urls.sort();
         Some(urls)
     };
-    Some(Member {
+    Some(MemberInfo {
         id: value["id"].as_u64()?,
         name: value["name"].as_str().unwrap_or_default().to_owned(),
         peer_urls: urls("peerURLs")?,
         client_urls: urls("clientURLs")?,
-        ..Member::default()
+        ..MemberInfo::default()
     })
 }

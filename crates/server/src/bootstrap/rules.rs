@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use quorate_net::Url;
-use quorate_store::Member;
+use quorate_store::MemberInfo;
 
 use super::{BootError, Plan, address};
 use crate::config::{Config, PeerUrls, peer_urls_text};
@@ -28,13 +28,13 @@ pub(super) fn new_cluster(name: &str, members: &PeerUrls, token: &str) -> Result
             peer_urls_text(members)
         ));
     }
-    let mut planned: Vec<Member> = members
+    let mut planned: Vec<MemberInfo> = members
         .iter()
-        .map(|(name, urls)| Member {
+        .map(|(name, urls)| MemberInfo {
             id: member_id(urls, token),
             name: name.clone(),
             peer_urls: texts(urls),
-            ..Member::default()
+            ..MemberInfo::default()
         })
         .collect();
     planned.sort_by_key(|member| member.id);
@@ -127,7 +127,7 @@ pub(super) fn flags_of(plan: &Plan) -> String {
     {
         return String::new();
     }
-    let pairs = |one: &Member| {
+    let pairs = |one: &MemberInfo| {
         let urls = one.peer_urls.iter();
         Vec::from_iter(urls.map(|url| format!("{}={url}", one.name)))
     };
@@ -142,7 +142,7 @@ pub(super) fn flags_of(plan: &Plan) -> String {
 }
 
 /// This member.
-pub(super) fn own(plan: &Plan) -> &Member {
+pub(super) fn own(plan: &Plan) -> &MemberInfo {
     let own = plan.members.iter().find(|one| one.id == plan.member_id);
     own.expect("BOOT-1: this member is in the plan")
 }

@@ -3,7 +3,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::{AlarmBy, Member, MemberChange, Refusal, Role, Store};
+use crate::{AlarmBy, MemberChange, MemberInfo, Refusal, Role, Store};
 
 impl Store {
     /// Applies a membership change.
@@ -26,8 +26,8 @@ impl Store {
                 }
                 self.members.remove(&id);
                 let has_voter = self.voters().next().is_some();
-                assert!(has_voter || !is_voter, "MEMBER-3: {id:x} was the last");
-                // MEMBER-1: the id is remembered, so that the member is refused if it returns.
+                assert!(has_voter || !is_voter, "MEMBERSHIP-3: {id:x} was the last");
+                // MEMBERSHIP-1: the id is remembered, so that the member is refused if it returns.
                 self.removed.insert(id);
                 self.forget_alarms(|member| member == id);
                 Ok(())
@@ -89,19 +89,22 @@ impl Store {
         if role == Role::Learner && learners.count() >= max_learners as usize {
             return Err(Refusal::TooManyLearners);
         }
-        let member = Member {
+        let member = MemberInfo {
             id,
             peer_urls,
             role,
-            ..Member::default()
+            ..MemberInfo::default()
         };
-        assert!(!self.removed.contains(&id), "MEMBER-1: {id:x} was removed");
+        assert!(
+            !self.removed.contains(&id),
+            "MEMBERSHIP-1: {id:x} was removed"
+        );
         assert!(role != Role::Voter, "a quorum must not need an empty disk");
         self.members.insert(id, member);
         Ok(())
     }
 
-    /// MEMBER-2: refuses peer URLs of other members.
+    /// MEMBERSHIP-2: refuses peer URLs of other members.
     fn check_peer_urls(&self, id: u64, urls: &[String]) -> Result<(), Refusal> {
         // A member may keep its own URLs in an update.
         let mut others = self.members.values().filter(|member| member.id != id);
@@ -117,7 +120,7 @@ impl Store {
             .retain(|alarm, by| *by == AlarmBy::Client || !is_gone(alarm.member));
     }
 
-    fn known_member(&mut self, id: u64) -> Result<&mut Member, Refusal> {
+    fn known_member(&mut self, id: u64) -> Result<&mut MemberInfo, Refusal> {
         self.members
             .get_mut(&id)
             .ok_or(Refusal::MemberNotFound { id })

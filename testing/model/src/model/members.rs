@@ -1,6 +1,6 @@
 //! Cluster membership.
 
-use quorate_store::{AlarmBy, Member, MemberChange, Refusal, Role};
+use quorate_store::{AlarmBy, MemberChange, MemberInfo, Refusal, Role};
 
 use super::Model;
 
@@ -28,11 +28,11 @@ impl Model {
                 let (peer_urls, role) = (peer_urls.clone(), *role);
                 self.members.insert(
                     id,
-                    Member {
+                    MemberInfo {
                         id,
                         peer_urls,
                         role,
-                        ..Member::default()
+                        ..MemberInfo::default()
                     },
                 );
             }
@@ -42,7 +42,11 @@ impl Model {
         Ok(())
     }
 
-    fn change_known(&mut self, mut member: Member, change: &MemberChange) -> Result<(), Refusal> {
+    fn change_known(
+        &mut self,
+        mut member: MemberInfo,
+        change: &MemberChange,
+    ) -> Result<(), Refusal> {
         let id = member.id;
         match change {
             MemberChange::Add { .. } => unreachable!("it is known"),

@@ -8,7 +8,7 @@ use quorate_log::{Config, Identity};
 use quorate_member::admission::QueueLimits;
 use quorate_member::handshake::{Handshake, PeerUrls, Startup, cluster_id};
 use quorate_member::{Committed, has_no_state};
-use quorate_store::{Member, Operation};
+use quorate_store::{MemberInfo, Operation};
 
 use super::host::{Fate, Host, NEVER, Process, Response, url};
 use crate::disk::{Crash, SimDisk};
@@ -101,8 +101,8 @@ impl Site {
     }
 
     /// The members that the flags name, as in the first state of a new or restored cluster.
-    pub(super) fn initial_members(&self) -> Vec<Member> {
-        let member = |id| Member {
+    pub(super) fn initial_members(&self) -> Vec<MemberInfo> {
+        let member = |id| MemberInfo {
             name: String::new(),
             ..first_member(id)
         };
@@ -383,7 +383,7 @@ impl Site {
 }
 
 /// The ids and URLs of the `members` other than `own`.
-pub(super) fn peers_of(own: u64, members: &[Member]) -> PeerUrls {
+pub(super) fn peers_of(own: u64, members: &[MemberInfo]) -> PeerUrls {
     let others = members.iter().filter(|member| member.id != own);
     others
         .map(|peer| (peer.id, peer.peer_urls.clone()))

@@ -8,7 +8,7 @@ use quorate_member::{
     AutoCompaction, Committed, DiskValues, Engine, LogWriter, Now, Opened, Settings, Sizes, Space,
     StateLimits, Upkeep, has_no_state, write_genesis,
 };
-use quorate_store::Member;
+use quorate_store::MemberInfo;
 
 use super::files::SimFiles;
 use super::transfer::Incoming;
@@ -29,7 +29,7 @@ const CLUSTER: u64 = 9;
 pub(crate) struct Bootstrap {
     pub(crate) id: u64,
     /// The initial members of its cluster; empty for a member that joins later.
-    pub(crate) members: Vec<Member>,
+    pub(crate) members: Vec<MemberInfo>,
 }
 
 impl Bootstrap {
@@ -50,12 +50,12 @@ pub(crate) struct ForceRequest {
 }
 
 /// An initial member of a cluster.
-pub(crate) fn first_member(id: u64) -> Member {
-    Member {
+pub(crate) fn first_member(id: u64) -> MemberInfo {
+    MemberInfo {
         id,
         name: format!("m{id}"),
         peer_urls: vec![format!("http://m{id}:2380")],
-        ..Member::default()
+        ..MemberInfo::default()
     }
 }
 

@@ -33,7 +33,7 @@ pub(crate) fn latest(world: &World, model: &Model) {
     }
     let next = model.dues().into_keys().next();
     assert_eq!(store.next_deadline(), next.map(|(at, ..)| ClusterTime(at)));
-    // MEMBER-2, MEMBER-3
+    // MEMBERSHIP-2, MEMBERSHIP-3
     assert_eq!(*store.members(), model.members);
     assert_eq!(*store.removed(), model.removed);
 }
