@@ -4,7 +4,7 @@
 //! write in three ways: from its response, by reading the state, and from a watch event. Whichever
 //! comes first, everything that derives from the write must already show it.
 //!
-//! DRIVER-1: watchers and the engine learn of applied entries before the state is unlocked, and
+//! DRIVER-1: watchers and the `Member` learn of applied entries before the state is unlocked, and
 //!     responses are sent after that. So a client that has seen a change also finds it in the lease
 //!     table, the status and the purge.
 
@@ -24,7 +24,7 @@ pub trait Applier {
     /// Those of that call.
     fn apply(&mut self) -> Result<Applied, Halt>;
 
-    /// Calls [`crate::Engine::failed`].
+    /// Calls [`crate::Member::failed`].
     ///
     /// # Errors
     /// Those of that call.
@@ -33,7 +33,7 @@ pub trait Applier {
     /// Notifies watchers, and updates what is copied from the state.
     fn publish(&mut self, applied: &Applied);
 
-    /// Calls [`crate::Engine::step`], and keeps its effects for later.
+    /// Calls [`crate::Member::step`], and keeps its effects for later.
     ///
     /// # Errors
     /// Those of that call.

@@ -189,7 +189,7 @@ impl Core {
     }
 
     pub(crate) fn tick(&mut self) -> Result<(), Halt> {
-        // ENGINE-1: an election could make this member append an entry.
+        // MEMBER-1: an election could make this member append an entry.
         if self.installing {
             return Ok(());
         }
@@ -326,7 +326,7 @@ impl Core {
             return Ok(None);
         }
         let kind = message.get_msg_type();
-        // A candidate must not win now either: a new leader appends an entry (ENGINE-1).
+        // A candidate must not win now either: a new leader appends an entry (MEMBER-1).
         let appends = matches!(
             kind,
             MessageType::MsgAppend

@@ -67,7 +67,7 @@ pub enum Effect {
     },
     /// Why this member's state must not be shown to clients from now on; `None` if it may be.
     Quarantine(Option<Quarantine>),
-    /// Start this work, then call [`crate::Engine::done`].
+    /// Start this work, then call [`crate::Member::done`].
     Start(Task),
     /// Cancel [`Task::Checkpoint`] and [`Task::Reclaim`].
     CancelTasks,
@@ -77,7 +77,7 @@ pub enum Effect {
     Reserve(u64),
     /// Propose a command that changes nothing: the next checkpoint needs a newer entry.
     ProposeTick,
-    /// Replace this member's state with the received one, and call [`crate::Engine::replace_state`].
+    /// Replace this member's state with the received one, and call [`crate::Member::replace_state`].
     ReplaceState,
     /// Discard the received state.
     DropState,

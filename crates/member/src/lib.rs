@@ -6,7 +6,7 @@
 //! the committed entries in order to its own store, and so all stores are equal.
 //!
 //! This crate makes the decisions of one member, and leaves the I/O to its *owner*. The entry point
-//! is [`Engine`]. The owner tells it what has happened, as an [`Input`]: a tick, a frame from a
+//! is [`Member`]. The owner tells it what has happened, as an [`Input`]: a tick, a frame from a
 //! peer, a client's command, a finished write. It gets back [`Effect`]s: write this, send that,
 //! apply these entries. It performs them in order, and reports their results as further inputs.
 //! The server is one owner and the simulator is the other, so the simulator runs the same decisions
@@ -17,7 +17,7 @@
 //! From the outside in, each layer calls only the next:
 //!
 //! 1. `Node`, in the crate `node`, is the server's owner. It has the threads, files and sockets.
-//! 2. [`Engine`] decides about background work: when to write a checkpoint, purge history, reclaim
+//! 2. [`Member`] decides about background work: when to write a checkpoint, purge history, reclaim
 //!    segments, install a received state, or stop.
 //! 3. [`Replica`] adds to Raft what a cluster needs: it forwards commands to the leader, confirms
 //!    reads, keeps the cluster time, expires leases, and compares the members' states.
@@ -73,7 +73,7 @@
 //!
 //! use quorate_log::{Config, Identity, MemoryDisk};
 //! use quorate_member::{
-//!     DiskValues, Effect, Engine, Input, Now, Opened, Persisted, Settings, Sizes, write_genesis,
+//!     DiskValues, Effect, Member, Input, Now, Opened, Persisted, Settings, Sizes, write_genesis,
 //! };
 //! use quorate_store::UnixMs;
 //! use quorate_store::command::{Operation, Proposal, RequestId};
@@ -105,7 +105,7 @@
 //! #     purge_changes: 100,
 //! # };
 //! let schedule = opened.schedule(1 << 20);
-//! let mut engine = Engine::new(opened.boot(settings), sizes, schedule)?;
+//! let mut member = Member::new(opened.boot(settings), sizes, schedule)?;
 //! let Opened { mut journal, mut machine, .. } = opened;
 //!
 //! // A client asks for a lease. The only voter has elected itself, so it proposes at once.
@@ -114,7 +114,7 @@
 //! let mut inputs = VecDeque::from([Input::Propose(vec![grant])]);
 //! let (mut effects, mut outcomes) = (Vec::new(), Vec::new());
 //! while let Some(input) = inputs.pop_front() {
-//!     engine.step(now, input, &mut effects)?;
+//!     member.step(now, input, &mut effects)?;
 //!     for effect in effects.drain(..) {
 //!         match effect {
 //!             Effect::Persist(write) => {
@@ -161,7 +161,6 @@ mod clocks;
 mod conf;
 mod core;
 mod effect;
-mod engine;
 mod frame;
 pub mod handshake;
 mod input;
@@ -169,6 +168,7 @@ mod leases;
 mod log_writer;
 mod logged;
 mod machine;
+mod member;
 mod open;
 mod progress;
 mod quarantine;
@@ -185,10 +185,10 @@ pub use boot::{Boot, Settings};
 pub use checkpoint::{Checkpoint, CheckpointJob, Walk};
 pub use clocks::{ClusterClock, Monotonic, Now};
 pub use effect::{Committed, Effect, LeaseAnswer, NotDone, ReadId, Renewal, Status, Task};
-pub use engine::{Conditions, Done, Engine, Reclaimed, Sizes};
 pub use input::Input;
 pub use log_writer::{FileJob, LogRequest, LogWriter, Persist, Persisted, SegmentFiles};
 pub use machine::{Applied, LeaseEvent, Machine, Notice, Purged};
+pub use member::{Conditions, Done, Member, Reclaimed, Sizes};
 pub use open::{OpenError, Opened, begin_restored, has_no_state, write_genesis, write_rows};
 pub use progress::PeerProgress;
 pub use quarantine::{Quarantine, StateUse};

@@ -15,7 +15,7 @@ use quorate_planted::planted;
 use quorate_store::{Alarm, AlarmBy, AlarmKind, Operation, Revision, Store};
 
 use crate::clocks::{Monotonic, Now};
-use crate::engine::Engine;
+use crate::member::Member;
 
 /// Time for a proposed command to be applied, and between two checks of the history, in milliseconds.
 const INTERVAL_MS: u64 = 1000;
@@ -156,16 +156,16 @@ impl Upkeep {
         }
     }
 
-    /// The commands to propose now. `store` is the state that `engine` has applied.
+    /// The commands to propose now. `store` is the state that `member` has applied.
     pub fn decide(
         &mut self,
         now: Now,
         store: &Store,
-        engine: &Engine,
+        own_member: &Member,
         space: Space,
     ) -> Vec<Operation> {
-        let leads = engine.replica().leads();
-        let is_silent = |member| leads && !engine.replica().heard_from(now, member);
+        let leads = own_member.replica().leads();
+        let is_silent = |member| leads && !own_member.replica().heard_from(now, member);
         let now = now.monotonic;
         let orphaned = self.clear_orphaned_alarms(now, store, is_silent);
         let alarm = self.alarm(now, store, space);
@@ -174,7 +174,7 @@ impl Upkeep {
         let scheduled =
             scheduled.filter(|revision| leads && *revision > store.oldest().get().max(1));
         // Compacted versions count until they are purged.
-        let history = if engine.is_purged() && now >= self.next_history {
+        let history = if own_member.is_purged() && now >= self.next_history {
             self.next_history = after(now, INTERVAL_MS);
             self.full_history(store, leads)
         } else {

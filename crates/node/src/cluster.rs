@@ -4,31 +4,31 @@ use std::panic::{AssertUnwindSafe, RefUnwindSafe};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_member::{Engine, Input, Now, Status, handshake};
+use quorate_member::{Input, Member, Now, Status, handshake};
 use quorate_store::ClusterTime;
 
-use crate::engine::SharedEngine;
 use crate::inbox::Inbox;
 use crate::leader::Leadership;
+use crate::member::SharedMember;
 use crate::process::Process;
 
-/// The engine, and what it knows of the cluster.
+/// The `Member`, and what it knows of the cluster.
 pub struct Cluster {
     pub(crate) process: Arc<Process>,
     pub(crate) inbox: Arc<Inbox>,
-    pub(crate) engine: SharedEngine,
+    pub(crate) member: SharedMember,
     pub(crate) leadership: Leadership,
 }
 
 impl Cluster {
-    /// Runs `work` under the engine's lock, with the current time. See [`crate::engine`].
-    pub(crate) fn with_engine<T>(
+    /// Runs `work` under the `Member`'s lock, with the current time. See [`crate::member`].
+    pub(crate) fn with_member<T>(
         &self,
-        work: impl FnOnce(&mut Engine, Now) -> T + RefUnwindSafe,
+        work: impl FnOnce(&mut Member, Now) -> T + RefUnwindSafe,
     ) -> T {
         let process = AssertUnwindSafe(&self.process);
-        // The clock is read under the lock, so that the engine's time never goes back.
-        self.engine.with(|engine| work(engine, process.now()))
+        // The clock is read under the lock, so that the `Member`'s time never goes back.
+        self.member.with(|member| work(member, process.now()))
     }
 
     /// Records the current leader, and counts a new one.
@@ -36,8 +36,8 @@ impl Cluster {
         let election = self.process.config().election_timeout;
         let leadership = AssertUnwindSafe(&self.leadership);
         // Under the lock, so that two threads do not record their leaders in the wrong order.
-        let is_new = self.engine.with(|engine| {
-            leadership.note(engine.replica().status().leader, Instant::now(), election)
+        let is_new = self.member.with(|member| {
+            leadership.note(member.replica().status().leader, Instant::now(), election)
         });
         if is_new {
             self.process.metrics().leader_changes.increment();
@@ -46,23 +46,23 @@ impl Cluster {
 
     /// The current term.
     pub fn term(&self) -> u64 {
-        self.engine.term()
+        self.member.term()
     }
 
     /// Cluster time, by which leases and TTLs expire.
     pub fn cluster_time(&self) -> ClusterTime {
-        self.with_engine(|engine, now| engine.replica().time(now))
+        self.with_member(|member, now| member.replica().time(now))
     }
 
     /// This member's view of the cluster.
     pub fn status(&self) -> Status {
-        self.engine.with(|engine| engine.replica().status())
+        self.member.with(|member| member.replica().status())
     }
 
     /// Transfers leadership if this member is the leader and another one can take over, so that the cluster need not
     /// wait for an election timeout when this member stops.
     pub async fn hand_over(&self) {
-        if !self.with_engine(|engine, now| engine.replica().successors(now).is_empty()) {
+        if !self.with_member(|member, now| member.replica().successors(now).is_empty()) {
             self.inbox.step(Input::HandOver);
             let own = self.process.member_id();
             let is_over = |leader| leader != Some(own);
@@ -112,6 +112,6 @@ impl Cluster {
 
     /// Whether this is an initial member of a cluster that has never had a leader, as far as it knows.
     pub fn has_never_had_leader(&self) -> bool {
-        self.with_engine(|engine, _| handshake::has_never_had_leader(engine.replica()))
+        self.with_member(|member, _| handshake::has_never_had_leader(member.replica()))
     }
 }

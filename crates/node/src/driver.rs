@@ -1,7 +1,7 @@
-//! Runs the engine: passes inputs to it, and performs its effects in order.
+//! Runs the `Member`: passes inputs to it, and performs its effects in order.
 //!
-//! One task of the main thread. A turn takes all waiting input, so the requests of a turn form one batch. The engine
-//! makes all decisions. A panic of the engine or the machine stops the member.
+//! One task of the main thread. A turn takes all waiting input, so the requests of a turn form one batch. The `Member`
+//! makes all decisions. A panic of the `Member` or the machine stops the member.
 
 mod apply;
 mod publish;
@@ -44,7 +44,7 @@ use crate::unlocked::{Unlocked, spawn_blocking, unlocked};
 use reads::Reads;
 pub(crate) use tasks::{TaskContext, Tasks};
 
-/// Passes input to the engine, and its effects to the parts. No part refers to it.
+/// Passes input to the `Member`, and its effects to the parts. No part refers to it.
 pub(crate) struct Driver {
     pub(crate) process: Arc<Process>,
     pub(crate) state: Arc<State>,
@@ -79,7 +79,7 @@ impl Driver {
     pub(super) async fn run(mut self, mut stop: oneshot::Receiver<()>) {
         let quarantine = self
             .cluster
-            .with_engine(|engine, _| engine.replica().quarantine());
+            .with_member(|member, _| member.replica().quarantine());
         self.set_quarantine(quarantine);
         unlocked(|unlocked| self.link(unlocked)).await;
         let inbox = self.inbox.clone();
@@ -91,8 +91,8 @@ impl Driver {
             if !awaits_flush
                 && let Some(due) = self
                     .cluster
-                    .engine
-                    .with(|engine| engine.replica().flush_due())
+                    .member
+                    .with(|member| member.replica().flush_due())
             {
                 let due = self.process.started + Duration::from_millis(due.0);
                 flush.as_mut().reset(due.into());
@@ -226,14 +226,14 @@ impl Driver {
         let store = machine.store();
         let commands = self
             .cluster
-            .with_engine(|engine, now| upkeep.decide(now, store, engine, space));
+            .with_member(|member, now| upkeep.decide(now, store, member, space));
         drop(machine);
         for command in commands {
             self.proposer.propose_own(command);
         }
     }
 
-    /// Passes the results of tasks to the engine, and starts tasks that are due.
+    /// Passes the results of tasks to the `Member`, and starts tasks that are due.
     fn schedule(&mut self, unlocked: &mut Unlocked, done: Vec<Done>) -> Result<(), Halt> {
         let mut effects = Vec::new();
         for done in done {
@@ -242,17 +242,17 @@ impl Driver {
             }
             report::done(&self.process, &done);
             self.cluster
-                .engine
-                .with(|engine| engine.done(done, &mut effects))?;
+                .member
+                .with(|member| member.done(done, &mut effects))?;
         }
         let around = Conditions {
             kept: self.space.reserve().unwrap_or_default(),
             is_receiving: self.peers.is_receiving(),
         };
-        let (scheduled, is_purged) = self.cluster.with_engine(|engine, now| {
+        let (scheduled, is_purged) = self.cluster.with_member(|member, now| {
             (
-                engine.schedule(now, around, &mut effects),
-                engine.is_purged(),
+                member.schedule(now, around, &mut effects),
+                member.is_purged(),
             )
         });
         scheduled?;
@@ -263,7 +263,7 @@ impl Driver {
     fn step(&mut self, unlocked: &mut Unlocked, input: Input) -> Result<(), Halt> {
         let mut effects = Vec::new();
         self.cluster
-            .with_engine(|engine, now| engine.step(now, input, &mut effects))?;
+            .with_member(|member, now| member.step(now, input, &mut effects))?;
         self.perform(unlocked, effects)
     }
 
@@ -366,8 +366,8 @@ impl Driver {
             PeerInput::UnknownPeer => self.link(unlocked),
             PeerInput::Install(machine, answer) => {
                 self.cluster
-                    .engine
-                    .with(|engine| engine.received_state(machine.applied()));
+                    .member
+                    .with(|member| member.received_state(machine.applied()));
                 self.turns.received = Some(((*machine).into(), answer));
             }
         }
@@ -395,7 +395,7 @@ impl Driver {
         let machine = Arc::into_inner(machine).expect("the task that saved it has ended");
         let (index, _) = machine.applied();
         self.cluster
-            .with_engine(|engine, now| engine.replace_state(now, &machine))?;
+            .with_member(|member, now| member.replace_state(now, &machine))?;
         let old = {
             let mut current = self.state.write(unlocked);
             let before = Mark::of(current.store());

@@ -28,7 +28,7 @@ pub(crate) type Installed = oneshot::Sender<Result<(), String>>;
 
 /// Input for the driver from or about other members.
 pub(crate) enum PeerInput {
-    /// For the engine.
+    /// For the `Member`.
     Step(Input),
     /// A peer was admitted that the state does not contain. It needs a link.
     UnknownPeer,
@@ -119,7 +119,7 @@ impl Inbox {
         });
     }
 
-    /// Passes an input to the engine.
+    /// Passes an input to the `Member`.
     pub(crate) fn step(&self, input: Input) {
         self.peer_input(PeerInput::Step(input));
     }
@@ -129,7 +129,7 @@ impl Inbox {
         self.wake();
     }
 
-    /// Queues a member's frame for the engine. While too many frames are queued, waits, and tries
+    /// Queues a member's frame for the `Member`. While too many frames are queued, waits, and tries
     /// again at least once per `retry_interval`.
     pub(crate) async fn peer_frame(&self, from: u64, frame: Bytes, retry_interval: Duration) {
         loop {

@@ -5,13 +5,13 @@
 //! to parts in lower rows:
 //!
 //! ```text
-//! driver                              passes input to the engine, and performs its effects
+//! driver                              passes input to the `Member`, and performs its effects
 //! Peers    Members                    connections of other members; changes of the members
 //! Inspector                           this member's status
 //! Logins   Leases   Backups
 //! Proposer                            writes
 //! Reader                              reads
-//! State    Cluster   Hubs      Links  the store; the engine; watchers; queues for other members
+//! State    Cluster   Hubs      Links  the store; the `Member`; watchers; queues for other members
 //! Process  Inbox     Space            identity, settings and counters; the driver's queue; the disk
 //! ```
 //!
@@ -26,7 +26,6 @@ pub mod config;
 pub mod data_dir;
 pub mod disk;
 mod driver;
-mod engine;
 mod error;
 mod inbox;
 mod inspect;
@@ -34,6 +33,7 @@ mod leader;
 mod leases;
 mod links;
 mod login;
+mod member;
 mod members;
 pub mod metrics;
 mod node;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use quorate_backup::Backlog;
-use quorate_member::Engine;
+use quorate_member::Member;
 use quorate_member::handshake::Handshake;
 use quorate_net::tls::Tls;
 use quorate_stream::Hubs;
@@ -12,13 +12,13 @@ use crate::auth::Identities;
 use crate::backup::Backups;
 use crate::cluster::Cluster;
 use crate::config::Config;
-use crate::engine::SharedEngine;
 use crate::inbox::Inbox;
 use crate::inspect::Inspector;
 use crate::leader::Leadership;
 use crate::leases::Leases;
 use crate::links::Links;
 use crate::login::Logins;
+use crate::member::SharedMember;
 use crate::members::Members;
 use crate::metrics::Metrics;
 use crate::peer::{Admission, Peers};
@@ -58,7 +58,7 @@ pub(crate) struct Base {
     pub space: Arc<Space>,
     pub identities: Arc<Identities>,
     pub tls: Arc<Tls>,
-    pub engine: Engine,
+    pub member: Member,
     /// The applied entries that a backup may still need.
     pub backlog: Backlog,
     pub handshake: Handshake,
@@ -74,7 +74,7 @@ impl Node {
             space,
             identities,
             tls,
-            engine,
+            member,
             backlog,
             handshake,
         } = base;
@@ -82,7 +82,7 @@ impl Node {
         let cluster = Arc::new(Cluster {
             process: process.clone(),
             inbox: inbox.clone(),
-            engine: SharedEngine::new(engine),
+            member: SharedMember::new(member),
             leadership: Leadership::default(),
         });
         let repairer = Arc::new(Repairer {

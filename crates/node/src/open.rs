@@ -10,7 +10,7 @@ use std::time::Instant;
 use quorate_backup::Backlog;
 use quorate_log::{Disk as _, Identity, LogError};
 use quorate_member::handshake::{Force, ForceFlag, Handshake, Startup};
-use quorate_member::{Engine, Halt, Opened, Settings, Sizes, StateLimits, Upkeep};
+use quorate_member::{Halt, Member, Opened, Settings, Sizes, StateLimits, Upkeep};
 use quorate_store::{Alarm, AlarmBy, AlarmKind, Refusal, Requester};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -224,7 +224,7 @@ impl Running {
             reclaim_bytes: segment_bytes.into(),
             purge_changes: PURGE_CHANGES,
         };
-        let engine = Engine::new(boot, sizes, schedule)?;
+        let own_member = Member::new(boot, sizes, schedule)?;
         let Opened {
             journal, machine, ..
         } = opened;
@@ -266,7 +266,7 @@ impl Running {
             space: space.clone(),
             identities: identities.clone(),
             tls,
-            engine,
+            member: own_member,
             backlog,
             handshake,
         });

@@ -1,6 +1,6 @@
 //! The proof that a thread holds none of this member's locks.
 //!
-//! LOCKS-1: a thread takes the locks of the state, the segments and the engine in this order, and
+//! LOCKS-1: a thread takes the locks of the state, the segments and the `Member` in this order, and
 //!     each at most once. This includes read locks: a second one would wait for a writer that waits
 //!     for the first.
 //!
@@ -12,7 +12,7 @@
 //! - in an `async fn`, for a synchronous closure, which cannot await another one ([`unlocked`]);
 //! - in a `poll` function, in exchange for its `Context` ([`Unlocked::of`]).
 //!
-//! The engine's lock is the last one, and needs no proof: see `engine`.
+//! The `Member`'s lock is the last one, and needs no proof: see `member`.
 //!
 //! To get around this, code must poll a future by hand or block on it while it holds a lock.
 
@@ -22,7 +22,7 @@ use std::{io, thread};
 
 use tokio::task::JoinHandle;
 
-/// A field of this type keeps a value out of the closures that run under the engine's lock: they
+/// A field of this type keeps a value out of the closures that run under the `Member`'s lock: they
 /// must be `RefUnwindSafe`, which a trait object is not.
 pub(crate) type TakesLocks = PhantomData<Box<dyn Send + Sync>>;
 

@@ -139,7 +139,7 @@ bugs! {
     ReadsUnpublishedState,
     /// Changes are published after clients can read them.
     PublishesAfterUnlock,
-    /// A write is acknowledged before the engine has updated its lease table.
+    /// A write is acknowledged before the `Member` has updated its lease table.
     RespondsBeforeLeaseTable,
     /// A keep-alive stream renews one lease after the other.
     RenewsOneByOne,

@@ -1,4 +1,4 @@
-//! One member on one thread. Performs the effects of the production engine on a simulated disk, as `node::driver`
+//! One member on one thread. Performs the effects of the production `Member` on a simulated disk, as `node::driver`
 //! does with threads and files.
 
 mod apply;
@@ -15,8 +15,8 @@ use quorate_log::{DirectoryId, LogError};
 use quorate_member::handshake::ForceError;
 use quorate_member::transfer::Sending;
 use quorate_member::{
-    Committed, Conditions, DiskValues, Done, Effect, Engine, Halt, Input, LogRequest, LogWriter,
-    Machine, Now, OpenError, Persisted, ReadId, Renewal, Replica, Space, StateLimits, Status,
+    Committed, Conditions, DiskValues, Done, Effect, Halt, Input, LogRequest, LogWriter, Machine,
+    Member, Now, OpenError, Persisted, ReadId, Renewal, Replica, Space, StateLimits, Status,
     Upkeep,
 };
 use quorate_store::command::{Proposal, RequestId};
@@ -84,7 +84,7 @@ pub(crate) struct SimMember {
     pub(crate) id: u64,
     pub(crate) machine: Machine,
     pub(crate) values: SimValues,
-    engine: Engine,
+    member: Member,
     upkeep: Upkeep,
     pub(crate) limits: StateLimits,
     /// The writes that were refused for space since the last decision of `upkeep`.
@@ -104,7 +104,7 @@ pub(crate) struct SimMember {
     inputs: VecDeque<Input>,
     /// Linearizable reads whose threads have not looked at `Replica::reads_at_once` yet.
     new_reads: Vec<ReadId>,
-    /// Linearizable reads that wait for the engine.
+    /// Linearizable reads that wait for the `Member`.
     reads: VecDeque<ReadId>,
     /// Linearizable reads that may read the state.
     ready_reads: Vec<ReadId>,
@@ -142,7 +142,7 @@ impl SimMember {
     }
 
     pub(crate) fn replica(&self) -> &Replica {
-        self.engine.replica()
+        self.member.replica()
     }
 
     pub(crate) fn status(&self) -> Status {
@@ -164,7 +164,7 @@ impl SimMember {
     }
 
     pub(crate) fn is_purged(&self) -> bool {
-        self.engine.is_purged()
+        self.member.is_purged()
     }
 
     /// Whether no request is pending.
@@ -212,7 +212,7 @@ impl SimMember {
     }
 
     pub(crate) fn renew(&mut self, now: Now, lease: i64) -> Renewal {
-        self.engine.replica_mut().renew(now, lease)
+        self.member.replica_mut().renew(now, lease)
     }
 
     /// Runs one iteration of the event loop.
@@ -241,8 +241,8 @@ impl SimMember {
                 is_short: self.is_low_on_space(),
                 ..std::mem::take(&mut self.refusals)
             };
-            let (store, engine) = (self.machine.store(), &self.engine);
-            let commands = self.upkeep.decide(now, store, engine, space);
+            let (store, member) = (self.machine.store(), &self.member);
+            let commands = self.upkeep.decide(now, store, member, space);
             out.extend(commands.into_iter().map(MemberEvent::Proposes));
         }
         let repairing = self.repairing.take();
@@ -254,13 +254,13 @@ impl SimMember {
                 let index = taken.iter().map(|taken| taken.index);
                 out.extend(index.map(MemberEvent::CheckpointTaken));
             }
-            self.engine.done(done, &mut effects)?;
+            self.member.done(done, &mut effects)?;
         }
         let around = Conditions {
             kept: self.log.files().kept,
             is_receiving: !self.incoming.is_none(),
         };
-        self.engine.schedule(now, around, &mut effects)?;
+        self.member.schedule(now, around, &mut effects)?;
         self.perform(now, effects, out)
     }
 
@@ -301,7 +301,7 @@ impl SimMember {
         out: &mut Vec<MemberEvent>,
     ) -> Result<(), StopReason> {
         let mut effects = Vec::new();
-        self.engine.step(now, input, &mut effects)?;
+        self.member.step(now, input, &mut effects)?;
         self.perform(now, effects, out)
     }
 
@@ -356,7 +356,7 @@ impl SimMember {
             Effect::ReplaceState => {
                 let machine = std::mem::take(self.incoming.machine());
                 self.incoming = Incoming::None;
-                self.engine.replace_state(now, &machine)?;
+                self.member.replace_state(now, &machine)?;
                 out.push(MemberEvent::Installed(machine.applied().0));
                 self.machine = machine;
                 self.sending.clear();

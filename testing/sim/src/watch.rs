@@ -204,7 +204,7 @@ impl Applier for Applying<'_> {
         self.world.run_tasks(1);
     }
 
-    /// This member has no engine.
+    /// This member has no `Member`.
     fn step(&mut self, _: Input) -> Result<(), Halt> {
         Ok(())
     }

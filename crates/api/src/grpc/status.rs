@@ -44,7 +44,7 @@ pub(crate) fn refused(refusal: Refusal) -> Status {
         R::PeerUrlExists => (FailedPrecondition, "Peer URLs already exists"),
         R::TooManyLearners => (FailedPrecondition, "too many learner members in cluster"),
         R::NotLearner => (FailedPrecondition, "can only promote a learner member"),
-        // The same status as if the member's engine had refused the change.
+        // The same status as if the `Member` had refused the change.
         R::LastVoter => return unavailable(Unavailable::NotDone(NotDone::NotEnoughStarted)),
         R::NoSpace => (Code::ResourceExhausted, "mvcc: database space exceeded"),
         R::Corrupt => (Code::DataLoss, "corrupt cluster"),

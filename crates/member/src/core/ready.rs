@@ -144,7 +144,7 @@ impl Core {
         };
         assert!(
             !self.installing,
-            "ENGINE-1: entry {} does not follow the received state",
+            "MEMBER-1: entry {} does not follow the received state",
             first.index
         );
         assert!(

@@ -81,7 +81,7 @@ fn campaigning(voters: u64) -> (Replica, Now) {
     (replica, now)
 }
 
-// ENGINE-1.
+// MEMBER-1.
 #[test]
 fn a_candidate_that_installs_a_state_does_not_lead() {
     let (mut replica, now) = campaigning(4);

@@ -83,7 +83,7 @@ impl Applier for Applying<'_> {
         tracing::error!(%halt, "could not apply an entry of the log");
         self.driver
             .cluster
-            .with_engine(|engine, _| engine.failed(halt))
+            .with_member(|member, _| member.failed(halt))
     }
 
     fn publish(&mut self, applied: &Applied) {
@@ -101,7 +101,7 @@ impl Applier for Applying<'_> {
         let (driver, effects) = (self.driver, &mut *self.effects);
         let (stepped, is_purged) = driver
             .cluster
-            .with_engine(|engine, now| (engine.step(now, input, effects), engine.is_purged()));
+            .with_member(|member, now| (member.step(now, input, effects), member.is_purged()));
         driver.state.publish_purge(is_purged);
         stepped
     }

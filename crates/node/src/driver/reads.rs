@@ -1,4 +1,4 @@
-//! Linearizable reads that wait for the engine. All reads of a turn share one id.
+//! Linearizable reads that wait for the `Member`. All reads of a turn share one id.
 
 use std::collections::VecDeque;
 use std::time::Instant;

@@ -1,4 +1,4 @@
-//! Runs the engine's tasks on separate threads.
+//! Runs the `Member`'s tasks on separate threads.
 //!
 //! A task reads the state in chunks under the machine's read lock, and waits for the disk without that lock.
 

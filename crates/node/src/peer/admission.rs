@@ -34,7 +34,7 @@ impl Admission {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets the handshake make one decision, while the state and the engine do not change.
+    /// Lets the handshake make one decision, while the state and the `Member` do not change.
     pub(crate) async fn decide<T>(
         &self,
         decide: impl FnOnce(&mut Handshake, MemberView<'_>) -> T + RefUnwindSafe,
@@ -49,10 +49,10 @@ impl Admission {
         decide: impl FnOnce(&mut Handshake, MemberView<'_>) -> T + RefUnwindSafe,
     ) -> T {
         let (machine, handshake) = (&*self.state.read(unlocked), &self.handshake);
-        self.cluster.with_engine(|engine, now| {
+        self.cluster.with_member(|member, now| {
             let view = MemberView {
                 machine,
-                replica: engine.replica(),
+                replica: member.replica(),
                 now,
             };
             decide(

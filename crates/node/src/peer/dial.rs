@@ -109,7 +109,7 @@ impl Dialer {
         tracing::warn!(peer, url, hint, error, "cannot connect to a peer");
     }
 
-    /// Tells the engine that the peer is reachable, until the connection breaks.
+    /// Tells the `Member` that the peer is reachable, until the connection breaks.
     async fn use_connection(&self, connected: Connected, format: u8) {
         let (admission, member) = (&self.admission, self.outbox.member);
         let peer = format!("{member:x}");

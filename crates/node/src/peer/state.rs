@@ -228,8 +228,8 @@ fn take(
     let head = next()?.ok_or_else(end)?;
     let mut receiving = Receiving::begin(head).map_err(|error| garbled(&error))?;
     let (index, term) = receiving.applied();
-    let engine = &peers.reader.cluster.engine;
-    if !engine.with(|engine| engine.wants_state((index, term))) {
+    let member = &peers.reader.cluster.member;
+    if !member.with(|member| member.wants_state((index, term))) {
         return Ok(None);
     }
     tracing::info!(peer, index, "receiving the state of another member");

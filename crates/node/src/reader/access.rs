@@ -73,7 +73,7 @@ impl Reader {
     /// [`Unavailable::TooManyRequests`], [`Unavailable::Quarantined`].
     pub async fn read_index(&self) -> Result<(), Unavailable> {
         self.state.admit()?;
-        if self.cluster.engine.reads_at_once() {
+        if self.cluster.member.reads_at_once() {
             return Ok(());
         }
         let (sender, confirmed) = oneshot::channel();

@@ -44,7 +44,7 @@ pub(super) struct Host {
     pub(super) process: Option<Process>,
 }
 
-/// What `node` has in memory beside the engine.
+/// What `node` has in memory beside the `Member`.
 pub(super) struct Process {
     pub(super) identity: Identity,
     pub(super) handshake: Handshake,

@@ -47,7 +47,7 @@ impl SimMember {
 impl Applying<'_> {
     /// Checks what a client finds that has just learned of the batch through `source`.
     fn check_visible(&self, source: &str) {
-        let (replica, store) = (self.member.engine.replica(), self.member.machine.store());
+        let (replica, store) = (self.member.member.replica(), self.member.machine.store());
         if replica.quarantine().is_some() {
             return;
         }
@@ -74,14 +74,14 @@ impl Applier for Applying<'_> {
     }
 
     fn failed(&mut self, halt: Halt) -> Result<Input, Halt> {
-        self.member.engine.failed(halt)
+        self.member.member.failed(halt)
     }
 
     /// These members have no open streams; `crate::watch` has them.
     fn publish(&mut self, _: &Applied) {}
 
     fn step(&mut self, input: Input) -> Result<(), Halt> {
-        self.member.engine.step(self.now, input, self.effects)
+        self.member.member.step(self.now, input, self.effects)
     }
 
     fn unlock(&mut self) {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use quorate_log::{Config, Identity, Reserve};
 use quorate_member::handshake::{Force, ForceFlag};
 use quorate_member::{
-    AutoCompaction, Committed, DiskValues, Engine, LogWriter, Now, Opened, Settings, Sizes, Space,
+    AutoCompaction, Committed, DiskValues, LogWriter, Member, Now, Opened, Settings, Sizes, Space,
     StateLimits, Upkeep, has_no_state, write_genesis,
 };
 use quorate_store::MemberInfo;
@@ -150,7 +150,7 @@ impl SimMember {
             true => opened.boot_alone(settings),
             false => opened.boot(settings),
         };
-        let engine = Engine::new(boot, sizes, schedule)?;
+        let own_member = Member::new(boot, sizes, schedule)?;
         // The history is compacted only by requests of clients.
         let limits = StateLimits {
             quota_bytes: plan.quota_bytes,
@@ -163,7 +163,7 @@ impl SimMember {
             id: identity.member,
             machine: opened.machine,
             values,
-            engine,
+            member: own_member,
             upkeep: Upkeep::new(identity.member, limits, now.monotonic),
             limits,
             refusals: Space::default(),

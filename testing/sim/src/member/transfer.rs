@@ -27,7 +27,7 @@ pub(crate) enum Incoming {
         frames: VecDeque<Bytes>,
         positions: Option<Receiver<Vec<EntryAt>>>,
     },
-    /// The snapshot is complete. The engine decides whether to use it.
+    /// The snapshot is complete. The `Member` decides whether to use it.
     Received(Box<Machine>),
 }
 
@@ -89,7 +89,7 @@ impl SimMember {
             return None;
         }
         let receiving = Receiving::begin(head).expect("a member sends a valid head");
-        let is_of_use = self.engine.wants_state(receiving.applied());
+        let is_of_use = self.member.wants_state(receiving.applied());
         if is_of_use {
             self.incoming = Incoming::Receives {
                 receiving: Box::new(receiving),
@@ -114,7 +114,7 @@ impl SimMember {
     }
 
     fn received(&mut self, machine: Machine) {
-        self.engine.received_state(machine.applied());
+        self.member.received_state(machine.applied());
         self.incoming = Incoming::Received(Box::new(machine));
     }
 

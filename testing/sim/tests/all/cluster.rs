@@ -123,7 +123,7 @@ fn members_with_a_wrong_state_are_detected_and_repaired() {
     );
 }
 
-// ENGINE-3.
+// MEMBER-3.
 #[test]
 fn corrupt_values_and_log_records_are_replaced() {
     let quarantined = count(corrupt_disks, |stats| stats.quarantined);

@@ -1,15 +1,15 @@
-//! The engine of one member: runs Raft, and decides when to write a checkpoint, reclaim segments, purge history,
+//! One member: runs Raft, and decides when to write a checkpoint, reclaim segments, purge history,
 //! install a received state, or stop.
 //!
-//! Synchronous, without clocks, files or threads. Its owner passes inputs to [`Engine::step`] and results of tasks to
-//! [`Engine::done`], calls [`Engine::schedule`] at the end of each turn, and performs the [`Effect`]s in the order in
+//! Synchronous, without clocks, files or threads. Its owner passes inputs to [`Member::step`] and results of tasks to
+//! [`Member::done`], calls [`Member::schedule`] at the end of each turn, and performs the [`Effect`]s in the order in
 //! which they were given. The server and `sim` are its only owners.
 //!
-//! ENGINE-1: once the log continues after a received state, only terms and votes are appended until that state is
+//! MEMBER-1: once the log continues after a received state, only terms and votes are appended until that state is
 //!     installed.
-//! ENGINE-2: no checkpoint begins while a state is being received: no state refers to its values in the log yet, so
+//! MEMBER-2: no checkpoint begins while a state is being received: no state refers to its values in the log yet, so
 //!     their segments would be freed.
-//! ENGINE-3: a member whose log cannot be applied takes no checkpoints: the log it needs to start would be freed.
+//! MEMBER-3: a member whose log cannot be applied takes no checkpoints: the log it needs to start would be freed.
 
 mod install;
 
@@ -74,7 +74,7 @@ pub enum Reclaimed {
     Nothing,
 }
 
-/// Conditions outside the engine.
+/// Conditions outside the `Member`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Conditions {
     /// Disk space kept in reserve.
@@ -84,7 +84,7 @@ pub struct Conditions {
 }
 
 /// One member: its replica and its background work.
-pub struct Engine {
+pub struct Member {
     replica: Replica,
     settings: Settings,
     sizes: Sizes,
@@ -117,7 +117,7 @@ pub struct Engine {
     stops: Option<Monotonic>,
 }
 
-impl Engine {
+impl Member {
     /// Starts a member from the recovered state of its data directory.
     ///
     /// # Errors
@@ -181,7 +181,7 @@ impl Engine {
         for effect in &out[first..] {
             if let Effect::Persist(persist) = effect {
                 let is_between = matches!(self.install, Install::Saving | Install::Saved(_));
-                assert!(!is_between || persist.entries.is_empty(), "ENGINE-1");
+                assert!(!is_between || persist.entries.is_empty(), "MEMBER-1");
                 self.persisting += 1;
                 self.schedule.grew(&persist.entries);
             }
@@ -331,7 +331,7 @@ impl Engine {
             out.push(Effect::Start(Task::Purge(max_changes)));
         }
         let has_ticked = std::mem::take(&mut self.has_ticked);
-        // ENGINE-2.
+        // MEMBER-2.
         if self.install.is_none() && !conditions.is_receiving {
             if has_ticked {
                 self.maybe_reclaim(conditions, out);
@@ -355,7 +355,7 @@ impl Engine {
         let is_needed = is_due || self.forced_checkpoints > 0;
         let is_useful = match self.replica.quarantine() {
             None => true,
-            // ENGINE-3.
+            // MEMBER-3.
             Some(Quarantine::Lost { .. }) => planted!(CheckpointsLostLog),
             // Write a checkpoint of a wrong state only if the log would otherwise grow without limit.
             Some(Quarantine::Differs { .. } | Quarantine::Rebuilt { .. }) => {
@@ -373,7 +373,7 @@ impl Engine {
             }
             return;
         }
-        assert!(self.install.is_none(), "ENGINE-2");
+        assert!(self.install.is_none(), "MEMBER-2");
         self.forced_checkpoints = self.forced_checkpoints.saturating_sub(1);
         self.is_checkpointing = true;
         // Older entries are useful only to other members, and cost disk space.

@@ -6,7 +6,7 @@
 
 use quorate_planted::planted;
 
-use super::Engine;
+use super::Member;
 use crate::Halt;
 use crate::checkpoint::Checkpoint;
 use crate::clocks::Now;
@@ -34,7 +34,7 @@ impl Install {
     }
 }
 
-impl Engine {
+impl Member {
     /// Whether a state that ends with this entry is needed.
     pub fn wants_state(&self, (index, term): (u64, u64)) -> bool {
         self.replica.use_of(index, term) != StateUse::None
@@ -49,7 +49,7 @@ impl Engine {
     pub(super) fn advance_install(&mut self, now: Now, out: &mut Vec<Effect>) -> Result<(), Halt> {
         match self.install {
             Install::Waiting(index, term) => self.begin_install(now, (index, term), out),
-            // ENGINE-1.
+            // MEMBER-1.
             Install::Saved(_) if self.persisting == 0 => {
                 out.push(Effect::ReplaceState);
                 Ok(())

@@ -1,30 +1,30 @@
-//! The engine behind its lock. What every request needs of it can be read without the lock.
+//! The `Member` behind its lock. What every request needs of it can be read without the lock.
 //!
 //! This lock is the last one in the order (LOCKS-1), so any code may take it, but nothing may be
 //! locked under it. The compiler checks that with an auto trait: a closure that runs under the lock
 //! must be `RefUnwindSafe`. It is not if it captures an `Unlocked`, or anything that refers to the
-//! engine. Capture the values that it needs instead of `self`.
+//! `Member`. Capture the values that it needs instead of `self`.
 
 use std::marker::PhantomData;
 use std::panic::RefUnwindSafe;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use quorate_member::Engine;
+use quorate_member::Member;
 
 use crate::unlocked::TakesLocks;
 
-pub(crate) struct SharedEngine {
-    engine: Mutex<Engine>,
+pub(crate) struct SharedMember {
+    member: Mutex<Member>,
     term: AtomicU64,
     reads_at_once: AtomicBool,
     _not_in_closures: TakesLocks,
 }
 
-impl SharedEngine {
-    pub(crate) fn new(engine: Engine) -> Self {
+impl SharedMember {
+    pub(crate) fn new(member: Member) -> Self {
         let this = Self {
-            engine: Mutex::new(engine),
+            member: Mutex::new(member),
             term: AtomicU64::default(),
             reads_at_once: AtomicBool::default(),
             _not_in_closures: PhantomData,
@@ -37,20 +37,17 @@ impl SharedEngine {
         self.term.load(Ordering::Acquire)
     }
 
-    /// See [`quorate_member::Replica::reads_at_once`]. No effect of a change leaves the engine
+    /// See [`quorate_member::Replica::reads_at_once`]. No effect of a change leaves the `Member`
     /// before this shows it.
     pub(crate) fn reads_at_once(&self) -> bool {
         self.reads_at_once.load(Ordering::Acquire)
     }
 
-    /// Runs `work` under the lock, and publishes the engine's state before it releases the lock.
-    pub(crate) fn with<T>(&self, work: impl FnOnce(&mut Engine) -> T + RefUnwindSafe) -> T {
-        let mut engine = self
-            .engine
-            .lock()
-            .expect("a panic in the engine ends the member");
-        let result = work(&mut engine);
-        let replica = engine.replica();
+    /// Runs `work` under the lock, and publishes the `Member`'s state before it releases the lock.
+    pub(crate) fn with<T>(&self, work: impl FnOnce(&mut Member) -> T + RefUnwindSafe) -> T {
+        let mut member = self.member.lock().expect("a panic ends the member");
+        let result = work(&mut member);
+        let replica = member.replica();
         self.term.store(replica.status().term, Ordering::Release);
         self.reads_at_once
             .store(replica.reads_at_once(), Ordering::Release);
