@@ -1,7 +1,7 @@
 //! Compares the members' states at the same applied index, about once per election timeout.
 //!
 //! The leader asks all members for a digest at its applied index; each answers once it has applied that index.
-//! `replica::repair` handles members whose state differs from the majority's.
+//! `consensus::repair` handles members whose state differs from the majority's.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -34,7 +34,7 @@ pub struct Settings {
     pub early_election: bool,
 }
 
-/// The state that a replica starts with.
+/// The state that the consensus layer starts with.
 #[derive(Debug)]
 pub struct Boot {
     /// The member's settings.

@@ -1,4 +1,4 @@
-//! The clocks of a replica.
+//! The clocks of the consensus layer.
 
 use quorate_store::{ClusterTime, UnixMs};
 

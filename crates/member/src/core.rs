@@ -8,7 +8,7 @@
 //! RAFT-3: The messages of a Ready are sent once it and all before it are durable. Those that need not wait (messages
 //!     of a leader, heartbeat responses) are sent at once, but only if the term is durable.
 //! RAFT-4: The library does not see configuration changes in entries: the leader proposes one at a time
-//!     (`replica::commands`), and the library is informed when it is applied.
+//!     (`consensus::commands`), and the library is informed when it is applied.
 
 mod batching;
 mod codec;

@@ -172,7 +172,7 @@ impl NotDone {
     }
 }
 
-/// A replica's view of the cluster.
+/// The consensus layer's view of the cluster.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Status {
     /// The leader's id, if one is known.

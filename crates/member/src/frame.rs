@@ -1,4 +1,4 @@
-//! Messages between replicas, and their encoding.
+//! Messages between members, and their encoding.
 //!
 //! A frame is a kind and its fields. Only [`crate::core`] decodes the Raft messages in [`Frame::Raft`]. An
 //! invalid frame is dropped, as if the network had lost it.

@@ -51,9 +51,9 @@ pub use self::ids::{cluster_id, member_id, restored_cluster_id};
 pub use self::lineage::Lineage;
 pub use self::startup::Startup;
 use crate::clocks::Now;
+use crate::consensus::Consensus;
 use crate::machine::Machine;
 use crate::progress::quorum;
-use crate::replica::Replica;
 
 /// Ids and peer URLs of members.
 pub type PeerUrls = Vec<(u64, Vec<String>)>;
@@ -64,7 +64,7 @@ pub struct MemberView<'a> {
     /// Its applied state.
     pub machine: &'a Machine,
     /// Its Raft state.
-    pub replica: &'a Replica,
+    pub consensus: &'a Consensus,
     /// Its clocks.
     pub now: Now,
 }
@@ -208,10 +208,10 @@ impl Handshake {
             return Err(PeerRefusal::WrongMember { ours: self.member });
         }
         let (peer, storage) = (theirs.member, self.check_member(view, theirs)?);
-        let progress = view.replica.progress();
+        let progress = view.consensus.progress();
         let progress = progress.iter().find(|progress| progress.member == peer);
         let acknowledged = progress.map_or(0, |progress| progress.matched);
-        theirs.check_log(view.replica.status().term, acknowledged)?;
+        theirs.check_log(view.consensus.status().term, acknowledged)?;
         let last_seen = self.last_seen.entry(peer).or_insert(storage);
         check_storage(last_seen, &storage)?;
         *last_seen = storage;
@@ -258,7 +258,7 @@ impl Handshake {
             PeerRefusal::OUTDATED => dial.if_outdated,
             PeerRefusal::REMOVED => dial.if_removed,
             // etcd responds so, too. A new member would wait for it, and serve an empty store.
-            PeerRefusal::UNKNOWN if has_never_had_leader(view.replica) => Reaction::ProbeEtcd,
+            PeerRefusal::UNKNOWN if has_never_had_leader(view.consensus) => Reaction::ProbeEtcd,
             _ => Reaction::Retry,
         };
         let reaction = match (reaction, probe) {
@@ -286,8 +286,8 @@ impl Handshake {
             member: self.member,
             storage,
             proof: proof(self.storage, verifier.unwrap_or_default()),
-            last_index: view.replica.last_index(),
-            term: view.replica.status().term,
+            last_index: view.consensus.last_index(),
+            term: view.consensus.status().term,
             recipient: 0,
             format: FORMAT,
             lineage: Lineage::of(members.values()),
@@ -364,18 +364,18 @@ impl MemberView<'_> {
     /// HANDSHAKE-4: whether a peer that the state does not contain may still be a member. Only the
     /// leader can update an old state, and the leader may be that peer.
     fn may_be_new(&self, own: u64, peer: u64) -> bool {
-        let is_behind = self.store().members().is_empty() || self.replica.quarantine().is_some();
+        let is_behind = self.store().members().is_empty() || self.consensus.quarantine().is_some();
         // A learner remembers its last leader until another leader contacts it.
-        let is_active = |id: &u64| *id == own || self.replica.heard_from(self.now, *id);
-        let leader = self.replica.status().leader.filter(is_active);
+        let is_active = |id: &u64| *id == own || self.consensus.heard_from(self.now, *id);
+        let leader = self.consensus.status().leader.filter(is_active);
         is_behind || (leader.is_none_or(|leader| leader == peer) && !planted!(RefusesNewLeader))
     }
 }
 
 /// Whether this is an initial member of a cluster that has never had a leader, as far as it knows.
-pub fn has_never_had_leader(replica: &Replica) -> bool {
-    let (status, genesis) = (replica.status(), Machine::genesis([]).applied());
-    status.leader.is_none() && (replica.last_index(), status.term) == genesis
+pub fn has_never_had_leader(consensus: &Consensus) -> bool {
+    let (status, genesis) = (consensus.status(), Machine::genesis([]).applied());
+    status.leader.is_none() && (consensus.last_index(), status.term) == genesis
 }
 
 fn contains(peers: &PeerUrls, member: u64) -> bool {

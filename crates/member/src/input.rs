@@ -1,4 +1,4 @@
-//! The inputs of a replica.
+//! The inputs of the consensus layer.
 
 use bytes::Bytes;
 use quorate_store::command::Proposal;
@@ -7,12 +7,12 @@ use crate::effect::ReadId;
 use crate::log_writer::Persisted;
 use crate::machine::Notice;
 
-/// An input of a replica.
+/// An input of the consensus layer.
 #[derive(Debug)]
 pub enum Input {
     /// Time has passed. Sent at least once per tick.
     Tick,
-    /// The time of [`crate::Replica::flush_due`] has come. Any other input has the same effect then.
+    /// The time of [`crate::Consensus::flush_due`] has come. Any other input has the same effect then.
     Flush,
     /// Commands from this member's clients, to be proposed.
     Propose(Vec<Proposal>),
@@ -55,7 +55,7 @@ pub enum Input {
     },
     /// The member will stop: if it leads, transfer leadership to any member that can take it.
     HandOver,
-    /// Whether a received state is being installed. Until the replica restarts from it, the log takes no
+    /// Whether a received state is being installed. Until the consensus layer restarts from it, the log takes no
     /// entries and no election starts.
     Installing(bool),
     /// The result of a [`crate::Effect::Fetch`].

@@ -19,7 +19,7 @@
 //! 1. `Node`, in the crate `node`, is the server's owner. It has the threads, files and sockets.
 //! 2. [`Member`] decides about background work: when to write a checkpoint, purge history, reclaim
 //!    segments, install a received state, or stop.
-//! 3. [`Replica`] adds to Raft what a cluster needs: it forwards commands to the leader, confirms
+//! 3. [`Consensus`] adds to Raft what a cluster needs: it forwards commands to the leader, confirms
 //!    reads, keeps the cluster time, expires leases, and compares the members' states.
 //! 4. `Core` wraps the `raft` library, which holds elections and replicates the log. It checks the
 //!    messages of peers, and delays its own until the disk allows them.
@@ -159,6 +159,7 @@ mod boot;
 mod checkpoint;
 mod clocks;
 mod conf;
+mod consensus;
 mod core;
 mod effect;
 mod frame;
@@ -173,7 +174,6 @@ mod open;
 mod progress;
 mod quarantine;
 mod reclaim;
-mod replica;
 mod schedule;
 mod storage;
 pub mod transfer;
@@ -184,6 +184,7 @@ pub use apply::{Applier, apply_batch};
 pub use boot::{Boot, Settings};
 pub use checkpoint::{Checkpoint, CheckpointJob, Walk};
 pub use clocks::{ClusterClock, Monotonic, Now};
+pub use consensus::Consensus;
 pub use effect::{Committed, Effect, LeaseAnswer, NotDone, ReadId, Renewal, Status, Task};
 pub use input::Input;
 pub use log_writer::{FileJob, LogRequest, LogWriter, Persist, Persisted, SegmentFiles};
@@ -193,7 +194,6 @@ pub use open::{OpenError, Opened, begin_restored, has_no_state, write_genesis, w
 pub use progress::PeerProgress;
 pub use quarantine::{Quarantine, StateUse};
 pub use reclaim::{Reclaim, Wanted};
-pub use replica::Replica;
 pub use schedule::CheckpointSchedule;
 pub use upkeep::{AutoCompaction, Space, StateLimits, Upkeep};
 pub use values::DiskValues;

@@ -48,11 +48,11 @@ pub struct Applied {
     pub outcomes: Vec<(RequestId, Outcome)>,
     /// The first revision that may contain changes of this batch.
     pub changes_from: Revision,
-    /// What the replica needs to know about it.
+    /// What the consensus layer needs to know about it.
     pub notice: Notice,
 }
 
-/// What a replica needs to know about the entries that its machine applied.
+/// What the consensus layer needs to know about the entries that its machine applied.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Notice {
     /// Index of the last applied entry.
@@ -171,7 +171,7 @@ impl Machine {
         }
     }
 
-    /// The members, as a replica needs to know them.
+    /// The members, as the consensus layer needs to know them.
     pub fn members(&self) -> Vec<MemberInfo> {
         self.store.members().values().cloned().collect()
     }

@@ -25,13 +25,13 @@ use crate::boot::Boot;
 use crate::boot::Settings;
 use crate::checkpoint::Checkpoint;
 use crate::clocks::{Monotonic, Now};
+use crate::consensus::Consensus;
 use crate::effect::Effect;
 use crate::effect::Task;
 use crate::input::Input;
 use crate::machine::{Machine, Purged};
 use crate::progress::others_are_quorum;
 use crate::quarantine::Quarantine;
-use crate::replica::Replica;
 use crate::schedule::CheckpointSchedule;
 
 /// How long a removed member keeps running, so that the others learn of its removal, in milliseconds.
@@ -83,9 +83,9 @@ pub struct Conditions {
     pub is_receiving: bool,
 }
 
-/// One member: its replica and its background work.
+/// One member: its consensus layer and its background work.
 pub struct Member {
-    replica: Replica,
+    consensus: Consensus,
     settings: Settings,
     sizes: Sizes,
     schedule: CheckpointSchedule,
@@ -109,7 +109,7 @@ pub struct Member {
     /// Changes made since the last purge.
     changes: usize,
     install: Install,
-    /// As last reported to the owner. The owner reads the initial value from [`Replica::quarantine`].
+    /// As last reported to the owner. The owner reads the initial value from [`Consensus::quarantine`].
     quarantine: Option<Quarantine>,
     is_short: bool,
     has_ticked: bool,
@@ -121,14 +121,14 @@ impl Member {
     /// Starts a member from the recovered state of its data directory.
     ///
     /// # Errors
-    /// As [`Replica::new`].
+    /// As [`Consensus::new`].
     pub fn new(boot: Boot, sizes: Sizes, schedule: CheckpointSchedule) -> Result<Self, Halt> {
         let (applied, settings) = (boot.applied, boot.settings);
-        let replica = Replica::new(boot)?;
+        let consensus = Consensus::new(boot)?;
         Ok(Self {
             applied,
-            quarantine: replica.quarantine(),
-            replica,
+            quarantine: consensus.quarantine(),
+            consensus,
             settings,
             sizes,
             schedule,
@@ -149,14 +149,14 @@ impl Member {
         })
     }
 
-    /// The replica: leader, term, leases, other members.
-    pub fn replica(&self) -> &Replica {
-        &self.replica
+    /// The consensus layer: leader, term, leases, other members.
+    pub fn consensus(&self) -> &Consensus {
+        &self.consensus
     }
 
-    /// The replica, to renew leases.
-    pub fn replica_mut(&mut self) -> &mut Replica {
-        &mut self.replica
+    /// The consensus layer, to renew leases.
+    pub fn consensus_mut(&mut self) -> &mut Consensus {
+        &mut self.consensus
     }
 
     /// Whether all compacted changes are purged.
@@ -171,10 +171,10 @@ impl Member {
     pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Effect>) -> Result<(), Halt> {
         let first = out.len();
         let is_removed = self.note(now, &input);
-        self.replica.step(now, input, out)?;
+        self.consensus.step(now, input, out)?;
         if is_removed {
             // A removed leader hands over at once, so that clients need not wait for an election.
-            self.replica.step(now, Input::HandOver, out)?;
+            self.consensus.step(now, Input::HandOver, out)?;
         }
         // Count the writes that this step has requested. A state is replaced only if none is in
         // flight.
@@ -186,8 +186,8 @@ impl Member {
                 self.schedule.grew(&persist.entries);
             }
         }
-        if self.quarantine != self.replica.quarantine() {
-            self.quarantine = self.replica.quarantine();
+        if self.quarantine != self.consensus.quarantine() {
+            self.quarantine = self.consensus.quarantine();
             // Before the step's other effects, so that none of them exposes a wrong state to
             // clients.
             out.insert(first, Effect::Quarantine(self.quarantine));
@@ -204,7 +204,7 @@ impl Member {
     /// # Errors
     /// `halt`, if this member must stop.
     pub fn failed(&self, halt: Halt) -> Result<Input, Halt> {
-        let voters = self.replica.voters();
+        let voters = self.consensus.voters();
         match halt {
             // The fault is local: the others can apply the entry, and then replace this state.
             Halt::Value { .. } if others_are_quorum(voters, self.settings.member) => {
@@ -237,7 +237,7 @@ impl Member {
                 // The consensus layer has not seen this input yet, so it still has the previous
                 // members. A member that is joining, and was never among them, is not removed.
                 is_removed =
-                    members.is_some_and(|now| !is_in(now) && is_in(self.replica.members()));
+                    members.is_some_and(|now| !is_in(now) && is_in(self.consensus.members()));
                 if is_removed {
                     let stops = now.monotonic.0 + REMOVED_STOPS_AFTER_MS;
                     self.stops = Some(Monotonic(stops));
@@ -269,7 +269,7 @@ impl Member {
                         );
                         let checkpoints = self.schedule.taken(position, bytes);
                         // While other members need the log, its segments are kept until a later checkpoint.
-                        if self.is_short || !self.replica.needs_log() {
+                        if self.is_short || !self.consensus.needs_log() {
                             out.push(Effect::Free(checkpoints));
                         }
                         bytes + self.sizes.checkpoint_growth
@@ -353,7 +353,7 @@ impl Member {
             false => self.schedule.is_due(),
         };
         let is_needed = is_due || self.forced_checkpoints > 0;
-        let is_useful = match self.replica.quarantine() {
+        let is_useful = match self.consensus.quarantine() {
             None => true,
             // MEMBER-3.
             Some(Quarantine::Lost { .. }) => planted!(CheckpointsLostLog),
@@ -377,7 +377,7 @@ impl Member {
         self.forced_checkpoints = self.forced_checkpoints.saturating_sub(1);
         self.is_checkpointing = true;
         // Older entries are useful only to other members, and cost disk space.
-        let recent_bytes = match self.replica.members().len() > 1 && !self.is_short {
+        let recent_bytes = match self.consensus.members().len() > 1 && !self.is_short {
             true => self.settings.replay_bytes,
             false => 0,
         };
@@ -413,11 +413,11 @@ impl Member {
     /// Continues from a received state that replaces this member's, for [`Effect::ReplaceState`].
     ///
     /// # Errors
-    /// As [`Replica::install`].
+    /// As [`Consensus::install`].
     pub fn replace_state(&mut self, now: Now, machine: &Machine) -> Result<(), Halt> {
         assert!(
             self.persisting == 0,
-            "the new replica does not expect earlier writes"
+            "the new consensus layer does not expect earlier writes"
         );
         let settings = Settings {
             now,
@@ -425,7 +425,7 @@ impl Member {
             early_election: false,
             ..self.settings
         };
-        self.replica.install(machine, settings)?;
+        self.consensus.install(machine, settings)?;
         self.applied = machine.applied().0;
         // The received state has its own compaction point, and its values are at new locations.
         (self.compacted, self.is_purged) = (Revision::ZERO, false);

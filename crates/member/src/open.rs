@@ -1,4 +1,4 @@
-//! Reads a data directory into the state that a replica starts with.
+//! Reads a data directory into the state that the consensus layer starts with.
 //!
 //! First the newest checkpoint is loaded, then the journal after it is replayed, and entries known to be committed are
 //! applied. Later entries are applied once a leader has committed them.
@@ -300,7 +300,7 @@ impl<D> Opened<D> {
         boot
     }
 
-    /// The initial state for [`crate::Replica::new`]. Moves the recovered entries out of `self`.
+    /// The initial state for [`crate::Consensus::new`]. Moves the recovered entries out of `self`.
     pub fn boot(&mut self, settings: Settings) -> Boot {
         let mut boot = Boot::after(&self.machine, self.recovered.hard, settings);
         boot.quarantine = self.quarantine;

@@ -164,8 +164,8 @@ impl Upkeep {
         own_member: &Member,
         space: Space,
     ) -> Vec<Operation> {
-        let leads = own_member.replica().leads();
-        let is_silent = |member| leads && !own_member.replica().heard_from(now, member);
+        let leads = own_member.consensus().leads();
+        let is_silent = |member| leads && !own_member.consensus().heard_from(now, member);
         let now = now.monotonic;
         let orphaned = self.clear_orphaned_alarms(now, store, is_silent);
         let alarm = self.alarm(now, store, space);

@@ -37,7 +37,7 @@ impl Cluster {
         let leadership = AssertUnwindSafe(&self.leadership);
         // Under the lock, so that two threads do not record their leaders in the wrong order.
         let is_new = self.member.with(|member| {
-            leadership.note(member.replica().status().leader, Instant::now(), election)
+            leadership.note(member.consensus().status().leader, Instant::now(), election)
         });
         if is_new {
             self.process.metrics().leader_changes.increment();
@@ -51,18 +51,18 @@ impl Cluster {
 
     /// Cluster time, by which leases and TTLs expire.
     pub fn cluster_time(&self) -> ClusterTime {
-        self.with_member(|member, now| member.replica().time(now))
+        self.with_member(|member, now| member.consensus().time(now))
     }
 
     /// This member's view of the cluster.
     pub fn status(&self) -> Status {
-        self.member.with(|member| member.replica().status())
+        self.member.with(|member| member.consensus().status())
     }
 
     /// Transfers leadership if this member is the leader and another one can take over, so that the cluster need not
     /// wait for an election timeout when this member stops.
     pub async fn hand_over(&self) {
-        if !self.with_member(|member, now| member.replica().successors(now).is_empty()) {
+        if !self.with_member(|member, now| member.consensus().successors(now).is_empty()) {
             self.inbox.step(Input::HandOver);
             let own = self.process.member_id();
             let is_over = |leader| leader != Some(own);
@@ -112,6 +112,6 @@ impl Cluster {
 
     /// Whether this is an initial member of a cluster that has never had a leader, as far as it knows.
     pub fn has_never_had_leader(&self) -> bool {
-        self.with_member(|member, _| handshake::has_never_had_leader(member.replica()))
+        self.with_member(|member, _| handshake::has_never_had_leader(member.consensus()))
     }
 }

@@ -79,7 +79,7 @@ impl Driver {
     pub(super) async fn run(mut self, mut stop: oneshot::Receiver<()>) {
         let quarantine = self
             .cluster
-            .with_member(|member, _| member.replica().quarantine());
+            .with_member(|member, _| member.consensus().quarantine());
         self.set_quarantine(quarantine);
         unlocked(|unlocked| self.link(unlocked)).await;
         let inbox = self.inbox.clone();
@@ -92,7 +92,7 @@ impl Driver {
                 && let Some(due) = self
                     .cluster
                     .member
-                    .with(|member| member.replica().flush_due())
+                    .with(|member| member.consensus().flush_due())
             {
                 let due = self.process.started + Duration::from_millis(due.0);
                 flush.as_mut().reset(due.into());

@@ -37,7 +37,7 @@ impl Leases {
     /// The ids of all leases, in the order in which they expire.
     pub fn leases_by_end(&self) -> Vec<i64> {
         self.cluster
-            .with_member(|member, _| member.replica().leases_by_end())
+            .with_member(|member, _| member.consensus().leases_by_end())
     }
 
     /// Renews leases, with at most one request to the leader and one log entry. Returns the TTL of
@@ -157,18 +157,18 @@ impl Leases {
     /// `None` if this member is not the leader.
     fn renew_here(&self, leases: &[i64]) -> Option<Vec<Renewal>> {
         self.cluster.with_member(|member, now| {
-            let replica = member.replica_mut();
-            let leads = replica.leads_at(now);
-            leads.then(|| leases.iter().map(|id| replica.renew(now, *id)).collect())
+            let consensus = member.consensus_mut();
+            let leads = consensus.leads_at(now);
+            leads.then(|| leases.iter().map(|id| consensus.renew(now, *id)).collect())
         })
     }
 
     /// `None` if this member is not the leader, or must first apply a change of the lease.
     fn lease_left_here(&self, lease: i64) -> Option<Option<LeaseAnswer>> {
         self.cluster.with_member(|member, now| {
-            let replica = member.replica();
-            let is_current = replica.leads_at(now) && !replica.is_lease_outdated(lease);
-            is_current.then(|| replica.lease_left(now, lease))
+            let consensus = member.consensus();
+            let is_current = consensus.leads_at(now) && !consensus.is_lease_outdated(lease);
+            is_current.then(|| consensus.lease_left(now, lease))
         })
     }
 

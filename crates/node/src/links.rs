@@ -1,6 +1,6 @@
 //! Connections to the other members: one each, for outgoing frames.
 //!
-//! Frames from a member arrive on the connection that it opened. A link that is down drops frames, and the replica is
+//! Frames from a member arrive on the connection that it opened. A link that is down drops frames, and the consensus layer is
 //! informed. A link that is up delivers them in order. Its queue is limited, so a peer that does not read uses bounded
 //! memory.
 
@@ -21,7 +21,7 @@ use crate::wire;
 use requests::PeerRequests;
 pub(crate) use requests::RequestKind;
 
-/// Frames for the replica.
+/// Frames for the consensus layer.
 pub(crate) const REPLICA: u8 = 0;
 /// Requests outside the log.
 pub(crate) const REQUEST: u8 = 1;

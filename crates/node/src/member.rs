@@ -37,7 +37,7 @@ impl SharedMember {
         self.term.load(Ordering::Acquire)
     }
 
-    /// See [`quorate_member::Replica::reads_at_once`]. No effect of a change leaves the `Member`
+    /// See [`quorate_member::Consensus::reads_at_once`]. No effect of a change leaves the `Member`
     /// before this shows it.
     pub(crate) fn reads_at_once(&self) -> bool {
         self.reads_at_once.load(Ordering::Acquire)
@@ -47,10 +47,10 @@ impl SharedMember {
     pub(crate) fn with<T>(&self, work: impl FnOnce(&mut Member) -> T + RefUnwindSafe) -> T {
         let mut member = self.member.lock().expect("a panic ends the member");
         let result = work(&mut member);
-        let replica = member.replica();
-        self.term.store(replica.status().term, Ordering::Release);
+        let consensus = member.consensus();
+        self.term.store(consensus.status().term, Ordering::Release);
         self.reads_at_once
-            .store(replica.reads_at_once(), Ordering::Release);
+            .store(consensus.reads_at_once(), Ordering::Release);
         result
     }
 }

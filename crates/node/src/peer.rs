@@ -1,7 +1,7 @@
 //! Connections between members.
 //!
 //! Each member connects to every other one ([`dial`]) and sends its frames on that connection. The
-//! replica interprets them, except for requests outside the log. A state is sent on
+//! consensus layer interprets them, except for requests outside the log. A state is sent on
 //! a separate connection ([`state`]). [`quorate_member::handshake`] decides who may connect.
 //!
 //! Source: docs/spec/v3-api.md §3.4.

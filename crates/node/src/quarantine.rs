@@ -1,7 +1,7 @@
 //! Stops serving clients from a state that may be wrong, until it is rebuilt.
 //!
 //! New requests are refused. Requests in progress wait, so a watch resumes at its last position. `quorate_member`
-//! decides when a quarantine begins and ends (`replica::repair`).
+//! decides when a quarantine begins and ends (`consensus::repair`).
 //!
 //! During a quarantine, no task reads state or values for a client, and no watch hub learns of changes.
 

@@ -33,7 +33,7 @@ pub(super) struct Waiters {
 
 impl Default for Waiters {
     fn default() -> Self {
-        // Counter 0 is for entries that the replica proposes by itself.
+        // Counter 0 is for entries that the consensus layer proposes by itself.
         Self {
             first: 1,
             slots: VecDeque::new(),

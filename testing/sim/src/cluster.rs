@@ -1,4 +1,4 @@
-//! Deterministic simulation of a cluster on one thread: the production replica, state machine, store and log of each
+//! Deterministic simulation of a cluster on one thread: the production consensus layer, state machine, store and log of each
 //! member on its own simulated disk, plus an unreliable network, clients, clocks, power failures, and the checkers.
 //!
 //! Owns virtual time and the order of all events. Every failed check panics; the message names the broken promise

@@ -1,5 +1,5 @@
 //! Deterministic simulation of one member, or a [`cluster()`] of them, on one thread: the
-//! production replica, state machine, store and log run over a simulated disk, with simulated
+//! production consensus layer, state machine, store and log run over a simulated disk, with simulated
 //! clients, clocks and power failures.
 //!
 //! Checked while a run is in progress and after each start: every committed entry is still there

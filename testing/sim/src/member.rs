@@ -15,8 +15,8 @@ use quorate_log::{DirectoryId, LogError};
 use quorate_member::handshake::ForceError;
 use quorate_member::transfer::Sending;
 use quorate_member::{
-    Committed, Conditions, DiskValues, Done, Effect, Halt, Input, LogRequest, LogWriter, Machine,
-    Member, Now, OpenError, Persisted, ReadId, Renewal, Replica, Space, StateLimits, Status,
+    Committed, Conditions, Consensus, DiskValues, Done, Effect, Halt, Input, LogRequest, LogWriter,
+    Machine, Member, Now, OpenError, Persisted, ReadId, Renewal, Space, StateLimits, Status,
     Upkeep,
 };
 use quorate_store::command::{Proposal, RequestId};
@@ -102,7 +102,7 @@ pub(crate) struct SimMember {
     done: Vec<Done>,
     proposals: Vec<Proposal>,
     inputs: VecDeque<Input>,
-    /// Linearizable reads whose threads have not looked at `Replica::reads_at_once` yet.
+    /// Linearizable reads whose threads have not looked at `Consensus::reads_at_once` yet.
     new_reads: Vec<ReadId>,
     /// Linearizable reads that wait for the `Member`.
     reads: VecDeque<ReadId>,
@@ -141,21 +141,21 @@ impl SimMember {
         self.incarnation
     }
 
-    pub(crate) fn replica(&self) -> &Replica {
-        self.member.replica()
+    pub(crate) fn consensus(&self) -> &Consensus {
+        self.member.consensus()
     }
 
     pub(crate) fn status(&self) -> Status {
-        self.replica().status()
+        self.consensus().status()
     }
 
     pub(crate) fn leads(&self) -> bool {
-        self.replica().leads()
+        self.consensus().leads()
     }
 
     /// Whether the member is quarantined: clients must not see its state.
     pub(crate) fn is_quarantined(&self) -> bool {
-        self.replica().quarantine().is_some()
+        self.consensus().quarantine().is_some()
     }
 
     /// Whether a write failed because the disk was full, and there is still not enough space.
@@ -192,7 +192,7 @@ impl SimMember {
     fn run_clients(&mut self, out: &mut Vec<MemberEvent>) {
         if self.rng.one_in(2) {
             let reads = std::mem::take(&mut self.new_reads);
-            if self.replica().reads_at_once() {
+            if self.consensus().reads_at_once() {
                 self.ready_reads.extend(reads);
             } else {
                 self.inputs.extend(reads.iter().copied().map(Input::Read));
@@ -212,7 +212,7 @@ impl SimMember {
     }
 
     pub(crate) fn renew(&mut self, now: Now, lease: i64) -> Renewal {
-        self.member.replica_mut().renew(now, lease)
+        self.member.consensus_mut().renew(now, lease)
     }
 
     /// Runs one iteration of the event loop.

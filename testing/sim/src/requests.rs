@@ -71,7 +71,7 @@ impl Requests {
             before, None,
             "REQUEST-1: {id:?} is applied twice, again at {index}"
         );
-        // REPLICA-1.
+        // FORWARD-1.
         assert!(
             request.response != Response::NotDone,
             "REQUEST-1: {id:?} was reported as not done, and is entry {index}"

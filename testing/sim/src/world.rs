@@ -434,7 +434,7 @@ impl World {
         let Some(lease) = self.oracle.ledger.model.leases.get(&id).copied() else {
             return;
         };
-        let left = member.replica().lease_left(now, id);
+        let left = member.consensus().lease_left(now, id);
         let left_ms = left.expect("a lease that exists").left_ms;
         let expected = lease.ends.saturating_sub(now_ms);
         assert_eq!(left_ms, expected, "P5: what is left of lease {id}");

@@ -1,7 +1,7 @@
 //! Replaces this member's state with one received from another member, step by step.
 //!
 //! The state's values are in the log already. The log is made to continue after the new state, a checkpoint of it is
-//! written, and replica and machine restart from it. Until that checkpoint is durable, a crash brings back the old
+//! written, and consensus layer and machine restart from it. Until that checkpoint is durable, a crash brings back the old
 //! state.
 
 use quorate_planted::planted;
@@ -37,7 +37,7 @@ impl Install {
 impl Member {
     /// Whether a state that ends with this entry is needed.
     pub fn wants_state(&self, (index, term): (u64, u64)) -> bool {
-        self.replica.use_of(index, term) != StateUse::None
+        self.consensus.use_of(index, term) != StateUse::None
     }
 
     /// Takes a complete received state that ends with this entry. [`Effect::ReplaceState`] or
@@ -65,8 +65,8 @@ impl Member {
         out: &mut Vec<Effect>,
     ) -> Result<(), Halt> {
         // Decide again at every turn: meanwhile the member may have caught up, or won an election.
-        let used = self.replica.use_of(index, term);
-        let leads = self.replica.status().leader == Some(self.settings.member);
+        let used = self.consensus.use_of(index, term);
+        let leads = self.consensus.status().leader == Some(self.settings.member);
         if used == StateUse::None || leads {
             self.install = Install::None;
             out.push(Effect::DropState);
@@ -84,7 +84,7 @@ impl Member {
                 out.push(Effect::ReplaceState);
             } else {
                 self.install = Install::Saving;
-                let hard = self.replica.hard();
+                let hard = self.consensus.hard();
                 out.push(Effect::Start(Task::SaveState { hard }));
             }
         }

@@ -1,17 +1,17 @@
-//! A replica for tests that send it messages.
+//! The consensus layer for tests that send it messages.
 
 use quorate_log::HardState;
-use quorate_member::{Boot, Machine, Now, Replica, Settings};
+use quorate_member::{Boot, Consensus, Machine, Now, Settings};
 use quorate_store::{MemberInfo, Role, StorageId};
 
 /// Member 1 of `voters` members, as it starts.
-pub(crate) fn replica(voters: u64) -> Replica {
+pub(crate) fn consensus(voters: u64) -> Consensus {
     let hard = HardState {
         term: 1,
         vote: 0,
         commit: 1,
     };
-    Replica::new(Boot::after(&genesis(voters), hard, settings())).expect("it starts")
+    Consensus::new(Boot::after(&genesis(voters), hard, settings())).expect("it starts")
 }
 
 pub(crate) fn genesis(voters: u64) -> Machine {

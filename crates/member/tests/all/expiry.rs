@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quorate_log::{EntryAt, MemoryDisk};
-use quorate_member::{DiskValues, Effect, Input, Machine, Now, Persisted, Renewal, Replica};
+use quorate_member::{Consensus, DiskValues, Effect, Input, Machine, Now, Persisted, Renewal};
 use quorate_store::command::{Blob, Operation, Proposal, Put, RequestId};
 use quorate_store::{Requester, tree};
 
@@ -16,7 +16,7 @@ const TTL_MS: u64 = 4_000;
 const LATE_MS: u64 = 1_000;
 
 struct Leader {
-    replica: Replica,
+    consensus: Consensus,
     machine: Machine,
     now: Now,
     counter: u64,
@@ -28,17 +28,17 @@ struct Leader {
 
 impl Leader {
     fn start() -> Self {
-        let replica = crate::common::replica(1);
+        let consensus = crate::common::consensus(1);
         let mut leader = Self {
-            machine: Machine::genesis(replica.members().to_vec()),
-            replica,
+            machine: Machine::genesis(consensus.members().to_vec()),
+            consensus,
             now: Now::default(),
             counter: 0,
             syncs: VecDeque::new(),
             max_changes: 0,
         };
         leader.run(1_000);
-        assert!(leader.replica.leads());
+        assert!(leader.consensus.leads());
         leader
     }
 
@@ -46,7 +46,7 @@ impl Leader {
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
             let mut effects = Vec::new();
-            self.replica
+            self.consensus
                 .step(self.now, input, &mut effects)
                 .expect("no halt");
             for effect in effects {
@@ -196,12 +196,12 @@ fn batch_of_renewals_protects_its_leases_while_it_is_in_flight() {
     let mut leader = Leader::start();
     leader.grant(1_500, 0);
     leader.run(TTL_MS - 1);
-    assert_eq!(leader.replica.renew(leader.now, 1), Renewal::ByLog);
+    assert_eq!(leader.consensus.renew(leader.now, 1), Renewal::ByLog);
     // Lease 1 is left out, and the last one does not exist.
     let ids = (2..=1_501).collect();
     leader.write([Operation::LeaseRenewBatch { ids }].into_iter());
     let renewed = Renewal::Done { ttl_s: 4 };
-    assert_eq!(leader.replica.renew(leader.now, 2), renewed);
+    assert_eq!(leader.consensus.renew(leader.now, 2), renewed);
     leader.run(TTL_MS - 1);
     assert_eq!(leader.leases(), 1_499);
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_log::EntryAt;
 use quorate_member::transfer::Receiving;
-use quorate_member::{Effect, Input, Monotonic, Now, Persist, Persisted, Replica};
+use quorate_member::{Consensus, Effect, Input, Monotonic, Now, Persist, Persisted};
 use quorate_store::codec::Write as _;
 use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::{ClusterTime, UnixMs};
@@ -87,14 +87,14 @@ fn forged_numbers_reach_neither_raft_nor_the_disk() {
         monotonic: Monotonic(1),
         ..Now::default()
     };
-    let mut replica = crate::common::replica(3);
+    let mut consensus = crate::common::consensus(3);
     let mut receive = |frame| {
         let mut effects = Vec::new();
         let from = UNKNOWN;
-        let stepped = replica.step(now, Input::Peer { from, frame }, &mut effects);
+        let stepped = consensus.step(now, Input::Peer { from, frame }, &mut effects);
         stepped.expect("nobody stops a member by a message");
         let persists = |effect: &Effect| matches!(effect, Effect::Persist { .. });
-        (replica.status().term, effects.iter().any(persists))
+        (consensus.status().term, effects.iter().any(persists))
     };
     for (time, term, commit) in [
         (0, u64::MAX - 1, 0),
@@ -116,12 +116,12 @@ fn forged_numbers_reach_neither_raft_nor_the_disk() {
 
 #[test]
 fn message_with_an_implausibly_high_term_is_ignored() {
-    let mut replica = crate::common::replica(3);
+    let mut consensus = crate::common::consensus(3);
     for (term, expected) in [((1 << 62) - 1, 1), (1_000_000, 1_000_000)] {
         let (from, frame) = (2, heartbeat(0, term, 1));
-        let stepped = replica.step(Now::default(), Input::Peer { from, frame }, &mut Vec::new());
+        let stepped = consensus.step(Now::default(), Input::Peer { from, frame }, &mut Vec::new());
         stepped.expect("nobody stops a member by a message");
-        assert_eq!(replica.status().term, expected, "term {term}");
+        assert_eq!(consensus.status().term, expected, "term {term}");
     }
 }
 
@@ -129,12 +129,12 @@ fn message_with_an_implausibly_high_term_is_ignored() {
 fn entries_that_no_member_could_apply_do_not_reach_the_log() {
     let mut newer = command(5).to_vec();
     newer[0] = u8::MAX;
-    let receive = |replica: &mut Replica, frame| {
+    let receive = |consensus: &mut Consensus, frame| {
         let mut effects = Vec::new();
         let from = UNKNOWN;
-        let stepped = replica.step(Now::default(), Input::Peer { from, frame }, &mut effects);
+        let stepped = consensus.step(Now::default(), Input::Peer { from, frame }, &mut effects);
         stepped.expect("nobody stops a member by a message");
-        (replica.last_index(), replica.status().term)
+        (consensus.last_index(), consensus.status().term)
     };
     for (what, after, entry) in [
         ("no command", (1, 1), &b"garbage"[..]),
@@ -142,37 +142,37 @@ fn entries_that_no_member_could_apply_do_not_reach_the_log() {
         ("a time in a thousand years", (1, 1), &command(1 << 45)),
         ("behind a gap", (100, 0), &command(5)),
     ] {
-        let result = receive(&mut crate::common::replica(3), append(2, after, entry));
+        let result = receive(&mut crate::common::consensus(3), append(2, after, entry));
         assert_eq!(result, (1, 1), "{what}");
     }
-    let mut replica = crate::common::replica(3);
+    let mut consensus = crate::common::consensus(3);
     assert_eq!(
-        receive(&mut replica, append(2, (1, 1), &command(5))),
+        receive(&mut consensus, append(2, (1, 1), &command(5))),
         (2, 2)
     );
     let stepped_back = append(3, (2, 2), &command(4));
-    assert_eq!(receive(&mut replica, stepped_back), (2, 2));
+    assert_eq!(receive(&mut consensus, stepped_back), (2, 2));
     // A leader with a different log gets an answer, whatever it stamped.
     let elsewhere = append(3, (2, 1), &command(4));
-    assert_eq!(receive(&mut replica, elsewhere), (2, 3));
+    assert_eq!(receive(&mut consensus, elsewhere), (2, 3));
 }
 
 #[test]
 fn unknown_leader_does_not_advance_the_cluster_time() {
-    let mut replica = crate::common::replica(3);
+    let mut consensus = crate::common::consensus(3);
     let (from, frame) = (UNKNOWN, heartbeat(1 << 35, 2, 1));
-    let stepped = replica.step(Now::default(), Input::Peer { from, frame }, &mut Vec::new());
+    let stepped = consensus.step(Now::default(), Input::Peer { from, frame }, &mut Vec::new());
     stepped.expect("nobody stops a member by a message");
-    assert_eq!(replica.status().leader, Some(UNKNOWN));
-    assert_eq!(replica.time(Now::default()), ClusterTime::default());
+    assert_eq!(consensus.status().leader, Some(UNKNOWN));
+    assert_eq!(consensus.time(Now::default()), ClusterTime::default());
 }
 
 #[test]
 fn an_append_that_only_commits_is_answered_only_if_it_is_repeated() {
-    let mut replica = crate::common::replica(3);
+    let mut consensus = crate::common::consensus(3);
     let mut step = |input| {
         let mut effects = Vec::new();
-        replica
+        consensus
             .step(Now::default(), input, &mut effects)
             .expect("valid input");
         effects
@@ -235,12 +235,12 @@ fn extreme_numbers_in_any_frame_cause_no_panic() {
             frames.extend([frame.slice(..9), frame]);
         }
         for frame in frames {
-            let (mut replica, mut now) = (crate::common::replica(3), Now::default());
+            let (mut consensus, mut now) = (crate::common::consensus(3), Now::default());
             for frame in [heartbeat(0, 2, 1), frame, heartbeat(0, 2, 1)] {
                 now.monotonic.0 += 100;
                 let inputs = [Input::Peer { from: 2, frame }, Input::Tick];
                 // A member may stop with an error if its leader contradicts its log.
-                let step = |input| replica.step(now, input, &mut Vec::new());
+                let step = |input| consensus.step(now, input, &mut Vec::new());
                 if inputs.into_iter().try_for_each(step).is_err() {
                     break;
                 }

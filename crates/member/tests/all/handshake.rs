@@ -5,7 +5,7 @@ use quorate_member::handshake::{Handshake, Hello, MemberView, PeerRefusal, React
 use quorate_member::{Machine, Now};
 use quorate_store::MemberInfo;
 
-use crate::common::replica;
+use crate::common::consensus;
 
 const MAX_UNKNOWN_PEERS: u64 = 8;
 
@@ -23,7 +23,7 @@ fn with_new_member(test: impl FnOnce(&mut Handshake, MemberView<'_>)) {
     };
     let view = MemberView {
         machine: &Machine::genesis([1, 2, 3].map(member)),
-        replica: &replica(3),
+        consensus: &consensus(3),
         now: Now::default(),
     };
     test(

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_log::EntryAt;
-use quorate_member::{Effect, Input, Monotonic, NotDone, Now, Persisted, Replica};
+use quorate_member::{Consensus, Effect, Input, Monotonic, NotDone, Now, Persisted};
 use quorate_store::codec::{Read, Write as _};
 use quorate_store::command::{Blob, Operation, Proposal, Put, RequestId};
 use quorate_store::{MemberChange, Requester, Role};
@@ -17,11 +17,11 @@ const VOTE_RESPONSE: u8 = 6;
 const PRE_VOTE_RESPONSE: u8 = 8;
 
 /// Performs an input, and the writes to disk that it causes. Returns the appends that are sent.
-fn step(replica: &mut Replica, now: Now, input: Input) -> Vec<String> {
+fn step(consensus: &mut Consensus, now: Now, input: Input) -> Vec<String> {
     let (mut inputs, mut appends) = (vec![input], Vec::new());
     while let Some(input) = inputs.pop() {
         let mut effects = Vec::new();
-        replica.step(now, input, &mut effects).expect("no halt");
+        consensus.step(now, input, &mut effects).expect("no halt");
         for effect in effects {
             if let Effect::Send { member, frame } = effect {
                 appends.extend(describe_append(member, frame));
@@ -71,63 +71,63 @@ fn response(from: u64, kind: u8, index: u64) -> Input {
 }
 
 /// Member 1 after its election timeout, and the time.
-fn campaigning(voters: u64) -> (Replica, Now) {
-    let mut replica = crate::common::replica(voters);
+fn campaigning(voters: u64) -> (Consensus, Now) {
+    let mut consensus = crate::common::consensus(voters);
     let mut now = Now::default();
     for _ in 0..30 {
         now.monotonic = Monotonic(now.monotonic.0 + 100);
-        step(&mut replica, now, Input::Tick);
+        step(&mut consensus, now, Input::Tick);
     }
-    (replica, now)
+    (consensus, now)
 }
 
 // MEMBER-1.
 #[test]
 fn a_candidate_that_installs_a_state_does_not_lead() {
-    let (mut replica, now) = campaigning(4);
+    let (mut consensus, now) = campaigning(4);
     for from in [2, 3] {
-        step(&mut replica, now, response(from, PRE_VOTE_RESPONSE, 0));
+        step(&mut consensus, now, response(from, PRE_VOTE_RESPONSE, 0));
     }
-    step(&mut replica, now, Input::Installing(true));
+    step(&mut consensus, now, Input::Installing(true));
     for from in [2, 3] {
-        step(&mut replica, now, response(from, VOTE_RESPONSE, 0));
+        step(&mut consensus, now, response(from, VOTE_RESPONSE, 0));
     }
-    let last = replica.last_index();
-    assert_eq!((replica.status().leader, last), (None, 1));
+    let last = consensus.last_index();
+    assert_eq!((consensus.status().leader, last), (None, 1));
 }
 
 #[test]
 fn a_member_whose_connection_is_closed_does_not_take_over() {
-    let (mut replica, now) = campaigning(4);
+    let (mut consensus, now) = campaigning(4);
     for kind in [PRE_VOTE_RESPONSE, VOTE_RESPONSE] {
         for from in [2, 3] {
-            step(&mut replica, now, response(from, kind, 0));
+            step(&mut consensus, now, response(from, kind, 0));
         }
     }
-    assert_eq!(replica.status().leader, Some(1));
-    step(&mut replica, now, response(2, APPEND_RESPONSE, 1));
-    step(&mut replica, now, response(3, APPEND_RESPONSE, 2));
+    assert_eq!(consensus.status().leader, Some(1));
+    step(&mut consensus, now, response(2, APPEND_RESPONSE, 1));
+    step(&mut consensus, now, response(3, APPEND_RESPONSE, 2));
     // Member 4 has not been heard from.
-    assert_eq!(replica.successors(now), [3, 2]);
-    step(&mut replica, now, Input::Unreachable { member: 3 });
-    assert_eq!(replica.successors(now), [2]);
+    assert_eq!(consensus.successors(now), [3, 2]);
+    step(&mut consensus, now, Input::Unreachable { member: 3 });
+    assert_eq!(consensus.successors(now), [2]);
 }
 
 /// A leader that has committed its first entry, 2, and told all followers. They delay appends by 10 ms.
-fn leading(voters: u64) -> (Replica, Now) {
-    let (mut replica, now) = campaigning(voters);
+fn leading(voters: u64) -> (Consensus, Now) {
+    let (mut consensus, now) = campaigning(voters);
     for (kind, index) in [
         (PRE_VOTE_RESPONSE, 0),
         (VOTE_RESPONSE, 0),
         (APPEND_RESPONSE, 2),
     ] {
         for from in 2..=voters {
-            step(&mut replica, now, response(from, kind, index));
+            step(&mut consensus, now, response(from, kind, index));
         }
     }
     let now = after(now, 10);
-    step(&mut replica, now, Input::Flush);
-    (replica, now)
+    step(&mut consensus, now, Input::Flush);
+    (consensus, now)
 }
 
 fn after(now: Now, ms: u64) -> Now {
@@ -164,8 +164,8 @@ const NOTHING: [&str; 0] = [];
 // BATCHING-1.
 #[test]
 fn a_follower_outside_the_quorum_gets_one_append_after_the_delay() {
-    let (mut replica, now) = leading(3);
-    let mut at = |ms, input| step(&mut replica, after(now, ms), input);
+    let (mut consensus, now) = leading(3);
+    let mut at = |ms, input| step(&mut consensus, after(now, ms), input);
     assert_eq!(at(0, write(1)), ["to 3: [3], commit 2"]);
     assert_eq!(at(1, response(3, APPEND_RESPONSE, 3)), NOTHING);
     assert_eq!(at(2, write(1)), ["to 3: [4], commit 3"]);
@@ -174,14 +174,14 @@ fn a_follower_outside_the_quorum_gets_one_append_after_the_delay() {
     // Member 3 is slow, so the quorum changes.
     at(11, response(2, APPEND_RESPONSE, 4));
     assert_eq!(at(12, write(1)), ["to 2: [5], commit 4"]);
-    assert_eq!(replica.flush_due(), Some(after(now, 21).monotonic));
+    assert_eq!(consensus.flush_due(), Some(after(now, 21).monotonic));
 }
 
 // BATCHING-2.
 #[test]
 fn a_follower_gets_the_writes_of_its_clients_and_their_commit_at_once() {
-    let (mut replica, now) = leading(3);
-    let mut at_once = |input| step(&mut replica, now, input);
+    let (mut consensus, now) = leading(3);
+    let mut at_once = |input| step(&mut consensus, now, input);
     assert_eq!(at_once(write(2)), ["to 2: [3], commit 2"]);
     assert_eq!(at_once(write(3)), ["to 3: [3, 4], commit 2"]);
     assert_eq!(
@@ -193,21 +193,21 @@ fn a_follower_gets_the_writes_of_its_clients_and_their_commit_at_once() {
 
 #[test]
 fn a_linearizable_read_ends_the_delay() {
-    let (mut replica, now) = leading(3);
-    step(&mut replica, now, write(3));
-    step(&mut replica, now, response(3, APPEND_RESPONSE, 3));
+    let (mut consensus, now) = leading(3);
+    step(&mut consensus, now, write(3));
+    step(&mut consensus, now, response(3, APPEND_RESPONSE, 3));
     let mut frame = vec![4];
     frame.u64(1);
     let (from, frame) = (2, frame.into());
-    let sent = step(&mut replica, now, Input::Peer { from, frame });
+    let sent = step(&mut consensus, now, Input::Peer { from, frame });
     assert_eq!(sent, ["to 2: [3], commit 3"]);
 }
 
 #[test]
 fn disconnected_follower_is_not_chosen_for_the_quorum() {
-    let (mut replica, now) = leading(5);
-    step(&mut replica, now, Input::Unreachable { member: 5 });
-    let mut sent = step(&mut replica, now, write(2));
+    let (mut consensus, now) = leading(5);
+    step(&mut consensus, now, Input::Unreachable { member: 5 });
+    let mut sent = step(&mut consensus, now, write(2));
     sent.retain(|append| !append.starts_with("to 5"));
     assert_eq!(sent, ["to 2: [3], commit 2", "to 4: [3], commit 2"]);
 }
@@ -218,9 +218,9 @@ fn a_lost_connection_and_a_leader_transfer_end_the_delay() {
         Input::Unreachable { member: 3 },
         Input::Transfer { member: 2 },
     ] {
-        let (mut replica, now) = leading(3);
-        step(&mut replica, now, write(1));
-        assert_eq!(step(&mut replica, now, input), ["to 2: [3], commit 2"]);
+        let (mut consensus, now) = leading(3);
+        step(&mut consensus, now, write(1));
+        assert_eq!(step(&mut consensus, now, input), ["to 2: [3], commit 2"]);
     }
 }
 
@@ -249,16 +249,20 @@ fn large_put(member: u64, counter: u64) -> Proposal {
 
 #[test]
 fn delayed_appends_stay_complete_and_in_order_under_load() {
-    let (mut replica, now) = leading(3);
+    let (mut consensus, now) = leading(3);
     let (mut sent, last) = (Vec::new(), 1_602);
     for index in 3..=last {
-        let mut appends = step(&mut replica, now, write(1));
-        appends.extend(step(&mut replica, now, response(3, APPEND_RESPONSE, index)));
+        let mut appends = step(&mut consensus, now, write(1));
+        appends.extend(step(
+            &mut consensus,
+            now,
+            response(3, APPEND_RESPONSE, index),
+        ));
         for append in appends.iter().filter(|append| append.starts_with("to 2")) {
             let indexes = append.split(['[', ']']).nth(1).expect("a list");
             sent.extend(indexes.split(", ").flat_map(str::parse::<u64>));
             let newest = sent.last().copied().unwrap_or(2);
-            step(&mut replica, now, response(2, APPEND_RESPONSE, newest));
+            step(&mut consensus, now, response(2, APPEND_RESPONSE, newest));
         }
     }
     assert!(sent.iter().copied().eq(3..3 + sent.len() as u64));
@@ -272,7 +276,7 @@ fn delayed_appends_stay_complete_and_in_order_under_load() {
 #[test]
 fn leader_without_a_quorum_refuses_forwarded_commands_beyond_its_limits() {
     const NOT_DONE: u8 = 3;
-    let (mut replica, now) = leading(3);
+    let (mut consensus, now) = leading(3);
     let mut refused = 0;
     for counter in 1..=1_000 {
         let mut frame = vec![2];
@@ -280,7 +284,7 @@ fn leader_without_a_quorum_refuses_forwarded_commands_beyond_its_limits() {
         frame.u32(1);
         frame.bytes(&large_put(2, counter).into_bytes());
         let (from, frame, mut effects) = (2, frame.into(), Vec::new());
-        let stepped = replica.step(now, Input::Peer { from, frame }, &mut effects);
+        let stepped = consensus.step(now, Input::Peer { from, frame }, &mut effects);
         stepped.expect("no halt");
         refused +=
             u64::from(effects.iter().any(
@@ -288,33 +292,35 @@ fn leader_without_a_quorum_refuses_forwarded_commands_beyond_its_limits() {
             ));
     }
     // 64 MiB are in the log, and as many wait.
-    assert_eq!((replica.last_index(), refused), (2 + 63, 1_000 - 2 * 63));
+    assert_eq!((consensus.last_index(), refused), (2 + 63, 1_000 - 2 * 63));
 }
 
 #[test]
 fn commands_beyond_one_batch_are_appended_as_the_log_commits() {
-    let (mut replica, now) = leading(3);
+    let (mut consensus, now) = leading(3);
     let proposals = (1..=160).map(|counter| large_put(1, counter)).collect();
-    step(&mut replica, now, Input::Propose(proposals));
-    assert!(replica.last_index() <= 2 + 64);
+    step(&mut consensus, now, Input::Propose(proposals));
+    assert!(consensus.last_index() <= 2 + 64);
     for index in 3..=162 {
-        step(&mut replica, now, response(3, APPEND_RESPONSE, index));
+        step(&mut consensus, now, response(3, APPEND_RESPONSE, index));
     }
-    assert_eq!(replica.status().committed, 162);
+    assert_eq!(consensus.status().committed, 162);
 }
 
 #[test]
 fn a_repaired_member_forwards_to_a_leader_that_reconnected_during_the_repair() {
-    let (mut replica, now) = (crate::common::replica(3), Now::default());
-    step(&mut replica, now, Input::Unreachable { member: 2 });
-    step(&mut replica, now, Input::Stuck);
+    let (mut consensus, now) = (crate::common::consensus(3), Now::default());
+    step(&mut consensus, now, Input::Unreachable { member: 2 });
+    step(&mut consensus, now, Input::Stuck);
     let format = quorate_store::command::FORMAT;
-    step(&mut replica, now, Input::Reachable { member: 2, format });
+    step(&mut consensus, now, Input::Reachable { member: 2, format });
     let (state, settings) = (crate::common::genesis(3), crate::common::settings());
-    replica.install(&state, settings).expect("no halt");
-    step(&mut replica, now, response(2, HEARTBEAT, 0));
+    consensus.install(&state, settings).expect("no halt");
+    step(&mut consensus, now, response(2, HEARTBEAT, 0));
     let mut effects = Vec::new();
-    replica.step(now, write(1), &mut effects).expect("no halt");
+    consensus
+        .step(now, write(1), &mut effects)
+        .expect("no halt");
     assert!(effects.iter().any(
         |effect| matches!(effect, Effect::Send { member: 2, frame } if frame[0] == FORWARD_FRAME)
     ));
@@ -322,9 +328,9 @@ fn a_repaired_member_forwards_to_a_leader_that_reconnected_during_the_repair() {
 
 #[test]
 fn refused_membership_changes_do_not_fill_the_queue_of_forwarded_commands() {
-    let (mut replica, now) = leading(3);
+    let (mut consensus, now) = leading(3);
     for member in [2, 3] {
-        step(&mut replica, now, Input::Unreachable { member });
+        step(&mut consensus, now, Input::Unreachable { member });
     }
     let change = MemberChange::Add {
         peer_urls: vec!["x".repeat(1 << 20)],
@@ -350,7 +356,7 @@ fn refused_membership_changes_do_not_fill_the_queue_of_forwarded_commands() {
             },
             Vec::new(),
         );
-        replica.step(now, input, &mut effects).expect("no halt");
+        consensus.step(now, input, &mut effects).expect("no halt");
         let reason = effects.iter().find_map(|effect| match effect {
             Effect::Send { frame, .. } if frame[0] == NOT_DONE_FRAME => frame.last().copied(),
             _ => None,

@@ -16,7 +16,7 @@ use crate::proposer::Proposer;
 pub(super) fn late_tick(cluster: &Cluster, links: &Links, since: Duration) {
     let process = &cluster.process;
     let is_late = since > 2 * process.config().heartbeat_interval;
-    if is_late && !links.is_empty() && cluster.member.with(|member| member.replica().leads()) {
+    if is_late && !links.is_empty() && cluster.member.with(|member| member.consensus().leads()) {
         process.metrics().late_heartbeats.increment();
     }
 }

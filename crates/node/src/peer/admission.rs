@@ -52,7 +52,7 @@ impl Admission {
         self.cluster.with_member(|member, now| {
             let view = MemberView {
                 machine,
-                replica: member.replica(),
+                consensus: member.consensus(),
                 now,
             };
             decide(

@@ -59,7 +59,7 @@ enum TransferError {
     Stopped,
 }
 
-/// Sends the current state to a member, and reports the result to the replica.
+/// Sends the current state to a member, and reports the result to the consensus layer.
 pub(crate) fn send(peers: &Arc<Peers>, member: u64) {
     let peers = peers.clone();
     tokio::spawn(async move {

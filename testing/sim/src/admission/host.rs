@@ -168,7 +168,7 @@ impl Host {
         let member = self.node.member.as_ref().expect("the host is up");
         let view = MemberView {
             machine: &member.machine,
-            replica: member.replica(),
+            consensus: member.consensus(),
             now: self.node.now(now_ms),
         };
         let process = self.process.as_mut().expect("the host is up");

@@ -59,7 +59,7 @@ impl Cluster {
         let now = self.nodes[&id].now(self.now_ms);
         let member = self.running(id);
         let applied = member.machine.applied().0;
-        if !member.replica().leads_at(now) {
+        if !member.consensus().leads_at(now) {
             return false;
         }
         let lease = renewal.lease;
@@ -95,7 +95,7 @@ impl Cluster {
             return;
         }
         for (id, lease) in &self.ledger.model.leases {
-            let left = member.replica().lease_left(node.now(self.now_ms), *id);
+            let left = member.consensus().lease_left(node.now(self.now_ms), *id);
             let left_ms = left.expect("it has applied the grant").left_ms;
             // Its clock may be 1 % slow.
             let ends = self.now_ms + left_ms + left_ms / 90 + 1;

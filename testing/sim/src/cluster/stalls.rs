@@ -55,7 +55,7 @@ pub fn stopped_leader(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) 
     let now = cluster.nodes[&leader].now(cluster.now_ms);
     let member = cluster.running(leader);
     // The leader tries this member first.
-    let silent = member.replica().successors(now)[0];
+    let silent = member.consensus().successors(now)[0];
     cluster.node(silent).paused_ms = cluster.now_ms + HANDED_OVER_MS;
     cluster.input(leader, Input::HandOver);
     // Otherwise the leader would stay the leader.

@@ -47,18 +47,18 @@ impl SimMember {
 impl Applying<'_> {
     /// Checks what a client finds that has just learned of the batch through `source`.
     fn check_visible(&self, source: &str) {
-        let (replica, store) = (self.member.member.replica(), self.member.machine.store());
-        if replica.quarantine().is_some() {
+        let (consensus, store) = (self.member.member.consensus(), self.member.machine.store());
+        if consensus.quarantine().is_some() {
             return;
         }
         // The leases of a mirror have no clocks.
         if store.mirror().is_none() {
-            let mut leases = replica.leases_by_end();
+            let mut leases = consensus.leases_by_end();
             leases.sort_unstable();
             let is_current = leases.iter().eq(store.leases().keys());
             assert!(is_current, "DRIVER-1: the lease table after {source}");
         }
-        let (status, applied) = (replica.status(), self.member.machine.applied().0);
+        let (status, applied) = (consensus.status(), self.member.machine.applied().0);
         assert_eq!(
             status.applied, applied,
             "DRIVER-1: the status after {source}"

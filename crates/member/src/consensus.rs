@@ -3,9 +3,9 @@
 //! Each step takes an [`Input`] and returns [`Effect`]s. The owner performs these in order, and reports the
 //! results as inputs.
 //!
-//! REPLICA-1: A command is sent only to the leader of one term. If an entry of a later term is applied first, the
+//! FORWARD-1: A command is sent only to the leader of one term. If an entry of a later term is applied first, the
 //!     command will never be applied, and the member reports [`Effect::NotDone`].
-//! REPLICA-2: Commands that the leader creates itself (expirations, promotions) are never forwarded.
+//! FORWARD-2: Commands that the leader creates itself (expirations, promotions) are never forwarded.
 
 mod commands;
 mod duties;
@@ -44,7 +44,7 @@ use crate::quarantine::Quarantine;
 const MAX_TIME_STEP_MS: u64 = 1 << 40;
 
 /// The Raft side of one member.
-pub struct Replica {
+pub struct Consensus {
     core: Core,
     member: u64,
     incarnation: u64,
@@ -68,7 +68,7 @@ pub struct Replica {
     pending: VecDeque<Proposal>,
     /// Bytes of the pending commands that other members forwarded.
     foreign_bytes: usize,
-    /// Last command counter of this member sent in each term (REPLICA-1).
+    /// Last command counter of this member sent in each term (FORWARD-1).
     sent: VecDeque<(u64, u64)>,
     reads: Reads,
     /// Index of a new leader's first entry, until it is applied. Until then, entries of earlier leaders may be
@@ -104,7 +104,7 @@ pub struct Replica {
     sending: BTreeSet<u64>,
 }
 
-impl Replica {
+impl Consensus {
     /// Starts a member from its recovered log and state.
     ///
     /// # Errors
@@ -115,7 +115,7 @@ impl Replica {
         let stamps = entries.filter_map(|data| Command::stamp_of(data));
         let time = stamps.fold(boot.time, ClusterTime::max);
         let now = boot.settings.now;
-        let mut replica = Self {
+        let mut consensus = Self {
             member: boot.settings.member,
             incarnation: boot.settings.incarnation,
             clock: ClusterClock::new(time, now.monotonic),
@@ -159,12 +159,12 @@ impl Replica {
             sending: BTreeSet::new(),
             core: Core::new(boot)?,
         };
-        if replica.core.is_lone_voter() {
+        if consensus.core.is_lone_voter() {
             // No other member can lead, so there is no reason to wait for an election timeout.
-            replica.core.campaign()?;
-            replica.note_role(now, &mut Vec::new());
+            consensus.core.campaign()?;
+            consensus.note_role(now, &mut Vec::new());
         }
-        Ok(replica)
+        Ok(consensus)
     }
 
     /// Leader, term and commit index.
@@ -405,7 +405,7 @@ impl Replica {
             }
             self.members.clone_from(members);
         }
-        // REPLICA-1.
+        // FORWARD-1.
         // Terms never fall along the log. So a command of an earlier term that is not applied by
         // now never will be, and its client can safely retry.
         let mut lost = None;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_planted::planted;
 
-use super::Replica;
+use super::Consensus;
 use crate::clocks::{Monotonic, Now};
 
 /// An attempt to transfer leadership to any member that can take it.
@@ -16,7 +16,7 @@ pub(super) struct HandOver {
     next: Monotonic,
 }
 
-impl Replica {
+impl Consensus {
     /// Asks the next successor. One that is stopping too does not answer, so all are asked within one
     /// election timeout.
     pub(super) fn advance_hand_over(&mut self, now: Now) {

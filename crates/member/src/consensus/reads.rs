@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use quorate_planted::planted;
 
-use super::Replica;
+use super::Consensus;
 use crate::effect::Effect;
 use crate::effect::ReadId;
 use crate::frame::Frame;
@@ -48,7 +48,7 @@ pub(super) struct Round {
     pub(super) foreign: Vec<(u64, u64)>,
 }
 
-impl Replica {
+impl Consensus {
     /// Repeats a follower's request to the leader: it may have been lost.
     pub(super) fn repeat_read_request(&mut self, out: &mut Vec<Effect>) {
         if let Some(round) = &self.reads.out

@@ -7,7 +7,7 @@ use quorate_planted::planted;
 use quorate_store::command::{Proposal, RequestId};
 use quorate_store::{ClusterTime, MemberChange};
 
-use super::{Effect, NotDone, Replica};
+use super::{Consensus, Effect, NotDone};
 use crate::Halt;
 use crate::clocks::Now;
 use crate::conf::ClusterView;
@@ -22,7 +22,7 @@ const FORWARD_BYTES: usize = 1 << 20;
 /// Maximum bytes of commands from other members that wait here; more are refused.
 const FOREIGN_BYTES: usize = 64 << 20;
 
-impl Replica {
+impl Consensus {
     pub(super) fn forget(&mut self, counter: u64) {
         let member = self.member;
         self.pending.retain(|proposal| {
@@ -32,8 +32,8 @@ impl Replica {
         });
     }
 
-    /// Called when this member no longer leads. Drops the commands that it created itself (REPLICA-2), and refuses
-    /// those that other members forwarded (REPLICA-1).
+    /// Called when this member no longer leads. Drops the commands that it created itself (FORWARD-2), and refuses
+    /// those that other members forwarded (FORWARD-1).
     pub(super) fn drop_on_step_down(&mut self, out: &mut Vec<Effect>) {
         let member = self.member;
         for proposal in std::mem::take(&mut self.pending) {
@@ -213,7 +213,7 @@ impl Replica {
         proposal.id().member == self.member
     }
 
-    /// Notes the last counter sent in this term (REPLICA-1).
+    /// Notes the last counter sent in this term (FORWARD-1).
     fn note_sent(&mut self, counter: u64) {
         // The leader's own commands have no client to inform.
         if counter == 0 {
@@ -225,7 +225,7 @@ impl Replica {
             last => {
                 assert!(
                     last.is_none_or(|(last, _)| *last < term),
-                    "REPLICA-1: terms ascend"
+                    "FORWARD-1: terms ascend"
                 );
                 self.sent.push_back((term, counter));
             }
@@ -251,7 +251,7 @@ impl Replica {
                 last = proposal.id().counter;
                 assert!(
                     last > 0 && self.is_own(&proposal),
-                    "REPLICA-2: only commands of this member's clients are forwarded"
+                    "FORWARD-2: only commands of this member's clients are forwarded"
                 );
                 commands.push(proposal.into_bytes());
             }
@@ -292,11 +292,11 @@ impl Replica {
                 continue;
             };
             let id = proposal.id();
-            // A member forwards only its own clients' commands (REPLICA-2).
+            // A member forwards only its own clients' commands (FORWARD-2).
             if id.member != from || id.counter == 0 {
                 continue;
             }
-            // REPLICA-1: the sender may already have told its client that the command was not
+            // FORWARD-1: the sender may already have told its client that the command was not
             // executed, so it must not enter the log in a later term.
             let is_old = term != self.core.term();
             let is_old = is_old && !planted!(AcceptsOldForwards);

@@ -1,13 +1,13 @@
-//! What a replica does at each tick, and how the leader promotes learners.
+//! What the consensus layer does at each tick, and how the leader promotes learners.
 
 use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::{MemberChange, Requester, Role};
 
-use super::{Effect, Replica};
+use super::{Consensus, Effect};
 use crate::Halt;
 use crate::clocks::Now;
 
-impl Replica {
+impl Consensus {
     pub(super) fn tick(&mut self, now: Now, out: &mut Vec<Effect>) -> Result<(), Halt> {
         let slept = now.monotonic.0.saturating_sub(self.last_tick);
         self.last_tick = now.monotonic.0;
@@ -67,7 +67,7 @@ impl Replica {
     }
 
     pub(super) fn own_proposal(&self, now: Now, operation: &Operation) -> Proposal {
-        // Counter 0 marks a command that no client waits for (REPLICA-2).
+        // Counter 0 marks a command that no client waits for (FORWARD-2).
         let id = RequestId {
             member: self.member,
             ..RequestId::default()

@@ -6,7 +6,7 @@
 
 use quorate_store::command::Operation;
 
-use super::{Effect, Replica};
+use super::{Consensus, Effect};
 use crate::clocks::{Monotonic, Now};
 use crate::progress::quorum;
 
@@ -26,7 +26,7 @@ pub(super) struct Stall {
     not_before: Monotonic,
 }
 
-impl Replica {
+impl Consensus {
     /// The disk has finished a write.
     pub(super) fn reset_stall(&mut self) {
         self.stall = Stall {

@@ -4,7 +4,7 @@ use quorate_planted::planted;
 use quorate_store::ClusterTime;
 use quorate_store::command::Operation;
 
-use super::Replica;
+use super::Consensus;
 use crate::clocks::Now;
 use crate::machine::Notice;
 
@@ -21,7 +21,7 @@ const STAMP_EVERY_MS: u64 = 60_000;
 /// Minimum time between two such entries, in milliseconds.
 const STAMP_APART_MS: u64 = 1000;
 
-impl Replica {
+impl Consensus {
     pub(super) fn expire_leases_and_keys(&mut self, now: Now) {
         let time = self.clock.at(now.monotonic);
         // Queue these before all waiting commands. If a client revokes a lease and grants a new one with the
