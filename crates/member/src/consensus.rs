@@ -30,7 +30,6 @@ use crate::Halt;
 use crate::agreement::Agreement;
 use crate::boot::Boot;
 use crate::clocks::{ClusterClock, Monotonic, Now};
-use crate::core::{Core, Outgoing};
 use crate::effect::{Effect, LeaseAnswer, NotDone, Renewal, Status};
 use crate::frame::{Frame, finish_raft};
 use crate::input::Input;
@@ -39,13 +38,14 @@ use crate::log_writer::Persisted;
 use crate::machine::Notice;
 use crate::progress::{PeerProgress, quorum};
 use crate::quarantine::Quarantine;
+use crate::raw_raft::{Outgoing, RawRaft};
 
 /// How far a peer's cluster time may be ahead of this member's: 35 years. Later times are forged.
 const MAX_TIME_STEP_MS: u64 = 1 << 40;
 
 /// The Raft side of one member.
 pub struct Consensus {
-    core: Core,
+    raft: RawRaft,
     member: u64,
     incarnation: u64,
     clock: ClusterClock,
@@ -157,11 +157,11 @@ impl Consensus {
             is_contested: false,
             refused: BTreeSet::new(),
             sending: BTreeSet::new(),
-            core: Core::new(boot)?,
+            raft: RawRaft::new(boot)?,
         };
-        if consensus.core.is_lone_voter() {
+        if consensus.raft.is_lone_voter() {
             // No other member can lead, so there is no reason to wait for an election timeout.
-            consensus.core.campaign()?;
+            consensus.raft.campaign()?;
             consensus.note_role(now, &mut Vec::new());
         }
         Ok(consensus)
@@ -170,16 +170,16 @@ impl Consensus {
     /// Leader, term and commit index.
     pub fn status(&self) -> Status {
         Status {
-            leader: self.core.leader(),
-            term: self.core.term(),
-            committed: self.core.committed(),
+            leader: self.raft.leader(),
+            term: self.raft.term(),
+            committed: self.raft.committed(),
             applied: self.applied,
         }
     }
 
     /// When the owner must send [`Input::Flush`]; `None` if no append is delayed.
     pub fn flush_due(&self) -> Option<Monotonic> {
-        self.core.batching.due()
+        self.raft.batching.due()
     }
 
     /// The cluster time as this member knows it.
@@ -191,7 +191,7 @@ impl Consensus {
     /// confirmed its leadership since the process was last suspended.
     pub fn leads(&self) -> bool {
         let is_ready = self.led_from.is_none() && self.unconfirmed.is_none();
-        is_ready && self.core.knows_commit() && self.quarantine.is_none()
+        is_ready && self.raft.knows_commit() && self.quarantine.is_none()
     }
 
     /// Whether this member leads and may act on its clocks between two ticks: the process was not suspended
@@ -224,8 +224,8 @@ impl Consensus {
     /// of a turn leave after the turn has applied its entries.
     pub fn reads_at_once(&self) -> bool {
         let has_applied = self.led_from.is_none() || planted!(LoneReadsBeforeApply);
-        let is_lone_voter = self.core.is_lone_voter() || planted!(ReadsAsLoneVoter);
-        has_applied && self.core.knows_commit() && is_lone_voter
+        let is_lone_voter = self.raft.is_lone_voter() || planted!(ReadsAsLoneVoter);
+        has_applied && self.raft.knows_commit() && is_lone_voter
     }
 
     /// All members, according to the applied entries.
@@ -235,8 +235,8 @@ impl Consensus {
 
     /// Replication progress of the other members; empty unless this member leads.
     pub fn progress(&self) -> Vec<PeerProgress> {
-        if self.core.is_leader() {
-            self.core.progress()
+        if self.raft.is_leader() {
+            self.raft.progress()
         } else {
             Vec::new()
         }
@@ -264,19 +264,19 @@ impl Consensus {
     pub fn last_index(&self) -> u64 {
         match self.quarantine {
             Some(Quarantine::Lost { index, .. }) => index,
-            Some(_) | None => self.core.last_index(),
+            Some(_) | None => self.raft.last_index(),
         }
     }
 
     /// Term, vote and commit index, for a log that continues after a received state.
     pub fn hard(&self) -> quorate_log::HardState {
-        self.core.hard()
+        self.raft.hard()
     }
 
     /// Whether a member that receives the state, or the entries after it, needs older entries of the log.
     /// Segments are then kept while there is disk space.
     pub fn needs_log(&self) -> bool {
-        self.core.needs_log()
+        self.raft.needs_log()
     }
 
     /// Renews a lease, if that needs no log entry. Valid only on the leader.
@@ -294,7 +294,7 @@ impl Consensus {
     /// Whether a committed entry that ends or renews a lease is not applied yet. Followers may have
     /// acknowledged it to their clients already. Valid only on the leader.
     pub fn is_lease_outdated(&self, lease: i64) -> bool {
-        self.leases.is_changed_up_to(lease, self.core.committed())
+        self.leases.is_changed_up_to(lease, self.raft.committed())
     }
 
     /// All leases, earliest expiration first.
@@ -331,24 +331,24 @@ impl Consensus {
             Input::Persisted(Persisted { ready, at }) => {
                 self.reset_stall();
                 // Votes and acknowledgements that waited for this write may leave now (RAFT-3).
-                let released = self.core.persisted(ready, &at);
+                let released = self.raft.persisted(ready, &at);
                 self.send(now, released, out);
             }
             Input::Applied(notice) => self.applied(now, &notice, out)?,
             Input::Peer { from, frame } => self.receive(now, from, frame, out)?,
-            Input::Unreachable { member } => self.core.unreachable(member),
+            Input::Unreachable { member } => self.raft.unreachable(member),
             Input::Reachable { .. } => {}
             Input::StateSent { member, ok } => {
                 self.sending.remove(&member);
-                self.core.state_sent(member, ok);
+                self.raft.state_sent(member, ok);
             }
-            Input::Transfer { member } => self.core.transfer(member),
+            Input::Transfer { member } => self.raft.transfer(member),
             Input::HandOver => {
                 self.hand_over = Some(HandOver::default());
                 self.advance_hand_over(now);
             }
-            Input::Fetched { first, entries } => self.core.fetched(first, entries),
-            Input::Installing(installing) => self.core.set_installing(installing),
+            Input::Fetched { first, entries } => self.raft.fetched(first, entries),
+            Input::Installing(installing) => self.raft.set_installing(installing),
             Input::Stuck => self.apply_failed(),
             Input::Forget { counter } => self.forget(counter),
         }
@@ -373,7 +373,7 @@ impl Consensus {
         );
         self.applied = notice.index;
         (self.time, self.format) = (notice.time, notice.format);
-        self.core.applied(notice.index);
+        self.raft.applied(notice.index);
         self.agreement.applied(notice.index, &notice.digests);
         self.maybe_end_quarantine();
         self.send_digest(out);
@@ -396,11 +396,11 @@ impl Consensus {
                 members.map(|member| member.id).collect::<BTreeSet<_>>()
             };
             let (before, voters) = (self.voters().collect(), ids(true));
-            self.core.configure(&voters, &ids(false))?;
+            self.raft.configure(&voters, &ids(false))?;
             // Log another entry, so that the others store this commit index before a removed member stops.
             // Otherwise they might restart with the old configuration, and request votes from the removed
             // member.
-            if self.core.is_leader() && voters != before {
+            if self.raft.is_leader() && voters != before {
                 self.propose_own(now, &Operation::Tick);
             }
             self.members.clone_from(members);
@@ -421,28 +421,28 @@ impl Consensus {
 
     /// Handles the start and end of this member's leadership.
     fn note_role(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let leads = self.core.is_leader();
-        let leader = self.core.leader().unwrap_or(0);
+        let leads = self.raft.is_leader();
+        let leader = self.raft.leader().unwrap_or(0);
         if leads != self.led {
             self.led = leads;
             // The library has just appended the empty entry with which a term begins.
-            self.led_from = leads.then(|| self.core.last_index());
+            self.led_from = leads.then(|| self.raft.last_index());
             self.unconfirmed = None;
             // `Expire` commands of an earlier term may never be applied, and must not block new
             // ones.
             self.expiring = 0;
             if leads {
                 assert!(
-                    self.core.term_of(self.core.last_index()) == self.core.term(),
+                    self.raft.term_of(self.raft.last_index()) == self.raft.term(),
                     "a new leader has appended an entry of its term"
                 );
                 // CONSENSUS-2: entries of an earlier leader may be ahead of this member's clock.
-                self.last_stamp = self.core.last_stamp().unwrap_or_default().max(self.time);
+                self.last_stamp = self.raft.last_stamp().unwrap_or_default().max(self.time);
                 self.clock.raise(self.last_stamp, now.monotonic);
                 self.delay_next_transfer(now);
                 self.leases.begin_term();
                 // An unapplied entry of an earlier leader may change the configuration.
-                self.conf_index = self.core.last_index();
+                self.conf_index = self.raft.last_index();
             } else {
                 self.drop_on_step_down(out);
             }
@@ -489,8 +489,8 @@ impl Consensus {
                 // A member that has started authenticates itself with its data directory's secret id when it
                 // connects.
                 let times = (!has_started).then_some(self.time..=latest);
-                let newest = self.core.receive(from, message, times)?;
-                if has_started && self.core.leader() == Some(from) {
+                let newest = self.raft.receive(from, message, times)?;
+                if has_started && self.raft.leader() == Some(from) {
                     // This may set the clock back. If it stayed ahead of the leader's, leases and TTLs would
                     // expire early once this member leads (promise P5).
                     let time = newest.map_or(time, |newest| newest.max(time));
@@ -498,7 +498,7 @@ impl Consensus {
                 }
             }
             // Frames from non-members are ignored, unless the sender leads.
-            _ if !is_member && self.core.leader() != Some(from) => {}
+            _ if !is_member && self.raft.leader() != Some(from) => {}
             Frame::Forward(term, commands) => self.receive_forwarded(from, term, &commands, out),
             // Request counters of an earlier run of this member are unrelated.
             Frame::NotDone(incarnation, counter, why) if incarnation == self.incarnation => {
@@ -508,11 +508,11 @@ impl Consensus {
             Frame::NotDone(..) => {}
             // The read index must be confirmed after this request arrived, so it joins the next
             // round.
-            Frame::ReadIndexRequest(round) if self.core.is_leader() => {
+            Frame::ReadIndexRequest(round) if self.raft.is_leader() => {
                 self.reads.foreign.push((from, round));
                 // The follower can sync these entries during the round.
-                let committed = self.core.committed();
-                self.core.batching.await_commit(from, committed);
+                let committed = self.raft.committed();
+                self.raft.batching.await_commit(from, committed);
             }
             Frame::ReadIndexResponse(number, index) => {
                 // A response to an abandoned round, or from another leader, is ignored.
@@ -529,7 +529,7 @@ impl Consensus {
             }
             Frame::Digest(index, digest) => self.agreement.add_digest(from, index, digest),
             // Only the leader has compared the digests of a majority.
-            Frame::Differs(index, majority) if self.core.leader() == Some(from) => {
+            Frame::Differs(index, majority) if self.raft.leader() == Some(from) => {
                 self.accept_difference(index, majority);
             }
             Frame::Differs(..) => {}
@@ -551,7 +551,7 @@ impl Consensus {
                     // REPAIR-4. The library counts this as a failed transfer, and tries again
                     // later.
                     self.refused.insert(member);
-                    self.core.state_sent(member, false);
+                    self.raft.state_sent(member, false);
                 }
                 Outgoing::State(member) => out.push(Effect::SendState { member }),
             }
@@ -563,11 +563,11 @@ impl Consensus {
         // A loop, because one Ready may cause another: a confirmed round lets the next one start.
         loop {
             self.start_round(out);
-            let Some(ready) = self.core.ready() else {
+            let Some(ready) = self.raft.ready() else {
                 // Only now is it known which of the delayed appends a request waits for.
-                let delayed = self.core.release_delayed(now.monotonic);
+                let delayed = self.raft.release_delayed(now.monotonic);
                 self.send(now, delayed, out);
-                let fetches = std::iter::from_fn(|| self.core.next_fetch());
+                let fetches = std::iter::from_fn(|| self.raft.next_fetch());
                 out.extend(fetches.map(|(first, places)| Effect::Fetch { first, places }));
                 return Ok(());
             };

@@ -1,6 +1,6 @@
 //! Messages between members, and their encoding.
 //!
-//! A frame is a kind and its fields. Only [`crate::core`] decodes the Raft messages in [`Frame::Raft`]. An
+//! A frame is a kind and its fields. Only [`crate::raw_raft`] decodes the Raft messages in [`Frame::Raft`]. An
 //! invalid frame is dropped, as if the network had lost it.
 
 use bytes::Bytes;

@@ -21,7 +21,7 @@
 //!    segments, install a received state, or stop.
 //! 3. [`Consensus`] adds to Raft what a cluster needs: it forwards commands to the leader, confirms
 //!    reads, keeps the cluster time, expires leases, and compares the members' states.
-//! 4. `Core` wraps the `raft` library, which holds elections and replicates the log. It checks the
+//! 4. `RawRaft` wraps the `raft` library, which holds elections and replicates the log. It checks the
 //!    messages of peers, and delays its own until the disk allows them.
 //!
 //! Two more parts belong to the owner, so that it can use them on other threads.
@@ -160,7 +160,6 @@ mod checkpoint;
 mod clocks;
 mod conf;
 mod consensus;
-mod core;
 mod effect;
 mod frame;
 pub mod handshake;
@@ -173,6 +172,7 @@ mod member;
 mod open;
 mod progress;
 mod quarantine;
+mod raw_raft;
 mod reclaim;
 mod schedule;
 mod storage;

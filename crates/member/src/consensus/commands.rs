@@ -11,9 +11,9 @@ use super::{Consensus, Effect, NotDone};
 use crate::Halt;
 use crate::clocks::Now;
 use crate::conf::ClusterView;
-use crate::core::Dropped;
 use crate::frame::Frame;
 use crate::progress::quorum;
+use crate::raw_raft::Dropped;
 
 /// Maximum bytes proposed at once; less than half of what may be uncommitted.
 const BATCH_BYTES: usize = 16 << 20;
@@ -87,12 +87,12 @@ impl Consensus {
     }
 
     pub(super) fn propose_pending(&mut self, now: Now, out: &mut Vec<Effect>) -> Result<(), Halt> {
-        if !self.core.is_leader() {
+        if !self.raft.is_leader() {
             self.forward_pending(out);
             return Ok(());
         }
         // During a leader transfer, commands wait, so that the successor can catch up.
-        while !self.pending.is_empty() && !self.core.is_transferring() {
+        while !self.pending.is_empty() && !self.raft.is_transferring() {
             // CONSENSUS-2: stamps never fall, even if the clock was set back to a leader's time.
             let time = self.clock.at(now.monotonic).max(self.last_stamp);
             let (mut batch, mut bytes) = (Vec::new(), 0);
@@ -118,7 +118,7 @@ impl Consensus {
                         continue;
                     }
                     // The index that this change will have.
-                    self.conf_index = self.core.last_index() + batch.len() as u64 + 1;
+                    self.conf_index = self.raft.last_index() + batch.len() as u64 + 1;
                 }
                 batch.push(proposal);
             }
@@ -142,9 +142,9 @@ impl Consensus {
         let mut leases = Vec::new();
         // The last index of each member's commands.
         let mut origins = BTreeMap::new();
-        for (index, proposal) in (self.core.last_index() + 1..).zip(&batch) {
+        for (index, proposal) in (self.raft.last_index() + 1..).zip(&batch) {
             leases.extend(proposal.leases().iter().map(|id| (*id, index)));
-            if self.core.batching.is_enabled() {
+            if self.raft.batching.is_enabled() {
                 origins.insert(proposal.id().member, index);
             }
             if self.is_own(proposal) {
@@ -153,12 +153,12 @@ impl Consensus {
                 foreign += proposal.len();
             }
         }
-        let last_index = self.core.last_index() + batch.len() as u64;
+        let last_index = self.raft.last_index() + batch.len() as u64;
         let entries: Vec<Bytes> = batch
             .into_iter()
             .map(|proposal| proposal.stamp(time))
             .collect();
-        if let Err(Dropped) = self.core.propose(entries.clone())? {
+        if let Err(Dropped) = self.raft.propose(entries.clone())? {
             // Too much is uncommitted. Put the commands back in their order; they are stamped
             // again.
             for entry in entries.iter().rev() {
@@ -168,7 +168,7 @@ impl Consensus {
             return Ok(false);
         }
         assert!(
-            self.core.last_index() == last_index,
+            self.raft.last_index() == last_index,
             "LEASECLOCK-2: the indexes of these entries were computed above"
         );
         for (id, index) in leases {
@@ -192,7 +192,7 @@ impl Consensus {
     /// Chooses the followers that receive the entry at `index` without delay: `origin`, whose client waits for it anyway, and
     /// for the rest of a quorum those that have acknowledged most.
     fn choose_quorum(&mut self, origin: u64, index: u64) {
-        let mut voters = self.core.progress();
+        let mut voters = self.raft.progress();
         voters.retain(|peer| self.voters().any(|id| id == peer.member));
         // The best candidates sort last. The id only makes the order deterministic.
         voters.sort_by_key(|peer| {
@@ -202,10 +202,10 @@ impl Consensus {
         // The leader itself is one member of the quorum.
         let others = quorum(self.voters().count()) - 1;
         for peer in voters.iter().rev().take(others) {
-            self.core.batching.need(peer.member, index);
+            self.raft.batching.need(peer.member, index);
         }
         if origin != self.member {
-            self.core.batching.await_commit(origin, index);
+            self.raft.batching.await_commit(origin, index);
         }
     }
 
@@ -219,7 +219,7 @@ impl Consensus {
         if counter == 0 {
             return;
         }
-        let term = self.core.term();
+        let term = self.raft.term();
         match self.sent.back_mut() {
             Some((last_term, last)) if *last_term == term => *last = counter.max(*last),
             last => {
@@ -234,7 +234,7 @@ impl Consensus {
 
     /// Forwards the commands of a follower's clients to the leader, in order.
     fn forward_pending(&mut self, out: &mut Vec<Effect>) {
-        let leader = self.core.leader().filter(|id| *id != self.member);
+        let leader = self.raft.leader().filter(|id| *id != self.member);
         // Without a reachable leader, the commands wait here. Once sent, they are never sent again,
         // because they might be applied twice.
         let Some(leader) = leader.filter(|id| !self.down.contains(id)) else {
@@ -256,7 +256,7 @@ impl Consensus {
                 commands.push(proposal.into_bytes());
             }
             self.note_sent(last);
-            let frame = Frame::Forward(self.core.term(), commands).encode();
+            let frame = Frame::Forward(self.raft.term(), commands).encode();
             let member = leader;
             out.push(Effect::Send { member, frame });
         }
@@ -273,8 +273,8 @@ impl Consensus {
             own: self.member,
             members: &self.members,
             active: &active,
-            progress: &self.core.progress(),
-            last_index: self.core.last_index(),
+            progress: &self.raft.progress(),
+            last_index: self.raft.last_index(),
             is_strict: self.is_strict,
         };
         view.check(id, change)
@@ -298,9 +298,9 @@ impl Consensus {
             }
             // FORWARD-1: the sender may already have told its client that the command was not
             // executed, so it must not enter the log in a later term.
-            let is_old = term != self.core.term();
+            let is_old = term != self.raft.term();
             let is_old = is_old && !planted!(AcceptsOldForwards);
-            if !self.core.is_leader() || is_old {
+            if !self.raft.is_leader() || is_old {
                 self.refuse(id, NotDone::LeaderChanged, out);
             } else if !self.is_understood(&proposal) {
                 self.refuse(id, NotDone::NotUnderstood, out);

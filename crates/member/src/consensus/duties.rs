@@ -13,13 +13,13 @@ impl Consensus {
         self.last_tick = now.monotonic.0;
         // After a suspension another member may lead: confirm leadership before this member expires leases and
         // TTLs.
-        if slept > self.election_ms && self.core.is_leader() && !self.core.is_lone_voter() {
+        if slept > self.election_ms && self.raft.is_leader() && !self.raft.is_lone_voter() {
             self.unconfirmed = Some(self.reads.last + 1);
         }
         // Missed ticks count as one: a suspended process must not start an election when it resumes.
         if now.monotonic.0 >= self.next_tick {
             self.next_tick = now.monotonic.0 + self.tick_ms;
-            self.core.tick()?;
+            self.raft.tick()?;
             self.check_disk_stall(now, out);
             self.advance_hand_over(now);
         }
@@ -34,7 +34,7 @@ impl Consensus {
         self.promote(now);
         // A learner under a steady load never has the newest commit. It must reach the previous
         // tick's.
-        self.committed_before = self.core.committed();
+        self.committed_before = self.raft.committed();
         Ok(())
     }
 
@@ -48,7 +48,7 @@ impl Consensus {
         if !is_joining || self.conf_index > self.applied {
             return;
         }
-        let ready = self.core.progress().into_iter().find(|peer| {
+        let ready = self.raft.progress().into_iter().find(|peer| {
             let mut members = self.members.iter();
             let member = members.find(|member| member.id == peer.member);
             member.is_some_and(|member| member.role == Role::Joining && member.has_started())

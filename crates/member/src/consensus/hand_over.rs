@@ -32,7 +32,7 @@ impl Consensus {
         if let Some(member) = next.filter(|_| now.monotonic >= attempt.next && !has_tried) {
             attempt.tried.insert(member);
             attempt.next = Monotonic(now.monotonic.0 + share_ms);
-            self.core.transfer(member);
+            self.raft.transfer(member);
         }
     }
 }

@@ -69,18 +69,18 @@ impl Consensus {
         if reads.out.is_some() || !has_reads && self.unconfirmed.is_none() {
             return;
         }
-        let Some(leader) = self.core.leader() else {
+        let Some(leader) = self.raft.leader() else {
             return;
         };
         let leads = leader == self.member;
         // Always false without a planted bug.
         let skips_confirmation = leads
-            && match self.core.knows_commit() {
+            && match self.raft.knows_commit() {
                 true => planted!(ReadsUnconfirmed),
                 false => planted!(ReadsBeforeCommit),
             };
         // A new leader knows the commit index only after it has committed an entry of its own term.
-        if leads && !self.core.knows_commit() && !skips_confirmation || !leads && !has_reads {
+        if leads && !self.raft.knows_commit() && !skips_confirmation || !leads && !has_reads {
             return;
         }
         reads.last += 1;
@@ -92,10 +92,10 @@ impl Consensus {
             foreign: std::mem::take(&mut reads.foreign),
         });
         if skips_confirmation {
-            self.confirmed(number, self.core.committed(), out);
+            self.confirmed(number, self.raft.committed(), out);
         } else if leads {
             // The library confirms the leadership with a round of heartbeats.
-            self.core.read_index(number);
+            self.raft.read_index(number);
         } else {
             let frame = Frame::ReadIndexRequest(number).encode();
             let member = leader;
@@ -105,7 +105,7 @@ impl Consensus {
 
     pub(super) fn confirmed(&mut self, number: u64, index: u64, out: &mut Vec<Effect>) {
         assert!(
-            index <= self.core.committed(),
+            index <= self.raft.committed(),
             "CONSENSUS-3: the index of a read is committed"
         );
         // Only a round that began after the suspension proves that this member still leads.
@@ -120,7 +120,7 @@ impl Consensus {
         for (member, number) in round.foreign {
             // The follower's read waits until it has applied this index, so do not delay its
             // appends.
-            self.core.batching.await_commit(member, index);
+            self.raft.batching.await_commit(member, index);
             let frame = Frame::ReadIndexResponse(number, index).encode();
             out.push(Effect::Send { member, frame });
         }

@@ -39,10 +39,10 @@ impl Consensus {
             }
             Some(Quarantine::Lost { .. }) => StateUse::Whole,
             // The state is ahead of this log, or the log has another entry at its index.
-            _ if !self.core.has_entry(index, term) => StateUse::Whole,
+            _ if !self.raft.has_entry(index, term) => StateUse::Whole,
             // The log is fine, and the entries after the state are still in memory to be applied
             // again.
-            Some(Quarantine::Differs { .. }) if self.core.keeps_entries_after(index) => {
+            Some(Quarantine::Differs { .. }) if self.raft.keeps_entries_after(index) => {
                 StateUse::StateOnly
             }
             Some(_) | None => StateUse::None,
@@ -55,9 +55,9 @@ impl Consensus {
     /// As [`Self::new`].
     pub fn install(&mut self, machine: &Machine, settings: Settings) -> Result<(), Halt> {
         let (index, term) = machine.applied();
-        let mut boot = Boot::after(machine, self.core.hard(), settings);
+        let mut boot = Boot::after(machine, self.raft.hard(), settings);
         if self.use_of(index, term) == StateUse::StateOnly {
-            for (entry, at) in self.core.entries_after(index) {
+            for (entry, at) in self.raft.entries_after(index) {
                 boot.storage.recover(entry, at);
             }
             // Clients may have read up to here. An older state must stay hidden from them (promise
@@ -88,17 +88,17 @@ impl Consensus {
         self.next_comparison = 0;
         let voters = self.voters().filter(|id| !differing.contains(id));
         let transfer_candidates = voters.filter(|id| *id != self.member).collect();
-        self.core.make_non_electable(&transfer_candidates);
+        self.raft.make_non_electable(&transfer_candidates);
         assert!(
-            !self.core.is_leader(),
+            !self.raft.is_leader(),
             "REPAIR-1: it leads again only if nobody else can"
         );
     }
 
     /// Handles an entry that could not be applied. After this step, Raft messages are ignored (REPAIR-2).
     pub(super) fn apply_failed(&mut self) {
-        let index = self.core.last_index();
-        let term = self.core.term_of(index);
+        let index = self.raft.last_index();
+        let term = self.raft.term_of(index);
         self.enter_quarantine(Quarantine::Lost { term, index }, &[]);
     }
 
@@ -142,10 +142,10 @@ impl Consensus {
         out: &mut Vec<Effect>,
     ) {
         // REPAIR-3.
-        let is_verified = self.leads() && self.verified_term == self.core.term();
+        let is_verified = self.leads() && self.verified_term == self.raft.term();
         // REPAIR-2: tuples compare by term first, then by index.
-        let is_new = (self.core.term_of(self.applied), self.applied) >= entry;
-        let progress = self.core.progress();
+        let is_new = (self.raft.term_of(self.applied), self.applied) >= entry;
+        let progress = self.raft.progress();
         let mut others = progress.iter();
         // Raft may be sending it the state already, because it is behind.
         let waits = others.any(|peer| peer.member == from && !peer.gets_state);
@@ -174,7 +174,7 @@ impl Consensus {
         let voters: Vec<u64> = self.voters().collect();
         // Each call ends the previous comparison and starts the next. A member that has not
         // responded within that time counts as silent.
-        let progress = self.core.progress().into_iter();
+        let progress = self.raft.progress().into_iter();
         let lagging =
             progress.filter(|peer| peer.gets_state || self.refused.contains(&peer.member));
         let lagging: Vec<u64> = lagging.map(|peer| peer.member).collect();
@@ -198,7 +198,7 @@ impl Consensus {
         } = result;
         let is_differing = differing.contains(&self.member);
         self.verified_term = match majority {
-            Some(_) if !is_differing => self.core.term(),
+            Some(_) if !is_differing => self.raft.term(),
             _ => 0,
         };
         self.is_contested = !rival_group.is_empty();
@@ -208,7 +208,7 @@ impl Consensus {
             .first()
             .filter(|_| is_outnumbered && !is_differing)
         {
-            self.core.transfer(*rival);
+            self.raft.transfer(*rival);
         }
         for member in differing.iter().copied().filter(|id| *id != self.member) {
             let frame = Frame::Differs(index, majority.unwrap_or_default()).encode();

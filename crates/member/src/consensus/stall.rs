@@ -43,7 +43,7 @@ impl Consensus {
 
     /// Called once per tick.
     pub(super) fn check_disk_stall(&mut self, now: Now, out: &mut Vec<Effect>) {
-        if !self.core.is_leader() || !self.core.awaits_disk() {
+        if !self.raft.is_leader() || !self.raft.awaits_disk() {
             return self.reset_stall();
         }
         self.stall.ticks += 1;
@@ -51,7 +51,7 @@ impl Consensus {
         let timeout_ticks = self.election_ms / self.tick_ms;
         if self.stall.ticks == timeout_ticks.div_ceil(2) {
             // A member that acknowledges this entry has a working disk.
-            self.stall.first = self.core.last_index() + 1;
+            self.stall.first = self.raft.last_index() + 1;
             self.propose_own(now, &Operation::Tick);
         }
         if self.stall.ticks <= timeout_ticks {
@@ -65,7 +65,7 @@ impl Consensus {
         }
         if let Some(member) = to {
             self.delay_next_transfer(now);
-            self.core.transfer(member);
+            self.raft.transfer(member);
         }
     }
 
@@ -76,7 +76,7 @@ impl Consensus {
             "STALL-1: an entry was logged during the stall"
         );
         let voters = self.voters().count();
-        let others = self.core.progress().into_iter();
+        let others = self.raft.progress().into_iter();
         let candidates = others.filter(|peer| {
             let votes = self.voters().any(|id| id == peer.member);
             votes && peer.matched >= self.stall.first && self.heard_from(now, peer.member)

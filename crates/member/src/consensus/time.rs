@@ -97,7 +97,7 @@ impl Consensus {
     /// Starts the lease clocks, because this member now leads. A lone voter needs no grace period: no other
     /// member led before.
     pub(super) fn take_leases_over(&mut self, time: ClusterTime) {
-        let needs_grace_period = !planted!(NoGracePeriod) && !self.core.is_lone_voter();
+        let needs_grace_period = !planted!(NoGracePeriod) && !self.raft.is_lone_voter();
         // The previous leader may renew leases for two more election timeouts: see `leads_at`.
         let grace_ms = if needs_grace_period {
             2 * self.election_ms

@@ -14,7 +14,7 @@ const UNKNOWN: u64 = 99;
 const HEARTBEAT: u8 = 3;
 const APPEND: u8 = 1;
 
-/// A message as `frame` and `core::codec` write it: `entry` follows the entry `after`.
+/// A message as `frame` and `raw_raft::codec` write it: `entry` follows the entry `after`.
 struct Message<'a> {
     kind: u8,
     time: u64,

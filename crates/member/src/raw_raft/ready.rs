@@ -5,7 +5,7 @@ use quorate_planted::planted;
 use raft::ProgressState;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
-use super::{Core, codec, from_raft};
+use super::{RawRaft, codec, from_raft};
 use crate::clocks::Monotonic;
 use crate::effect::Committed;
 use crate::frame::HEAD;
@@ -41,7 +41,7 @@ pub(super) struct Outstanding {
     out: Vec<Outgoing>,
 }
 
-impl Core {
+impl RawRaft {
     /// Notes that a Ready and all before it are durable. Returns the messages to send now.
     pub(crate) fn persisted(&mut self, ready: u64, at: &[(u64, EntryAt)]) -> Vec<Outgoing> {
         let done = self.outstanding.pop_front().expect("the disk was asked");

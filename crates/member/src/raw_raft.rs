@@ -48,7 +48,7 @@ const FAILED_ELECTIONS: u32 = 3;
 #[derive(Debug)]
 pub(crate) struct Dropped;
 
-pub(crate) struct Core {
+pub(crate) struct RawRaft {
     node: RawNode<RaftStorage>,
     outstanding: VecDeque<Outstanding>,
     last_ready: u64,
@@ -67,7 +67,7 @@ pub(crate) struct Core {
     pub(crate) batching: Batching,
 }
 
-impl Core {
+impl RawRaft {
     pub(crate) fn new(boot: Boot) -> Result<Self, Halt> {
         let config = Config {
             id: boot.settings.member,
@@ -99,7 +99,7 @@ impl Core {
             node.raft.election_elapsed = boot.settings.election_ticks - 1;
         }
         let role = (node.raft.term, node.raft.state);
-        let mut core = Self {
+        let mut raft = Self {
             term_and_vote: (boot.hard.term, boot.hard.vote),
             node,
             outstanding: VecDeque::new(),
@@ -111,8 +111,8 @@ impl Core {
             skipped_elections: 0,
             batching: Batching::new(boot.settings.replication_delay_ms),
         };
-        core.draw_election_timeout();
-        Ok(core)
+        raft.draw_election_timeout();
+        Ok(raft)
     }
 
     pub(crate) fn is_leader(&self) -> bool {
