@@ -4,7 +4,7 @@
 use quorate_log::{
     CheckpointWriter, Config, DirectoryId, Journal, MemoryDisk, newest_checkpoint, prepare_segment,
 };
-use quorate_member::Machine;
+use quorate_member::StateMachine;
 use quorate_store::Loader;
 
 const DIRECTORY: DirectoryId = DirectoryId([7; 16]);
@@ -18,13 +18,13 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     prepare_segment(&files, DIRECTORY, 1, config.segment_bytes).expect("memory");
     let (mut journal, _) = Journal::open(files.clone(), DIRECTORY, config, None).expect("fresh");
     let position = journal.position_for(INDEX, 0);
-    let mut machine = Machine::genesis([]);
-    let (meta, mut cursor) = machine.begin_walk();
+    let mut state_machine = StateMachine::genesis([]);
+    let (meta, mut cursor) = state_machine.begin_walk();
     let mut writer = CheckpointWriter::begin(files.clone(), DIRECTORY, INDEX, 1, &position, &meta)
         .expect("memory");
     let mut rows = Vec::new();
     let mut take = |row: &[u8]| rows.push(row.to_vec());
-    while machine.store().walk(&mut cursor, 1 << 10, &mut take) {}
+    while state_machine.store().walk(&mut cursor, 1 << 10, &mut take) {}
     for row in &rows {
         writer.row(row).expect("memory");
     }
@@ -52,6 +52,6 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
             return;
         }
     }
-    let _ = Machine::load((head.index, head.term), &head.meta, loader);
+    let _ = StateMachine::load((head.index, head.term), &head.meta, loader);
     let _ = Journal::open(files, DIRECTORY, config, Some(&head));
 });

@@ -165,7 +165,7 @@ fn a_backup_of_format_1_is_restored() {
     let restored = restore(&repository, &catalog, RecoveryTarget::Latest, &mut journal).unwrap();
     journal.sync().unwrap();
     let version = restored
-        .machine
+        .state_machine
         .store()
         .version_at(b"k", restored.head.revision);
     let values = DiskValues(disk);

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use quorate_member::Machine;
+use quorate_member::StateMachine;
 use quorate_store::UnixMs;
 
 use crate::object::{FULL, LOG, PARTS, Response, name};
@@ -50,10 +50,10 @@ pub struct Catalog {
 }
 
 impl Point {
-    /// The state that a machine has at `time`.
-    pub fn of(machine: &Machine, time: UnixMs) -> Self {
-        let revision = machine.store().revision().get();
-        Self::new(machine.applied().0, revision, time.0)
+    /// The state that a state machine has at `time`.
+    pub fn of(state_machine: &StateMachine, time: UnixMs) -> Self {
+        let revision = state_machine.store().revision().get();
+        Self::new(state_machine.applied().0, revision, time.0)
     }
 
     fn new(index: u64, revision: u64, time: u64) -> Self {

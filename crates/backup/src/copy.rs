@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use quorate_log::{CopiedValue, EntryAt};
-use quorate_member::Machine;
+use quorate_member::StateMachine;
 use quorate_member::transfer::Receiving;
 use quorate_store::ClusterTime;
 use quorate_store::codec::{DecodeError, Read, Write as _};
@@ -116,7 +116,7 @@ impl Repository {
         copy: &FullCopy,
         digest: u64,
         store_values: StoreValues<'_>,
-    ) -> Result<Machine, BackupError> {
+    ) -> Result<StateMachine, BackupError> {
         let name = copy.name();
         let invalid = |error: DecodeError| BackupError::corrupt(&name, error);
         let mut state: Option<Receiving> = None;
@@ -134,11 +134,11 @@ impl Repository {
             }
         }
         let state = state.ok_or(DecodeError::Truncated).map_err(invalid)?;
-        let machine = state
+        let state_machine = state
             .finish()
             .map_err(|error| BackupError::corrupt(&name, error))?;
-        check_digest(&machine, digest, &name)?;
-        Ok(machine)
+        check_digest(&state_machine, digest, &name)?;
+        Ok(state_machine)
     }
 }
 
@@ -150,8 +150,12 @@ pub(crate) fn cluster_time_of(name: &str, part: Bytes) -> Result<ClusterTime, Ba
 }
 
 /// Compares a restored state with the digest that the cluster has recorded in the object `name`.
-pub(crate) fn check_digest(machine: &Machine, digest: u64, name: &str) -> Result<(), BackupError> {
-    if machine.store().digest() != digest {
+pub(crate) fn check_digest(
+    state_machine: &StateMachine,
+    digest: u64,
+    name: &str,
+) -> Result<(), BackupError> {
+    if state_machine.store().digest() != digest {
         let reason = "the restored state differs from that of the cluster";
         return Err(BackupError::corrupt(name, reason));
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_log::{CopiedValue, Disk, EntryAt, Journal, LogError};
-use quorate_member::{Committed, DiskValues, Machine, Purged};
+use quorate_member::{Committed, DiskValues, Purged, StateMachine};
 use quorate_store::{Command, Head, LeaseTime, Revision, Store, UnixMs};
 
 use crate::copy::check_digest;
@@ -27,7 +27,7 @@ const PURGE_CHANGES: usize = if cfg!(test) { 2 } else { 100_000 };
 #[derive(Debug)]
 pub struct Restored {
     /// Has all versions up to the revision of `head`, and possibly later ones.
-    pub machine: Machine,
+    pub state_machine: StateMachine,
     /// The restored revision, with leases and users.
     pub head: Head,
     /// Warnings for the operator.
@@ -75,7 +75,7 @@ pub fn restore<D: Disk>(
     let mut errors = Vec::new();
     let loaded = before.iter().rev().map(|copy| recovery.load(copy));
     let loaded = first_intact(loaded, &mut errors);
-    let mut restored = loaded.map(|machine| recovery.roll_forward(machine?));
+    let mut restored = loaded.map(|state_machine| recovery.roll_forward(state_machine?));
     let is_gap = |result: &mut Result<_, _>| {
         matches!(
             result,
@@ -135,7 +135,7 @@ struct Recovery<'a, D> {
 }
 
 impl<D: Disk> Recovery<'_, D> {
-    fn load(&mut self, copy: &FullCopy) -> Result<Machine, BackupError> {
+    fn load(&mut self, copy: &FullCopy) -> Result<StateMachine, BackupError> {
         let (repository, digest) = (self.repository, self.repository.digest_of(copy)?);
         repository.load_copy(copy, digest, &mut |values| Ok(self.append(values)?))
     }
@@ -154,32 +154,32 @@ impl<D: Disk> Recovery<'_, D> {
     }
 
     /// Replays the log after an earlier state.
-    fn roll_forward(&mut self, mut machine: Machine) -> Result<Restored, BackupError> {
+    fn roll_forward(&mut self, mut state_machine: StateMachine) -> Result<Restored, BackupError> {
         if let RecoveryTarget::Time(time) = self.target
-            && machine.applied().0 > self.boundary.reached
+            && state_machine.applied().0 > self.boundary.reached
         {
             // BACKUP-6: the copy was chosen by its own time, so its history must agree.
-            let store = machine.store();
+            let store = state_machine.store();
             let newest = store.changes(store.oldest()).last();
             if newest.is_some_and(|change| change.wall.0 > time.0.saturating_add(TOLERANCE_MS)) {
-                return self.take_from_history(machine);
+                return self.take_from_history(state_machine);
             }
         }
-        let chunks = self.catalog.log_after(machine.applied().0);
+        let chunks = self.catalog.log_after(state_machine.applied().0);
         let contents = self.repository.get_all(chunks.iter().map(LogChunk::name));
         for (chunk, content) in chunks.iter().zip(contents) {
             let entries = LogEntries::decode(chunk, content?)?;
-            if let Some(revision) = self.replay(&mut machine, chunk, entries)? {
-                return Ok(Restored::at(machine, revision));
+            if let Some(revision) = self.replay(&mut state_machine, chunk, entries)? {
+                return Ok(Restored::at(state_machine, revision));
             }
-            while machine.purge(PURGE_CHANGES) == Purged::Part {}
+            while state_machine.purge(PURGE_CHANGES) == Purged::Part {}
         }
-        let is_at_end = machine.applied().0 == self.catalog.last_index();
+        let is_at_end = state_machine.applied().0 == self.catalog.last_index();
         if !is_at_end || matches!(self.target, RecoveryTarget::Revision(_)) {
             return Err(BackupError::NotCovered(self.target));
         }
-        let revision = machine.store().revision();
-        let mut restored = Restored::at(machine, revision);
+        let revision = state_machine.store().revision();
+        let mut restored = Restored::at(state_machine, revision);
         let end = self.catalog.periods().pop();
         restored.notes.extend(end.map(|(_, end)| {
             format!("the backup ends with {end}: later writes, if there were any, are missing")
@@ -190,30 +190,31 @@ impl<D: Disk> Recovery<'_, D> {
     /// Applies the new entries of a chunk. Returns the revision of the target once it is reached.
     fn replay(
         &mut self,
-        machine: &mut Machine,
+        state_machine: &mut StateMachine,
         chunk: &LogChunk,
         LogEntries { entries, digest }: LogEntries,
     ) -> Result<Option<Revision>, BackupError> {
-        let (name, applied) = (chunk.name(), machine.applied().0);
+        let (name, applied) = (chunk.name(), state_machine.applied().0);
         let entries = self.store(chunk.first, entries)?;
         let values = DiskValues(self.journal.disk().clone());
         for entry in entries.into_iter().filter(|entry| entry.index > applied) {
             if entry.index >= self.boundary.next {
-                return Ok(Some(machine.store().revision()));
+                return Ok(Some(state_machine.store().revision()));
             }
             // An empty entry has no command, and `apply` reports an invalid one.
-            if Command::decode(&entry.data).is_ok_and(|command| command.time < machine.time()) {
+            if Command::decode(&entry.data).is_ok_and(|command| command.time < state_machine.time())
+            {
                 return Err(BackupError::corrupt(&name, "its cluster time decreases"));
             }
-            let applied = machine.apply(&[entry], &values);
+            let applied = state_machine.apply(&[entry], &values);
             applied.map_err(|error| BackupError::corrupt(&name, error))?;
             if let RecoveryTarget::Revision(revision) = self.target
-                && revision <= machine.store().revision().get()
+                && revision <= state_machine.store().revision().get()
             {
-                return self.find_in_history(machine.store()).map(Some);
+                return self.find_in_history(state_machine.store()).map(Some);
             }
         }
-        digest.map_or(Ok(()), |digest| check_digest(machine, digest, &name))?;
+        digest.map_or(Ok(()), |digest| check_digest(state_machine, digest, &name))?;
         Ok(None)
     }
 
@@ -242,14 +243,14 @@ impl<D: Disk> Recovery<'_, D> {
 
     /// Takes the keys from the history in a later copy.
     fn roll_back(&mut self, copy: &FullCopy) -> Result<Restored, BackupError> {
-        let machine = self.load(copy)?;
-        self.take_from_history(machine)
+        let state_machine = self.load(copy)?;
+        self.take_from_history(state_machine)
     }
 
-    fn take_from_history(&mut self, machine: Machine) -> Result<Restored, BackupError> {
-        let revision = self.find_in_history(machine.store())?;
-        let copied = machine.store().revision();
-        let mut restored = Restored::at(machine, revision);
+    fn take_from_history(&mut self, state_machine: StateMachine) -> Result<Restored, BackupError> {
+        let revision = self.find_in_history(state_machine.store())?;
+        let copied = state_machine.store().revision();
+        let mut restored = Restored::at(state_machine, revision);
         restored.notes.push(format!(
             "the keys are from the history in the full copy of revision {copied}; users and leases \
              are those of that copy"
@@ -283,8 +284,8 @@ impl<D: Disk> Recovery<'_, D> {
 }
 
 impl Restored {
-    fn at(machine: Machine, revision: Revision) -> Self {
-        let store = machine.store();
+    fn at(state_machine: StateMachine, revision: Revision) -> Self {
+        let store = state_machine.store();
         let mut head = store.begin_walk().head().clone();
         head.revision = revision;
         // If a lease has ended since that revision, its keys were deleted or moved to another one.
@@ -297,7 +298,7 @@ impl Restored {
             .extend(ended.into_iter().map(|id| LeaseTime { id, ttl_s, ends }));
         head.leases.sort_by_key(|lease| lease.id);
         Self {
-            machine,
+            state_machine,
             head,
             notes: Vec::new(),
         }

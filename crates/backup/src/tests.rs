@@ -6,7 +6,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use quorate_log::{Config, EntryAt, Identity, Journal, MemoryDisk};
 use quorate_member::transfer::Sending;
-use quorate_member::{Committed, DiskValues, Machine};
+use quorate_member::{Committed, DiskValues, StateMachine};
 use quorate_store::command::{Blob, Proposal, Put, RequestId};
 use quorate_store::{BytesError, ClusterTime, Operation, UnixMs, ValueAt, Values};
 
@@ -24,7 +24,7 @@ mod limits;
 struct Source {
     store: Rc<MemoryStore>,
     repository: Repository,
-    machine: Machine,
+    state_machine: StateMachine,
     log: Commands,
     uploaded: u64,
     /// What the wall clock shows at time 0.
@@ -94,7 +94,7 @@ impl Source {
         Self {
             repository: Repository(store.clone()),
             store,
-            machine: Machine::genesis([]),
+            state_machine: StateMachine::genesis([]),
             log: Commands(vec![Bytes::new(); 2]),
             uploaded: 1,
             clock: 0,
@@ -122,8 +122,8 @@ impl Source {
 
     fn now(&self) -> Point {
         Point::of(
-            &self.machine,
-            UnixMs(self.clock + 10 * self.machine.store().revision().get()),
+            &self.state_machine,
+            UnixMs(self.clock + 10 * self.state_machine.store().revision().get()),
         )
     }
 
@@ -136,7 +136,7 @@ impl Source {
             offset: 0,
         };
         self.log.0.push(data.clone());
-        self.machine
+        self.state_machine
             .apply(
                 &[Committed {
                     index,
@@ -168,19 +168,19 @@ impl Source {
         for command in &self.log.0[first as usize..] {
             LogEntries::encode(1, command, &mut content);
         }
-        let digest = Some(self.machine.store().digest());
+        let digest = Some(self.state_machine.store().digest());
         let request = LogEntries::put(&LogChunk { first, end }, content, digest);
         self.store.execute(request).unwrap();
         self.uploaded = end.index;
     }
 
     fn copy(&mut self, digest_error: u64) -> CopyUpload {
-        let mut sending = Sending::begin(&mut self.machine);
-        let digest = self.machine.store().digest() ^ digest_error;
+        let mut sending = Sending::begin(&mut self.state_machine);
+        let digest = self.state_machine.store().digest() ^ digest_error;
         let mut upload = CopyUpload::new(self.repository.clone(), self.now(), digest, 1 << 16);
         let mut frames = Vec::new();
         while sending
-            .frame(&self.machine, &self.log, (2, 100), &mut frames)
+            .frame(&self.state_machine, &self.log, (2, 100), &mut frames)
             .unwrap()
         {}
         for frame in [sending.head(), frames, sending.end()] {
@@ -261,7 +261,11 @@ fn restore_checked(
     let restored = restore(repository, &repository.catalog()?, target, &mut journal)?;
     journal.sync()?;
     let (revision, values) = (restored.head.revision, DiskValues(journal.disk().clone()));
-    let version = restored.machine.store().version_at(b"k", revision).unwrap();
+    let version = restored
+        .state_machine
+        .store()
+        .version_at(b"k", revision)
+        .unwrap();
     assert_eq!(
         version.read(b"k", &values).unwrap(),
         value(revision.get()).as_bytes()

@@ -54,13 +54,13 @@ pub fn export<D: Disk>(
     let config = JournalConfig::default();
     let mut opened = Opened::read(ReadOnly(disk), directory, config, 0, &values, &mut |_| {})?;
     apply_rest(&mut opened, &values)?;
-    let machine = &mut opened.machine;
-    let header = SnapshotHeader::of(machine);
+    let state_machine = &mut opened.state_machine;
+    let header = SnapshotHeader::of(state_machine);
     if header.head.is_incomplete() {
         return Err(ExportError::Incomplete);
     }
     let revision = header.head.revision.get();
-    let mut writer = SnapshotWriter::new((machine.store(), &values), header);
+    let mut writer = SnapshotWriter::new((state_machine.store(), &values), header);
     write(&mut writer, path).map_err(|error| ExportError::Write {
         path: path.to_owned(),
         error,
@@ -124,11 +124,11 @@ fn apply_rest<D: Disk>(
     opened: &mut Opened<ReadOnly<D>>,
     values: &dyn Values,
 ) -> Result<(), OpenError> {
-    let applied = opened.machine.applied().0;
+    let applied = opened.state_machine.applied().0;
     let entries = std::mem::take(&mut opened.recovered.entries);
     let entries = entries.into_iter().map(Committed::from);
     for entry in entries.filter(|entry| entry.index > applied) {
-        opened.machine.apply(&[entry], values)?;
+        opened.state_machine.apply(&[entry], values)?;
     }
     Ok(())
 }

@@ -282,9 +282,9 @@ impl<'a, D: Disk> Import<'a, D> {
         let (disk, values) = (self.disk.clone(), DiskValues(self.disk.clone()));
         let config = JournalConfig::default();
         let opened = Opened::read(disk, directory, config, 0, &values, &mut |_| {})?;
-        let revision = opened.machine.store().revision();
+        let revision = opened.state_machine.store().revision();
         assert_eq!(revision, self.head.revision, "SNAPSHOT-2");
-        Ok(opened.machine.store().digest_with_history())
+        Ok(opened.state_machine.store().digest_with_history())
     }
 
     fn summary(self, digest: u64) -> Imported {

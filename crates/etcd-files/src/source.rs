@@ -1,6 +1,6 @@
 //! What a snapshot is made from.
 
-use quorate_member::Machine;
+use quorate_member::StateMachine;
 use quorate_store::{ClusterTime, Head, Store, ValueError, Values};
 
 /// A state that stays readable while commands are applied. Nothing may be purged from it.
@@ -44,12 +44,12 @@ pub struct SnapshotHeader {
 }
 
 impl SnapshotHeader {
-    /// The header of the current state. Nothing is purged from `machine` until [`Machine::end_walk`].
-    pub fn of(machine: &mut Machine) -> Self {
-        let (_, cursor) = machine.begin_walk();
+    /// The header of the current state. Nothing is purged from `state_machine` until [`StateMachine::end_walk`].
+    pub fn of(state_machine: &mut StateMachine) -> Self {
+        let (_, cursor) = state_machine.begin_walk();
         Self {
-            applied: machine.applied(),
-            time: machine.time(),
+            applied: state_machine.applied(),
+            time: state_machine.time(),
             head: cursor.head().clone(),
         }
     }

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use prost::Message;
 use quorate_log::{Config as JournalConfig, Disk, Identity, MemoryDisk};
-use quorate_member::{Machine, OpenError, Opened};
+use quorate_member::{OpenError, Opened, StateMachine};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::{KeyRange, Revision, Store};
 use tempfile::TempDir;
@@ -55,12 +55,12 @@ impl Case {
     }
 
     /// Opens the data directory as a member does.
-    fn opened(&self) -> Result<(Machine, DiskValues<MemoryDisk>), OpenError> {
+    fn opened(&self) -> Result<(StateMachine, DiskValues<MemoryDisk>), OpenError> {
         let directory = Identity::load(&self.disk).unwrap().unwrap().directory;
         let (disk, values) = (self.disk.clone(), DiskValues(self.disk.clone()));
         let config = JournalConfig::default();
         let opened = Opened::read(disk, directory, config, 0, &values, &mut |_| {})?;
-        Ok((opened.machine, values))
+        Ok((opened.state_machine, values))
     }
 }
 
@@ -114,8 +114,8 @@ fn a_snapshot_of_etcd_keeps_revisions_history_and_leases() {
     let database = open(Path::new(GOLDEN), HashCheck::Required).unwrap();
     let imported = case.import(&database, Options::default()).unwrap();
     assert_eq!(imported.notes, Vec::<String>::new());
-    let (machine, values) = case.opened().unwrap();
-    let store = machine.store();
+    let (state_machine, values) = case.opened().unwrap();
+    let store = state_machine.store();
     assert_eq!((store.revision().get(), store.compacted()), (6, 3));
     assert_eq!(keys_at(store, &values, 3), ["a=1 2/2/1 0", "b=2 3/3/1 0"]);
     assert_eq!(keys_at(store, &values, 4), ["a=3 2/4/2 0", "b=2 3/3/1 0"]);
@@ -209,8 +209,8 @@ fn unfinished_compactions_raised_revisions_and_missing_leases_are_imported() {
         "detached 1 keys from leases that do not exist",
     ];
     assert_eq!(imported.notes, notes);
-    let (machine, values) = case.opened().unwrap();
-    let store = machine.store();
+    let (state_machine, values) = case.opened().unwrap();
+    let store = state_machine.store();
     assert_eq!((store.revision().get(), store.compacted()), (90, 4));
     let retained = ["k=2 2/3/2 0", "l=x 4/4/1 0"];
     assert_eq!(
@@ -237,8 +237,8 @@ fn a_raised_revision_is_compacted() {
     assert!(matches!(error, ImportError::Revision(_)), "{error}");
     options.bump_revision = 1_000;
     case.import(&database, options).unwrap();
-    let (machine, values) = case.opened().unwrap();
-    let store = machine.store();
+    let (state_machine, values) = case.opened().unwrap();
+    let store = state_machine.store();
     assert_eq!((store.revision().get(), store.compacted()), (1_006, 1_006));
     let now = keys_at(store, &values, 1_006);
     assert!(now[0].starts_with("a=3 2/4/2") && now.len() == 2, "{now:?}");
@@ -272,8 +272,8 @@ fn users_are_imported_unless_excluded() {
     let database = case.file(&buckets);
     let notes = case.import(&database, Options::default()).unwrap().notes;
     assert_eq!(notes, [""; 0]);
-    let (machine, _) = case.opened().unwrap();
-    assert_eq!(machine.store().auth(), &auth);
+    let (state_machine, _) = case.opened().unwrap();
+    assert_eq!(state_machine.store().auth(), &auth);
 
     let case = Case::new();
     let database = case.file(&buckets);
@@ -283,8 +283,8 @@ fn users_are_imported_unless_excluded() {
     };
     let notes = case.import(&database, options).unwrap().notes;
     assert!(notes[0].contains("2 users and 1 roles"), "{notes:?}");
-    let (machine, _) = case.opened().unwrap();
-    assert_eq!(machine.store().auth(), &Auth::default());
+    let (state_machine, _) = case.opened().unwrap();
+    assert_eq!(state_machine.store().auth(), &Auth::default());
 }
 
 #[test]
@@ -297,8 +297,8 @@ fn a_snapshot_keeps_guests_until_etcd_changes_the_users() {
         let case = Case::new();
         let database = case.file(&[(buckets::AUTH, head), (buckets::KEY, keys)]);
         case.import(&database, Options::default()).unwrap();
-        let (machine, _) = case.opened().unwrap();
-        assert_eq!(machine.store().auth().has_guests(), has_guests);
+        let (state_machine, _) = case.opened().unwrap();
+        assert_eq!(state_machine.store().auth().has_guests(), has_guests);
     }
 }
 

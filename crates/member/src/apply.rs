@@ -14,11 +14,11 @@ use quorate_store::command::RequestId;
 
 use crate::Halt;
 use crate::input::Input;
-use crate::machine::Applied;
+use crate::state_machine::Applied;
 
 /// The steps of [`apply_batch`], which the owner of a member performs with one batch.
 pub trait Applier {
-    /// Calls [`crate::Machine::apply`]. The state stays locked until [`Self::unlock`].
+    /// Calls [`crate::StateMachine::apply`]. The state stays locked until [`Self::unlock`].
     ///
     /// # Errors
     /// Those of that call.

@@ -1,15 +1,15 @@
 //! Writes the state as a checkpoint, some keys at a time, while commands are applied.
 //!
-//! The caller alternates [`CheckpointJob::gather`], which needs the machine, and [`CheckpointJob::write`], which needs
-//! the disk, so the machine is not locked during disk I/O.
+//! The caller alternates [`CheckpointJob::gather`], which needs the state machine, and [`CheckpointJob::write`], which needs
+//! the disk, so the state machine is not locked during disk I/O.
 
 use quorate_log::{CheckpointWriter, DirectoryId, Disk, LogError, Position};
 use quorate_planted::planted;
 use quorate_store::Cursor;
 
-use crate::machine::Machine;
+use crate::state_machine::StateMachine;
 
-/// The state at one index, to be read some keys at a time. Nothing is purged until [`Machine::end_walk`].
+/// The state at one index, to be read some keys at a time. Nothing is purged until [`StateMachine::end_walk`].
 #[derive(Clone, Debug)]
 pub struct Walk {
     pub(crate) index: u64,
@@ -20,9 +20,9 @@ pub struct Walk {
 
 impl Walk {
     /// Starts with the current state.
-    pub fn begin(machine: &mut Machine) -> Self {
-        let (index, term) = machine.applied();
-        let (meta, cursor) = machine.begin_walk();
+    pub fn begin(state_machine: &mut StateMachine) -> Self {
+        let (index, term) = state_machine.applied();
+        let (meta, cursor) = state_machine.begin_walk();
         Self {
             index,
             term,
@@ -60,9 +60,9 @@ pub struct Checkpoint {
     pub bytes: u64,
 }
 
-impl Machine {
+impl StateMachine {
     /// Keeps only the segments of a position that hold values of this state. No copies of values may be in
-    /// flight to the log meanwhile: see [`Machine::moved`].
+    /// flight to the log meanwhile: see [`StateMachine::moved`].
     pub fn keep_needed(&self, position: &mut Position) {
         position.retain(|segment| {
             !planted!(CheckpointOmitsSegments) && self.store().needs_segment(segment)
@@ -72,7 +72,7 @@ impl Machine {
 
 impl<D: Disk> CheckpointJob<D> {
     /// `position` is the result of [`quorate_log::Journal::position_for`] for the index of `walk`, after
-    /// [`Machine::keep_needed`].
+    /// [`StateMachine::keep_needed`].
     ///
     /// # Errors
     /// Those of the disk.
@@ -95,9 +95,11 @@ impl<D: Disk> CheckpointJob<D> {
     }
 
     /// Reads the next `keys` keys. Returns whether more are left.
-    pub fn gather(&mut self, machine: &Machine, keys: usize) -> bool {
+    pub fn gather(&mut self, state_machine: &StateMachine, keys: usize) -> bool {
         let mut take = |row: &[u8]| self.rows.push(row.to_vec());
-        machine.store().walk(&mut self.cursor, keys, &mut take)
+        state_machine
+            .store()
+            .walk(&mut self.cursor, keys, &mut take)
     }
 
     /// Writes the gathered keys.

@@ -35,10 +35,10 @@ use crate::frame::{Frame, finish_raft};
 use crate::input::Input;
 use crate::leases::LeaseClocks;
 use crate::log_writer::Persisted;
-use crate::machine::Notice;
 use crate::progress::{PeerProgress, quorum};
 use crate::quarantine::Quarantine;
 use crate::raw_raft::{Outgoing, RawRaft};
+use crate::state_machine::Notice;
 
 /// How far a peer's cluster time may be ahead of this member's: 35 years. Later times are forged.
 const MAX_TIME_STEP_MS: u64 = 1 << 40;

@@ -52,8 +52,8 @@ pub use self::lineage::Lineage;
 pub use self::startup::Startup;
 use crate::clocks::Now;
 use crate::consensus::Consensus;
-use crate::machine::Machine;
 use crate::progress::quorum;
+use crate::state_machine::StateMachine;
 
 /// Ids and peer URLs of members.
 pub type PeerUrls = Vec<(u64, Vec<String>)>;
@@ -62,7 +62,7 @@ pub type PeerUrls = Vec<(u64, Vec<String>)>;
 #[derive(Clone, Copy)]
 pub struct MemberView<'a> {
     /// Its applied state.
-    pub machine: &'a Machine,
+    pub state_machine: &'a StateMachine,
     /// Its Raft state.
     pub consensus: &'a Consensus,
     /// Its clocks.
@@ -344,14 +344,14 @@ impl Handshake {
 
 impl MemberView<'_> {
     fn store(&self) -> &Store {
-        self.machine.store()
+        self.state_machine.store()
     }
 
     /// Whether the state has data, but no record of the first start of `own`, as after a restore.
     fn is_newly_restored(&self, own: u64) -> bool {
         let own = self.store().members().get(&own);
         own.is_some_and(|own| !own.has_started())
-            && self.machine.applied() != Machine::genesis([]).applied()
+            && self.state_machine.applied() != StateMachine::genesis([]).applied()
     }
 
     fn has_started_quorum(&self) -> bool {
@@ -374,7 +374,7 @@ impl MemberView<'_> {
 
 /// Whether this is an initial member of a cluster that has never had a leader, as far as it knows.
 pub fn has_never_had_leader(consensus: &Consensus) -> bool {
-    let (status, genesis) = (consensus.status(), Machine::genesis([]).applied());
+    let (status, genesis) = (consensus.status(), StateMachine::genesis([]).applied());
     status.leader.is_none() && (consensus.last_index(), status.term) == genesis
 }
 

@@ -5,7 +5,7 @@ use quorate_store::command::Proposal;
 
 use crate::effect::ReadId;
 use crate::log_writer::Persisted;
-use crate::machine::Notice;
+use crate::state_machine::Notice;
 
 /// An input of the consensus layer.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub enum Input {
     Read(ReadId),
     /// A [`crate::Persist`] has become durable. These arrive in the order of the effects.
     Persisted(Persisted),
-    /// The machine has applied entries.
+    /// The state machine has applied entries.
     Applied(Notice),
     /// A frame from another member.
     Peer {

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use quorate_store::{ClusterTime, LeaseTime};
 
 use crate::effect::Renewal;
-use crate::machine::LeaseEvent;
+use crate::state_machine::LeaseEvent;
 
 /// Longest time without a renewal before the expiration time of a lease is logged, in milliseconds.
 const LONGEST_INTERVAL_MS: u64 = 5 * 60 * 1000;

@@ -25,7 +25,7 @@
 //!    messages of peers, and delays its own until the disk allows them.
 //!
 //! Two more parts belong to the owner, so that it can use them on other threads.
-//! [`Machine`] applies committed entries to the store, which clients read. [`LogWriter`]
+//! [`StateMachine`] applies committed entries to the store, which clients read. [`LogWriter`]
 //! writes the log. At a start, [`Opened`] recovers the state and the log from the data directory.
 //!
 //! # A write
@@ -35,7 +35,7 @@
 //!    ([`Effect::Persist`]) and sends the entry ([`Effect::Send`]) at the same time.
 //! 3. A follower writes the entry, and acknowledges it only after [`Input::Persisted`].
 //! 4. Once the entry is committed, every member gets [`Effect::Apply`]. Its owner calls
-//!    [`Machine::apply`], and reports [`Input::Applied`].
+//!    [`StateMachine::apply`], and reports [`Input::Applied`].
 //! 5. The member that received the request finds its id among the outcomes, and responds.
 //!
 //! A command is sent to one leader only, and never again, so it cannot be applied twice. If an
@@ -106,7 +106,7 @@
 //! # };
 //! let schedule = opened.schedule(1 << 20);
 //! let mut member = Member::new(opened.boot(settings), sizes, schedule)?;
-//! let Opened { mut journal, mut machine, .. } = opened;
+//! let Opened { mut journal, mut state_machine, .. } = opened;
 //!
 //! // A client asks for a lease. The only voter has elected itself, so it proposes at once.
 //! let id = RequestId { member: 1, incarnation: 1, counter: 1 };
@@ -124,7 +124,7 @@
 //!                 inputs.push_back(Input::Persisted(Persisted { ready: write.ready, at }));
 //!             }
 //!             Effect::Apply(entries) => {
-//!                 let applied = machine.apply(&entries, &values)?;
+//!                 let applied = state_machine.apply(&entries, &values)?;
 //!                 outcomes.extend(applied.outcomes);
 //!                 inputs.push_back(Input::Applied(applied.notice));
 //!             }
@@ -137,7 +137,7 @@
 //! // The command is durable and applied, so the client gets its response.
 //! let (request, outcome) = &outcomes[0];
 //! assert!(*request == id && outcome.result.is_ok());
-//! assert_eq!(machine.store().leases()[&7].ttl_s, 60);
+//! assert_eq!(state_machine.store().leases()[&7].ttl_s, 60);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
@@ -167,7 +167,6 @@ mod input;
 mod leases;
 mod log_writer;
 mod logged;
-mod machine;
 mod member;
 mod open;
 mod progress;
@@ -175,6 +174,7 @@ mod quarantine;
 mod raw_raft;
 mod reclaim;
 mod schedule;
+mod state_machine;
 mod storage;
 pub mod transfer;
 mod upkeep;
@@ -188,13 +188,13 @@ pub use consensus::Consensus;
 pub use effect::{Committed, Effect, LeaseAnswer, NotDone, ReadId, Renewal, Status, Task};
 pub use input::Input;
 pub use log_writer::{FileJob, LogRequest, LogWriter, Persist, Persisted, SegmentFiles};
-pub use machine::{Applied, LeaseEvent, Machine, Notice, Purged};
 pub use member::{Conditions, Done, Member, Reclaimed, Sizes};
 pub use open::{OpenError, Opened, begin_restored, has_no_state, write_genesis, write_rows};
 pub use progress::PeerProgress;
 pub use quarantine::{Quarantine, StateUse};
 pub use reclaim::{Reclaim, Wanted};
 pub use schedule::CheckpointSchedule;
+pub use state_machine::{Applied, LeaseEvent, Notice, Purged, StateMachine};
 pub use upkeep::{AutoCompaction, Space, StateLimits, Upkeep};
 pub use values::DiskValues;
 

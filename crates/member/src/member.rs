@@ -29,10 +29,10 @@ use crate::consensus::Consensus;
 use crate::effect::Effect;
 use crate::effect::Task;
 use crate::input::Input;
-use crate::machine::{Machine, Purged};
 use crate::progress::others_are_quorum;
 use crate::quarantine::Quarantine;
 use crate::schedule::CheckpointSchedule;
+use crate::state_machine::{Purged, StateMachine};
 
 /// How long a removed member keeps running, so that the others learn of its removal, in milliseconds.
 const REMOVED_STOPS_AFTER_MS: u64 = 1000;
@@ -414,7 +414,7 @@ impl Member {
     ///
     /// # Errors
     /// As [`Consensus::install`].
-    pub fn replace_state(&mut self, now: Now, machine: &Machine) -> Result<(), Halt> {
+    pub fn replace_state(&mut self, now: Now, state_machine: &StateMachine) -> Result<(), Halt> {
         assert!(
             self.persisting == 0,
             "the new consensus layer does not expect earlier writes"
@@ -425,8 +425,8 @@ impl Member {
             early_election: false,
             ..self.settings
         };
-        self.consensus.install(machine, settings)?;
-        self.applied = machine.applied().0;
+        self.consensus.install(state_machine, settings)?;
+        self.applied = state_machine.applied().0;
         // The received state has its own compaction point, and its values are at new locations.
         (self.compacted, self.is_purged) = (Revision::ZERO, false);
         self.unreadable.clear();

@@ -18,10 +18,10 @@ use crate::Halt;
 use crate::boot::Boot;
 use crate::boot::Settings;
 use crate::effect::Committed;
-use crate::machine::{Machine, Purged};
 use crate::progress::others_are_quorum;
 use crate::quarantine::Quarantine;
 use crate::schedule::{CheckpointSchedule, log_bytes};
+use crate::state_machine::{Purged, StateMachine};
 use crate::storage::RaftStorage;
 
 /// Why a data directory cannot be opened.
@@ -59,7 +59,7 @@ pub struct Opened<D> {
     /// Continues after the last batch.
     pub journal: Journal<D>,
     /// Has applied everything that is known to be committed.
-    pub machine: Machine,
+    pub state_machine: StateMachine,
     /// The contents of the journal after the checkpoint.
     pub recovered: Recovered,
     /// Newer checkpoints that are corrupt, and why another state is needed. To be reported to the operator.
@@ -95,8 +95,8 @@ pub fn write_genesis<D: Disk>(
     directory: DirectoryId,
     members: impl IntoIterator<Item = MemberInfo>,
 ) -> Result<(), LogError> {
-    let machine = Machine::genesis(members);
-    let (index, term) = machine.applied();
+    let state_machine = StateMachine::genesis(members);
+    let (index, term) = state_machine.applied();
     let hard = HardState {
         term,
         vote: 0,
@@ -104,11 +104,16 @@ pub fn write_genesis<D: Disk>(
     };
     let (position, meta) = (
         Position::after(index, hard),
-        Machine::meta(machine.format(), machine.time()),
+        StateMachine::meta(state_machine.format(), state_machine.time()),
     );
     let writer = CheckpointWriter::begin(disk, directory, index, term, &position, &meta)?;
-    let head = machine.store().begin_walk().head().clone();
-    write_rows(writer, &head, machine.store(), Cursor::of_versions(&head))
+    let head = state_machine.store().begin_walk().head().clone();
+    write_rows(
+        writer,
+        &head,
+        state_machine.store(),
+        Cursor::of_versions(&head),
+    )
 }
 
 /// Completes a journal that has only the values of an imported or restored state, and begins its checkpoint. `time` is
@@ -135,7 +140,10 @@ pub fn begin_restored<D: Disk>(
     };
     journal.append(Some(hard), &[entry], index, &mut Vec::new())?;
     journal.idle_mark()?;
-    let (position, meta) = (journal.position_for(index, 0), Machine::meta(FORMAT, time));
+    let (position, meta) = (
+        journal.position_for(index, 0),
+        StateMachine::meta(FORMAT, time),
+    );
     let disk = journal.disk().clone();
     CheckpointWriter::begin(disk, journal.directory(), index, term, &position, &meta)
 }
@@ -184,9 +192,9 @@ impl<D: Disk> Opened<D> {
         let newest = newest_checkpoint(&disk, directory)?;
         let head = newest.reader.as_ref().map(|reader| reader.head().clone());
         // Without a checkpoint there is no state yet: the others will send the first one.
-        let mut machine = newest.reader.map_or(Ok(Machine::default()), load)?;
-        let checkpoint = machine.applied().0;
-        let mut storage = RaftStorage::after(machine.applied(), recent_bytes);
+        let mut state_machine = newest.reader.map_or(Ok(StateMachine::default()), load)?;
+        let checkpoint = state_machine.applied().0;
+        let mut storage = RaftStorage::after(state_machine.applied(), recent_bytes);
         let mut replayed_bytes = 0;
         // The callback cannot fail the replay. It keeps its first error here, and then applies
         // nothing.
@@ -196,21 +204,24 @@ impl<D: Disk> Opened<D> {
         // once.
         let mut take = |entries: Vec<(Entry, EntryAt)>| {
             // The checkpoint already contains some: those are kept for other members only.
-            let (applied_index, _) = machine.applied();
+            let (applied_index, _) = state_machine.applied();
             let applied_count = entries.partition_point(|(entry, _)| entry.index <= applied_index);
             let unapplied = &entries[applied_count..];
             let bytes = unapplied.iter().map(|(entry, _)| log_bytes(entry));
             replayed_bytes += bytes.sum::<u64>();
             if applied.is_ok() {
-                applied = check_no_gap(&machine, unapplied, &rejected)
-                    .and_then(|()| Ok(apply(&mut machine, unapplied, values, seen)?));
+                applied = check_no_gap(&state_machine, unapplied, &rejected)
+                    .and_then(|()| Ok(apply(&mut state_machine, unapplied, values, seen)?));
             }
             if applied.is_ok() {
                 for (entry, at) in entries {
                     storage.recover(entry, at);
                 }
                 // Keep only the newest entries in memory, as a running member does.
-                storage.trim(machine.applied().0, machine.store().members().len() <= 1);
+                storage.trim(
+                    state_machine.applied().0,
+                    state_machine.store().members().len() <= 1,
+                );
             }
         };
         let replayed = Journal::open_with(
@@ -239,28 +250,28 @@ impl<D: Disk> Opened<D> {
                 replayed
             }
             Some(corrupt) => {
-                let opened = open_lost(disk, directory, config, head.as_ref(), &machine)?;
+                let opened = open_lost(disk, directory, config, head.as_ref(), &state_machine)?;
                 let Some((journal, recovered, reason)) = opened else {
                     return Err(OpenError::Corrupt(corrupt));
                 };
                 rejected.push(corrupt);
                 quarantine = Some(reason);
                 // The entries after the state are not used.
-                storage = RaftStorage::after(machine.applied(), recent_bytes);
+                storage = RaftStorage::after(state_machine.applied(), recent_bytes);
                 (journal, recovered)
             }
         };
-        check_no_gap(&machine, &recovered.entries, &rejected)?;
+        check_no_gap(&state_machine, &recovered.entries, &rejected)?;
         // A value is copied after its entry was applied.
-        machine.replay_moved(&recovered.moved);
+        state_machine.replay_moved(&recovered.moved);
         // Nothing is served yet, so the purge need not be spread over turns.
-        while machine.purge(100_000) == Purged::Part {}
+        while state_machine.purge(100_000) == Purged::Part {}
         let unapplied = recovered.entries.iter().map(|(entry, _)| log_bytes(entry));
         Ok(Self {
             replayed_bytes: replayed_bytes + unapplied.sum::<u64>(),
             storage,
             journal,
-            machine,
+            state_machine,
             recovered,
             position: head.map(|head| head.position),
             rejected,
@@ -302,7 +313,7 @@ impl<D> Opened<D> {
 
     /// The initial state for [`crate::Consensus::new`]. Moves the recovered entries out of `self`.
     pub fn boot(&mut self, settings: Settings) -> Boot {
-        let mut boot = Boot::after(&self.machine, self.recovered.hard, settings);
+        let mut boot = Boot::after(&self.state_machine, self.recovered.hard, settings);
         boot.quarantine = self.quarantine;
         // Use the storage that has the replayed entries, for members that are behind.
         std::mem::swap(&mut boot.storage, &mut self.storage);
@@ -316,8 +327,8 @@ impl<D> Opened<D> {
 
 impl Boot {
     /// The start from a state without log entries after it, for example a received one.
-    pub fn after(machine: &Machine, mut hard: HardState, settings: Settings) -> Self {
-        let (applied, term) = machine.applied();
+    pub fn after(state_machine: &StateMachine, mut hard: HardState, settings: Settings) -> Self {
+        let (applied, term) = state_machine.applied();
         // A received state may be of a later term, in which this member has not voted.
         if hard.term < term {
             hard = HardState {
@@ -328,18 +339,18 @@ impl Boot {
         }
         // A received state is ahead of the log.
         hard.commit = hard.commit.max(applied);
-        let store = machine.store();
+        let store = state_machine.store();
         Self {
             settings,
             voters: store.voters().collect(),
             learners: store.learners().collect(),
-            members: machine.members(),
+            members: state_machine.members(),
             hard,
             storage: RaftStorage::after((applied, term), settings.recent_bytes),
             applied,
             digest: store.digest(),
-            time: machine.time(),
-            format: machine.format(),
+            time: state_machine.time(),
+            format: state_machine.format(),
             leases: store.running_leases().collect(),
             next_deadline: store.next_deadline(),
             quarantine: None,
@@ -347,13 +358,17 @@ impl Boot {
     }
 }
 
-fn load<D: Disk>(mut reader: CheckpointReader<D>) -> Result<Machine, OpenError> {
+fn load<D: Disk>(mut reader: CheckpointReader<D>) -> Result<StateMachine, OpenError> {
     let head = reader.head().clone();
     let mut loader = Loader::default();
     while let Some(row) = reader.row()? {
         loader.row(row).map_err(Halt::State)?;
     }
-    Ok(Machine::load((head.index, head.term), &head.meta, loader)?)
+    Ok(StateMachine::load(
+        (head.index, head.term),
+        &head.meta,
+        loader,
+    )?)
 }
 
 /// The corruption that prevented the log from being replayed or applied, if any.
@@ -383,11 +398,11 @@ fn open_lost<D: Disk>(
     directory: DirectoryId,
     config: Config,
     head: Option<&CheckpointHead>,
-    machine: &Machine,
+    state_machine: &StateMachine,
 ) -> Result<Option<(Journal<D>, Recovered, Quarantine)>, LogError> {
     let identity = Identity::load(&disk)?;
     // If the others have no quorum without this member, no leader could send it a state.
-    if !identity.is_some_and(|own| others_are_quorum(machine.store().voters(), own.member)) {
+    if !identity.is_some_and(|own| others_are_quorum(state_machine.store().voters(), own.member)) {
         return Ok(None);
     }
     let opened = Journal::open_corrupt(disk, directory, config, head)?;
@@ -395,7 +410,7 @@ fn open_lost<D: Disk>(
         // The member may have acknowledged everything up to its last entry (REPAIR-2).
         let (Entry { term, index, .. }, _) = recovered.entries.pop()?;
         // The entries after the state are not used, so none of them counts as committed here.
-        recovered.hard.commit = machine.applied().0;
+        recovered.hard.commit = state_machine.applied().0;
         Some((journal, recovered, Quarantine::Lost { term, index }))
     }))
 }
@@ -403,12 +418,12 @@ fn open_lost<D: Disk>(
 /// Refuses entries that do not follow the state. An imported log does not begin with the first entry: without
 /// its checkpoint, it must not be applied to an empty state.
 fn check_no_gap(
-    machine: &Machine,
+    state_machine: &StateMachine,
     entries: &[(Entry, EntryAt)],
     rejected: &[Corrupt],
 ) -> Result<(), OpenError> {
     let first = entries.first().map(|(entry, _)| entry.index);
-    let Some(first) = first.filter(|first| *first > machine.applied().0 + 1) else {
+    let Some(first) = first.filter(|first| *first > state_machine.applied().0 + 1) else {
         return Ok(());
     };
     let why = rejected.first();
@@ -417,13 +432,13 @@ fn check_no_gap(
 }
 
 fn apply(
-    machine: &mut Machine,
+    state_machine: &mut StateMachine,
     entries: &[(Entry, EntryAt)],
     values: &dyn Values,
     seen: &mut dyn FnMut(&[Committed]),
 ) -> Result<(), Halt> {
     let committed: Vec<Committed> = entries.iter().cloned().map(Committed::from).collect();
-    machine.apply(&committed, values)?;
+    state_machine.apply(&committed, values)?;
     seen(&committed);
     Ok(())
 }

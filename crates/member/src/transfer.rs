@@ -18,7 +18,7 @@ use quorate_store::{
 
 use crate::Halt;
 use crate::checkpoint::Walk;
-use crate::machine::{Machine, decode_meta};
+use crate::state_machine::{StateMachine, decode_meta};
 
 const FORMAT: u8 = 1;
 const VALUE: u8 = 1;
@@ -33,10 +33,10 @@ pub struct Sending {
 }
 
 impl Sending {
-    /// Starts with the current state. Nothing is purged until [`Machine::end_walk`].
-    pub fn begin(machine: &mut Machine) -> Self {
+    /// Starts with the current state. Nothing is purged until [`StateMachine::end_walk`].
+    pub fn begin(state_machine: &mut StateMachine) -> Self {
         Self {
-            walk: Walk::begin(machine),
+            walk: Walk::begin(state_machine),
             rows: 0,
         }
     }
@@ -63,7 +63,7 @@ impl Sending {
     /// [`ValueError`] if a value cannot be read. The next call tries this frame again.
     pub fn frame(
         &mut self,
-        machine: &Machine,
+        state_machine: &StateMachine,
         values: &dyn Values,
         (mut max_versions, max_bytes): (usize, usize),
         out: &mut Vec<u8>,
@@ -73,7 +73,9 @@ impl Sending {
             // again.
             let (mut cursor, mut rows) = (self.walk.cursor.clone(), Vec::new());
             let mut take = |row: &[u8]| rows.push(Item::of(Bytes::copy_from_slice(row)));
-            let more = machine.store().walk(&mut cursor, max_versions, &mut take);
+            let more = state_machine
+                .store()
+                .walk(&mut cursor, max_versions, &mut take);
             let bytes: usize = rows.iter().map(Item::value_bytes).sum();
             // The size is known only after the walk. Try again with half as many versions.
             if max_versions > 1 && bytes > max_bytes {
@@ -294,12 +296,12 @@ impl Receiving {
     ///
     /// # Errors
     /// [`Halt::State`] if it is incomplete or invalid.
-    pub fn finish(self) -> Result<Machine, Halt> {
+    pub fn finish(self) -> Result<StateMachine, Halt> {
         // A value that no row has used means that a row is missing.
         let is_whole = self.is_whole && self.value_locations.is_empty();
         if !is_whole && !planted!(InstallsIncomplete) {
             return Err(Halt::State(DecodeError::Bad("end of a state")));
         }
-        Machine::load((self.index, self.term), &self.meta, self.loader)
+        StateMachine::load((self.index, self.term), &self.meta, self.loader)
     }
 }

@@ -93,9 +93,13 @@ impl Backups {
     }
 
     fn role(&self, unlocked: &mut Unlocked) -> MemberRole {
-        let (id, machine) = (self.process.member_id(), self.state.read(unlocked));
-        let storage = machine.store().members().get(&id).map(|own| own.storage);
-        drop(machine);
+        let (id, state_machine) = (self.process.member_id(), self.state.read(unlocked));
+        let storage = state_machine
+            .store()
+            .members()
+            .get(&id)
+            .map(|own| own.storage);
+        drop(state_machine);
         let is_published = storage == Some(self.process.storage_id());
         if self.state.admit().is_err() {
             MemberRole::Quarantined

@@ -1,7 +1,7 @@
 //! Runs the `Member`: passes inputs to it, and performs its effects in order.
 //!
 //! One task of the main thread. A turn takes all waiting input, so the requests of a turn form one batch. The `Member`
-//! makes all decisions. A panic of the `Member` or the machine stops the member.
+//! makes all decisions. A panic of the `Member` or the state machine stops the member.
 
 mod apply;
 mod publish;
@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_member::{
-    Committed, Conditions, Done, Effect, Halt, Input, LogRequest, Machine, Upkeep,
+    Committed, Conditions, Done, Effect, Halt, Input, LogRequest, StateMachine, Upkeep,
 };
 use quorate_store::command::RequestId;
 use quorate_store::{Operation, Outcome, Reply, Role, ValueAt, Values as _, auth};
@@ -68,7 +68,7 @@ pub(crate) struct Driver {
 pub(crate) struct TurnState {
     reads: Reads,
     /// A state that another member sent, and the channel for the result.
-    received: Option<(Arc<Machine>, Installed)>,
+    received: Option<(Arc<StateMachine>, Installed)>,
     /// Only kept if requests are traced.
     sync_times: SyncTimes,
     last_tick: Option<Instant>,
@@ -203,7 +203,7 @@ impl Driver {
         let own = self.process.member_id();
         let admission = &self.peers.admission;
         let (peers, is_learner, others) = admission.decide_with(unlocked, |handshake, view| {
-            let store = view.machine.store();
+            let store = view.state_machine.store();
             let others = store.members().keys().filter(|id| **id != own).count();
             let is_learner = store
                 .members()
@@ -222,12 +222,12 @@ impl Driver {
         let Some(space) = self.space.take() else {
             return;
         };
-        let (machine, upkeep) = (self.state.read(unlocked), &mut self.upkeep);
-        let store = machine.store();
+        let (state_machine, upkeep) = (self.state.read(unlocked), &mut self.upkeep);
+        let store = state_machine.store();
         let commands = self
             .cluster
             .with_member(|member, now| upkeep.decide(now, store, member, space));
-        drop(machine);
+        drop(state_machine);
         for command in commands {
             self.proposer.propose_own(command);
         }
@@ -301,7 +301,11 @@ impl Driver {
             Effect::ReadReady { last } => self.turns.reads.answer(last),
             Effect::Quarantine(why) => self.set_quarantine(why),
             Effect::Start(task) => {
-                let received = self.turns.received.as_mut().map(|(machine, _)| machine);
+                let received = self
+                    .turns
+                    .received
+                    .as_mut()
+                    .map(|(state_machine, _)| state_machine);
                 self.tasks.start(unlocked, &self.reader, task, received);
             }
             Effect::CancelTasks => self.tasks.cancel(),
@@ -364,11 +368,11 @@ impl Driver {
         match input {
             PeerInput::Step(input) => self.step(unlocked, input)?,
             PeerInput::UnknownPeer => self.link(unlocked),
-            PeerInput::Install(machine, answer) => {
+            PeerInput::Install(state_machine, answer) => {
                 self.cluster
                     .member
-                    .with(|member| member.received_state(machine.applied()));
-                self.turns.received = Some(((*machine).into(), answer));
+                    .with(|member| member.received_state(state_machine.applied()));
+                self.turns.received = Some(((*state_machine).into(), answer));
             }
         }
         Ok(())
@@ -391,15 +395,16 @@ impl Driver {
 
     /// Replaces this member's state with the received one.
     fn replace_state(&mut self, unlocked: &mut Unlocked) -> Result<(), Halt> {
-        let (machine, answer) = self.turns.received.take().expect("a state was received");
-        let machine = Arc::into_inner(machine).expect("the task that saved it has ended");
-        let (index, _) = machine.applied();
+        let (state_machine, answer) = self.turns.received.take().expect("a state was received");
+        let state_machine =
+            Arc::into_inner(state_machine).expect("the task that saved it has ended");
+        let (index, _) = state_machine.applied();
         self.cluster
-            .with_member(|member, now| member.replace_state(now, &machine))?;
+            .with_member(|member, now| member.replace_state(now, &state_machine))?;
         let old = {
             let mut current = self.state.write(unlocked);
             let before = Mark::of(current.store());
-            let old = mem::replace(&mut *current, machine);
+            let old = mem::replace(&mut *current, state_machine);
             self.follow(current.store());
             self.state.installs.fetch_add(1, Ordering::Relaxed);
             self.watches.publish_replacement(before);

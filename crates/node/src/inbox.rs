@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_log::LogError;
-use quorate_member::{Done, Input, Machine, Persisted};
+use quorate_member::{Done, Input, Persisted, StateMachine};
 use quorate_store::command::Proposal;
 use tokio::runtime::Handle;
 use tokio::sync::watch::Sender;
@@ -33,7 +33,7 @@ pub(crate) enum PeerInput {
     /// A peer was admitted that the state does not contain. It needs a link.
     UnknownPeer,
     /// Replace this member's state with the received one, and report the result.
-    Install(Box<Machine>, Installed),
+    Install(Box<StateMachine>, Installed),
 }
 
 /// Input for the driver, from all threads.

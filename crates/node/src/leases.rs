@@ -125,7 +125,7 @@ impl Leases {
             ids: ids().collect(),
         };
         // A renewal never raises the format of the log. Single entries still share a sync.
-        let format = self.state.view(|machine| machine.format());
+        let format = self.state.view(|state_machine| state_machine.format());
         let commands = match positions.len() > 1 && batch.format() <= format.await {
             true => vec![batch],
             false => ids().map(|id| Operation::LeaseRenew { id }).collect(),

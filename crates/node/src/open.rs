@@ -203,8 +203,8 @@ impl Running {
             member_id = format!("{:x}", identity.member),
             cluster_id = format!("{:x}", identity.cluster),
             incarnation = identity.incarnation,
-            revision = opened.machine.store().revision().get(),
-            applied_index = opened.machine.applied().0,
+            revision = opened.state_machine.store().revision().get(),
+            applied_index = opened.state_machine.applied().0,
             last_index = opened.recovered.last_index,
             took_ms = began.elapsed().as_millis() as u64,
             "opened the data directory"
@@ -226,7 +226,9 @@ impl Running {
         };
         let own_member = Member::new(boot, sizes, schedule)?;
         let Opened {
-            journal, machine, ..
+            journal,
+            state_machine,
+            ..
         } = opened;
         let times = DiskTimes {
             log: log_times,
@@ -236,7 +238,7 @@ impl Running {
             member: identity.member,
             kind: AlarmKind::NoSpace,
         };
-        let alarms = machine.store().alarms();
+        let alarms = state_machine.store().alarms();
         let (reserve, reserved) = watch::channel(None);
         let room = ReserveOptions {
             checkpoint_bytes: longest_checkpoint(&disk)? + sizes.checkpoint_growth,
@@ -249,12 +251,12 @@ impl Running {
             compaction: config.auto_compaction,
         };
         let space = Space::new(disk.clone(), limits, config_of_journal, reserved);
-        let identities = Arc::new(Identities::load(&config, machine.store().auth())?);
+        let identities = Arc::new(Identities::load(&config, state_machine.store().auth())?);
         let (space, inbox) = (Arc::new(space), Arc::new(Inbox::new()));
         let process = Arc::new(Process::new(config, identity, times));
         let (queue, requests) = LogQueue::new();
         let state = Arc::new(State::new(
-            machine,
+            state_machine,
             queue.clone(),
             segments.clone(),
             inbox.clone(),
@@ -324,7 +326,8 @@ impl Running {
         let (state, mut startup) = (&node.state(), self.startup.clone());
         while !startup.is_done() {
             let is_quarantined = state.quarantine().is_some();
-            let command = state.view(|machine| startup.command(machine, is_quarantined));
+            let command =
+                state.view(|state_machine| startup.command(state_machine, is_quarantined));
             let Some(body) = command.await else {
                 tokio::time::sleep(config.heartbeat_interval).await;
                 continue;

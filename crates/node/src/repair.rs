@@ -36,7 +36,7 @@ impl Repairer {
         let _turn = self.repairing.lock().await;
         if !self
             .state
-            .view(|machine| is_referenced(machine.store(), corrupt))
+            .view(|state_machine| is_referenced(state_machine.store(), corrupt))
             .await
         {
             return true;

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Rw
 use std::task::Context;
 
 use quorate_log::CopiedValue;
-use quorate_member::{Machine, Quarantine, Wanted};
+use quorate_member::{Quarantine, StateMachine, Wanted};
 use quorate_store::{Revision, Store};
 use tokio::sync::watch::Sender;
 
@@ -23,8 +23,8 @@ const NEVER_POISONED: &str = "a panic while applying ends the process";
 
 /// The applied state of this member. Only the driver applies commands to it.
 pub struct State {
-    machine: RwLock<Machine>,
-    /// Held by a writer that waits for `machine`, so that new readers wait behind it. `RwLock` alone lets threads that read
+    state_machine: RwLock<StateMachine>,
+    /// Held by a writer that waits for `state_machine`, so that new readers wait behind it. `RwLock` alone lets threads that read
     /// without pause keep a writer waiting for hundreds of milliseconds.
     writer_waits: Mutex<()>,
     /// Held while values are copied within the log, until the state machine refers to the copies. Locked before the
@@ -42,23 +42,23 @@ pub struct State {
     /// See [`quorate_store::Store::is_incomplete`].
     pub(crate) is_incomplete: AtomicBool,
     revision: AtomicU64,
-    /// The state numbers of walks that were dropped, but that `machine` still counts.
+    /// The state numbers of walks that were dropped, but that `state_machine` still counts.
     dropped_walks: Mutex<Vec<u64>>,
     inbox: Arc<Inbox>,
 }
 
 impl State {
     pub(crate) fn new(
-        machine: Machine,
+        state_machine: StateMachine,
         log: LogQueue,
         segments: Arc<Segments>,
         inbox: Arc<Inbox>,
     ) -> Self {
         Self {
-            is_incomplete: AtomicBool::new(machine.store().is_incomplete()),
-            revision: AtomicU64::new(machine.store().revision().get()),
+            is_incomplete: AtomicBool::new(state_machine.store().is_incomplete()),
+            revision: AtomicU64::new(state_machine.store().revision().get()),
             dropped_walks: Mutex::default(),
-            machine: RwLock::new(machine),
+            state_machine: RwLock::new(state_machine),
             writer_waits: Mutex::default(),
             copies: Mutex::default(),
             log,
@@ -72,15 +72,15 @@ impl State {
     }
 
     /// Looks at the state machine. This never waits: it is `async` for LOCKS-1.
-    pub(crate) async fn view<T>(&self, look: impl FnOnce(&Machine) -> T) -> T {
+    pub(crate) async fn view<T>(&self, look: impl FnOnce(&StateMachine) -> T) -> T {
         unlocked(|unlocked| look(&self.read(unlocked))).await
     }
 
-    pub(crate) fn read<'a>(&'a self, _: &'a mut Unlocked) -> RwLockReadGuard<'a, Machine> {
+    pub(crate) fn read<'a>(&'a self, _: &'a mut Unlocked) -> RwLockReadGuard<'a, StateMachine> {
         self.lock_shared()
     }
 
-    pub(crate) fn write<'a>(&'a self, _: &'a mut Unlocked) -> RwLockWriteGuard<'a, Machine> {
+    pub(crate) fn write<'a>(&'a self, _: &'a mut Unlocked) -> RwLockWriteGuard<'a, StateMachine> {
         self.lock_exclusive()
     }
 
@@ -89,7 +89,7 @@ impl State {
         &'a self,
         unlocked: &'a mut Unlocked,
         fetched: &'a Fetched,
-    ) -> (RwLockReadGuard<'a, Machine>, disk::Reader<'a>) {
+    ) -> (RwLockReadGuard<'a, StateMachine>, disk::Reader<'a>) {
         (
             self.lock_shared(),
             self.segments.nonblocking_reader(unlocked, fetched),
@@ -100,18 +100,18 @@ impl State {
     pub(crate) fn write_with_values<'a>(
         &'a self,
         unlocked: &'a mut Unlocked,
-    ) -> (RwLockWriteGuard<'a, Machine>, disk::Reader<'a>) {
+    ) -> (RwLockWriteGuard<'a, StateMachine>, disk::Reader<'a>) {
         (self.lock_exclusive(), self.segments.reader(unlocked))
     }
 
-    fn lock_shared(&self) -> RwLockReadGuard<'_, Machine> {
+    fn lock_shared(&self) -> RwLockReadGuard<'_, StateMachine> {
         drop(self.writer_waits.lock());
-        self.machine.read().expect(NEVER_POISONED)
+        self.state_machine.read().expect(NEVER_POISONED)
     }
 
-    fn lock_exclusive(&self) -> RwLockWriteGuard<'_, Machine> {
+    fn lock_exclusive(&self) -> RwLockWriteGuard<'_, StateMachine> {
         let _waits = self.writer_waits.lock();
-        self.machine.write().expect(NEVER_POISONED)
+        self.state_machine.write().expect(NEVER_POISONED)
     }
 
     pub(crate) fn revision(&self) -> Revision {
@@ -192,23 +192,23 @@ impl State {
         }
     }
 
-    /// Runs `begin`, which calls [`Machine::begin_walk`] once. The walk ends with the guard.
+    /// Runs `begin`, which calls [`StateMachine::begin_walk`] once. The walk ends with the guard.
     pub(crate) fn begin_walk<T>(
         self: &Arc<Self>,
         unlocked: &mut Unlocked,
-        begin: impl FnOnce(&mut Machine) -> T,
+        begin: impl FnOnce(&mut StateMachine) -> T,
     ) -> (T, StateReadGuard) {
-        let mut machine = self.write(unlocked);
+        let mut state_machine = self.write(unlocked);
         let (state, number) = (self.clone(), self.state_number());
-        (begin(&mut machine), StateReadGuard { state, number })
+        (begin(&mut state_machine), StateReadGuard { state, number })
     }
 
     /// Ends the walks whose guards were dropped. A guard cannot: it may be dropped under the lock.
-    pub(crate) fn end_dropped_walks(&self, machine: &mut Machine) {
+    pub(crate) fn end_dropped_walks(&self, state_machine: &mut StateMachine) {
         for number in self.dropped_walks().drain(..) {
             // A state does not know the walks of the one that it has replaced.
             if number == self.state_number() {
-                machine.end_walk();
+                state_machine.end_walk();
             }
         }
     }

@@ -75,11 +75,11 @@ fn write(
         &values,
         &mut |_| {},
     )?;
-    let store = opened.machine.store();
+    let store = opened.state_machine.store();
     let cluster = restored_cluster_id(
         plan.cluster_id,
         store.digest_with_history(),
-        opened.machine.time(),
+        opened.state_machine.time(),
     );
     identity.set_cluster(&disk, cluster)?;
     let revision = store.revision();
@@ -91,7 +91,7 @@ fn write(
 fn write_checkpoint(
     command: &RestoreBackup,
     Restored {
-        machine,
+        state_machine,
         head,
         mut notes,
     }: Restored,
@@ -113,8 +113,8 @@ fn write_checkpoint(
     };
     command.member.options().apply(&mut head, &mut notes)?;
     notes.into_iter().for_each(note);
-    let writer = begin_restored(journal, machine.time())?;
-    Ok(write_rows(writer, &head, machine.store(), versions)?)
+    let writer = begin_restored(journal, state_machine.time())?;
+    Ok(write_rows(writer, &head, state_machine.store(), versions)?)
 }
 
 fn explain(error: &BackupError, catalog: &Catalog) -> String {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_log::EntryAt;
-use quorate_member::{Committed, Machine, Purged};
+use quorate_member::{Committed, Purged, StateMachine};
 use quorate_store::command::{Operation, RequestId};
 use quorate_store::{
     BytesError, ClusterTime, Command, KeyVersion, MemberInfo, Outcome, Store, Value, ValueAt,
@@ -32,7 +32,7 @@ pub(crate) struct Ledger {
     first: Vec<MemberInfo>,
     entries: Vec<Arc<Entry>>,
     /// Applies every entry, with the values in `entries`.
-    reference: Machine,
+    reference: StateMachine,
 }
 
 #[derive(Debug)]
@@ -56,7 +56,7 @@ impl Ledger {
         Self {
             model: Model::with_members(first.clone()),
             entries: Vec::new(),
-            reference: Machine::genesis(first.clone()),
+            reference: StateMachine::genesis(first.clone()),
             first,
         }
     }
@@ -189,8 +189,8 @@ impl Ledger {
 
     /// Compares reads with the model: fully if the member has applied everything, otherwise at two revisions.
     pub(crate) fn check_reads(&self, member: &SimMember, rng: &mut Rng) {
-        let store = member.machine.store();
-        if member.machine.applied().0 == self.last_index() {
+        let store = member.state_machine.store();
+        if member.state_machine.applied().0 == self.last_index() {
             check_state(&self.model, store, &member.values, rng);
         } else if store.revision().get() > 0 && !store.members().is_empty() {
             let oldest = store.oldest().get().max(1);
@@ -205,10 +205,10 @@ impl Ledger {
     /// LEDGER-3, for a member that has applied everything.
     pub(crate) fn check_full_state(&mut self, member: &mut SimMember) {
         let member_id = member.id;
-        assert_eq!(member.machine.applied(), self.reference.applied());
+        assert_eq!(member.state_machine.applied(), self.reference.applied());
         while self.reference.purge(usize::MAX) == Purged::Part {}
-        while member.machine.purge(usize::MAX) == Purged::Part {}
-        let (found, expected) = (&member.machine, &self.reference);
+        while member.state_machine.purge(usize::MAX) == Purged::Part {}
+        let (found, expected) = (&member.state_machine, &self.reference);
         assert_eq!(found.time(), expected.time(), "cluster time of {member_id}");
         let (found, expected) = (found.store(), expected.store());
         assert_eq!(found.live_bytes(), expected.live_bytes(), "live bytes");
@@ -221,7 +221,7 @@ impl Ledger {
 impl Clone for Ledger {
     /// Applies all entries again, because a state machine cannot be copied.
     fn clone(&self) -> Self {
-        let mut reference = Machine::genesis(self.first.clone());
+        let mut reference = StateMachine::genesis(self.first.clone());
         let entries = self.entries.iter().map(|known| known.entry.clone());
         let applied = reference.apply(&entries.collect::<Vec<_>>(), &Archive(&self.entries));
         applied.expect("what was applied once can be applied again");

@@ -16,7 +16,7 @@ use quorate_member::handshake::ForceError;
 use quorate_member::transfer::Sending;
 use quorate_member::{
     Committed, Conditions, Consensus, DiskValues, Done, Effect, Halt, Input, LogRequest, LogWriter,
-    Machine, Member, Now, OpenError, Persisted, ReadId, Renewal, Space, StateLimits, Status,
+    Member, Now, OpenError, Persisted, ReadId, Renewal, Space, StateLimits, StateMachine, Status,
     Upkeep,
 };
 use quorate_store::command::{Proposal, RequestId};
@@ -82,7 +82,7 @@ pub(crate) enum MemberEvent {
 
 pub(crate) struct SimMember {
     pub(crate) id: u64,
-    pub(crate) machine: Machine,
+    pub(crate) state_machine: StateMachine,
     pub(crate) values: SimValues,
     member: Member,
     upkeep: Upkeep,
@@ -200,7 +200,7 @@ impl SimMember {
             }
         }
         if self.rng.one_in(2) && !self.is_quarantined() {
-            let index = self.machine.applied().0;
+            let index = self.state_machine.applied().0;
             let reads = self.ready_reads.drain(..);
             out.extend(reads.map(|id| MemberEvent::Read(id, index)));
         }
@@ -241,7 +241,7 @@ impl SimMember {
                 is_short: self.is_low_on_space(),
                 ..std::mem::take(&mut self.refusals)
             };
-            let (store, member) = (self.machine.store(), &self.member);
+            let (store, member) = (self.state_machine.store(), &self.member);
             let commands = self.upkeep.decide(now, store, member, space);
             out.extend(commands.into_iter().map(MemberEvent::Proposes));
         }
@@ -250,7 +250,7 @@ impl SimMember {
         let mut effects = Vec::new();
         for done in std::mem::take(&mut self.done) {
             if let Done::Checkpoint(taken) = &done {
-                self.machine.end_walk();
+                self.state_machine.end_walk();
                 let index = taken.iter().map(|taken| taken.index);
                 out.extend(index.map(MemberEvent::CheckpointTaken));
             }
@@ -354,11 +354,11 @@ impl SimMember {
             Effect::Reserve(bytes) => self.requests.push_back(LogRequest::Reserve(bytes)),
             Effect::ProposeTick => out.push(MemberEvent::Proposes(Operation::Tick)),
             Effect::ReplaceState => {
-                let machine = std::mem::take(self.incoming.machine());
+                let state_machine = std::mem::take(self.incoming.state_machine());
                 self.incoming = Incoming::None;
-                self.member.replace_state(now, &machine)?;
-                out.push(MemberEvent::Installed(machine.applied().0));
-                self.machine = machine;
+                self.member.replace_state(now, &state_machine)?;
+                out.push(MemberEvent::Installed(state_machine.applied().0));
+                self.state_machine = state_machine;
                 self.sending.clear();
                 self.has_diverged = false;
             }

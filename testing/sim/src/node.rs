@@ -192,7 +192,7 @@ impl Node {
         let now = self.now(now_ms);
         let member = self.member.as_mut().expect("a member that turns");
         member.turn(now, ticked, out)?;
-        self.applied = self.applied.max(member.machine.applied().0);
+        self.applied = self.applied.max(member.state_machine.applied().0);
         Ok(())
     }
 

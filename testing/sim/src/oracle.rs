@@ -88,7 +88,7 @@ impl Oracle {
     }
 
     pub(crate) fn is_caught_up(&self, member: &SimMember) -> bool {
-        member.machine.applied().0 >= self.ledger.last_index()
+        member.state_machine.applied().0 >= self.ledger.last_index()
     }
 
     pub(crate) fn renewed(&mut self, id: i64, now_ms: u64) {
@@ -108,7 +108,11 @@ impl Oracle {
 
     /// Delivers the events of up to `max` changes to each watcher.
     pub(crate) fn poll_watchers(&mut self, member: &SimMember, max: usize) -> usize {
-        let (store, values, model) = (member.machine.store(), &member.values, &self.ledger.model);
+        let (store, values, model) = (
+            member.state_machine.store(),
+            &member.values,
+            &self.ledger.model,
+        );
         let keys = self.watchers.iter_mut();
         let keys = keys.map(|watcher| watcher.poll(store, values, model, max));
         let trees = self.tree_watchers.iter_mut();
@@ -119,12 +123,12 @@ impl Oracle {
     /// Compares the complete retained history with the model, and the state with the ledger's.
     pub(crate) fn check_all(&mut self, member: &mut SimMember) {
         let (model, values) = (&self.ledger.model, &member.values);
-        let store = member.machine.store();
+        let store = member.state_machine.store();
         let from = model.oldest().max(1);
         Watcher::new(everything(), from).poll(store, values, model, usize::MAX);
         TreeWatcher::new("/t", from).poll(store, values, model, usize::MAX);
         self.ledger.check_full_state(member);
-        let store = member.machine.store();
+        let store = member.state_machine.store();
         let values = member.logged().into_iter();
         let needed: BTreeSet<u32> = values.map(|value| value.at.segment).collect();
         let last = self.positions.values().next_back();

@@ -7,15 +7,15 @@ use crate::search::SEARCH_CHUNKS;
 fn a_copy_of_a_thousand_parts_is_restored() {
     let mut source = Source::new();
     source.write_up_to(1_000, 0);
-    let mut sending = Sending::begin(&mut source.machine);
-    let digest = source.machine.store().digest();
+    let mut sending = Sending::begin(&mut source.state_machine);
+    let digest = source.state_machine.store().digest();
     // Each frame is longer than a part.
     let mut upload = CopyUpload::new(source.repository.clone(), source.now(), digest, 20);
     upload.add(&sending.head()).unwrap();
     let mut more = true;
     while more {
         let mut frame = Vec::new();
-        let next = sending.frame(&source.machine, &source.log, (512, 1), &mut frame);
+        let next = sending.frame(&source.state_machine, &source.log, (512, 1), &mut frame);
         more = next.unwrap();
         upload.add(&frame).unwrap();
     }
@@ -52,6 +52,6 @@ fn a_replayed_compaction_is_purged_in_many_steps() {
     source.write_up_to(500, 0);
     source.apply(&Operation::Compact { revision: 500 }, 5_000);
     source.upload();
-    let mut machine = source.restore(Latest).unwrap().machine;
-    assert_eq!(machine.purge(1), quorate_member::Purged::All);
+    let mut state_machine = source.restore(Latest).unwrap().state_machine;
+    assert_eq!(state_machine.purge(1), quorate_member::Purged::All);
 }

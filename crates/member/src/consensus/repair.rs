@@ -21,8 +21,8 @@ use crate::boot::Boot;
 use crate::boot::Settings;
 use crate::clocks::Now;
 use crate::frame::Frame;
-use crate::machine::Machine;
 use crate::quarantine::{Quarantine, StateUse};
+use crate::state_machine::StateMachine;
 
 impl Consensus {
     /// Why this member's state must not be shown to clients, if so (REPAIR-1).
@@ -53,9 +53,13 @@ impl Consensus {
     ///
     /// # Errors
     /// As [`Self::new`].
-    pub fn install(&mut self, machine: &Machine, settings: Settings) -> Result<(), Halt> {
-        let (index, term) = machine.applied();
-        let mut boot = Boot::after(machine, self.raft.hard(), settings);
+    pub fn install(
+        &mut self,
+        state_machine: &StateMachine,
+        settings: Settings,
+    ) -> Result<(), Halt> {
+        let (index, term) = state_machine.applied();
+        let mut boot = Boot::after(state_machine, self.raft.hard(), settings);
         if self.use_of(index, term) == StateUse::StateOnly {
             for (entry, at) in self.raft.entries_after(index) {
                 boot.storage.recover(entry, at);

@@ -6,7 +6,7 @@ use quorate_store::command::Operation;
 
 use super::Consensus;
 use crate::clocks::Now;
-use crate::machine::Notice;
+use crate::state_machine::Notice;
 
 /// Leases plus keys in one round of revocations. Applying a round delays heartbeats.
 const REVOCATION_ROUND: usize = 20_000;

@@ -8,7 +8,7 @@ use quorate_store::{MemberChange, Operation};
 
 use super::force::mark_done;
 use super::hello::storage_id;
-use crate::machine::Machine;
+use crate::state_machine::StateMachine;
 
 /// The progress of one start.
 #[derive(Clone, Debug)]
@@ -47,9 +47,10 @@ impl Startup {
 
     /// The command to propose until it is applied; if it is refused, the member must stop. `None`
     /// while the member waits for another one's state, because it joins or has lost its log.
-    pub fn command(&self, machine: &Machine, is_quarantined: bool) -> Option<Operation> {
+    pub fn command(&self, state_machine: &StateMachine, is_quarantined: bool) -> Option<Operation> {
         let (id, change) = (self.member, self.changes.last()?.clone());
-        (machine.applied().0 > 0 && !is_quarantined).then_some(Operation::Member { id, change })
+        (state_machine.applied().0 > 0 && !is_quarantined)
+            .then_some(Operation::Member { id, change })
     }
 
     /// Notes that [`Self::command`] was applied.

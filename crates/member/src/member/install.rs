@@ -1,7 +1,7 @@
 //! Replaces this member's state with one received from another member, step by step.
 //!
 //! The state's values are in the log already. The log is made to continue after the new state, a checkpoint of it is
-//! written, and consensus layer and machine restart from it. Until that checkpoint is durable, a crash brings back the old
+//! written, and consensus layer and state machine restart from it. Until that checkpoint is durable, a crash brings back the old
 //! state.
 
 use quorate_planted::planted;

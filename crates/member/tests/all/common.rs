@@ -1,7 +1,7 @@
 //! The consensus layer for tests that send it messages.
 
 use quorate_log::HardState;
-use quorate_member::{Boot, Consensus, Machine, Now, Settings};
+use quorate_member::{Boot, Consensus, Now, Settings, StateMachine};
 use quorate_store::{MemberInfo, Role, StorageId};
 
 /// Member 1 of `voters` members, as it starts.
@@ -14,7 +14,7 @@ pub(crate) fn consensus(voters: u64) -> Consensus {
     Consensus::new(Boot::after(&genesis(voters), hard, settings())).expect("it starts")
 }
 
-pub(crate) fn genesis(voters: u64) -> Machine {
+pub(crate) fn genesis(voters: u64) -> StateMachine {
     let member = |id| MemberInfo {
         id,
         name: "started".to_owned(),
@@ -23,7 +23,7 @@ pub(crate) fn genesis(voters: u64) -> Machine {
         role: Role::Voter,
         storage: StorageId::default(),
     };
-    Machine::genesis((1..=voters).map(member))
+    StateMachine::genesis((1..=voters).map(member))
 }
 
 pub(crate) fn settings() -> Settings {

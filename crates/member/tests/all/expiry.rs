@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quorate_log::{EntryAt, MemoryDisk};
-use quorate_member::{Consensus, DiskValues, Effect, Input, Machine, Now, Persisted, Renewal};
+use quorate_member::{Consensus, DiskValues, Effect, Input, Now, Persisted, Renewal, StateMachine};
 use quorate_store::command::{Blob, Operation, Proposal, Put, RequestId};
 use quorate_store::{Requester, tree};
 
@@ -17,7 +17,7 @@ const LATE_MS: u64 = 1_000;
 
 struct Leader {
     consensus: Consensus,
-    machine: Machine,
+    state_machine: StateMachine,
     now: Now,
     counter: u64,
     /// Writes in flight, and when each is durable.
@@ -30,7 +30,7 @@ impl Leader {
     fn start() -> Self {
         let consensus = crate::common::consensus(1);
         let mut leader = Self {
-            machine: Machine::genesis(consensus.members().to_vec()),
+            state_machine: StateMachine::genesis(consensus.members().to_vec()),
             consensus,
             now: Now::default(),
             counter: 0,
@@ -57,7 +57,11 @@ impl Leader {
                     self.syncs.push_back((due, Persisted { ready, at }));
                 } else if let Effect::Apply(batch) = effect {
                     let values = DiskValues(MemoryDisk::default());
-                    let notice = self.machine.apply(&batch, &values).expect("no halt").notice;
+                    let notice = self
+                        .state_machine
+                        .apply(&batch, &values)
+                        .expect("no halt")
+                        .notice;
                     self.max_changes = self.max_changes.max(notice.changes);
                     inputs.push_back(Input::Applied(notice));
                 }
@@ -108,7 +112,7 @@ impl Leader {
     }
 
     fn leases(&self) -> usize {
-        self.machine.store().leases().len()
+        self.state_machine.store().leases().len()
     }
 }
 
@@ -156,11 +160,14 @@ fn expire_v2_keys(count: u64, late_ms: u64) {
             op: tree::Op::Set { dir: false, write },
         })
     }));
-    let revision = leader.machine.store().revision().get();
+    let revision = leader.state_machine.store().revision().get();
     leader.run(TTL_MS - SYNC_MS - 1);
-    assert_eq!(leader.machine.store().revision().get(), revision);
+    assert_eq!(leader.state_machine.store().revision().get(), revision);
     leader.run(late_ms);
-    assert_eq!(leader.machine.store().revision().get(), revision + count);
+    assert_eq!(
+        leader.state_machine.store().revision().get(),
+        revision + count
+    );
 }
 
 #[test]
@@ -176,10 +183,10 @@ fn leases_with_many_keys_expire_in_bounded_rounds() {
 fn lease_with_more_keys_than_a_round_expires_at_one_revision() {
     let mut leader = Leader::start();
     leader.grant(1, 100_000);
-    let revision = leader.machine.store().revision();
+    let revision = leader.state_machine.store().revision();
     leader.run(TTL_MS + LATE_MS);
     assert_eq!((leader.leases(), leader.max_changes), (0, 100_000));
-    assert_eq!(leader.machine.store().revision(), revision.next());
+    assert_eq!(leader.state_machine.store().revision(), revision.next());
 }
 
 #[test]

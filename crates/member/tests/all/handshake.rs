@@ -2,7 +2,7 @@
 
 use quorate_log::{DirectoryId, Identity};
 use quorate_member::handshake::{Handshake, Hello, MemberView, PeerRefusal, Reaction};
-use quorate_member::{Machine, Now};
+use quorate_member::{Now, StateMachine};
 use quorate_store::MemberInfo;
 
 use crate::common::consensus;
@@ -22,7 +22,7 @@ fn with_new_member(test: impl FnOnce(&mut Handshake, MemberView<'_>)) {
         incarnation: 1,
     };
     let view = MemberView {
-        machine: &Machine::genesis([1, 2, 3].map(member)),
+        state_machine: &StateMachine::genesis([1, 2, 3].map(member)),
         consensus: &consensus(3),
         now: Now::default(),
     };

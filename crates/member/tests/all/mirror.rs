@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use quorate_log::EntryAt;
-use quorate_member::{Committed, LeaseEvent, Machine};
+use quorate_member::{Committed, LeaseEvent, StateMachine};
 use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::mirror::{Change, V2Tree};
 use quorate_store::{BytesError, ClusterTime, Revision, UnixMs, ValueAt, Values};
@@ -18,33 +18,33 @@ impl Values for NoValues {
 }
 
 /// Applies a command, and returns what the leader learns of leases.
-fn apply(machine: &mut Machine, change: Change) -> Vec<LeaseEvent> {
+fn apply(state_machine: &mut StateMachine, change: Change) -> Vec<LeaseEvent> {
     let operation = Operation::Mirror(change);
     let proposal = Proposal::new(RequestId::default(), UnixMs(0), &operation);
-    let (index, term) = machine.applied();
+    let (index, term) = state_machine.applied();
     let entry = Committed {
         index: index + 1,
         term,
         data: proposal.stamp(ClusterTime(0)),
         place: EntryAt::default(),
     };
-    let applied = machine.apply(&[entry], &NoValues).expect("no halt");
+    let applied = state_machine.apply(&[entry], &NoValues).expect("no halt");
     assert!(applied.outcomes[0].1.result.is_ok());
     applied.notice.leases
 }
 
 #[test]
 fn the_leases_of_a_mirror_start_when_it_ends() {
-    let mut machine = Machine::genesis([]);
+    let mut state_machine = StateMachine::genesis([]);
     let begin = Change::Begin {
         source: 1,
         complete_at: Revision::FIRST,
         attempt: 0,
     };
     let leases = vec![(7, 60), (8, 5)];
-    assert_eq!(apply(&mut machine, begin), []);
-    assert_eq!(apply(&mut machine, Change::Leases(leases)), []);
-    assert_eq!(machine.store().running_leases().count(), 0);
+    assert_eq!(apply(&mut state_machine, begin), []);
+    assert_eq!(apply(&mut state_machine, Change::Leases(leases)), []);
+    assert_eq!(state_machine.store().running_leases().count(), 0);
     let revision = Revision::FIRST;
     let v2 = V2Tree::default();
     let end = Change::End {
@@ -52,30 +52,30 @@ fn the_leases_of_a_mirror_start_when_it_ends() {
         v2,
         attempt: 0,
     };
-    let started = apply(&mut machine, end.clone());
+    let started = apply(&mut state_machine, end.clone());
     let granted = [(7, 60), (8, 5)].map(|(id, ttl_s)| LeaseEvent::Granted { id, ttl_s });
     assert_eq!(started, granted);
-    assert_eq!(machine.store().running_leases().count(), 2);
+    assert_eq!(state_machine.store().running_leases().count(), 2);
     let stopped = [7, 8].map(|id| LeaseEvent::Ended { id });
-    assert_eq!(apply(&mut machine, Change::Freeze), stopped);
-    assert_eq!(apply(&mut machine, Change::Freeze), []);
-    assert_eq!(apply(&mut machine, end), granted);
+    assert_eq!(apply(&mut state_machine, Change::Freeze), stopped);
+    assert_eq!(apply(&mut state_machine, Change::Freeze), []);
+    assert_eq!(apply(&mut state_machine, end), granted);
 }
 
 // MIRROR-3.
 #[test]
 fn the_leader_learns_that_copied_leases_are_paused_and_resumed() {
-    let mut machine = Machine::genesis([]);
+    let mut state_machine = StateMachine::genesis([]);
     let (revision, attempt, id) = (Revision::FIRST, 1, 7);
     apply(
-        &mut machine,
+        &mut state_machine,
         Change::Begin {
             source: 1,
             complete_at: revision,
             attempt,
         },
     );
-    apply(&mut machine, Change::Leases(vec![(id, 60)]));
+    apply(&mut state_machine, Change::Leases(vec![(id, 60)]));
     let end = Change::End {
         revision,
         v2: V2Tree::default(),
@@ -86,11 +86,11 @@ fn the_leader_learns_that_copied_leases_are_paused_and_resumed() {
         LeaseEvent::Granted { id, ttl_s: 60 },
         LeaseEvent::Noted { id, ends, keys: 0 },
     ];
-    assert_eq!(apply(&mut machine, end.clone()), paused);
-    apply(&mut machine, Change::Freeze);
-    assert_eq!(apply(&mut machine, end), paused);
+    assert_eq!(apply(&mut state_machine, end.clone()), paused);
+    apply(&mut state_machine, Change::Freeze);
+    assert_eq!(apply(&mut state_machine, end), paused);
     assert_eq!(
-        apply(&mut machine, Change::ResumeExpiry),
+        apply(&mut state_machine, Change::ResumeExpiry),
         [LeaseEvent::Renewed { id }]
     );
 }

@@ -41,9 +41,12 @@ pub(super) fn take_full_copy(
         .proposer
         .propose(&Requester::Member, Operation::Tick);
     runtime.block_on(tick).map_err(member_error)?;
-    let ((sending, point, digest), guard) = backups.state.begin_walk(unlocked, |machine| {
-        let (point, digest) = (Point::of(machine, wall_clock()), machine.store().digest());
-        (Sending::begin(machine), point, digest)
+    let ((sending, point, digest), guard) = backups.state.begin_walk(unlocked, |state_machine| {
+        let (point, digest) = (
+            Point::of(state_machine, wall_clock()),
+            state_machine.store().digest(),
+        );
+        (Sending::begin(state_machine), point, digest)
     });
     let mut upload = CopyUpload::new(repository, point, digest, part_bytes);
     let (sender, mut frames) = mpsc::channel(QUEUED_FRAMES);
@@ -83,11 +86,13 @@ fn read_state(
     let mut has_more = true;
     while has_more {
         let mut frame = Vec::new();
-        let read = backups.reader.read_blocking(unlocked, |machine, values| {
-            // This runs again if a value was not in memory.
-            frame.clear();
-            sending.frame(machine, values, FRAME_LIMITS, &mut frame)
-        });
+        let read = backups
+            .reader
+            .read_blocking(unlocked, |state_machine, values| {
+                // This runs again if a value was not in memory.
+                frame.clear();
+                sending.frame(state_machine, values, FRAME_LIMITS, &mut frame)
+            });
         has_more = read.map_err(member_error)?;
         if guard.is_over() || backups.role(unlocked) != MemberRole::Leader {
             return Err(BackupError::NotLeader);

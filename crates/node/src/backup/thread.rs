@@ -109,12 +109,15 @@ impl BackupDriver {
     }
 
     fn step(&self, writer: &mut BackupWriter, input: Input, unlocked: &mut Unlocked) -> Effect {
-        let (backups, machine) = (&*self.backups, self.backups.state.read(unlocked));
-        let (applied, digest) = (Point::of(&machine, wall_clock()), machine.store().digest());
-        let members = machine.store().members().values();
+        let (backups, state_machine) = (&*self.backups, self.backups.state.read(unlocked));
+        let (applied, digest) = (
+            Point::of(&state_machine, wall_clock()),
+            state_machine.store().digest(),
+        );
+        let members = state_machine.store().members().values();
         let directories = members.map(|member| member.storage.directory).collect();
-        let (now, cluster_time) = (backups.started.elapsed(), machine.time());
-        drop(machine);
+        let (now, cluster_time) = (backups.started.elapsed(), state_machine.time());
+        drop(state_machine);
         let member = MemberView {
             now,
             // Read after the state, so that a quarantine of that state is not missed.

@@ -245,7 +245,7 @@ impl Reader<'_> {
         // SAFETY: The range lies within the mapping, which lives as long as `self` locks the table: `map` and `unmap`
         // change it only under the write lock. A segment is freed only when two checkpoints no longer need it, so the
         // store refers to no place in it any more. A task that found a place earlier has read it under the same lock of
-        // the machine, and its slice ended with its reader. The file never shrinks (it is filled before its first
+        // the state machine, and its slice ended with its reader. The file never shrinks (it is filled before its first
         // use), and is reused under another number only after it was unmapped here. The log thread writes other bytes
         // of the same file, but never these: nothing is rewritten (LOG-2 of `quorate_log`), and callers ask only for
         // durable places. `Journal::open` repairs a torn tail and rewrites the last batch (with the same bytes) before

@@ -3,7 +3,7 @@
 use std::sync::RwLockWriteGuard;
 use std::time::{Duration, Instant};
 
-use quorate_member::{Applied, Applier, Committed, Effect, Halt, Input, Machine, apply_batch};
+use quorate_member::{Applied, Applier, Committed, Effect, Halt, Input, StateMachine, apply_batch};
 use quorate_store::Outcome;
 use quorate_store::command::RequestId;
 use quorate_stream::Mark;
@@ -18,7 +18,7 @@ struct Applying<'a> {
     batch: &'a [Committed],
     effects: &'a mut Vec<Effect>,
     /// `None` once the state is unlocked.
-    machine: Option<RwLockWriteGuard<'a, Machine>>,
+    state_machine: Option<RwLockWriteGuard<'a, StateMachine>>,
     /// `None` once the changes are published.
     values: Option<disk::Reader<'a>>,
     before: Mark,
@@ -37,13 +37,13 @@ impl Driver {
         batch: &[Committed],
         effects: &mut Vec<Effect>,
     ) -> Result<(), Halt> {
-        let (machine, values) = self.state.write_with_values(unlocked);
+        let (state_machine, values) = self.state.write_with_values(unlocked);
         let mut applying = Applying {
             driver: self,
             batch,
             effects,
-            before: Mark::of(machine.store()),
-            machine: Some(machine),
+            before: Mark::of(state_machine.store()),
+            state_machine: Some(state_machine),
             values: Some(values),
             timing: (Instant::now(), Duration::ZERO),
             has_new_members: false,
@@ -66,12 +66,12 @@ impl Driver {
 
 impl Applier for Applying<'_> {
     fn apply(&mut self) -> Result<Applied, Halt> {
-        let (machine, values) = self
-            .machine
+        let (state_machine, values) = self
+            .state_machine
             .as_mut()
             .zip(self.values.as_ref())
             .expect("DRIVER-1");
-        let applied = machine.apply(self.batch, values);
+        let applied = state_machine.apply(self.batch, values);
         self.timing.1 = self.timing.0.elapsed();
         if self.driver.process.config().backup.is_some() {
             self.driver.backups.backlog.add(self.batch);
@@ -87,13 +87,13 @@ impl Applier for Applying<'_> {
     }
 
     fn publish(&mut self, applied: &Applied) {
-        let (machine, values) = self
-            .machine
+        let (state_machine, values) = self
+            .state_machine
             .as_ref()
             .zip(self.values.take())
             .expect("DRIVER-1");
         self.driver
-            .publish(machine.store(), &values, applied, self.before);
+            .publish(state_machine.store(), &values, applied, self.before);
         self.has_new_members = applied.notice.members.is_some();
     }
 
@@ -107,7 +107,7 @@ impl Applier for Applying<'_> {
     }
 
     fn unlock(&mut self) {
-        (self.values, self.machine) = (None, None);
+        (self.values, self.state_machine) = (None, None);
     }
 
     fn respond(&mut self, outcomes: Vec<(RequestId, Outcome)>) {

@@ -14,7 +14,7 @@ does not lead until it has received another member's state; if this happens agai
 memory and disk";
 
 impl Driver {
-    /// Called before the machine's lock is released.
+    /// Called before the state machine's lock is released.
     pub(super) fn publish(
         &self,
         store: &Store,

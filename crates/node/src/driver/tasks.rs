@@ -1,6 +1,6 @@
 //! Runs the `Member`'s tasks on separate threads.
 //!
-//! A task reads the state in chunks under the machine's read lock, and waits for the disk without that lock.
+//! A task reads the state in chunks under the state machine's read lock, and waits for the disk without that lock.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use quorate_log::{DirectoryId, LogError, Position};
 use quorate_member::{
-    Checkpoint, CheckpointJob, Done, LogRequest, Machine, Purged, Reclaim, Reclaimed, Task, Walk,
-    Wanted,
+    Checkpoint, CheckpointJob, Done, LogRequest, Purged, Reclaim, Reclaimed, StateMachine, Task,
+    Walk, Wanted,
 };
 use quorate_store::CorruptValue;
 use tokio::runtime::Handle;
@@ -25,9 +25,9 @@ use crate::repair::Repairer;
 use crate::state::State;
 use crate::unlocked::{Unlocked, spawn_thread};
 
-/// Keys read per lock of the machine.
+/// Keys read per lock of the state machine.
 const CHUNK_KEYS: usize = 512;
-/// Versions examined per lock of the machine.
+/// Versions examined per lock of the state machine.
 const CHUNK_VERSIONS: usize = 2_000;
 /// Bytes of values copied per chunk (approximate).
 const CHUNK_BYTES: u64 = 128 << 10;
@@ -80,7 +80,7 @@ impl Tasks {
         unlocked: &mut Unlocked,
         reader: &Reader,
         task: Task,
-        received: Option<&mut Arc<Machine>>,
+        received: Option<&mut Arc<StateMachine>>,
     ) {
         let context = &self.context;
         match task {
@@ -127,8 +127,9 @@ impl Tasks {
                 }
             }
             Task::SaveState { hard } => {
-                let machine = received.expect("a state was received");
-                let walk = Walk::begin(Arc::get_mut(machine).expect("no other task reads it"));
+                let state_machine = received.expect("a state was received");
+                let walk =
+                    Walk::begin(Arc::get_mut(state_machine).expect("no other task reads it"));
                 let (answer, position) = channel();
                 context.state.log.request(LogRequest::Install {
                     index: walk.index(),
@@ -136,11 +137,11 @@ impl Tasks {
                     answer,
                 });
                 let save = self.save(walk, position);
-                let machine = machine.clone();
+                let state_machine = state_machine.clone();
                 self.spawn("save-state", move |context, thread, cancelled| {
-                    let saved = save.run(context, thread, cancelled, Some(&machine));
+                    let saved = save.run(context, thread, cancelled, Some(&state_machine));
                     // Afterwards, the driver must have the only reference.
-                    drop(machine);
+                    drop(state_machine);
                     Done::SaveState(saved)
                 });
             }
@@ -209,7 +210,7 @@ impl Save {
         context: &TaskContext,
         thread: &mut Unlocked,
         cancelled: &AtomicBool,
-        received: Option<&Machine>,
+        received: Option<&StateMachine>,
     ) -> Result<Checkpoint, LogError> {
         // The log thread answers after the sync in flight, or not at all if it has ended.
         let mut position = self.position.recv().map_err(|_| LogError::Poisoned)?;
@@ -218,14 +219,14 @@ impl Save {
             let _copies = context.state.copies();
             // Nothing is purged during the checkpoint, so the values that it needs stay the same.
             match received {
-                Some(machine) => machine.keep_needed(&mut position),
+                Some(state_machine) => state_machine.keep_needed(&mut position),
                 None => context.state.read(thread).keep_needed(&mut position),
             }
         }
         let mut job = CheckpointJob::begin(self.disk, self.directory, self.walk, position)?;
         loop {
             let more = match received {
-                Some(machine) => job.gather(machine, CHUNK_KEYS),
+                Some(state_machine) => job.gather(state_machine, CHUNK_KEYS),
                 None => job.gather(&context.state.read(thread), CHUNK_KEYS),
             };
             job.write()?;

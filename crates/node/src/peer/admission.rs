@@ -48,10 +48,10 @@ impl Admission {
         unlocked: &mut Unlocked,
         decide: impl FnOnce(&mut Handshake, MemberView<'_>) -> T + RefUnwindSafe,
     ) -> T {
-        let (machine, handshake) = (&*self.state.read(unlocked), &self.handshake);
+        let (state_machine, handshake) = (&*self.state.read(unlocked), &self.handshake);
         self.cluster.with_member(|member, now| {
             let view = MemberView {
-                machine,
+                state_machine,
                 consensus: member.consensus(),
                 now,
             };
@@ -97,7 +97,7 @@ impl Admission {
         let id = self.process.member_id();
         let own = self
             .state
-            .view(|machine| machine.store().members().get(&id).cloned());
+            .view(|state_machine| state_machine.store().members().get(&id).cloned());
         match own.await {
             Some(own) => own.peer_urls,
             None => {
@@ -111,7 +111,7 @@ impl Admission {
     pub(crate) async fn is_removed(&self) -> bool {
         let is_removed = self
             .state
-            .view(|machine| self.handshake().is_removed(machine.store()));
+            .view(|state_machine| self.handshake().is_removed(state_machine.store()));
         is_removed.await
     }
 }

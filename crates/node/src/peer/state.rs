@@ -142,10 +142,10 @@ fn walk(
     let mut more = true;
     while more {
         let before = chunk.len();
-        more = reader.read_blocking(thread, |machine, values| {
+        more = reader.read_blocking(thread, |state_machine, values| {
             // This may run again, after a value that was not in memory was loaded.
             chunk.truncate(before);
-            sending.frame(machine, values, most, &mut chunk)
+            sending.frame(state_machine, values, most, &mut chunk)
         })?;
         if guard.is_over() {
             return Err(TransferError::Replaced);
@@ -179,11 +179,11 @@ pub(super) async fn receive(peers: &Arc<Peers>, member: u64, connected: Connecte
         ))),
     };
     let taken = match taken {
-        Ok(Ok(Some(machine))) => {
+        Ok(Ok(Some(state_machine))) => {
             let (answer, answered) = oneshot::channel();
             peers
                 .inbox
-                .peer_input(PeerInput::Install(Box::new(machine), answer));
+                .peer_input(PeerInput::Install(Box::new(state_machine), answer));
             answered
                 .await
                 .unwrap_or(Err("the member is stopping".to_owned()))
@@ -214,7 +214,7 @@ fn take(
     peers: &Arc<Peers>,
     peer: &str,
     read: impl AsyncRead + Unpin,
-) -> Result<Option<quorate_member::Machine>, TransferError> {
+) -> Result<Option<quorate_member::StateMachine>, TransferError> {
     let garbled = |error: &dyn std::fmt::Display| TransferError::Malformed(error.to_string());
     let mut frames = Frames::new(read);
     let mut next = || {
@@ -256,7 +256,7 @@ fn take(
             tracing::info!(peer, bytes, "receiving the state");
         }
     }
-    let machine = receiving.finish().map_err(|error| garbled(&error))?;
+    let state_machine = receiving.finish().map_err(|error| garbled(&error))?;
     tracing::info!(peer, index, bytes, "received the state");
-    Ok(Some(machine))
+    Ok(Some(state_machine))
 }

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use bytes::Bytes;
-use quorate_member::{Machine, Purged};
+use quorate_member::{Purged, StateMachine};
 use quorate_net::long_read_turn;
 use quorate_store::auth::Refusal;
 use quorate_store::{Revision, Store, Values};
@@ -47,7 +47,9 @@ impl Reader {
 
     /// Looks at the store, without its values. Never waits, not even during a quarantine.
     pub async fn view<T>(&self, look: impl FnOnce(&Store) -> T) -> T {
-        self.state.view(|machine| look(machine.store())).await
+        self.state
+            .view(|state_machine| look(state_machine.store()))
+            .await
     }
 
     /// [`Self::view`] for a blocking thread or a `poll` function.
@@ -158,7 +160,7 @@ impl Reader {
     pub(crate) fn read_blocking<T, E>(
         &self,
         _thread: &mut Unlocked,
-        mut attempt: impl FnMut(&Machine, &dyn Values) -> Result<T, E>,
+        mut attempt: impl FnMut(&StateMachine, &dyn Values) -> Result<T, E>,
     ) -> Result<T, E> {
         let mut waits = Waits::default();
         Handle::current().block_on(poll_fn(|context| {
@@ -173,8 +175,8 @@ impl Reader {
         waits: &mut Waits,
         mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, E>,
     ) -> Poll<Result<T, E>> {
-        self.poll_machine(context, waits, |machine, values| {
-            attempt(machine.store(), values)
+        self.poll_machine(context, waits, |state_machine, values| {
+            attempt(state_machine.store(), values)
         })
     }
 
@@ -182,7 +184,7 @@ impl Reader {
         &self,
         context: &mut Context<'_>,
         waits: &mut Waits,
-        mut attempt: impl FnMut(&Machine, &dyn Values) -> Result<T, E>,
+        mut attempt: impl FnMut(&StateMachine, &dyn Values) -> Result<T, E>,
     ) -> Poll<Result<T, E>> {
         loop {
             let mut is_repaired = true;
@@ -209,8 +211,8 @@ impl Reader {
     pub(crate) async fn intact_value(&self, key: Bytes, revision: Revision) -> Option<Bytes> {
         let mut waits = Waits::default();
         let read = poll_fn(|context| {
-            waits.poll(context, &self.state, |machine, values| {
-                let version = machine.store().version_written_at(&key, revision);
+            waits.poll(context, &self.state, |state_machine, values| {
+                let version = state_machine.store().version_written_at(&key, revision);
                 let value = version
                     .map(|version| version.read(&key, values))
                     .transpose();
@@ -222,12 +224,13 @@ impl Reader {
 
     /// Purges up to `max` compacted changes, unless reads still need them (LONGREADS-1).
     pub(crate) fn purge(&self, unlocked: &mut Unlocked, max: usize) -> Purged {
-        let mut machine = self.state.write(unlocked);
-        self.state.end_dropped_walks(&mut machine);
+        let mut state_machine = self.state.write(unlocked);
+        self.state.end_dropped_walks(&mut state_machine);
         // Only `State::purged` subscribes.
         let is_awaited = self.state.is_purged.receiver_count() > 0;
-        let is_urgent = is_awaited || self.space.is_low(machine.store());
+        let is_urgent = is_awaited || self.space.is_low(state_machine.store());
         let now = self.process.started.elapsed();
-        self.long_reads.purge(&mut machine, max, is_urgent, now)
+        self.long_reads
+            .purge(&mut state_machine, max, is_urgent, now)
     }
 }

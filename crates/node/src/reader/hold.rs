@@ -1,7 +1,7 @@
 //! A consistent view of a running member's state for a snapshot, while commands continue.
 
 use quorate_etcd_files::{SnapshotHeader, Source};
-use quorate_member::Machine;
+use quorate_member::StateMachine;
 use quorate_store::{Store, ValueError, Values};
 
 use super::access::Reader;
@@ -43,7 +43,9 @@ impl Source for HeldState<'_> {
         &mut self,
         mut attempt: impl FnMut(&Store, &dyn Values) -> Result<R, ValueError>,
     ) -> Result<R, ValueError> {
-        let attempt = |machine: &Machine, values: &dyn Values| attempt(machine.store(), values);
+        let attempt = |state_machine: &StateMachine, values: &dyn Values| {
+            attempt(state_machine.store(), values)
+        };
         let result = self.reader.read_blocking(self.thread, attempt);
         self.throttle.pause();
         result

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_member::{Machine, Purged};
+use quorate_member::{Purged, StateMachine};
 use quorate_store::Revision;
 
 /// Longest delay of a purge.
@@ -60,17 +60,20 @@ impl LongReads {
     /// Purges up to `max` compacted changes, unless reads still need them (LONGREADS-1).
     pub(super) fn purge(
         &self,
-        machine: &mut Machine,
+        state_machine: &mut StateMachine,
         max: usize,
         is_urgent: bool,
         now: Duration,
     ) -> Purged {
-        let (unpurged, oldest) = (machine.store().oldest_unpurged(), machine.store().oldest());
+        let (unpurged, oldest) = (
+            state_machine.store().oldest_unpurged(),
+            state_machine.store().oldest(),
+        );
         // The driver tries again in each turn, so at least once per tick.
         if !is_urgent && self.schedule().must_wait(unpurged, oldest, now) {
             return Purged::Blocked;
         }
-        let purged = machine.purge(max);
+        let purged = state_machine.purge(max);
         if purged == Purged::All {
             self.schedule().deadline = None;
         }

@@ -29,15 +29,16 @@ impl Scan<'_> {
         &mut self,
         mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, ReadError>,
     ) -> Result<T, ReadError> {
-        self.reader.read_blocking(self.thread, |machine, values| {
-            let store = machine.store();
-            // Nobody receives this error.
-            if self.caller.has_left() {
-                return Err(compacted(store, Revision::ZERO).into());
-            }
-            (self.check)(store)?;
-            attempt(store, values)
-        })
+        self.reader
+            .read_blocking(self.thread, |state_machine, values| {
+                let store = state_machine.store();
+                // Nobody receives this error.
+                if self.caller.has_left() {
+                    return Err(compacted(store, Revision::ZERO).into());
+                }
+                (self.check)(store)?;
+                attempt(store, values)
+            })
     }
 
     /// Calls `read` for each item, in as many steps as needed, each with at most `max_items`.

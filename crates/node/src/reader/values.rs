@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use quorate_member::Machine;
+use quorate_member::StateMachine;
 use quorate_store::{BytesError, CorruptValue, ValueAt, Values};
 use tokio::task::{JoinHandle, spawn_blocking};
 
@@ -39,7 +39,7 @@ impl Waits {
         &mut self,
         context: &mut Context<'_>,
         state: &State,
-        mut attempt: impl FnMut(&Machine, &dyn Values) -> Result<T, E>,
+        mut attempt: impl FnMut(&StateMachine, &dyn Values) -> Result<T, E>,
     ) -> Poll<Done<T, E>> {
         loop {
             if let Some((span, fetching)) = &mut self.fetching {
@@ -49,9 +49,9 @@ impl Waits {
                 self.fetching = None;
             }
             let (result, cold, corrupt) = {
-                let (machine, values) =
+                let (state_machine, values) =
                     state.read_with_values(Unlocked::of(context), &self.fetched);
-                let result = attempt(&machine, &values);
+                let result = attempt(&state_machine, &values);
                 (result, values.cold(), values.take_corrupt())
             };
             match cold {
@@ -88,10 +88,10 @@ mod tests {
             .unwrap();
         let disk = FsDisk::open(directory.path()).unwrap();
         let segments = Segments::open(&disk, 0).unwrap();
-        let (machine, inbox) = (Machine::genesis([]), Arc::new(Inbox::new()));
+        let (state_machine, inbox) = (StateMachine::genesis([]), Arc::new(Inbox::new()));
         (
             directory,
-            State::new(machine, LogQueue::new().0, segments, inbox),
+            State::new(state_machine, LogQueue::new().0, segments, inbox),
         )
     }
 

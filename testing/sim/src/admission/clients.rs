@@ -87,7 +87,7 @@ impl Site {
             let (process, member) = (host.process(), host.member());
             let command = process
                 .startup
-                .command(&member.machine, member.is_quarantined());
+                .command(&member.state_machine, member.is_quarantined());
             // `Alone` must be the first command of a forced member.
             let is_due = process.startup_ms <= self.now_ms || member.is_forced;
             if let Some(operation) = command.filter(|_| is_due) {
@@ -122,7 +122,7 @@ impl Site {
         let step = write.check.as_mut().map_or(SpaceStep::Admit, |check| {
             check.advance(
                 &member.limits,
-                member.machine.store(),
+                member.state_machine.store(),
                 member.is_low_on_space(),
             )
         });
@@ -151,12 +151,12 @@ impl Site {
 
     fn refuse(&mut self, index: usize, write: &Write) -> Option<Write> {
         let member = self.hosts[index].member();
-        let (applied, min_index) = (member.machine.applied().0, write.min_index);
+        let (applied, min_index) = (member.state_machine.applied().0, write.min_index);
         assert!(
             applied >= min_index,
             "ADMISSION-3: refused at index {applied}, after a client has seen {min_index}"
         );
-        let has_alarm = member.machine.store().is_raised(AlarmKind::NoSpace);
+        let has_alarm = member.state_machine.store().is_raised(AlarmKind::NoSpace);
         let growth_bytes = write.operation.growth_bytes().expect("ADMISSION-2");
         let is_oversized = member
             .limits

@@ -137,7 +137,7 @@ impl Host {
     }
 
     pub(super) fn store(&self) -> &Store {
-        self.member().machine.store()
+        self.member().state_machine.store()
     }
 
     pub(super) fn process(&self) -> &Process {
@@ -167,7 +167,7 @@ impl Host {
     pub(super) fn handshake(&mut self, now_ms: u64) -> (&mut Handshake, MemberView<'_>) {
         let member = self.node.member.as_ref().expect("the host is up");
         let view = MemberView {
-            machine: &member.machine,
+            state_machine: &member.state_machine,
             consensus: member.consensus(),
             now: self.node.now(now_ms),
         };

@@ -5,7 +5,7 @@
 //! members meet in any order, with partitions, pauses and crashes. Finally the faults end, and the
 //! operator replaces the members that are left out, as the error texts advise.
 
-use quorate_member::{Input, Machine};
+use quorate_member::{Input, StateMachine};
 use quorate_store::{MemberChange, Operation, Role};
 
 use super::clients::put;
@@ -71,7 +71,8 @@ impl Site {
             self.wait("HANDSHAKE-4: all members catch up", |site| {
                 let members = site.members(history).into_iter();
                 let mut members = members.map(|host| site.hosts[host].member());
-                members.all(|member| member.machine.applied().0 >= index && member.log_is_idle())
+                members
+                    .all(|member| member.state_machine.applied().0 >= index && member.log_is_idle())
             });
         }
         self.wait("HANDSHAKE-3: refused members stop", |site| {
@@ -112,7 +113,7 @@ impl Site {
         let members = self.members(history);
         let others = (0..self.hosts.len()).filter(|index| !members.contains(index));
         others.for_each(|index| self.kill(index, NEVER));
-        for member in self.hosts[members[0]].member().machine.members() {
+        for member in self.hosts[members[0]].member().state_machine.members() {
             if !members.contains(&address(&member.peer_urls[0])) {
                 self.change(history, member.id, MemberChange::Remove);
             }
@@ -149,7 +150,10 @@ impl Site {
         let peer = hosts
             .find(|host| host.process.is_some())
             .expect("a member runs");
-        let (cluster, members) = (peer.identity().cluster, peer.member().machine.members());
+        let (cluster, members) = (
+            peer.identity().cluster,
+            peer.member().state_machine.members(),
+        );
         let disk = self.create_directory(cluster, id);
         self.install(index, disk, own_history);
         self.hosts[index].initial_peers = peers_of(id, &members);
@@ -319,7 +323,7 @@ impl Site {
 
     /// Restores a majority from `snapshot`. The others keep their old data, except that one may be
     /// restored from `other`. Returns the history of the majority.
-    fn restore_majority(&mut self, snapshot: &Machine, other: Option<&Machine>) -> u64 {
+    fn restore_majority(&mut self, snapshot: &StateMachine, other: Option<&StateMachine>) -> u64 {
         let (hosts, history) = (self.shuffled(), self.next_number());
         let (restored, stale) = hosts.split_at(self.size / 2 + 1);
         restored

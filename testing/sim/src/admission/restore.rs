@@ -2,7 +2,7 @@
 
 use quorate_log::{Config, Identity, Journal};
 use quorate_member::handshake::restored_cluster_id;
-use quorate_member::{DiskValues, Machine, Opened, begin_restored, write_rows};
+use quorate_member::{DiskValues, Opened, StateMachine, begin_restored, write_rows};
 use quorate_store::{Cursor, Head};
 
 use super::site::Site;
@@ -10,7 +10,7 @@ use crate::disk::{Crash, SimDisk};
 
 impl Site {
     /// The state of the leader. Its values are so short that they are not in the log.
-    pub(super) fn snapshot(&mut self, history: u64) -> Machine {
+    pub(super) fn snapshot(&mut self, history: u64) -> StateMachine {
         // After this write, it differs from all earlier snapshots.
         self.settle(history);
         let leader = self.leader(history).expect("it has settled");
@@ -18,7 +18,7 @@ impl Site {
     }
 
     /// Replaces the directory of a host with a restore of `snapshot`.
-    pub(super) fn restore(&mut self, index: usize, snapshot: &Machine, history: u64) {
+    pub(super) fn restore(&mut self, index: usize, snapshot: &StateMachine, history: u64) {
         let empty_id = self.initial_cluster_id();
         let disk = self.create_directory(empty_id, index as u64 + 1);
         let mut identity = identity(&disk);
@@ -38,7 +38,7 @@ impl Site {
         self.install(index, disk, history);
     }
 
-    fn read_state(&self, disk: &SimDisk) -> Machine {
+    fn read_state(&self, disk: &SimDisk) -> StateMachine {
         let (directory, values) = (identity(disk).directory, DiskValues(disk.clone()));
         let opened = Opened::read(
             disk.clone(),
@@ -48,7 +48,7 @@ impl Site {
             &values,
             &mut |_| {},
         );
-        opened.expect("an intact directory").machine
+        opened.expect("an intact directory").state_machine
     }
 
     fn log_config(&self) -> Config {

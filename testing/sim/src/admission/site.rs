@@ -373,7 +373,7 @@ impl Site {
             let (history, fate, is_ready) = (host.history, host.fate, host.is_ready());
             let member = host.node.member.as_ref();
             let state = member.map(|member| {
-                let alarms = member.machine.store().alarms();
+                let alarms = member.state_machine.store().alarms();
                 (member.id, member.status(), member.is_low_on_space(), alarms)
             });
             format!("host {index}: history {history}, {fate:?}, ready {is_ready}, {state:?}\n")

@@ -241,7 +241,7 @@ impl BackupWorld {
         );
         check_revision(
             &self.history().model,
-            restored.machine.store(),
+            restored.state_machine.store(),
             &values,
             revision,
         );

@@ -122,13 +122,13 @@ impl BackupWorld {
         history.commit(&Operation::Tick, now, wall);
         member.catch_up(history, now);
         let (point, digest) = (
-            Point::of(&member.machine, wall),
-            member.machine.store().digest(),
+            Point::of(&member.state_machine, wall),
+            member.state_machine.store().digest(),
         );
         let (repository, part_bytes) = (Repository(client.clone()), self.plan.writer.object_bytes);
         let mut copy = CopyJob {
             began_ms,
-            sending: Sending::begin(&mut member.machine),
+            sending: Sending::begin(&mut member.state_machine),
             upload: CopyUpload::new(repository, point, digest, part_bytes),
             client,
         };
@@ -144,7 +144,7 @@ impl BackupWorld {
         let (history, limits) = (&self.histories[member.cluster], self.plan.frame_limits);
         let has_more = copy
             .sending
-            .frame(&member.machine, history, limits, &mut frame);
+            .frame(&member.state_machine, history, limits, &mut frame);
         let has_more = has_more.expect("all values are readable");
         let added = match member.role(self.now) {
             MemberRole::Leader => copy.upload.add(&frame),
@@ -153,7 +153,7 @@ impl BackupWorld {
         if added.is_ok() && has_more {
             return Some((self.arrival(), Job::Copy(copy)));
         }
-        self.members[id].machine.end_walk();
+        self.members[id].state_machine.end_walk();
         let added = added.and_then(|()| copy.upload.add(&copy.sending.end()));
         let began_ms = copy.began_ms;
         let finished = added.and_then(|()| copy.upload.finish(&|| {}));

@@ -42,7 +42,7 @@ impl BackupWorld {
                 // The segment with the last entry is never reclaimed.
                 let member = &mut self.members[id];
                 let index = member
-                    .machine
+                    .state_machine
                     .applied()
                     .0
                     .saturating_sub(1 + self.rng.below(3));
@@ -89,12 +89,16 @@ impl BackupWorld {
             }
             Some(Job::Copy(copy)) => {
                 copy.client.is_killed.set(true);
-                member.machine.end_walk();
+                member.state_machine.end_walk();
             }
             Some(Job::Expire(_, Call::Returning(_)) | Job::Propose(_)) | None => {}
         }
         let replayed_entries = *self.rng.pick(&[0, 3, 30, u64::MAX]);
-        let checkpoint_index = member.machine.applied().0.saturating_sub(replayed_entries);
+        let checkpoint_index = member
+            .state_machine
+            .applied()
+            .0
+            .saturating_sub(replayed_entries);
         member.replay_log(&self.histories[cluster], checkpoint_index);
         member.leads_until = 0;
         self.stats.tally.add(Fault::Crash, 1);

@@ -11,7 +11,7 @@ use quorate_backup::{
     MemberView, Point, Request, StoreResult, WriterStatus,
 };
 use quorate_member::transfer::Sending;
-use quorate_member::{Machine, Purged};
+use quorate_member::{Purged, StateMachine};
 use quorate_store::UnixMs;
 
 use super::bucket::{BucketClient, Sender};
@@ -23,7 +23,7 @@ pub(super) const ORIGINAL_KEY: u8 = b'a';
 
 pub(super) struct BackupMember {
     pub(super) cluster: usize,
-    pub(super) machine: Machine,
+    pub(super) state_machine: StateMachine,
     /// The entries up to this index are no longer in its log.
     pub(super) reclaimed_index: u64,
     /// It believes that it leads until this time.
@@ -116,7 +116,7 @@ impl BackupMember {
     pub(super) fn new(cluster: usize, plan: &BackupPlan, now: u64) -> Self {
         Self {
             cluster,
-            machine: Machine::genesis([]),
+            state_machine: StateMachine::genesis([]),
             reclaimed_index: 0,
             leads_until: 0,
             isolated_until: 0,
@@ -163,19 +163,19 @@ impl BackupMember {
         if now < self.isolated_until {
             return false;
         }
-        for index in self.machine.applied().0 + 1..=history.last_index() {
+        for index in self.state_machine.applied().0 + 1..=history.last_index() {
             let batch = std::slice::from_ref(&history.entry(index).committed);
-            let applied = self.machine.apply(batch, history);
+            let applied = self.state_machine.apply(batch, history);
             applied.expect("a committed entry can be applied");
             self.process.backlog.add(batch);
         }
-        while self.machine.purge(usize::MAX) == Purged::Part {}
+        while self.state_machine.purge(usize::MAX) == Purged::Part {}
         true
     }
 
     /// Fills the backlog of a new process with the entries after its checkpoint.
     pub(super) fn replay_log(&mut self, history: &History, checkpoint_index: u64) {
-        for index in FIRST_INDEX.max(checkpoint_index + 1)..=self.machine.applied().0 {
+        for index in FIRST_INDEX.max(checkpoint_index + 1)..=self.state_machine.applied().0 {
             let batch = std::slice::from_ref(&history.entry(index).committed);
             self.process.backlog.add(batch);
         }
@@ -186,10 +186,11 @@ impl BackupMember {
         let view = MemberView {
             now: self.process.uptime(now),
             role,
-            applied: Point::of(&self.machine, self.wall(now)),
+            applied: Point::of(&self.state_machine, self.wall(now)),
             // If a quarantined member uploads this, restores fail.
-            digest: self.machine.store().digest() ^ u64::from(role == MemberRole::Quarantined),
-            cluster_time: self.machine.time(),
+            digest: self.state_machine.store().digest()
+                ^ u64::from(role == MemberRole::Quarantined),
+            cluster_time: self.state_machine.time(),
             cluster_id: history.cluster_id,
             directories: history.directories.clone(),
             backlog: &self.process.backlog,

@@ -89,7 +89,7 @@ impl Cluster {
             }
             node.publishes_ms = Some(now_ms + PUBLISH_EVERY_MS);
             let member = node.member.as_ref().expect("it is awake");
-            if member.machine.store().members().is_empty() || member.is_quarantined() {
+            if member.state_machine.store().members().is_empty() || member.is_quarantined() {
                 // It does not know the cluster yet, or is quarantined.
                 node.publishes_ms = Some(now_ms + 100);
                 continue;

@@ -58,7 +58,7 @@ impl Cluster {
     pub(super) fn renew_now(&mut self, id: u64, renewal: RenewalRequest) -> bool {
         let now = self.nodes[&id].now(self.now_ms);
         let member = self.running(id);
-        let applied = member.machine.applied().0;
+        let applied = member.state_machine.applied().0;
         if !member.consensus().leads_at(now) {
             return false;
         }
@@ -90,7 +90,7 @@ impl Cluster {
         };
         let term = member.status().term;
         self.newest_lead = self.newest_lead.max(term);
-        let has_all = member.machine.applied().0 == self.ledger.last_index();
+        let has_all = member.state_machine.applied().0 == self.ledger.last_index();
         if term < self.newest_lead || !has_all {
             return;
         }

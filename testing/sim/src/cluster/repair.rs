@@ -259,8 +259,8 @@ impl Cluster {
     pub(super) fn check_divergence(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).expect("a member");
         if let Some(member) = node.member.as_mut().filter(|member| member.has_diverged) {
-            let expected = self.ledger.digest_at(member.machine.applied().0);
-            let digest = member.machine.store().digest();
+            let expected = self.ledger.digest_at(member.state_machine.applied().0);
+            let digest = member.state_machine.store().digest();
             member.has_diverged = expected.is_some_and(|expected| expected != digest);
         }
     }

@@ -88,7 +88,7 @@ impl Cluster {
     fn describe(&self) -> String {
         let nodes = self.nodes.iter().map(|(id, node)| {
             let member = node.member.as_ref();
-            let state = member.map(|m| (m.status(), m.machine.applied(), m.is_quiet()));
+            let state = member.map(|m| (m.status(), m.state_machine.applied(), m.is_quiet()));
             let corrupt = member.map_or(0, |member| member.corrupt_values().len());
             let diverged = if node.is_diverging() {
                 ", diverged"
@@ -114,7 +114,7 @@ impl Cluster {
         let mut members = self.ledger.store().members().keys();
         let caught_up = members.all(|id| {
             self.member(*id).is_some_and(|m| {
-                m.machine.applied().0 == last
+                m.state_machine.applied().0 == last
                     && m.status().committed == last
                     && m.is_quiet()
                     && !m.is_busy()
@@ -168,6 +168,6 @@ impl Cluster {
 
     /// The last index that a running member has applied.
     pub(super) fn applied(&self, id: u64) -> Option<u64> {
-        Some(self.member(id)?.machine.applied().0)
+        Some(self.member(id)?.state_machine.applied().0)
     }
 }

@@ -47,7 +47,10 @@ impl SimMember {
 impl Applying<'_> {
     /// Checks what a client finds that has just learned of the batch through `source`.
     fn check_visible(&self, source: &str) {
-        let (consensus, store) = (self.member.member.consensus(), self.member.machine.store());
+        let (consensus, store) = (
+            self.member.member.consensus(),
+            self.member.state_machine.store(),
+        );
         if consensus.quarantine().is_some() {
             return;
         }
@@ -58,7 +61,7 @@ impl Applying<'_> {
             let is_current = leases.iter().eq(store.leases().keys());
             assert!(is_current, "DRIVER-1: the lease table after {source}");
         }
-        let (status, applied) = (consensus.status(), self.member.machine.applied().0);
+        let (status, applied) = (consensus.status(), self.member.state_machine.applied().0);
         assert_eq!(
             status.applied, applied,
             "DRIVER-1: the status after {source}"

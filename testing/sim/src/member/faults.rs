@@ -30,7 +30,7 @@ impl SimMember {
     /// Lists the values in the member's log, with their keys and revisions.
     pub(crate) fn logged(&self) -> Vec<Wanted> {
         let mut found = Vec::new();
-        let store = self.machine.store();
+        let store = self.state_machine.store();
         store.logged_versions(&mut None, usize::MAX, &mut |key, revision, at| {
             let key = key.clone();
             found.push(Wanted { key, revision, at });
@@ -65,7 +65,10 @@ impl SimMember {
 
     /// Returns the value that the member would send to a peer for a repair.
     pub(crate) fn value(&self, key: &[u8], revision: Revision) -> Option<Bytes> {
-        let version = self.machine.store().version_written_at(key, revision)?;
+        let version = self
+            .state_machine
+            .store()
+            .version_written_at(key, revision)?;
         let value = version.read(key, &self.values).ok()?;
         Some(Bytes::copy_from_slice(&value))
     }
@@ -85,12 +88,12 @@ impl SimMember {
         };
         let missed = batch.iter().position(is_put);
         let Some(missed) = missed.filter(|_| self.misses_put) else {
-            return self.machine.apply(batch, &self.values);
+            return self.state_machine.apply(batch, &self.values);
         };
         (self.misses_put, self.has_diverged) = (false, true);
         let mut batch = batch.to_vec();
         batch[missed].data = without_effect(&batch[missed].data);
-        self.machine.apply(&batch, &self.values)
+        self.state_machine.apply(&batch, &self.values)
     }
 }
 

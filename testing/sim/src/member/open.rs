@@ -118,11 +118,11 @@ impl SimMember {
         entries.extend(recovered.map(Committed::from));
         let start = entries
             .first()
-            .map_or(opened.machine.applied().0, |entry| entry.index - 1);
+            .map_or(opened.state_machine.applied().0, |entry| entry.index - 1);
         let found = RecoveredState {
             start,
             entries,
-            applied: opened.machine.applied().0,
+            applied: opened.state_machine.applied().0,
             torn: opened.recovered.torn.is_some(),
         };
         let schedule = opened.schedule(plan.checkpoint_growth);
@@ -161,7 +161,7 @@ impl SimMember {
         let reserve = Reserve::new(disk.clone(), directory, plan.segment_bytes, growth, false);
         let member = Self {
             id: identity.member,
-            machine: opened.machine,
+            state_machine: opened.state_machine,
             values,
             member: own_member,
             upkeep: Upkeep::new(identity.member, limits, now.monotonic),

@@ -5,7 +5,8 @@ use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
 use quorate_log::{CopiedValue, DirectoryId, EntryAt, LogError, Position};
 use quorate_member::{
-    Checkpoint, CheckpointJob, Done, LogRequest, Machine, Reclaim, Reclaimed, Task, Walk, Wanted,
+    Checkpoint, CheckpointJob, Done, LogRequest, Reclaim, Reclaimed, StateMachine, Task, Walk,
+    Wanted,
 };
 
 use super::SimMember;
@@ -37,7 +38,7 @@ pub(super) struct Reclaiming {
 impl Saving {
     fn advance(
         self,
-        machine: &Machine,
+        state_machine: &StateMachine,
         (disk, directory): (SimDisk, DirectoryId),
         (keys, replaces): (usize, bool),
     ) -> ControlFlow<Result<Checkpoint, LogError>, Self> {
@@ -46,13 +47,13 @@ impl Saving {
                 Err(TryRecvError::Empty) => Ok(Self::Requested(walk, position)),
                 Err(TryRecvError::Disconnected) => Err(LogError::Poisoned),
                 Ok(mut position) => {
-                    machine.keep_needed(&mut position);
+                    state_machine.keep_needed(&mut position);
                     let job = CheckpointJob::begin(disk, directory, walk, position);
                     job.map(|job| Self::Writes(Box::new(job)))
                 }
             },
             Self::Writes(mut job) => {
-                let more = job.gather(machine, keys);
+                let more = job.gather(state_machine, keys);
                 match job.write() {
                     Ok(()) if !more => return Break(job.finish(replaces)),
                     written => written.map(|()| Self::Writes(job)),
@@ -70,9 +71,9 @@ impl SimMember {
     pub(super) fn start(&mut self, task: Task) {
         match task {
             Task::Checkpoint { recent_bytes } => {
-                let walk = Walk::begin(&mut self.machine);
+                let walk = Walk::begin(&mut self.state_machine);
                 let (answer, position) = channel();
-                let (applied, _) = self.machine.applied();
+                let (applied, _) = self.state_machine.applied();
                 self.requests.push_back(LogRequest::PositionFor {
                     applied,
                     recent_bytes,
@@ -81,7 +82,7 @@ impl SimMember {
                 self.checkpoint = Some(Saving::Requested(walk, position));
             }
             Task::Reclaim { held, least } => {
-                let (store, held) = (self.machine.store(), held.into_iter());
+                let (store, held) = (self.state_machine.store(), held.into_iter());
                 match Reclaim::choose(store, held, self.segment_bytes, least) {
                     Some(round) => {
                         self.reclaim = Some(Reclaiming {
@@ -94,14 +95,14 @@ impl SimMember {
                 }
             }
             Task::Purge(max_versions) => {
-                let purged = self.machine.purge(max_versions);
+                let purged = self.state_machine.purge(max_versions);
                 self.done.push(Done::Purge(purged));
             }
             Task::SaveState { hard } => {
-                let machine = self.incoming.machine();
-                let (index, _) = machine.applied();
-                let walk = Walk::begin(machine);
-                machine.end_walk();
+                let state_machine = self.incoming.state_machine();
+                let (index, _) = state_machine.applied();
+                let walk = Walk::begin(state_machine);
+                state_machine.end_walk();
                 let (answer, position) = channel();
                 self.requests.push_back(LogRequest::Install {
                     index,
@@ -140,7 +141,7 @@ impl SimMember {
         }
         let destination = (self.values.0.clone(), self.directory);
         if let Some(saving) = self.checkpoint.take() {
-            match saving.advance(&self.machine, destination, (self.chunk_keys, false)) {
+            match saving.advance(&self.state_machine, destination, (self.chunk_keys, false)) {
                 Continue(saving) => self.checkpoint = Some(saving),
                 Break(ended) => self.done.push(Done::Checkpoint(ended)),
             }
@@ -152,7 +153,7 @@ impl SimMember {
         let destination = (self.values.0.clone(), self.directory);
         if let Some(saving) = self.saving.take() {
             match saving.advance(
-                self.incoming.machine(),
+                self.incoming.state_machine(),
                 destination,
                 (self.chunk_keys, true),
             ) {
@@ -174,7 +175,7 @@ impl SimMember {
             let bounds = (self.chunk_keys, 1 << 20);
             task.more = task
                 .round
-                .gather(self.machine.store(), bounds, &mut live_values);
+                .gather(self.state_machine.store(), bounds, &mut live_values);
             let disk = &self.values.0;
             let moved: Option<Vec<_>> = live_values.iter().map(|value| value.read(disk)).collect();
             match moved {
@@ -210,7 +211,7 @@ impl SimMember {
         let Ok(positions) = copying.positions.try_recv() else {
             return Some(copying);
         };
-        self.machine
+        self.state_machine
             .moved(copying.live_values.into_iter().zip(positions));
         None
     }

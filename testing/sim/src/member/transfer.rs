@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, channel};
 use bytes::Bytes;
 use quorate_log::EntryAt;
 use quorate_member::transfer::{Receiving, Sending};
-use quorate_member::{LogRequest, Machine};
+use quorate_member::{LogRequest, StateMachine};
 use quorate_planted::planted;
 
 use super::SimMember;
@@ -28,7 +28,7 @@ pub(crate) enum Incoming {
         positions: Option<Receiver<Vec<EntryAt>>>,
     },
     /// The snapshot is complete. The `Member` decides whether to use it.
-    Received(Box<Machine>),
+    Received(Box<StateMachine>),
 }
 
 impl Incoming {
@@ -36,9 +36,9 @@ impl Incoming {
         matches!(self, Self::None)
     }
 
-    pub(super) fn machine(&mut self) -> &mut Machine {
+    pub(super) fn state_machine(&mut self) -> &mut StateMachine {
         match self {
-            Self::Received(machine) => machine,
+            Self::Received(state_machine) => state_machine,
             Self::None | Self::Receives { .. } => panic!("no whole state was received"),
         }
     }
@@ -54,7 +54,7 @@ impl SimMember {
     /// Starts sending a snapshot to a member and returns its header.
     pub(crate) fn begin_sending(&mut self, to: u64) -> Bytes {
         self.end_sending(to);
-        let sending = Sending::begin(&mut self.machine);
+        let sending = Sending::begin(&mut self.state_machine);
         let head = sending.head();
         self.sending.insert(to, sending);
         head.into()
@@ -64,7 +64,12 @@ impl SimMember {
     pub(crate) fn send_more(&mut self, to: u64, max: usize) -> Option<(Bytes, bool)> {
         let sending = self.sending.get_mut(&to)?;
         let mut out = Vec::new();
-        let framed = sending.frame(&self.machine, &self.values, (max, FRAME_BYTES), &mut out);
+        let framed = sending.frame(
+            &self.state_machine,
+            &self.values,
+            (max, FRAME_BYTES),
+            &mut out,
+        );
         if framed.is_err() && (self.is_corrupt || self.values.0.is_without_power()) {
             return None;
         }
@@ -79,7 +84,7 @@ impl SimMember {
     /// Stops sending the snapshot to a member.
     pub(crate) fn end_sending(&mut self, to: u64) {
         if self.sending.remove(&to).is_some() {
-            self.machine.end_walk();
+            self.state_machine.end_walk();
         }
     }
 
@@ -113,9 +118,9 @@ impl SimMember {
         }
     }
 
-    fn received(&mut self, machine: Machine) {
-        self.member.received_state(machine.applied());
-        self.incoming = Incoming::Received(Box::new(machine));
+    fn received(&mut self, state_machine: StateMachine) {
+        self.member.received_state(state_machine.applied());
+        self.incoming = Incoming::Received(Box::new(state_machine));
     }
 
     /// Runs one step of the threads that receive and save a snapshot.
@@ -145,8 +150,8 @@ impl SimMember {
         if receiving.is_whole()
             && let Incoming::Receives { receiving, .. } = std::mem::take(&mut self.incoming)
         {
-            let machine = receiving.finish().expect("a valid state");
-            self.received(machine);
+            let state_machine = receiving.finish().expect("a valid state");
+            self.received(state_machine);
         }
     }
 }

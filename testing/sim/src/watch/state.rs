@@ -9,7 +9,7 @@ use std::task::Wake;
 
 use bytes::Bytes;
 use quorate_log::EntryAt;
-use quorate_member::{Applied, Committed, Halt, Machine};
+use quorate_member::{Applied, Committed, Halt, StateMachine};
 use quorate_model::Model;
 use quorate_store::{BytesError, Loader, Requester, Store, ValueAt, ValueError, Values};
 use quorate_stream::Hubs;
@@ -37,7 +37,7 @@ pub(super) struct State {
     pub(super) is_locked: bool,
     pub(super) is_quarantined: bool,
     trace: Trace,
-    machine: Machine,
+    state_machine: StateMachine,
     /// The entries from index 1 on. Each is a segment of its own, with the number of its index.
     log: Vec<Bytes>,
     /// The segments up to this one are not in memory.
@@ -72,14 +72,14 @@ impl State {
             is_locked: false,
             is_quarantined: false,
             trace,
-            machine: Machine::default(),
+            state_machine: StateMachine::default(),
             log: Vec::new(),
             cold_segments: 0,
         }
     }
 
     pub(super) fn store(&self) -> &Store {
-        self.machine.store()
+        self.state_machine.store()
     }
 
     /// The member's revision.
@@ -129,13 +129,13 @@ impl State {
 
     /// Purges some compacted changes, and applies entries without publishing them.
     pub(super) fn apply(&mut self, batch: &[Committed]) -> Result<Applied, Halt> {
-        self.machine.purge(1 + self.rng.below(30) as usize);
+        self.state_machine.purge(1 + self.rng.below(30) as usize);
         let values = LogValues {
             log: &self.log,
             cold_segments: 0,
             loaded: &BTreeSet::new(),
         };
-        let applied = self.machine.apply(batch, &values)?;
+        let applied = self.state_machine.apply(batch, &values)?;
         if self.plan.is_mirror {
             let mut outcomes = applied.outcomes.iter();
             let refused = outcomes.find(|(_, outcome)| outcome.result.is_err());
@@ -152,9 +152,9 @@ impl State {
         for row in rows(self.store()) {
             loader.row(row.into()).expect("a row of a walk");
         }
-        let meta = Machine::meta(self.machine.format(), self.machine.time());
-        let copy = Machine::load(self.machine.applied(), &meta, loader);
-        self.machine = copy.expect("the rows of a walk");
+        let meta = StateMachine::meta(self.state_machine.format(), self.state_machine.time());
+        let copy = StateMachine::load(self.state_machine.applied(), &meta, loader);
+        self.state_machine = copy.expect("the rows of a walk");
         self.stats.replacements += 1;
         self.note(format_args!("state replaced"));
     }

@@ -1,6 +1,6 @@
 //! Manual control of a world, for tests of specific cases.
 
-use quorate_member::{Machine, Renewal};
+use quorate_member::{Renewal, StateMachine};
 use quorate_store::command::Operation;
 
 use super::World;
@@ -59,9 +59,9 @@ impl World {
     ///
     /// # Panics
     /// If the member is down.
-    pub fn machine(&self) -> &Machine {
+    pub fn state_machine(&self) -> &StateMachine {
         let member = self.node.member.as_ref();
-        &member.expect("a member that is looked at").machine
+        &member.expect("a member that is looked at").state_machine
     }
 
     /// Renews a lease, through the log if necessary. Returns false if the lease does not exist.

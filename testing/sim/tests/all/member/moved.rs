@@ -87,7 +87,7 @@ fn a_moved_value_is_read_from_its_copy_after_a_restart() {
     write_genesis(disk.clone(), directory, []).expect("it is written");
     let log = Log(disk.clone());
     let opened = Opened::read(disk, directory, CONFIG, 0, &log, &mut |_| {}).expect("it opens");
-    let store = opened.machine.store();
+    let store = opened.state_machine.store();
     for (key, value, segment) in [
         ("a", first, to[0].segment),
         ("b", second, positions[1].1.segment),
@@ -128,17 +128,20 @@ fn segments_with_live_values_are_known_at_startup() {
     drop(journal);
     let Opened {
         mut journal,
-        mut machine,
+        mut state_machine,
         ..
     } = open().expect("it opens");
-    let ((index, term), (meta, mut cursor)) = (machine.applied(), machine.begin_walk());
+    let ((index, term), (meta, mut cursor)) = (state_machine.applied(), state_machine.begin_walk());
     let position = journal.position_for(index, 0);
     let held: Vec<u32> = position.held().collect();
     assert!(!held.is_empty());
     let writer = CheckpointWriter::begin(disk.clone(), directory, index, term, &position, &meta);
     let mut writer = writer.expect("it is begun");
     let mut row = |row: &[u8]| writer.row(row).expect("it is written");
-    while machine.store().walk(&mut cursor, usize::MAX, &mut row) {}
+    while state_machine
+        .store()
+        .walk(&mut cursor, usize::MAX, &mut row)
+    {}
     writer.finish().expect("it is written");
     let schedule = open().expect("it opens").schedule(1);
     assert!(schedule.held().eq(held));

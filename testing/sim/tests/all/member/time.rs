@@ -45,7 +45,7 @@ fn set(ttl_s: u64) -> Operation {
 
 fn lives(world: &World) -> bool {
     world
-        .machine()
+        .state_machine()
         .store()
         .live_version(KEY.as_bytes())
         .is_some()
@@ -63,7 +63,7 @@ fn a_lease_and_its_key_expire_on_time_and_not_earlier() {
     world.pass(2950);
     assert!(lives(&world), "it was kept alive");
     world.pass(1050);
-    assert!(!lives(&world) && world.machine().store().leases().is_empty());
+    assert!(!lives(&world) && world.state_machine().store().leases().is_empty());
     assert!(world.settle());
 }
 
@@ -88,11 +88,11 @@ fn a_ttl_uses_cluster_time_which_pauses_while_the_member_is_down() {
     world.pass(5_000);
     world.request(&put("other", 0));
     world.pass(200);
-    let stamp = world.machine().time();
+    let stamp = world.state_machine().time();
     world.kill(Crash::Lost);
     assert!(world.start() && world.settle());
     assert!(
-        world.machine().time() >= stamp,
+        world.state_machine().time() >= stamp,
         "cluster time does not step back"
     );
     world.pass(4_500);
@@ -108,14 +108,14 @@ fn a_wall_clock_jump_changes_only_the_displayed_expiry() {
     world.request(&set(5));
     world.pass(1_000);
     let displayed_expiry = |world: &World| {
-        let store = world.machine().store();
+        let store = world.state_machine().store();
         let file = store.live_version(KEY.as_bytes()).unwrap();
         file.expiry.deadline().unwrap().shown.0
     };
     let before = displayed_expiry(&world);
     world.jump_wall(86_400_000);
     world.pass(3_500);
-    assert!(lives(&world) && world.machine().store().leases().contains_key(&1));
+    assert!(lives(&world) && world.state_machine().store().leases().contains_key(&1));
     world.request(&set(5));
     world.pass(300);
     assert!(displayed_expiry(&world) > before + 86_400_000);
@@ -123,7 +123,7 @@ fn a_wall_clock_jump_changes_only_the_displayed_expiry() {
     world.pass(4_600);
     assert!(lives(&world), "five seconds from the second write on");
     world.pass(1_200);
-    assert!(!lives(&world) && world.machine().store().leases().is_empty());
+    assert!(!lives(&world) && world.state_machine().store().leases().is_empty());
 }
 
 #[test]
@@ -135,11 +135,11 @@ fn cluster_time_resumes_after_the_timestamp_of_an_unapplied_entry() {
     world.request(&put("other", 0));
     world.turn_only();
     world.disk_only();
-    let applied = world.machine().applied();
+    let applied = world.state_machine().applied();
     world.kill(Crash::Lost);
     assert!(world.start());
     assert_eq!(
-        world.machine().applied(),
+        world.state_machine().applied(),
         applied,
         "the stamp lies behind what is applied"
     );
@@ -159,7 +159,7 @@ fn a_regranted_lease_outlives_the_deadline_of_its_predecessor() {
     world.request(&grant(1, 60));
     world.turn_only();
     world.pass(2_000);
-    let store = world.machine().store();
+    let store = world.state_machine().store();
     assert_eq!(store.leases()[&1].ttl_s, 60);
     assert!(world.settle());
 }

@@ -16,7 +16,7 @@ use crate::reclaim::Wanted;
 
 /// The replicated state, and the last entry applied to it.
 #[derive(Debug, Default)]
-pub struct Machine {
+pub struct StateMachine {
     store: Store,
     /// Index and term of the last entry applied.
     applied: (u64, u64),
@@ -52,7 +52,7 @@ pub struct Applied {
     pub notice: Notice,
 }
 
-/// What the consensus layer needs to know about the entries that its machine applied.
+/// What the consensus layer needs to know about the entries that its state machine applied.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Notice {
     /// Index of the last applied entry.
@@ -140,7 +140,7 @@ impl LeaseEvent {
     }
 }
 
-impl Machine {
+impl StateMachine {
     /// The key space.
     pub fn store(&self) -> &Store {
         &self.store
