@@ -70,8 +70,8 @@ impl From<&KeyValue> for ObservedNode {
     }
 }
 
-impl From<&tree::Node> for ObservedNode {
-    fn from(node: &tree::Node) -> Self {
+impl From<&tree::EventNode> for ObservedNode {
+    fn from(node: &tree::EventNode) -> Self {
         Self {
             value: node.value.clone(),
             created: node.created.get(),

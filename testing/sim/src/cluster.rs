@@ -41,7 +41,7 @@ pub use stalls::{slow_disk, slow_disks, stopped_leader};
 use crate::disk::Crash;
 use crate::ledger::{Ledger, NewCommand, describe};
 use crate::member::{Bootstrap, MemberEvent, SimMember, StopReason, first_member};
-use crate::node::Node;
+use crate::node::SimNode;
 use crate::requests::{ReadKey, Requests};
 use crate::rng::Rng;
 use crate::tally::{Fault, Tally};
@@ -96,7 +96,7 @@ pub struct Cluster {
     rng: Rng,
     trace: Trace,
     now_ms: u64,
-    nodes: BTreeMap<u64, Node>,
+    nodes: BTreeMap<u64, SimNode>,
     network: Network,
     streams: Streams,
     ledger: Ledger,
@@ -160,7 +160,7 @@ impl Cluster {
         let members: Vec<_> = ids.iter().map(|id| first_member(*id)).collect();
         let node = |id: u64| {
             let members = members.clone();
-            let mut node = Node::new(Bootstrap { id, members }, plan.sizes.clone(), 0);
+            let mut node = SimNode::new(Bootstrap { id, members }, plan.sizes.clone(), 0);
             node.disk_pace = plan.disk_pace;
             (id, node)
         };
@@ -223,7 +223,7 @@ impl Cluster {
 
     /// # Panics
     /// If no member ever had this id.
-    fn node(&mut self, id: u64) -> &mut Node {
+    fn node(&mut self, id: u64) -> &mut SimNode {
         self.nodes.get_mut(&id).expect("a member")
     }
 
@@ -299,7 +299,8 @@ impl Cluster {
 
     /// Delivers frames.
     fn deliver(&mut self) {
-        let alive = |(id, node): (&u64, &Node)| node.member.is_some().then_some((*id, node.life));
+        let alive =
+            |(id, node): (&u64, &SimNode)| node.member.is_some().then_some((*id, node.life));
         let lives: BTreeMap<u64, u64> = self.nodes.iter().filter_map(alive).collect();
         for event in self.network.run(self.now_ms, &lives, &mut self.rng) {
             let (to, input) = match event {
@@ -418,7 +419,7 @@ impl Cluster {
             }
             MemberEvent::SendsState(to) => self.send_state(id, to),
             MemberEvent::Diverged(members) => {
-                let diverged = |id: &u64| self.nodes.get(id).is_some_and(Node::may_diverge);
+                let diverged = |id: &u64| self.nodes.get(id).is_some_and(SimNode::may_diverge);
                 let is_true = !members.is_empty() && members.iter().all(diverged);
                 assert!(is_true, "{members:?} are reported as diverged");
                 self.stats.diverged += 1;
@@ -460,7 +461,7 @@ impl Cluster {
                 let members = Vec::new();
                 let starts_ms = self.now_ms + self.rng.below(500);
                 let sizes = self.plan.sizes.clone();
-                let node = Node::new(Bootstrap { id: *id, members }, sizes, starts_ms);
+                let node = SimNode::new(Bootstrap { id: *id, members }, sizes, starts_ms);
                 self.nodes.insert(*id, node);
             }
             MemberChange::Remove => {

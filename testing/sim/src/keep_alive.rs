@@ -14,7 +14,7 @@ use quorate_stream::{KeepAliveLimits, RenewalBatch};
 
 use crate::ledger::Ledger;
 use crate::member::{ALONE, Bootstrap, MemberEvent, SimMember, first_member};
-use crate::node::Node;
+use crate::node::SimNode;
 use crate::plan::Plan;
 use crate::rng::Rng;
 use crate::tally::Tally;
@@ -68,7 +68,7 @@ struct World {
     rng: Rng,
     trace: Trace,
     now_ms: u64,
-    node: Node,
+    node: SimNode,
     ledger: Ledger,
     limits: KeepAliveLimits,
     /// The number and the TTL of the punctual client's leases.
@@ -91,7 +91,7 @@ impl World {
             segment_bytes: 16 << 10,
             ..Plan::draw(seed)
         };
-        let mut node = Node::new(Bootstrap::alone(), plan, 0);
+        let mut node = SimNode::new(Bootstrap::alone(), plan, 0);
         node.start(0, 1000, &mut rng).expect("an empty disk");
         let (leases, batches) = (4 + rng.below(100) as usize, 1 + rng.below(4) as usize);
         let limits = KeepAliveLimits {

@@ -19,7 +19,7 @@ const IDLE_MS: u64 = 100;
 const WALL_START: u64 = 1_700_000_000_000;
 
 #[derive(Default)]
-pub(crate) struct Node {
+pub(crate) struct SimNode {
     pub(crate) bootstrap: Bootstrap,
     pub(crate) force: Option<ForceRequest>,
     pub(crate) disk: SimDisk,
@@ -73,7 +73,7 @@ struct Clock {
     wall_jump_ms: u64,
 }
 
-impl Node {
+impl SimNode {
     pub(crate) fn new(bootstrap: Bootstrap, plan: Plan, starts_ms: u64) -> Self {
         Self {
             bootstrap,

@@ -15,7 +15,7 @@ use crate::compare::READS;
 use crate::disk::{Crash, SimDisk};
 use crate::ledger::describe;
 use crate::member::{ALONE, Bootstrap, MemberEvent, SimMember, StopReason};
-use crate::node::{Node, THREAD_INTERVAL_MS};
+use crate::node::{SimNode, THREAD_INTERVAL_MS};
 use crate::oracle::Oracle;
 use crate::plan::Plan;
 use crate::rng::Rng;
@@ -34,7 +34,7 @@ const OWN_ALARM: Alarm = Alarm {
 
 /// A member in its simulated environment.
 pub struct World {
-    pub(crate) node: Node,
+    pub(crate) node: SimNode,
     rng: Rng,
     trace: Trace,
     oracle: Oracle,
@@ -80,7 +80,7 @@ impl World {
     pub fn new(plan: Plan, trace: Trace) -> Self {
         Self {
             rng: Rng::new(plan.seed),
-            node: Node::new(Bootstrap::alone(), plan, 0),
+            node: SimNode::new(Bootstrap::alone(), plan, 0),
             trace,
             oracle: Oracle::default(),
             now_ms: 0,

@@ -3,7 +3,7 @@
 //! Source: docs/spec/v2-api.md §1.2.
 
 use quorate_store::auth::Rights;
-use quorate_store::tree::{Event, FileOrDir, Node};
+use quorate_store::tree::{Event, EventNode, FileOrDir};
 use quorate_store::{
     Action, ClusterTime, Deadline, KeyRange, Revision, UnixMs, ValueError, Values,
 };
@@ -133,7 +133,7 @@ pub(super) fn action_name(action: Action) -> &'static str {
     }
 }
 
-fn event_node(out: &mut Vec<u8>, node: &Node, timed: Option<(UnixMs, i64)>) {
+fn event_node(out: &mut Vec<u8>, node: &EventNode, timed: Option<(UnixMs, i64)>) {
     fields(out, &node.path, node.value.as_deref(), node.dir, timed);
     indexes(out, node.modified, node.created);
 }

@@ -19,20 +19,20 @@ const LAST_INDEX: u64 = Revision::MAX_ASSIGNED.get();
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Snapshot {
-    pub(super) root: Node,
+    pub(super) root: SnapshotNode,
     pub(super) current_index: u64,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(super) struct Node {
+pub(super) struct SnapshotNode {
     path: String,
     created_index: u64,
     modified_index: u64,
     expire_time: String,
     value: String,
     /// `None` for a key.
-    children: Option<BTreeMap<String, Node>>,
+    children: Option<BTreeMap<String, SnapshotNode>>,
 }
 
 /// Keys and directories by path.
@@ -44,7 +44,11 @@ pub(super) struct Nodes {
 
 impl Nodes {
     /// Adds a node with its children. Values go to `replay`.
-    pub(super) fn add(&mut self, node: Node, replay: &mut Replay<'_>) -> Result<(), ImportError> {
+    pub(super) fn add(
+        &mut self,
+        node: SnapshotNode,
+        replay: &mut Replay<'_>,
+    ) -> Result<(), ImportError> {
         let path = path(node.path.as_bytes())?;
         let deadline = deadline(&node.expire_time);
         let deadline = deadline.map_err(|error| invalid(format!("{}: {error}", node.path)))?;

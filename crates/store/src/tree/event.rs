@@ -24,14 +24,14 @@ pub struct Event {
     /// The proposing member's wall clock; see [`Self::left_ms`].
     pub wall: UnixMs,
     /// The node afterwards.
-    pub node: Node,
+    pub node: EventNode,
     /// The node before.
-    pub previous: Option<Node>,
+    pub previous: Option<EventNode>,
 }
 
 /// A node in an event, without its children.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Node {
+pub struct EventNode {
     /// Its path.
     pub path: Key,
     /// A file's value, unless it was deleted.
@@ -86,7 +86,7 @@ impl Event {
                 let version = store
                     .version_written_at(key, *revision)
                     .expect("a change's version");
-                let mut node = Node::of_file(key, version, values)?;
+                let mut node = EventNode::of_file(key, version, values)?;
                 if version.count == 0 {
                     // A deletion has no value, which is not the same as an empty one.
                     node.value = None;
@@ -103,7 +103,7 @@ impl Event {
                 // The event's `modifiedIndex` is its own index, although an update keeps the stored
                 // one.
                 let (created, modified) = (version.created, *revision);
-                let node = Node::of_dir(
+                let node = EventNode::of_dir(
                     key,
                     DirImage {
                         created,
@@ -122,8 +122,8 @@ impl Event {
         // A creation reports no previous node, even if keys below it implied a directory.
         let previous = match (v2_event.action, previous) {
             (Action::Create, _) | (_, None) => None,
-            (_, Some(FileOrDir::File(version))) => Some(Node::of_file(key, version, values)?),
-            (_, Some(FileOrDir::Dir(image))) => Some(Node::of_dir(key, image)),
+            (_, Some(FileOrDir::File(version))) => Some(EventNode::of_file(key, version, values)?),
+            (_, Some(FileOrDir::Dir(image))) => Some(EventNode::of_dir(key, image)),
         };
         let (action, revision, wall) = (v2_event.action, *revision, *wall);
         Ok(Some(Self {
@@ -136,7 +136,7 @@ impl Event {
     }
 }
 
-impl Node {
+impl EventNode {
     fn of_file(path: &Key, version: &KeyVersion, values: &dyn Values) -> Result<Self, ValueError> {
         Ok(Self {
             path: path.clone(),
@@ -350,7 +350,7 @@ mod tests {
 
     #[test]
     fn remaining_ttl_does_not_depend_on_wall_clocks() {
-        let node = |at, shown| Node {
+        let node = |at, shown| EventNode {
             path: Key::from(&b"/a"[..]),
             value: None,
             dir: false,
@@ -364,7 +364,7 @@ mod tests {
         // Set for 100 s by a member whose clock is an hour ahead, and 40 s later by another one.
         let (first, second) = (node(100_000, 3_700_000), node(140_000, 140_000));
         let left_ms =
-            |event: &Event, node: &Node| node.deadline.as_ref().map(|at| event.left_ms(at));
+            |event: &Event, node: &EventNode| node.deadline.as_ref().map(|at| event.left_ms(at));
         let event = Event {
             action: Action::Set,
             revision: Revision::ZERO,

@@ -1,6 +1,6 @@
 //! v2's writes with their responses, and the expiration of TTLs.
 
-use quorate_store::tree::{Condition, Event, Node, Op, Refusal, Request, Write};
+use quorate_store::tree::{Condition, Event, EventNode, Op, Refusal, Request, Write};
 use quorate_store::{Action, ClusterTime, Deadline, Revision, UnixMs};
 
 use super::apply::Apply;
@@ -266,7 +266,7 @@ impl Apply<'_> {
         self.event(action, node, previous)
     }
 
-    fn event(&self, action: Action, node: Node, previous: Option<Node>) -> Event {
+    fn event(&self, action: Action, node: EventNode, previous: Option<EventNode>) -> Event {
         let previous = previous.filter(|_| action != Action::Create);
         let (revision, wall) = (Revision::new(self.revision), self.command.wall);
         Event {
@@ -293,8 +293,8 @@ fn compare(condition: &Condition, file: &File) -> Result<(), Refusal> {
     Err(Refusal::CompareFailed { value, index })
 }
 
-fn file_node(path: &[u8], file: &File) -> Node {
-    Node {
+fn file_node(path: &[u8], file: &File) -> EventNode {
+    EventNode {
         path: path.into(),
         value: Some(file.value.clone()),
         dir: false,
@@ -304,8 +304,8 @@ fn file_node(path: &[u8], file: &File) -> Node {
     }
 }
 
-fn dir_node(path: &[u8], dir: &Dir) -> Node {
-    Node {
+fn dir_node(path: &[u8], dir: &Dir) -> EventNode {
+    EventNode {
         path: path.into(),
         value: None,
         dir: true,

@@ -9,7 +9,7 @@ use quorate_member::handshake::{Dial, Handshake, Hello, MemberView, PeerUrls, St
 use quorate_store::{Operation, Outcome, Store};
 
 use crate::member::SimMember;
-use crate::node::Node;
+use crate::node::SimNode;
 
 /// The start time of a host that stays down.
 pub(super) const NEVER: u64 = u64::MAX;
@@ -35,7 +35,7 @@ pub(super) enum Fate {
 
 #[derive(Default)]
 pub(super) struct Host {
-    pub(super) node: Node,
+    pub(super) node: SimNode,
     /// The truth that members cannot see: hosts with different numbers must not exchange frames.
     pub(super) history: u64,
     pub(super) fate: Fate,

@@ -13,7 +13,7 @@ use quorate_store::{MemberInfo, Operation};
 use super::host::{Fate, Host, NEVER, Process, Response, url};
 use crate::disk::{Crash, SimDisk};
 use crate::member::{Bootstrap, MemberEvent, first_member};
-use crate::node::Node;
+use crate::node::SimNode;
 use crate::plan::Plan;
 use crate::rng::Rng;
 use crate::tally::{Fault, Tally};
@@ -134,7 +134,7 @@ impl Site {
     /// Replaces the directory of a host. It starts soon.
     pub(super) fn install(&mut self, index: usize, disk: SimDisk, history: u64) {
         let starts_ms = self.now_ms + self.rng.below(600);
-        let mut node = Node::new(Bootstrap::default(), self.plan.clone(), starts_ms);
+        let mut node = SimNode::new(Bootstrap::default(), self.plan.clone(), starts_ms);
         (node.disk, node.life) = (disk, self.hosts[index].node.life);
         self.hosts[index] = Host {
             node,

@@ -9,7 +9,7 @@ use super::plan::ClusterPlan;
 use super::{Cluster, ClusterStats, stalls};
 use crate::disk::Crash;
 use crate::member::SimMember;
-use crate::node::Node;
+use crate::node::SimNode;
 use crate::tally::Fault;
 use crate::trace::Trace;
 use crate::workload;
@@ -24,7 +24,7 @@ pub fn missed_put(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     let mut next_ms = 2_000;
     while cluster.now_ms < until {
         // If one of three members has diverged and another one needs a snapshot, there is no majority to trust.
-        if cluster.plan.members > 3 || !cluster.nodes.values().any(Node::is_diverging) {
+        if cluster.plan.members > 3 || !cluster.nodes.values().any(SimNode::is_diverging) {
             cluster.inject_faults();
         }
         cluster.let_clients_act();
@@ -249,7 +249,7 @@ impl Cluster {
             node.diverged_checkpoints = 3;
         }
         let last = self.ledger.last_index();
-        let is_right = |(id, node): (&u64, &Node)| {
+        let is_right = |(id, node): (&u64, &SimNode)| {
             !node.may_diverge() && self.applied(*id).is_some_and(|applied| applied + 50 > last)
         };
         self.nodes.iter().all(is_right)

@@ -7,7 +7,7 @@ use quorate_store::KeyRange;
 use super::Cluster;
 use crate::compare::everything;
 use crate::member::SimMember;
-use crate::node::Node;
+use crate::node::SimNode;
 use crate::watchers::{TreeWatcher, Watcher};
 
 #[derive(Debug)]
@@ -72,13 +72,13 @@ impl Cluster {
 }
 
 /// Whether a member can serve watchers: its state and all its values are correct.
-fn can_serve(node: &Node) -> bool {
+fn can_serve(node: &SimNode) -> bool {
     let has_state = |member: &SimMember| {
         !member.is_quarantined() && !member.state_machine.store().members().is_empty()
     };
     !node.may_diverge() && !node.is_corrupt && node.member.as_ref().is_some_and(has_state)
 }
 
-fn visible_member(node: &Node) -> &SimMember {
+fn visible_member(node: &SimNode) -> &SimMember {
     node.member.as_ref().expect("it shows its state")
 }
