@@ -3,10 +3,10 @@
 //! The reserve is [`RESERVE_SEGMENTS`] spare files of a segment's length, and one file as long as a checkpoint may
 //! become. Their blocks are allocated, their contents are meaningless. There may be one more spare file, which becomes
 //! the next segment. A segment is created from a spare beyond the reserve, else from free space, else from the reserve.
-//! After the latter, the disk is *short* (of space) until the reserve is complete again and there is space for one more
+//! After the latter, the disk is *low on space* until the reserve is complete again and there is space for one more
 //! segment.
 //!
-//! Owns the spare files and their names. Never decides what to do when the disk is short.
+//! Owns the spare files and their names. Never decides what to do when the disk is low on space.
 //!
 //! RESERVE-1: the file of a freed segment is overwritten only after its rename to a spare is durable.
 //! RESERVE-2: the reserve is used only after the disk had no free space, until it is complete again.
@@ -33,7 +33,7 @@ pub struct Reserve<D> {
     directory: DirectoryId,
     segment_bytes: u32,
     checkpoint_bytes: u64,
-    is_short: bool,
+    is_low_on_space: bool,
 }
 
 /// The reserved space.
@@ -44,25 +44,25 @@ pub struct ReserveState {
     /// Space for a checkpoint, in bytes.
     pub checkpoint_bytes: u64,
     /// The disk was full, and has not had enough space since.
-    pub is_short: bool,
+    pub is_low_on_space: bool,
 }
 
 impl<D: Disk> Reserve<D> {
-    /// `checkpoint_bytes` is the maximum length of a checkpoint; `is_short` says whether the disk was short
+    /// `checkpoint_bytes` is the maximum length of a checkpoint; `is_low_on_space` says whether the disk was low on space
     /// when the member stopped. Nothing is reserved until [`Self::fill`].
     pub fn new(
         disk: D,
         directory: DirectoryId,
         segment_bytes: u32,
         checkpoint_bytes: u64,
-        is_short: bool,
+        is_low_on_space: bool,
     ) -> Self {
         Self {
             disk,
             directory,
             segment_bytes,
             checkpoint_bytes,
-            is_short,
+            is_low_on_space,
         }
     }
 
@@ -74,7 +74,7 @@ impl<D: Disk> Reserve<D> {
         Ok(ReserveState {
             segments: spares(&self.disk, self.segment_bytes)?.len(),
             checkpoint_bytes: checkpoint_bytes(&self.disk)?,
-            is_short: self.is_short,
+            is_low_on_space: self.is_low_on_space,
         })
     }
 
@@ -89,12 +89,16 @@ impl<D: Disk> Reserve<D> {
     /// # Errors
     /// Those of the disk; [`DiskErrorKind::Full`] if the reserve is used up.
     pub fn prepare(&mut self, number: u32) -> Result<(), DiskError> {
-        // While the disk is short, all spares are used first, and free space is left for a checkpoint.
-        let min_spares = if self.is_short { 0 } else { RESERVE_SEGMENTS };
+        // While the disk is low on space, all spares are used first, and free space is left for a checkpoint.
+        let min_spares = if self.is_low_on_space {
+            0
+        } else {
+            RESERVE_SEGMENTS
+        };
         let (disk, directory) = (&self.disk, self.directory);
         let prepared = prepare(disk, directory, number, self.segment_bytes, min_spares);
         // The flag is only set here. `fill` clears it once there is space again.
-        self.is_short |= match &prepared {
+        self.is_low_on_space |= match &prepared {
             Ok(had_room) => !had_room,
             Err(error) => error.kind == DiskErrorKind::Full,
         };
@@ -124,15 +128,15 @@ impl<D: Disk> Reserve<D> {
         self.disk.sync_dir()
     }
 
-    /// Completes the reserve. If the disk is short, also adds one more spare segment: once that succeeds, it
-    /// is no longer short.
+    /// Completes the reserve. If the disk is low on space, also adds one more spare segment: once that succeeds, it
+    /// is no longer low on space.
     ///
     /// # Errors
     /// Those of the disk, except [`DiskErrorKind::Full`].
     pub fn fill(&mut self) -> Result<(), DiskError> {
         match self.try_fill() {
-            Ok(()) => self.is_short = false,
-            Err(error) if error.kind == DiskErrorKind::Full => self.is_short = true,
+            Ok(()) => self.is_low_on_space = false,
+            Err(error) if error.kind == DiskErrorKind::Full => self.is_low_on_space = true,
             Err(other) => return Err(other),
         }
         Ok(())
@@ -141,7 +145,7 @@ impl<D: Disk> Reserve<D> {
     fn try_fill(&self) -> Result<(), DiskError> {
         self.remove_others()?;
         // Allocating one more segment proves that the disk has space again.
-        let target = RESERVE_SEGMENTS + usize::from(self.is_short);
+        let target = RESERVE_SEGMENTS + usize::from(self.is_low_on_space);
         let mut spare_files = spares(&self.disk, self.segment_bytes)?;
         // The checkpoint's space comes first, because no segment is freed without a checkpoint.
         match self.fill_checkpoint() {

@@ -108,7 +108,7 @@ impl SpaceCheck {
             _ if needs_alarm && !planted!(RefusesBeforeAlarm) => {
                 self.stage = Stage::AlarmRequested;
                 let refusal = Space {
-                    is_short: is_disk_low,
+                    is_low_on_space: is_disk_low,
                     refused_for_disk: is_disk_low,
                     refused_for_quota: if is_over_quota { self.growth_bytes } else { 0 },
                 };

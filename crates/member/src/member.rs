@@ -111,7 +111,7 @@ pub struct Member {
     install: Install,
     /// As last reported to the owner. The owner reads the initial value from [`Consensus::quarantine`].
     quarantine: Option<Quarantine>,
-    is_short: bool,
+    is_low_on_space: bool,
     has_ticked: bool,
     /// When a removed member stops.
     stops: Option<Monotonic>,
@@ -143,7 +143,7 @@ impl Member {
             purge_target: Revision::ZERO,
             changes: 0,
             install: Install::None,
-            is_short: false,
+            is_low_on_space: false,
             has_ticked: false,
             stops: None,
         })
@@ -269,7 +269,7 @@ impl Member {
                         );
                         let checkpoints = self.schedule.taken(position, bytes);
                         // While other members need the log, its segments are kept until a later checkpoint.
-                        if self.is_short || !self.consensus.needs_log() {
+                        if self.is_low_on_space || !self.consensus.needs_log() {
                             out.push(Effect::Free(checkpoints));
                         }
                         bytes + self.sizes.checkpoint_growth
@@ -293,7 +293,7 @@ impl Member {
             Done::Purge(purged) => {
                 // Another compaction may have been applied since the purge ran.
                 self.is_purged = purged == Purged::All && self.purge_target == self.compacted;
-                if self.is_purged && self.is_short {
+                if self.is_purged && self.is_low_on_space {
                     // The purged versions may have been the last ones in some segments.
                     self.free_early();
                 }
@@ -318,8 +318,9 @@ impl Member {
     ) -> Result<(), Halt> {
         self.advance_install(now, out)?;
         // The disk has just filled up. Only checkpoints allow segments to be freed.
-        let was_short = std::mem::replace(&mut self.is_short, conditions.kept.is_short);
-        if self.is_short && !was_short {
+        let was_low_on_space =
+            std::mem::replace(&mut self.is_low_on_space, conditions.kept.is_low_on_space);
+        if self.is_low_on_space && !was_low_on_space {
             self.free_early();
         }
         let changes = std::mem::take(&mut self.changes);
@@ -377,7 +378,7 @@ impl Member {
         self.forced_checkpoints = self.forced_checkpoints.saturating_sub(1);
         self.is_checkpointing = true;
         // Older entries are useful only to other members, and cost disk space.
-        let recent_bytes = match self.consensus.members().len() > 1 && !self.is_short {
+        let recent_bytes = match self.consensus.members().len() > 1 && !self.is_low_on_space {
             true => self.settings.replay_bytes,
             false => 0,
         };
@@ -391,10 +392,10 @@ impl Member {
             return;
         }
         // Segments are freed only after two more checkpoints, so reclaiming must free enough space. If the disk
-        // is short, the copies (at most `least` bytes) must fit into a reserved segment, or into the rest of
+        // is low on space, the copies (at most `least` bytes) must fit into a reserved segment, or into the rest of
         // the last one.
         let segment_bytes = u64::from(self.sizes.segment_bytes);
-        let least = match (self.is_short, conditions.kept.segments) {
+        let least = match (self.is_low_on_space, conditions.kept.segments) {
             (true, 0) => segment_bytes / 2,
             (true, _) => segment_bytes,
             (false, _) => self.schedule.threshold().max(self.sizes.reclaim_bytes),

@@ -83,9 +83,9 @@ impl StateLimits {
 /// The disk, and the writes that were refused since the last decision.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Space {
-    /// The disk is short of space.
-    pub is_short: bool,
-    /// A write was refused because the disk is short of space.
+    /// The disk is low on space.
+    pub is_low_on_space: bool,
+    /// A write was refused because the disk is low on space.
     pub refused_for_disk: bool,
     /// The size of the largest write that was refused because of the quota, in bytes; 0 for none.
     pub refused_for_quota: u64,
@@ -109,7 +109,7 @@ impl Space {
 pub struct Upkeep {
     limits: StateLimits,
     own: Alarm,
-    was_short: bool,
+    was_low_on_space: bool,
     /// The largest write over the quota when the alarm was raised, in bytes.
     refused_bytes: u64,
     /// The store's revision at the last check of the quota.
@@ -142,7 +142,7 @@ impl Upkeep {
                 member,
                 kind: AlarmKind::NoSpace,
             },
-            was_short: false,
+            was_low_on_space: false,
             refused_bytes: 0,
             checked: Revision::ZERO,
             should_raise: None,
@@ -227,17 +227,18 @@ impl Upkeep {
         let before = std::mem::replace(&mut self.checked, store.revision());
         // Zero means that this is the first check, which has nothing to compare with.
         let has_grown = ![Revision::ZERO, store.revision()].contains(&before);
-        let is_full = space.is_short || self.limits.is_over_quota(store, 0);
+        let is_full = space.is_low_on_space || self.limits.is_over_quota(store, 0);
         let is_overrun = has_grown && store.members().len() > 1 && is_full;
-        let was_short = std::mem::replace(&mut self.was_short, space.is_short);
+        let was_low_on_space = std::mem::replace(&mut self.was_low_on_space, space.is_low_on_space);
         // A full disk raises the alarm once, and again only after another refused write (UPKEEP-1).
-        let is_short = space.is_short && (space.refused_for_disk || !was_short);
+        let is_low_on_space =
+            space.is_low_on_space && (space.refused_for_disk || !was_low_on_space);
         let raised = store.alarms().get(&self.own);
-        if raised.is_none() && (is_over || is_overrun || is_short) {
+        if raised.is_none() && (is_over || is_overrun || is_low_on_space) {
             self.refused_bytes = refused;
             self.should_raise = Some(true);
         } else if raised == Some(&AlarmBy::Member)
-            && !space.is_short
+            && !space.is_low_on_space
             && self.limits.has_space(store, self.refused_bytes)
         {
             self.should_raise = Some(false);
@@ -382,7 +383,7 @@ mod tests {
         let (alarm, low_on_space) = (
             upkeep.own,
             Space {
-                is_short: true,
+                is_low_on_space: true,
                 ..Space::default()
             },
         );
@@ -469,7 +470,7 @@ mod tests {
         };
         let (mut upkeep, mut store) = (upkeep(MINUTE, 0), Store::with_members([1, 2].map(member)));
         let full = Space {
-            is_short: true,
+            is_low_on_space: true,
             ..Space::default()
         };
         let raise = no_space(1, true, AlarmBy::Member);

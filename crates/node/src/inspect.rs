@@ -106,7 +106,9 @@ impl Inspector {
             db_size_in_use: live_bytes,
             quota: config.quota_bytes.unwrap_or(0),
             disk_free: self.space.free_bytes().unwrap_or(0),
-            is_disk_short: self.disk_reserve().is_some_and(|reserve| reserve.is_short),
+            is_disk_short: self
+                .disk_reserve()
+                .is_some_and(|reserve| reserve.is_low_on_space),
             quarantine: self.state.quarantine().map(describe).unwrap_or_default(),
             certificates: self.certificates(now),
             started_at: self.process.started().0.0,

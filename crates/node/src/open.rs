@@ -242,7 +242,7 @@ impl Running {
         let (reserve, reserved) = watch::channel(None);
         let room = ReserveOptions {
             checkpoint_bytes: longest_checkpoint(&disk)? + sizes.checkpoint_growth,
-            is_short: alarms.get(&own) == Some(&AlarmBy::Member),
+            is_low_on_space: alarms.get(&own) == Some(&AlarmBy::Member),
             kept: reserve,
         };
         let limits = StateLimits {

@@ -146,7 +146,7 @@ impl Proposer {
         loop {
             let advanced = self.reader.view(|store| {
                 (
-                    check.advance(&space.limits, store, space.is_short()),
+                    check.advance(&space.limits, store, space.is_low_on_space()),
                     store.revision(),
                 )
             });

@@ -72,13 +72,14 @@ impl Space {
     }
 
     /// Whether the disk ran out of space and has not recovered since.
-    pub(super) fn is_short(&self) -> bool {
-        self.reserve().is_some_and(|reserve| reserve.is_short)
+    pub(super) fn is_low_on_space(&self) -> bool {
+        self.reserve()
+            .is_some_and(|reserve| reserve.is_low_on_space)
     }
 
     /// Whether the disk is short of space, or more than half of the quota is used.
     pub(super) fn is_low(&self, store: &Store) -> bool {
-        self.is_short() || self.limits.is_over_quota(store, store.live_bytes())
+        self.is_low_on_space() || self.limits.is_over_quota(store, store.live_bytes())
     }
 
     pub(super) fn delayed_writes(&self) -> u64 {
@@ -93,7 +94,7 @@ impl Space {
     /// The space for the next decision about the alarm; `None` before the disk's reserve is known.
     pub(super) fn take(&self) -> Option<quorate_member::Space> {
         self.reserve().map(|reserve| quorate_member::Space {
-            is_short: reserve.is_short,
+            is_low_on_space: reserve.is_low_on_space,
             ..std::mem::take(&mut *self.refusals())
         })
     }

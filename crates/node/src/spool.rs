@@ -164,7 +164,7 @@ impl Spool {
 
     fn free_bytes(&self) -> u64 {
         match self.reader.space.reserve() {
-            Some(reserve) if reserve.is_short => 0,
+            Some(reserve) if reserve.is_low_on_space => 0,
             Some(_) | None => self.reader.space.free_bytes().unwrap_or(u64::MAX),
         }
     }

@@ -160,7 +160,7 @@ impl SimMember {
 
     /// Whether a write failed because the disk was full, and there is still not enough space.
     pub(crate) fn is_low_on_space(&self) -> bool {
-        self.log.files().kept.is_short
+        self.log.files().kept.is_low_on_space
     }
 
     pub(crate) fn is_purged(&self) -> bool {
@@ -238,7 +238,7 @@ impl SimMember {
         }
         if ticked || self.refusals.has_refused() {
             let space = Space {
-                is_short: self.is_low_on_space(),
+                is_low_on_space: self.is_low_on_space(),
                 ..std::mem::take(&mut self.refusals)
             };
             let (store, member) = (self.state_machine.store(), &self.member);

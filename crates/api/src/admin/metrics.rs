@@ -250,7 +250,7 @@ fn disk(out: &mut Text, node: &Node) {
     if let Some(reserve) = node.inspector().disk_reserve() {
         out.gauge("quorate_spare_segments", reserve.segments);
         out.gauge("quorate_checkpoint_reserve_bytes", reserve.checkpoint_bytes);
-        out.gauge("quorate_disk_short", u8::from(reserve.is_short));
+        out.gauge("quorate_disk_short", u8::from(reserve.is_low_on_space));
     }
 }
 

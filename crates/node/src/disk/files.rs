@@ -21,7 +21,7 @@ pub struct ReserveOptions {
     /// Size of the longest checkpoint that the reserve must hold, in bytes.
     pub checkpoint_bytes: u64,
     /// The disk was short of space when the member stopped.
-    pub is_short: bool,
+    pub is_low_on_space: bool,
     /// Receives the state of the reserve after each job.
     pub kept: watch::Sender<Option<ReserveState>>,
 }
@@ -56,7 +56,7 @@ impl Files {
             journal.directory(),
             journal.config().segment_bytes,
             room.checkpoint_bytes,
-            room.is_short,
+            room.is_low_on_space,
         );
         let (jobs, todo) = channel::<FileJob>();
         let (report, done) = channel();
@@ -86,7 +86,7 @@ impl Files {
 
     /// While the disk is short of space, retries to fill the reserve. Returns when to call this again.
     pub(super) fn retry_if_short(&mut self) -> Duration {
-        if !self.kept.borrow().is_some_and(|kept| kept.is_short) {
+        if !self.kept.borrow().is_some_and(|kept| kept.is_low_on_space) {
             return Duration::MAX;
         }
         if self.pending == 0 && self.filled.elapsed() >= RETRY {

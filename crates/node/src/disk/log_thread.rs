@@ -162,7 +162,7 @@ mod tests {
     fn room() -> ReserveOptions {
         ReserveOptions {
             checkpoint_bytes: 1 << 10,
-            is_short: false,
+            is_low_on_space: false,
             kept: watch::Sender::new(None),
         }
     }

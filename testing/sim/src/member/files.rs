@@ -28,7 +28,7 @@ impl SimFiles {
 
     /// Runs all jobs. While the disk is full, tries again to fill the reserve.
     pub(super) fn work(&mut self) {
-        if self.jobs.is_empty() && self.kept.is_short {
+        if self.jobs.is_empty() && self.kept.is_low_on_space {
             self.send(FileJob::Reserve(0));
         }
         for job in std::mem::take(&mut self.jobs) {
