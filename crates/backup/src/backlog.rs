@@ -47,8 +47,8 @@ impl Backlog {
                 *first += 1;
             }
             let at = ValueAt {
-                segment: entry.place.segment,
-                offset: entry.place.offset,
+                segment: entry.location.segment,
+                offset: entry.location.offset,
                 len: u32::try_from(entry.data.len()).expect("it lies within its segment"),
                 crc: crc_fast::crc32_iscsi(&entry.data),
             };
@@ -93,7 +93,7 @@ mod tests {
                 index,
                 term: index,
                 data: bytes::Bytes::new(),
-                place: quorate_log::EntryAt {
+                location: quorate_log::EntryAt {
                     segment: 1,
                     offset: 0,
                 },

@@ -232,11 +232,11 @@ impl<D: Disk> Recovery<'_, D> {
         let positions = self.append(&Vec::from_iter(records))?;
         self.journal.sync()?;
         let entries = (first..).zip(entries).zip(positions);
-        let committed = |((index, (term, data)), place)| Committed {
+        let committed = |((index, (term, data)), location)| Committed {
             index,
             term,
             data,
-            place,
+            location,
         };
         Ok(entries.map(committed).collect())
     }

@@ -131,7 +131,7 @@ impl Source {
         let wall = UnixMs(self.clock + time);
         let data = Proposal::new(RequestId::default(), wall, operation).stamp(ClusterTime(time));
         let (index, term) = (self.log.0.len() as u64, 1);
-        let place = EntryAt {
+        let location = EntryAt {
             segment: index as u32,
             offset: 0,
         };
@@ -142,7 +142,7 @@ impl Source {
                     index,
                     term,
                     data,
-                    place,
+                    location,
                 }],
                 &self.log,
             )

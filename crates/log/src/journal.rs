@@ -321,7 +321,7 @@ impl<D: Disk> Journal<D> {
     }
 
     /// Length of the buffered records, in bytes.
-    pub fn gathered_bytes(&self) -> usize {
+    pub fn buffered_bytes(&self) -> usize {
         self.batch.len() - BATCH_HEAD
     }
 
@@ -414,7 +414,7 @@ impl<D: Disk> Journal<D> {
     pub fn install(&mut self, index: u64, hard: HardState) -> Result<Position, LogError> {
         self.idle_mark()?;
         assert!(
-            self.gathered_bytes() == 0,
+            self.buffered_bytes() == 0,
             "buffered records belong before the received state"
         );
         let previous = self.durable.1;
@@ -474,7 +474,7 @@ impl<D: Disk> Journal<D> {
 
     /// Whether the buffered batch fits this segment with `more` bytes of records, and the batch that seals it.
     fn fits(&self, more: usize) -> bool {
-        let batch = batch_bytes(self.gathered_bytes() + more) + seal_bytes() as usize;
+        let batch = batch_bytes(self.buffered_bytes() + more) + seal_bytes() as usize;
         self.link.at.offset as usize + batch <= self.segment_bytes as usize
     }
 
@@ -498,7 +498,7 @@ impl<D: Disk> Journal<D> {
     /// Seals this segment durably, and continues in the next one (LOG-4).
     fn roll(&mut self) -> Result<(), LogError> {
         assert!(
-            self.gathered_bytes() == 0,
+            self.buffered_bytes() == 0,
             "what is gathered belongs to the old segment"
         );
         assert!(

@@ -122,7 +122,7 @@ impl Position {
     }
 
     /// The segments before [`Self::segment`] that are still needed for their values.
-    pub fn held(&self) -> impl Iterator<Item = u32> + '_ {
+    pub fn value_segments(&self) -> impl Iterator<Item = u32> + '_ {
         let start = self.segment();
         self.segments
             .iter()

@@ -70,7 +70,7 @@ impl<D: Disk> Reserve<D> {
     ///
     /// # Errors
     /// Those of the disk.
-    pub fn kept(&self) -> Result<ReserveState, DiskError> {
+    pub fn state(&self) -> Result<ReserveState, DiskError> {
         Ok(ReserveState {
             segments: spares(&self.disk, self.segment_bytes)?.len(),
             checkpoint_bytes: checkpoint_bytes(&self.disk)?,

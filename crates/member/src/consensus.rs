@@ -30,7 +30,7 @@ use crate::Halt;
 use crate::agreement::Agreement;
 use crate::boot::Boot;
 use crate::clocks::{ClusterClock, Monotonic, Now};
-use crate::effect::{Effect, LeaseAnswer, NotDone, Renewal, Status};
+use crate::effect::{Effect, LeaseRemaining, NotDone, Renewal, Status};
 use crate::frame::{Frame, finish_raft};
 use crate::input::Input;
 use crate::leases::LeaseClocks;
@@ -286,9 +286,9 @@ impl Consensus {
     }
 
     /// Remaining time and TTL of a lease. Valid only on the leader.
-    pub fn lease_left(&self, now: Now, lease: i64) -> Option<LeaseAnswer> {
+    pub fn lease_left(&self, now: Now, lease: i64) -> Option<LeaseRemaining> {
         let (left_ms, ttl_s) = self.leases.left(lease, self.clock.at(now.monotonic))?;
-        Some(LeaseAnswer { left_ms, ttl_s })
+        Some(LeaseRemaining { left_ms, ttl_s })
     }
 
     /// Whether a committed entry that ends or renews a lease is not applied yet. Followers may have
@@ -413,8 +413,12 @@ impl Consensus {
             lost = Some(counter);
         }
         if let Some(last) = lost {
-            let (first, why) = (0, NotDone::LeaderChanged);
-            out.push(Effect::NotDone { first, last, why });
+            let (first, reason) = (0, NotDone::LeaderChanged);
+            out.push(Effect::NotDone {
+                first,
+                last,
+                reason,
+            });
         }
         Ok(())
     }
@@ -501,9 +505,13 @@ impl Consensus {
             _ if !is_member && self.raft.leader() != Some(from) => {}
             Frame::Forward(term, commands) => self.receive_forwarded(from, term, &commands, out),
             // Request counters of an earlier run of this member are unrelated.
-            Frame::NotDone(incarnation, counter, why) if incarnation == self.incarnation => {
+            Frame::NotDone(incarnation, counter, reason) if incarnation == self.incarnation => {
                 let (first, last) = (counter, counter);
-                out.push(Effect::NotDone { first, last, why });
+                out.push(Effect::NotDone {
+                    first,
+                    last,
+                    reason,
+                });
             }
             Frame::NotDone(..) => {}
             // The read index must be confirmed after this request arrived, so it joins the next
@@ -568,7 +576,7 @@ impl Consensus {
                 let delayed = self.raft.release_delayed(now.monotonic);
                 self.send(now, delayed, out);
                 let fetches = std::iter::from_fn(|| self.raft.next_fetch());
-                out.extend(fetches.map(|(first, places)| Effect::Fetch { first, places }));
+                out.extend(fetches.map(|(first, locations)| Effect::Fetch { first, locations }));
                 return Ok(());
             };
             // The write is requested first, so that it runs while frames are sent and entries

@@ -35,7 +35,7 @@ pub enum Effect {
         /// Index of the first entry.
         first: u64,
         /// The location of each entry.
-        places: Vec<ValueAt>,
+        locations: Vec<ValueAt>,
     },
     /// Send the state to a member, then send [`crate::Input::StateSent`].
     SendState {
@@ -63,7 +63,7 @@ pub enum Effect {
         /// The last counter.
         last: u64,
         /// The reason.
-        why: NotDone,
+        reason: NotDone,
     },
     /// Why this member's state must not be shown to clients from now on; `None` if it may be.
     Quarantine(Option<Quarantine>),
@@ -94,9 +94,9 @@ pub enum Task {
     /// Copy live values out of segments that contain mostly dead ones; see [`crate::Reclaim::choose`].
     Reclaim {
         /// Segments that are kept only for their values.
-        held: Vec<u32>,
+        value_segments: Vec<u32>,
         /// The minimum space that this must free, in bytes.
-        least: u64,
+        min_bytes: u64,
     },
     /// Purge up to this many compacted changes.
     Purge(usize),
@@ -117,16 +117,16 @@ pub struct Committed {
     /// The command, empty for a leader's first entry of a term.
     pub data: Bytes,
     /// Its location in this member's log.
-    pub place: EntryAt,
+    pub location: EntryAt,
 }
 
 impl From<(Entry, EntryAt)> for Committed {
-    fn from((entry, place): (Entry, EntryAt)) -> Self {
+    fn from((entry, location): (Entry, EntryAt)) -> Self {
         Self {
             index: entry.index,
             term: entry.term,
             data: entry.data,
-            place,
+            location,
         }
     }
 }
@@ -201,7 +201,7 @@ pub enum Renewal {
 
 /// The remaining time of a lease.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct LeaseAnswer {
+pub struct LeaseRemaining {
     /// Milliseconds left.
     pub left_ms: u64,
     /// Its TTL in seconds.

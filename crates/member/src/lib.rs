@@ -185,14 +185,14 @@ pub use boot::{Boot, Settings};
 pub use checkpoint::{Checkpoint, CheckpointJob, Walk};
 pub use clocks::{ClusterClock, Monotonic, Now};
 pub use consensus::Consensus;
-pub use effect::{Committed, Effect, LeaseAnswer, NotDone, ReadId, Renewal, Status, Task};
+pub use effect::{Committed, Effect, LeaseRemaining, NotDone, ReadId, Renewal, Status, Task};
 pub use input::Input;
 pub use log_writer::{FileJob, LogRequest, LogWriter, Persist, Persisted, SegmentFiles};
 pub use member::{Conditions, Done, Member, Reclaimed, Sizes};
 pub use open::{OpenError, Opened, begin_restored, has_no_state, write_genesis, write_rows};
 pub use progress::PeerProgress;
 pub use quarantine::{Quarantine, StateUse};
-pub use reclaim::{Reclaim, Wanted};
+pub use reclaim::{LiveValue, Reclaim};
 pub use schedule::CheckpointSchedule;
 pub use state_machine::{Applied, LeaseEvent, Notice, Purged, StateMachine};
 pub use upkeep::{AutoCompaction, Space, StateLimits, Upkeep};
@@ -204,20 +204,20 @@ pub use values::DiskValues;
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum Halt {
     /// An entry of the log is not a command.
-    #[error("entry {index} of the log is not a valid command: {why}")]
+    #[error("entry {index} of the log is not a valid command: {reason}")]
     Entry {
         /// Index of the entry.
         index: u64,
         /// What is wrong with it.
-        why: quorate_store::codec::DecodeError,
+        reason: quorate_store::codec::DecodeError,
     },
     /// A value that a command needs is corrupt.
-    #[error("entry {index} of the log needs a value that cannot be read: {why}")]
+    #[error("entry {index} of the log needs a value that cannot be read: {reason}")]
     Value {
         /// Index of the entry.
         index: u64,
         /// What is wrong with the value.
-        why: quorate_store::ValueError,
+        reason: quorate_store::ValueError,
     },
     /// The state in a checkpoint is invalid.
     #[error("the state in the checkpoint is invalid: {0}")]

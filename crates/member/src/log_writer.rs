@@ -47,7 +47,7 @@ pub enum LogRequest {
         /// Older entries that are kept for other members, in bytes.
         recent_bytes: u64,
         /// The answer.
-        answer: Sender<Position>,
+        response: Sender<Position>,
     },
     /// Continue the log after a received state that ends at `index`; see [`Journal::install`].
     Install {
@@ -56,7 +56,7 @@ pub enum LogRequest {
         /// Raft's hard state.
         hard: HardState,
         /// The answer.
-        answer: Sender<Position>,
+        response: Sender<Position>,
     },
     /// Free the segments that none of these checkpoints needs.
     Free(Vec<Position>),
@@ -153,12 +153,12 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
                 LogRequest::Copy(moved, sender) => copied.push((sender, self.copy(&moved)?)),
                 other => self.manage(other)?,
             }
-            let is_full = self.journal.gathered_bytes() >= self.batch_bytes;
+            let is_full = self.journal.buffered_bytes() >= self.batch_bytes;
             request = if is_full { None } else { next() };
         }
         if !planted!(ReportsBeforeSync) {
             self.journal.sync()?;
-            assert_eq!(self.journal.gathered_bytes(), 0, "LOGWRITER-1");
+            assert_eq!(self.journal.buffered_bytes(), 0, "LOGWRITER-1");
         }
         // New records follow the idle mark, if there was one.
         self.is_marked &= persisted.is_empty() && copied.is_empty();
@@ -219,16 +219,16 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
             LogRequest::PositionFor {
                 applied,
                 recent_bytes,
-                answer,
+                response,
             } => {
-                let _ = answer.send(self.journal.position_for(applied, recent_bytes));
+                let _ = response.send(self.journal.position_for(applied, recent_bytes));
             }
             LogRequest::Install {
                 index,
                 hard,
-                answer,
+                response,
             } => {
-                let _ = answer.send(match planted!(InstallKeepsLog) {
+                let _ = response.send(match planted!(InstallKeepsLog) {
                     true => self.journal.position_for(index, 0),
                     false => self.journal.install(index, hard)?,
                 });

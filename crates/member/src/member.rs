@@ -78,7 +78,7 @@ pub enum Reclaimed {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Conditions {
     /// Disk space kept in reserve.
-    pub kept: ReserveState,
+    pub reserve: ReserveState,
     /// Another member's state is being received.
     pub is_receiving: bool,
 }
@@ -318,8 +318,10 @@ impl Member {
     ) -> Result<(), Halt> {
         self.advance_install(now, out)?;
         // The disk has just filled up. Only checkpoints allow segments to be freed.
-        let was_low_on_space =
-            std::mem::replace(&mut self.is_low_on_space, conditions.kept.is_low_on_space);
+        let was_low_on_space = std::mem::replace(
+            &mut self.is_low_on_space,
+            conditions.reserve.is_low_on_space,
+        );
         if self.is_low_on_space && !was_low_on_space {
             self.free_early();
         }
@@ -392,22 +394,25 @@ impl Member {
             return;
         }
         // Segments are freed only after two more checkpoints, so reclaiming must free enough space. If the disk
-        // is low on space, the copies (at most `least` bytes) must fit into a reserved segment, or into the rest of
+        // is low on space, the copies (at most `min_bytes` bytes) must fit into a reserved segment, or into the rest of
         // the last one.
         let segment_bytes = u64::from(self.sizes.segment_bytes);
-        let least = match (self.is_low_on_space, conditions.kept.segments) {
+        let min_bytes = match (self.is_low_on_space, conditions.reserve.segments) {
             (true, 0) => segment_bytes / 2,
             (true, _) => segment_bytes,
             (false, _) => self.schedule.threshold().max(self.sizes.reclaim_bytes),
         };
-        let held = self.schedule.held();
+        let value_segments = self.schedule.value_segments();
         // A segment with an unreadable value cannot be emptied, and would be chosen again and
         // again.
-        let held = held.filter(|segment| !self.unreadable.contains(segment));
-        let held: Vec<u32> = held.collect();
-        if !held.is_empty() {
+        let value_segments = value_segments.filter(|segment| !self.unreadable.contains(segment));
+        let value_segments: Vec<u32> = value_segments.collect();
+        if !value_segments.is_empty() {
             self.is_reclaiming = true;
-            out.push(Effect::Start(Task::Reclaim { held, least }));
+            out.push(Effect::Start(Task::Reclaim {
+                value_segments,
+                min_bytes,
+            }));
         }
     }
 

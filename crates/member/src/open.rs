@@ -43,13 +43,13 @@ pub enum OpenError {
     /// Entries are missing between the state and the log.
     #[error(
         "the log continues at entry {first}, but the entries before it are in no valid \
-        checkpoint{why}: restore this member from a backup"
+        checkpoint{reason}: restore this member from a backup"
     )]
     Gap {
         /// Index of the first entry in the log after the state.
         first: u64,
         /// What is wrong with the newest checkpoint, if there is one.
-        why: String,
+        reason: String,
     },
 }
 
@@ -378,8 +378,8 @@ fn corruption<T>(
 ) -> Option<Corrupt> {
     match (replayed, applied) {
         (Err(LogError::Corrupt(corrupt)), _) => Some(corrupt.clone()),
-        (Ok(_), Err(OpenError::Halt(Halt::Value { index, why }))) => {
-            let ValueError::Corrupt(value) = why else {
+        (Ok(_), Err(OpenError::Halt(Halt::Value { index, reason }))) => {
+            let ValueError::Corrupt(value) = reason else {
                 return None;
             };
             Some(Corrupt {
@@ -426,9 +426,9 @@ fn check_no_gap(
     let Some(first) = first.filter(|first| *first > state_machine.applied().0 + 1) else {
         return Ok(());
     };
-    let why = rejected.first();
-    let why = why.map_or(String::new(), |corrupt| format!(" ({corrupt})"));
-    Err(OpenError::Gap { first, why })
+    let reason = rejected.first();
+    let reason = reason.map_or(String::new(), |corrupt| format!(" ({corrupt})"));
+    Err(OpenError::Gap { first, reason })
 }
 
 fn apply(

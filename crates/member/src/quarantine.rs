@@ -29,7 +29,7 @@ pub enum StateUse {
     /// Not at all: this member already has everything in it.
     None,
     /// It replaces this member's state, and the log continues after it.
-    Whole,
+    StateAndLog,
     /// It replaces only the state: the log is intact, and its later entries are applied again.
     StateOnly,
 }

@@ -24,7 +24,7 @@ pub struct Reclaim {
 
 /// A live value that is to be copied.
 #[derive(Clone, Debug)]
-pub struct Wanted {
+pub struct LiveValue {
     /// The key.
     pub key: Key,
     /// The revision that wrote the version.
@@ -33,7 +33,7 @@ pub struct Wanted {
     pub at: ValueAt,
 }
 
-impl Wanted {
+impl LiveValue {
     /// Reads the value; `None` if it cannot be read or is corrupt. A segment is not freed while a value in it
     /// is live, so no lock is needed.
     pub fn read<D: Disk>(&self, disk: &D) -> Option<CopiedValue> {
@@ -100,7 +100,7 @@ impl Reclaim {
         &mut self,
         store: &Store,
         (max_versions, max_bytes): (usize, u64),
-        live_values: &mut Vec<Wanted>,
+        live_values: &mut Vec<LiveValue>,
     ) -> bool {
         let mut bytes = 0;
         if self.left == 0 {
@@ -111,7 +111,7 @@ impl Reclaim {
             store.logged_versions(&mut self.after, max_versions, &mut |key, revision, at| {
                 if self.segments.contains(&at.segment) {
                     bytes += u64::from(at.len);
-                    live_values.push(Wanted {
+                    live_values.push(LiveValue {
                         key: key.clone(),
                         revision,
                         at,

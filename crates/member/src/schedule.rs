@@ -76,8 +76,11 @@ impl CheckpointSchedule {
     }
 
     /// The segments that the newest checkpoint needs only for their values.
-    pub fn held(&self) -> impl Iterator<Item = u32> + '_ {
-        self.checkpoints.last().into_iter().flat_map(Position::held)
+    pub fn value_segments(&self) -> impl Iterator<Item = u32> + '_ {
+        self.checkpoints
+            .last()
+            .into_iter()
+            .flat_map(Position::value_segments)
     }
 
     /// Growth of the log after which a checkpoint is due, in bytes.

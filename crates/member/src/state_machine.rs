@@ -12,7 +12,7 @@ use quorate_store::{
 
 use crate::Halt;
 use crate::effect::Committed;
-use crate::reclaim::Wanted;
+use crate::reclaim::LiveValue;
 
 /// The replicated state, and the last entry applied to it.
 #[derive(Debug, Default)]
@@ -212,9 +212,9 @@ impl StateMachine {
                 // A leader's first entry of its term.
                 continue;
             }
-            let command = Command::decode(&entry.data).map_err(|why| Halt::Entry {
+            let command = Command::decode(&entry.data).map_err(|reason| Halt::Entry {
                 index: entry.index,
-                why,
+                reason,
             })?;
             assert!(
                 command.time >= self.time,
@@ -241,16 +241,16 @@ impl StateMachine {
             notice.expire_commands += usize::from(matches!(command.operation, Operation::Expire));
             let changes_members = matches!(command.operation, Operation::Member { .. });
             let position = LogPosition {
-                segment: entry.place.segment,
-                offset: entry.place.offset,
+                segment: entry.location.segment,
+                offset: entry.location.offset,
             };
-            let outcome =
-                self.store
-                    .apply(command, position, values)
-                    .map_err(|why| Halt::Value {
-                        index: entry.index,
-                        why,
-                    })?;
+            let outcome = self
+                .store
+                .apply(command, position, values)
+                .map_err(|reason| Halt::Value {
+                    index: entry.index,
+                    reason,
+                })?;
             // The time of leases does not run in a mirror.
             if was_mirror != self.store.mirror().is_some() {
                 let leases = self.store.lease_times();
@@ -287,7 +287,7 @@ impl StateMachine {
     }
 
     /// Records the new locations of values, once the copies are durable (RECLAIM-1).
-    pub fn moved(&mut self, moved: impl IntoIterator<Item = (Wanted, EntryAt)>) {
+    pub fn moved(&mut self, moved: impl IntoIterator<Item = (LiveValue, EntryAt)>) {
         for (value, to) in moved {
             // The copy has the same length and checksum.
             let to = ValueAt {

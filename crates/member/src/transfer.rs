@@ -151,7 +151,7 @@ pub struct Receiving {
     /// Locations of received values in the log, for the rows that follow.
     value_locations: VecDeque<ValueAt>,
     rows: u64,
-    is_whole: bool,
+    is_complete: bool,
 }
 
 impl Receiving {
@@ -179,7 +179,7 @@ impl Receiving {
             loader: Loader::default(),
             value_locations: VecDeque::new(),
             rows: 0,
-            is_whole: false,
+            is_complete: false,
         })
     }
 
@@ -197,8 +197,8 @@ impl Receiving {
     }
 
     /// Whether the end was received.
-    pub fn is_whole(&self) -> bool {
-        self.is_whole
+    pub fn is_complete(&self) -> bool {
+        self.is_complete
     }
 
     /// The values in a frame, to be written to the log. Their locations are then passed to [`Self::take`].
@@ -242,7 +242,7 @@ impl Receiving {
         let mut locations = locations.iter();
         let mut read = Read::new(frame);
         while !read.is_empty() {
-            if self.is_whole {
+            if self.is_complete {
                 return Err(DecodeError::Bad("end of a state"));
             }
             match read.u8()? {
@@ -262,7 +262,7 @@ impl Receiving {
                     self.row(row)?;
                 }
                 // The count reveals a lost frame.
-                END if read.u64()? == self.rows => self.is_whole = true,
+                END if read.u64()? == self.rows => self.is_complete = true,
                 _ => return Err(DecodeError::Bad("end of a state")),
             }
         }
@@ -298,8 +298,8 @@ impl Receiving {
     /// [`Halt::State`] if it is incomplete or invalid.
     pub fn finish(self) -> Result<StateMachine, Halt> {
         // A value that no row has used means that a row is missing.
-        let is_whole = self.is_whole && self.value_locations.is_empty();
-        if !is_whole && !planted!(InstallsIncomplete) {
+        let is_complete = self.is_complete && self.value_locations.is_empty();
+        if !is_complete && !planted!(InstallsIncomplete) {
             return Err(Halt::State(DecodeError::Bad("end of a state")));
         }
         StateMachine::load((self.index, self.term), &self.meta, self.loader)

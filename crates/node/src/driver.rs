@@ -246,7 +246,7 @@ impl Driver {
                 .with(|member| member.done(done, &mut effects))?;
         }
         let around = Conditions {
-            kept: self.space.reserve().unwrap_or_default(),
+            reserve: self.space.reserve().unwrap_or_default(),
             is_receiving: self.peers.is_receiving(),
         };
         let (scheduled, is_purged) = self.cluster.with_member(|member, now| {
@@ -289,17 +289,21 @@ impl Driver {
             Effect::Send { member, frame } => {
                 self.peers.links.send(member, REPLICA, frame);
             }
-            Effect::Fetch { first, places } => self.fetch(first, places),
+            Effect::Fetch { first, locations } => self.fetch(first, locations),
             Effect::SendState { member } => peer::send_state(&self.peers, member),
             Effect::Diverged { members, index } => {
                 report::diverged(&self.proposer, &members, index)
             }
             Effect::DiskStalled { to } => report::disk_stalled(&self.process, to),
-            Effect::NotDone { first, last, why } => {
-                self.inbox.lock().waiters.not_done(first..=last, why);
+            Effect::NotDone {
+                first,
+                last,
+                reason,
+            } => {
+                self.inbox.lock().waiters.not_done(first..=last, reason);
             }
             Effect::ReadReady { last } => self.turns.reads.answer(last),
-            Effect::Quarantine(why) => self.set_quarantine(why),
+            Effect::Quarantine(reason) => self.set_quarantine(reason),
             Effect::Start(task) => {
                 let received = self
                     .turns

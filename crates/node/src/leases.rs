@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use quorate_member::{LeaseAnswer, NotDone, Renewal};
+use quorate_member::{LeaseRemaining, NotDone, Renewal};
 use quorate_store::codec::{DecodeError, Read, Write};
 use quorate_store::{Operation, Reply, Requester, Store};
 
@@ -84,7 +84,7 @@ impl Leases {
     ///
     /// # Errors
     /// [`Unavailable::NoLeader`], [`Unavailable::TimedOut`].
-    pub async fn lease_left(&self, lease: i64) -> Result<Option<LeaseAnswer>, Unavailable> {
+    pub async fn lease_left(&self, lease: i64) -> Result<Option<LeaseRemaining>, Unavailable> {
         let deadline = self.process.deadline();
         while Instant::now() < deadline {
             let left = match self.lease_left_here(lease) {
@@ -164,7 +164,7 @@ impl Leases {
     }
 
     /// `None` if this member is not the leader, or must first apply a change of the lease.
-    fn lease_left_here(&self, lease: i64) -> Option<Option<LeaseAnswer>> {
+    fn lease_left_here(&self, lease: i64) -> Option<Option<LeaseRemaining>> {
         self.cluster.with_member(|member, now| {
             let consensus = member.consensus();
             let is_current = consensus.leads_at(now) && !consensus.is_lease_outdated(lease);
@@ -245,10 +245,10 @@ fn decode_renewals(response: Bytes, count: usize) -> Result<Vec<Renewal>, Unavai
     renewals.collect::<Result<_, _>>().map_err(|_| TIMED_OUT)
 }
 
-fn decode_left(response: Bytes) -> Result<Option<LeaseAnswer>, Unavailable> {
+fn decode_left(response: Bytes) -> Result<Option<LeaseRemaining>, Unavailable> {
     let mut read = Read::new(response);
     let mut decode = || match read.bool()? {
-        true => Ok(Some(LeaseAnswer {
+        true => Ok(Some(LeaseRemaining {
             left_ms: read.u64()?,
             ttl_s: read.i64()?,
         })),
@@ -258,7 +258,7 @@ fn decode_left(response: Bytes) -> Result<Option<LeaseAnswer>, Unavailable> {
     decode().map_err(|_: DecodeError| TIMED_OUT)
 }
 
-fn encode_left(left: Option<LeaseAnswer>) -> Bytes {
+fn encode_left(left: Option<LeaseRemaining>) -> Bytes {
     let mut out = Vec::new();
     out.bool(left.is_some());
     if let Some(left) = left {

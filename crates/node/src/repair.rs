@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use quorate_log::segment_name;
-use quorate_member::Wanted;
+use quorate_member::LiveValue;
 use quorate_store::codec::Write as _;
 use quorate_store::{CorruptValue, Store, Value};
 
@@ -95,7 +95,7 @@ impl Repairer {
     fn store_copy(&self, thread: &mut Unlocked, corrupt: &CorruptValue, data: Bytes) -> Option<()> {
         let CorruptValue { key, revision, at } = corrupt.clone();
         assert!(Value::verifies(&at, &data), "VALUE-1");
-        let wanted = Wanted { key, revision, at };
+        let wanted = LiveValue { key, revision, at };
         let moved = wanted.with(data);
         self.state.relocate(thread, vec![wanted], vec![moved])
     }

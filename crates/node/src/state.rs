@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Rw
 use std::task::Context;
 
 use quorate_log::CopiedValue;
-use quorate_member::{Quarantine, StateMachine, Wanted};
+use quorate_member::{LiveValue, Quarantine, StateMachine};
 use quorate_store::{Revision, Store};
 use tokio::sync::watch::Sender;
 
@@ -135,7 +135,7 @@ impl State {
     pub(super) fn relocate(
         &self,
         thread: &mut Unlocked,
-        wanted: Vec<Wanted>,
+        wanted: Vec<LiveValue>,
         moved: Vec<CopiedValue>,
     ) -> Option<()> {
         let _copies = self.copies();

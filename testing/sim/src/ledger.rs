@@ -128,7 +128,7 @@ impl Ledger {
         assert_eq!(index, self.last_index() + 1, "P1: a gap in the log");
         let (segment, offset) = (u32::try_from(index).expect("small"), 0);
         let entry = Committed {
-            place: EntryAt { segment, offset },
+            location: EntryAt { segment, offset },
             ..entry.clone()
         };
         let known = |outcome, digest| {

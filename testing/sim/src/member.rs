@@ -257,7 +257,7 @@ impl SimMember {
             self.member.done(done, &mut effects)?;
         }
         let around = Conditions {
-            kept: self.log.files().kept,
+            reserve: self.log.files().kept,
             is_receiving: !self.incoming.is_none(),
         };
         self.member.schedule(now, around, &mut effects)?;
@@ -333,9 +333,9 @@ impl SimMember {
             Effect::Apply(batch) => self.apply_all(now, batch, effects, out)?,
             Effect::Send { member, frame } => out.push(MemberEvent::Sends(member, frame)),
             Effect::Diverged { members, .. } => out.push(MemberEvent::Diverged(members)),
-            Effect::Fetch { first, places } => {
+            Effect::Fetch { first, locations } => {
                 let read = |at| Some(Bytes::from(self.values.read(at).ok()?.into_owned()));
-                let entries = places.iter().map(read).collect();
+                let entries = locations.iter().map(read).collect();
                 // The server reads them on a separate thread.
                 self.inputs.push_back(Input::Fetched { first, entries });
                 out.push(MemberEvent::ReadsBack);

@@ -50,7 +50,7 @@ impl Oracle {
         outcome: Option<&Outcome>,
         now_ms: u64,
     ) -> Option<NewCommand> {
-        let (index, place) = (entry.index, entry.place);
+        let (index, place) = (entry.index, entry.location);
         let known = *self.positions.entry(index).or_insert(place);
         assert_eq!(place, known, "P1: entry {index} has moved");
         let requests = &mut self.requests;

@@ -9,7 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use prost::Message;
-use quorate_member::LeaseAnswer;
+use quorate_member::LeaseRemaining;
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
@@ -117,7 +117,7 @@ impl Api {
             ttl: -1,
             ..Default::default()
         };
-        if let Some(LeaseAnswer { left_ms, ttl_s }) = left {
+        if let Some(LeaseRemaining { left_ms, ttl_s }) = left {
             (response.ttl, response.granted_ttl) = (encode::count(left_ms / 1_000), ttl_s);
             let attached = self.view(|store| {
                 let lease = store.leases().get(&id).filter(|_| keys);

@@ -75,12 +75,16 @@ impl Consensus {
     }
 
     /// Reports that a command is not in the log to the member that sent it.
-    fn refuse(&self, id: RequestId, why: NotDone, out: &mut Vec<Effect>) {
+    fn refuse(&self, id: RequestId, reason: NotDone, out: &mut Vec<Effect>) {
         let (first, last) = (id.counter, id.counter);
         out.push(if id.member == self.member {
-            Effect::NotDone { first, last, why }
+            Effect::NotDone {
+                first,
+                last,
+                reason,
+            }
         } else {
-            let frame = Frame::NotDone(id.incarnation, id.counter, why).encode();
+            let frame = Frame::NotDone(id.incarnation, id.counter, reason).encode();
             let member = id.member;
             Effect::Send { member, frame }
         });
@@ -110,11 +114,11 @@ impl Consensus {
                 }
                 let proposal = self.pending.pop_front().expect("just seen");
                 if let Some((id, change)) = changes {
-                    if let Err(why) = self.may_change(now, id, &change) {
+                    if let Err(reason) = self.may_change(now, id, &change) {
                         if !self.is_own(&proposal) {
                             self.foreign_bytes = self.foreign_bytes.saturating_sub(proposal.len());
                         }
-                        self.refuse(proposal.id(), why, out);
+                        self.refuse(proposal.id(), reason, out);
                         continue;
                     }
                     // The index that this change will have.

@@ -37,9 +37,9 @@ impl Consensus {
             Some(Quarantine::Lost { term: t, index: i }) if (term, index) < (t, i) => {
                 StateUse::None
             }
-            Some(Quarantine::Lost { .. }) => StateUse::Whole,
+            Some(Quarantine::Lost { .. }) => StateUse::StateAndLog,
             // The state is ahead of this log, or the log has another entry at its index.
-            _ if !self.raft.has_entry(index, term) => StateUse::Whole,
+            _ if !self.raft.has_entry(index, term) => StateUse::StateAndLog,
             // The log is fine, and the entries after the state are still in memory to be applied
             // again.
             Some(Quarantine::Differs { .. }) if self.raft.keeps_entries_after(index) => {

@@ -222,13 +222,13 @@ impl RawRaft {
 
     fn commit(&self, entry: Entry) -> Committed {
         let location = self.node.store().location(entry.index);
-        let place = location.expect("what is committed here is durable here");
+        let location = location.expect("what is committed here is durable here");
         assert_eq!(entry.get_entry_type(), EntryType::EntryNormal, "RAFT-4");
         Committed {
             index: entry.index,
             term: entry.term,
             data: entry.data,
-            place,
+            location,
         }
     }
 }

@@ -148,7 +148,7 @@ fn work(
     kept: &watch::Sender<Option<ReserveState>>,
 ) -> Option<u32> {
     let done = job.run(reserve);
-    match reserve.kept() {
+    match reserve.state() {
         Ok(now) => {
             kept.send_replace(Some(now));
         }

@@ -198,11 +198,11 @@ mod tests {
     }
 
     fn position_for(queue: &LogQueue, applied: u64) -> Receiver<Position> {
-        let (answer, position) = channel();
+        let (response, position) = channel();
         queue.request(LogRequest::PositionFor {
             applied,
             recent_bytes: 0,
-            answer,
+            response,
         });
         position
     }

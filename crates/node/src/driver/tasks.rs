@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use quorate_log::{DirectoryId, LogError, Position};
 use quorate_member::{
-    Checkpoint, CheckpointJob, Done, LogRequest, Purged, Reclaim, Reclaimed, StateMachine, Task,
-    Walk, Wanted,
+    Checkpoint, CheckpointJob, Done, LiveValue, LogRequest, Purged, Reclaim, Reclaimed,
+    StateMachine, Task, Walk,
 };
 use quorate_store::CorruptValue;
 use tokio::runtime::Handle;
@@ -94,24 +94,28 @@ impl Tasks {
             }
             Task::Checkpoint { recent_bytes } => {
                 let walk = Walk::begin(&mut context.state.write(unlocked));
-                let (answer, position) = channel();
+                let (response, position) = channel();
                 context.state.log.request(LogRequest::PositionFor {
                     applied: walk.index(),
                     recent_bytes,
-                    answer,
+                    response,
                 });
                 let save = self.save(walk, position);
                 self.spawn("checkpoint", move |context, thread, cancelled| {
                     Done::Checkpoint(save.run(context, thread, cancelled, None))
                 });
             }
-            Task::Reclaim { held, least } => {
-                let (held, segment_bytes) = (held.into_iter(), self.segment_bytes);
+            Task::Reclaim {
+                value_segments,
+                min_bytes,
+            } => {
+                let (value_segments, segment_bytes) =
+                    (value_segments.into_iter(), self.segment_bytes);
                 let round = Reclaim::choose(
                     context.state.read(unlocked).store(),
-                    held,
+                    value_segments,
                     segment_bytes,
-                    least,
+                    min_bytes,
                 );
                 let disk = self.disk.clone();
                 match round {
@@ -130,11 +134,11 @@ impl Tasks {
                 let state_machine = received.expect("a state was received");
                 let walk =
                     Walk::begin(Arc::get_mut(state_machine).expect("no other task reads it"));
-                let (answer, position) = channel();
+                let (response, position) = channel();
                 context.state.log.request(LogRequest::Install {
                     index: walk.index(),
                     hard,
-                    answer,
+                    response,
                 });
                 let save = self.save(walk, position);
                 let state_machine = state_machine.clone();
@@ -281,8 +285,8 @@ fn reclaim(
 }
 
 /// Replaces a corrupt value with another member's copy, at a new place. Returns whether that succeeded.
-fn repair(context: &TaskContext, wanted: &Wanted, cancelled: &AtomicBool) -> bool {
-    let Wanted { key, revision, at } = wanted.clone();
+fn repair(context: &TaskContext, wanted: &LiveValue, cancelled: &AtomicBool) -> bool {
+    let LiveValue { key, revision, at } = wanted.clone();
     let (repairer, corrupt) = (context.repairer.clone(), CorruptValue { key, revision, at });
     let (done, repaired) = channel();
     // Do not block on the runtime: when the member stops, it waits for this thread.

@@ -234,7 +234,7 @@ fn take(
     }
     tracing::info!(peer, index, "receiving the state of another member");
     let (mut bytes, mut reported) = (0, Instant::now());
-    while !receiving.is_whole() {
+    while !receiving.is_complete() {
         let frame = next()?.ok_or_else(end)?;
         bytes += frame.len();
         let values = Receiving::values(&frame).map_err(|error| garbled(&error))?;

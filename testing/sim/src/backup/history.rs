@@ -98,7 +98,7 @@ impl History {
             index,
             term: self.term,
             data,
-            place: EntryAt {
+            location: EntryAt {
                 segment: index as u32,
                 offset: 0,
             },

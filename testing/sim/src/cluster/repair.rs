@@ -1,7 +1,7 @@
 //! Members whose state, values or log are damaged, one at a time. They must repair themselves.
 
 use bytes::Bytes;
-use quorate_member::Wanted;
+use quorate_member::LiveValue;
 use quorate_planted::without;
 use quorate_store::command::Operation;
 
@@ -217,7 +217,7 @@ impl Cluster {
     }
 
     /// Finds a value that is corrupt on this member and intact on another, and returns it with the correct data.
-    pub(super) fn find_corrupt_value(&self, id: u64) -> Option<(Wanted, Bytes)> {
+    pub(super) fn find_corrupt_value(&self, id: u64) -> Option<(LiveValue, Bytes)> {
         let node = &self.nodes[&id];
         let member = node.member.as_ref().filter(|_| node.is_corrupt)?;
         let others = self.nodes.keys().filter(|other| **other != id);

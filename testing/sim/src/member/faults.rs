@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use quorate_log::segment_name;
-use quorate_member::{Applied, Committed, Halt, Wanted};
+use quorate_member::{Applied, Committed, Halt, LiveValue};
 use quorate_store::command::{Operation, Proposal};
 use quorate_store::{Command, Revision};
 
@@ -28,12 +28,12 @@ impl SimMember {
     }
 
     /// Lists the values in the member's log, with their keys and revisions.
-    pub(crate) fn logged(&self) -> Vec<Wanted> {
+    pub(crate) fn logged(&self) -> Vec<LiveValue> {
         let mut found = Vec::new();
         let store = self.state_machine.store();
         store.logged_versions(&mut None, usize::MAX, &mut |key, revision, at| {
             let key = key.clone();
-            found.push(Wanted { key, revision, at });
+            found.push(LiveValue { key, revision, at });
             true
         });
         found
@@ -57,7 +57,7 @@ impl SimMember {
     }
 
     /// Lists the values that cannot be read because they are corrupt.
-    pub(crate) fn corrupt_values(&self) -> Vec<Wanted> {
+    pub(crate) fn corrupt_values(&self) -> Vec<LiveValue> {
         let mut found = self.logged();
         found.retain(|live_value| self.value(&live_value.key, live_value.revision).is_none());
         found
@@ -74,7 +74,7 @@ impl SimMember {
     }
 
     /// Replaces a corrupt value with the data from a peer.
-    pub(crate) fn repair(&mut self, live_value: Wanted, data: Bytes) {
+    pub(crate) fn repair(&mut self, live_value: LiveValue, data: Bytes) {
         if self.repairing.is_none() {
             let moved = vec![live_value.with(data)];
             self.repairing = Some(self.copy(vec![live_value], moved));

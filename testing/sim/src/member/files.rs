@@ -34,7 +34,7 @@ impl SimFiles {
         for job in std::mem::take(&mut self.jobs) {
             // If it fails, the journal prepares the segment itself or reports the error.
             self.ready = job.run(&mut self.reserve).ok().flatten().or(self.ready);
-            self.kept = self.reserve.kept().unwrap_or(self.kept);
+            self.kept = self.reserve.state().unwrap_or(self.kept);
         }
     }
 }

@@ -5,8 +5,8 @@ use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
 use quorate_log::{CopiedValue, DirectoryId, EntryAt, LogError, Position};
 use quorate_member::{
-    Checkpoint, CheckpointJob, Done, LogRequest, Reclaim, Reclaimed, StateMachine, Task, Walk,
-    Wanted,
+    Checkpoint, CheckpointJob, Done, LiveValue, LogRequest, Reclaim, Reclaimed, StateMachine, Task,
+    Walk,
 };
 
 use super::SimMember;
@@ -23,7 +23,7 @@ pub(super) enum Saving {
 /// Values being copied to the end of the log.
 #[derive(Debug)]
 pub(super) struct Copying {
-    live_values: Vec<Wanted>,
+    live_values: Vec<LiveValue>,
     positions: Receiver<Vec<EntryAt>>,
 }
 
@@ -72,18 +72,22 @@ impl SimMember {
         match task {
             Task::Checkpoint { recent_bytes } => {
                 let walk = Walk::begin(&mut self.state_machine);
-                let (answer, position) = channel();
+                let (response, position) = channel();
                 let (applied, _) = self.state_machine.applied();
                 self.requests.push_back(LogRequest::PositionFor {
                     applied,
                     recent_bytes,
-                    answer,
+                    response,
                 });
                 self.checkpoint = Some(Saving::Requested(walk, position));
             }
-            Task::Reclaim { held, least } => {
-                let (store, held) = (self.state_machine.store(), held.into_iter());
-                match Reclaim::choose(store, held, self.segment_bytes, least) {
+            Task::Reclaim {
+                value_segments,
+                min_bytes,
+            } => {
+                let (store, value_segments) =
+                    (self.state_machine.store(), value_segments.into_iter());
+                match Reclaim::choose(store, value_segments, self.segment_bytes, min_bytes) {
                     Some(round) => {
                         self.reclaim = Some(Reclaiming {
                             round,
@@ -103,11 +107,11 @@ impl SimMember {
                 let (index, _) = state_machine.applied();
                 let walk = Walk::begin(state_machine);
                 state_machine.end_walk();
-                let (answer, position) = channel();
+                let (response, position) = channel();
                 self.requests.push_back(LogRequest::Install {
                     index,
                     hard,
-                    answer,
+                    response,
                 });
                 self.saving = Some(Saving::Requested(walk, position));
             }
@@ -197,7 +201,7 @@ impl SimMember {
         false
     }
 
-    pub(super) fn copy(&mut self, live_values: Vec<Wanted>, moved: Vec<CopiedValue>) -> Copying {
+    pub(super) fn copy(&mut self, live_values: Vec<LiveValue>, moved: Vec<CopiedValue>) -> Copying {
         let (sender, positions) = channel();
         self.requests.push_back(LogRequest::Copy(moved, sender));
         Copying {

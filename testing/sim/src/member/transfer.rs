@@ -147,7 +147,7 @@ impl SimMember {
             self.requests.push_back(LogRequest::Copy(values, sender));
             *positions = Some(receiver);
         }
-        if receiving.is_whole()
+        if receiving.is_complete()
             && let Incoming::Receives { receiving, .. } = std::mem::take(&mut self.incoming)
         {
             let state_machine = receiving.finish().expect("a valid state");

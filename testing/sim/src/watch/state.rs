@@ -123,7 +123,7 @@ impl State {
             index: segment.into(),
             term: 1,
             data,
-            place: EntryAt { segment, offset },
+            location: EntryAt { segment, offset },
         }
     }
 
