@@ -274,7 +274,7 @@ pub(crate) fn decode_v2_key(key: &[u8]) -> Option<(u64, u32)> {
 
 /// How v2 sees a version that a v3 client wrote.
 pub(crate) fn default_v2_event(count: u64) -> V2Event {
-    V2Event::shown(match count {
+    V2Event::visible(match count {
         0 => Action::Delete,
         1 => Action::Create,
         _ => Action::Update,
@@ -301,7 +301,9 @@ impl V2Row {
         bytes.bool(self.v2_event.covered);
         bytes.bool(self.v2_event.refresh);
         bytes.bool(self.deadline.is_some());
-        let (at, shown) = self.deadline.map_or((0, 0), |due| (due.at.0, due.shown.0));
+        let (at, shown) = self
+            .deadline
+            .map_or((0, 0), |due| (due.at.0, due.expiration.0));
         bytes.u64(at);
         bytes.u64(shown);
         bytes
@@ -318,7 +320,7 @@ impl V2Row {
         let has_deadline = read.bool()?;
         let deadline = Deadline {
             at: ClusterTime(read.u64()?),
-            shown: UnixMs(read.u64()?),
+            expiration: UnixMs(read.u64()?),
         };
         read.finish()?;
         Ok(Self {

@@ -271,7 +271,7 @@ impl V2Store {
         };
         let deadline = |deadline: &Deadline| Deadline {
             at: ClusterTime(time.0 + deadline.at.0.saturating_sub(now_ns).div_ceil(MS_NS).max(1)),
-            shown: deadline.shown,
+            expiration: deadline.expiration,
         };
         let mut subs = FIRST_SUB..;
         let mut keys = Vec::new();

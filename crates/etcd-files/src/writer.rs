@@ -185,7 +185,7 @@ fn versions(source: &mut impl Source, header: &SnapshotHeader) -> Vec<Version> {
     let mut versions: Vec<Version> = Vec::new();
     let mut after = None;
     while source.with_store(|store| {
-        store.kept_versions(&mut after, bounds, STEP, &mut |key, version, _| {
+        store.retained_versions(&mut after, bounds, STEP, &mut |key, version, _| {
             let value_bytes = buckets::key_value_bytes(key, version);
             versions.push(Version {
                 revision: version.revision,

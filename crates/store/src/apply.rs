@@ -245,7 +245,7 @@ impl Store {
         let new = NewVersion {
             value,
             expiry,
-            v2_event: V2Event::shown(action),
+            v2_event: V2Event::visible(action),
             resets_creation: false,
         };
         self.put_key(batch, &key, new);
@@ -271,7 +271,7 @@ impl Store {
         for key in &keys {
             // All tombstones get the batch's revision. If the range is empty, no revision is used
             // (STORE-2).
-            self.delete_key(batch, key, V2Event::shown(Action::Delete));
+            self.delete_key(batch, key, V2Event::visible(Action::Delete));
         }
         Ok(Reply::Deleted {
             count: keys.len() as u64,
@@ -291,23 +291,23 @@ impl Store {
             .filter_map(|(key, chain): (&Key, &Chain<KeyVersion>)| Some((key, chain.live()?)))
     }
 
-    fn compact(&mut self, asked: i64) -> Result<Reply, Refusal> {
+    fn compact(&mut self, requested: i64) -> Result<Reply, Refusal> {
         // `compacted` starts at -1, so that a compaction at 0 succeeds once, as in etcd.
-        if asked <= self.compacted {
+        if requested <= self.compacted {
             return Err(Refusal::Compacted {
-                asked,
+                requested,
                 oldest: self.oldest(),
             });
         }
-        if asked > self.revision.to_wire() {
+        if requested > self.revision.to_wire() {
             return Err(Refusal::Future {
-                asked,
+                requested,
                 latest: self.revision,
             });
         }
         // Only the boundary moves, so a compaction takes constant time. `purge` removes the
         // versions later, in steps.
-        self.compacted = asked;
+        self.compacted = requested;
         Ok(Reply::Compacted)
     }
 
@@ -331,7 +331,7 @@ impl Store {
                 .live_version(key)
                 .is_some_and(|version| version.expiry.lease() == id);
             assert!(named, "each key of a lease names it");
-            self.delete_key(batch, key, V2Event::shown(Action::Expire));
+            self.delete_key(batch, key, V2Event::visible(Action::Expire));
         }
         Ok(Reply::LeaseRevoked)
     }

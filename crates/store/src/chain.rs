@@ -59,7 +59,7 @@ pub struct V2Event {
 
 impl V2Event {
     /// A change with its own v2 event.
-    pub const fn shown(action: Action) -> Self {
+    pub const fn visible(action: Action) -> Self {
         Self {
             action,
             covered: false,
@@ -83,7 +83,7 @@ pub struct Deadline {
     /// Cluster time at which the node expires.
     pub at: ClusterTime,
     /// The `expiration` in responses: the proposing member's wall clock plus the ttl.
-    pub shown: UnixMs,
+    pub expiration: UnixMs,
 }
 
 /// The lease or deadline of a key, if any. Boxed, because few versions have one.

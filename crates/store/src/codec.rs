@@ -215,7 +215,7 @@ impl Read {
     ///
     /// # Errors
     /// [`DecodeError::Truncated`], [`DecodeError::Bad`].
-    pub fn short_bytes<T>(&mut self, take: impl FnOnce(&[u8]) -> T) -> Result<T, DecodeError> {
+    pub fn varint_bytes<T>(&mut self, take: impl FnOnce(&[u8]) -> T) -> Result<T, DecodeError> {
         let len = self.varint32()? as usize;
         self.need(len)?;
         // `take` borrows the bytes, so no reference count is touched for each key of a checkpoint.

@@ -325,7 +325,7 @@ fn versions<V: Versioned>(
     decode: fn(&mut Read, Revision) -> Result<V, DecodeError>,
 ) -> Result<Option<(Key, Chain<V>)>, DecodeError> {
     // Compare before allocating: a further row of the same key shares the stored key.
-    let (before, key) = read.short_bytes(|bytes| match last {
+    let (before, key) = read.varint_bytes(|bytes| match last {
         Some((last, _)) if last[..] > *bytes => Err(DecodeError::Bad("order of keys")),
         Some((last, _)) if last[..] == *bytes => Ok((None, last.clone())),
         Some(_) | None => Ok((last.take(), Key::from(bytes))),
@@ -373,7 +373,7 @@ pub fn key_versions(row: &Bytes) -> Result<Option<(Key, Vec<KeyVersion>)>, Decod
     if read.u8()? != KEY {
         return Ok(None);
     }
-    let key = read.short_bytes(|bytes| Key::from(bytes))?;
+    let key = read.varint_bytes(|bytes| Key::from(bytes))?;
     let count = read.varint()?;
     let mut versions: Vec<KeyVersion> = Vec::new();
     for _ in 0..count {
@@ -399,7 +399,7 @@ fn decode_key_version(read: &mut Read, before: Revision) -> Result<KeyVersion, D
     // Bit 0 of the flags: the value is in the log. The higher bits: the kind of expiry.
     let value = if flags & 1 == 0 {
         Value::Inline(
-            read.short_bytes(InlineValue::new)?
+            read.varint_bytes(InlineValue::new)?
                 .ok_or(DecodeError::Bad("value"))?,
         )
     } else {
@@ -494,6 +494,6 @@ fn decode_revision(read: &mut Read) -> Result<Revision, DecodeError> {
 fn decode_deadline(read: &mut Read) -> Result<Deadline, DecodeError> {
     Ok(Deadline {
         at: ClusterTime(read.varint()?),
-        shown: UnixMs(read.varint()?),
+        expiration: UnixMs(read.varint()?),
     })
 }

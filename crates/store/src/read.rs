@@ -44,25 +44,25 @@ pub enum ReadError {
 }
 
 impl Store {
-    /// The revision to read at. `asked` is 0 or less for the latest.
+    /// The revision to read at. `requested` is 0 or less for the latest.
     ///
     /// # Errors
     /// [`Refusal::Future`], [`Refusal::Compacted`].
-    pub fn revision_asked(&self, asked: i64) -> Result<Revision, Refusal> {
+    pub fn resolve_revision(&self, requested: i64) -> Result<Revision, Refusal> {
         // A mirror that lacks keys has no revision that could be read correctly.
         self.check_complete()?;
-        let Some(revision) = Revision::from_wire(asked) else {
+        let Some(revision) = Revision::from_wire(requested) else {
             return Ok(self.revision);
         };
         // A revision equal to that of the compaction can still be read.
         if revision > self.revision {
             Err(Refusal::Future {
-                asked,
+                requested,
                 latest: self.revision,
             })
-        } else if asked < self.compacted {
+        } else if requested < self.compacted {
             Err(Refusal::Compacted {
-                asked,
+                requested,
                 oldest: self.oldest(),
             })
         } else {
@@ -72,7 +72,7 @@ impl Store {
 
     /// The keys of `range` at `revision`, in order.
     ///
-    /// `revision` must come from [`Self::revision_asked`], and the store must not have changed since.
+    /// `revision` must come from [`Self::resolve_revision`], and the store must not have changed since.
     pub fn scan<'a>(
         &'a self,
         range: &KeyRange,
@@ -114,7 +114,7 @@ impl Store {
     /// whether more may be left. Omits compacted versions that are not purged yet. Includes a
     /// tombstone exactly at `oldest`, because a watch may start there. The last argument of `out`
     /// is whether the version is the newest one at `last`.
-    pub fn kept_versions(
+    pub fn retained_versions(
         &self,
         after: &mut Option<(Key, Revision)>,
         (oldest, last): (Revision, Revision),
@@ -238,7 +238,7 @@ impl Store {
         max_keys: usize,
         max_bytes: usize,
     ) -> Result<Option<RangeRows<'a>>, ReadError> {
-        let revision = self.revision_asked(request.revision)?;
+        let revision = self.resolve_revision(request.revision)?;
         // A negative limit means none, like 0.
         let limit = usize::try_from(request.limit).unwrap_or(0);
         let by_key = request.sort.target == SortTarget::Key && !request.sort.descending;
@@ -345,13 +345,13 @@ mod tests {
             let new = NewVersion {
                 value: Value::Logged(at),
                 expiry: Expiry::NONE,
-                v2_event: V2Event::shown(Action::Set),
+                v2_event: V2Event::visible(Action::Set),
                 resets_creation: false,
             };
             if alive {
                 store.put_key(&mut writing, &key, new);
             } else {
-                store.delete_key(&mut writing, &key, V2Event::shown(Action::Delete));
+                store.delete_key(&mut writing, &key, V2Event::visible(Action::Delete));
             }
             store.finish(&writing);
         }
@@ -393,7 +393,7 @@ mod tests {
         let (mut keys, mut after) = (Vec::new(), None);
         let bounds = (Revision::new(5), Revision::new(5));
         let mut step = |store: &Store| {
-            store.kept_versions(&mut after, bounds, 1, &mut |key, _, _| {
+            store.retained_versions(&mut after, bounds, 1, &mut |key, _, _| {
                 keys.push(key.clone());
             })
         };

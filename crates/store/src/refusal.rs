@@ -40,19 +40,19 @@ pub enum Refusal {
     /// The request's encoding is larger than `max-request-bytes`.
     #[error("request is too large")]
     TooLarge,
-    /// `asked` was compacted. Read at `oldest` or later.
-    #[error("revision {asked} is compacted; the oldest kept is {oldest}")]
+    /// `requested` was compacted. Read at `oldest` or later.
+    #[error("revision {requested} is compacted; the oldest kept is {oldest}")]
     Compacted {
         /// The requested revision.
-        asked: i64,
+        requested: i64,
         /// The oldest readable revision.
         oldest: Revision,
     },
-    /// `asked` is newer than the latest revision.
-    #[error("revision {asked} is in the future; the latest is {latest}")]
+    /// `requested` is newer than the latest revision.
+    #[error("revision {requested} is in the future; the latest is {latest}")]
     Future {
         /// The requested revision.
-        asked: i64,
+        requested: i64,
         /// The latest revision.
         latest: Revision,
     },

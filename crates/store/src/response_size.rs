@@ -56,7 +56,7 @@ impl Store {
 
     fn range_bytes(&self, request: &Range, puts: &Puts<'_>, max: u64) -> u64 {
         // A refused range and a count return no keys.
-        let (Ok(revision), false) = (self.revision_asked(request.revision), request.count_only)
+        let (Ok(revision), false) = (self.resolve_revision(request.revision), request.count_only)
         else {
             return 0;
         };

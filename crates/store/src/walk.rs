@@ -380,7 +380,7 @@ fn encode_stamp(version: &impl Versioned, v2: V2Event, before: &mut Revision, ro
 
 fn encode_deadline(deadline: &Deadline, row: &mut Vec<u8>) {
     row.varint(deadline.at.0);
-    row.varint(deadline.shown.0);
+    row.varint(deadline.expiration.0);
 }
 
 /// Encodes the difference of two numbers as Protocol Buffers encode `sint64`: small differences in both directions

@@ -36,7 +36,7 @@ impl Store {
         let (puts, mut keys) = (Puts::of(txn), 0);
         for scan in scans {
             // Such a scan is not executed.
-            let Ok(revision) = self.revision_asked(scan.revision) else {
+            let Ok(revision) = self.resolve_revision(scan.revision) else {
                 continue;
             };
             // The scan also visits the keys that the txn itself puts.

@@ -105,7 +105,7 @@ impl TreeWatch {
                 let oldest = store.oldest().next();
                 return Err(Refusal::Outdated {
                     oldest,
-                    wanted: index,
+                    requested: index,
                 });
             }
             index => Revision::new(index.min(i64::MAX as u64)),

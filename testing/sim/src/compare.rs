@@ -77,7 +77,7 @@ pub(crate) fn check_revision(model: &Model, store: &Store, values: &dyn Values, 
         assert_eq!(*found, key_value(key, file), "P3: at revision {revision}");
         let version = store.version_at(key, Revision::new(revision));
         let due = version.and_then(|version| version.expiry.deadline());
-        let found = due.map(|due| (due.at.0, due.shown.0));
+        let found = due.map(|due| (due.at.0, due.expiration.0));
         let expected = file.due.map(|due| (due.at, due.shown));
         assert_eq!(found, expected, "P3: the deadline at revision {revision}");
     }
@@ -86,7 +86,7 @@ pub(crate) fn check_revision(model: &Model, store: &Store, values: &dyn Values, 
     let view = View::new(store, Revision::new(revision));
     for path in DIRS {
         let found = view.dir(path.as_bytes()).map(|image| {
-            let due = image.deadline.map(|due| (due.at.0, due.shown.0));
+            let due = image.deadline.map(|due| (due.at.0, due.expiration.0));
             (image.created.get(), image.modified.get(), due)
         });
         let expected = image(&files, &dirs, path.as_bytes());

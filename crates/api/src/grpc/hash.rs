@@ -96,7 +96,7 @@ async fn digest(reader: &Arc<Reader>, revision: i64) -> Result<KeyspaceDigest, S
         scan.for_each(&mut versions, STEP, |(revision, _, key), store, values| {
             let version = store.version_written_at(key, *revision);
             let version = version.ok_or_else(|| Refusal::Compacted {
-                asked: revision.to_wire(),
+                requested: revision.to_wire(),
                 oldest: store.oldest(),
             })?;
             let value = key_value(key, version, values)?;
@@ -141,8 +141,9 @@ fn in_order(
         is_any_alive |= stands && version.count > 0;
     };
     while scan
-        .step(|store, _| Ok(store.kept_versions(&mut after, (oldest, last), STEP, &mut add)))?
-    {}
+        .step(|store, _| Ok(store.retained_versions(&mut after, (oldest, last), STEP, &mut add)))?
+    {
+    }
     if !is_any_alive {
         versions.append(&mut replaced);
     }

@@ -325,7 +325,7 @@ mod tests {
             create: Revision::new(300),
             count,
             sub: 0,
-            v2_event: V2Event::shown(Action::Set),
+            v2_event: V2Event::visible(Action::Set),
             value,
             expiry,
         }

@@ -287,7 +287,7 @@ fn revision_to_read(store: &Store, requested: u64) -> Result<Revision, Error> {
         requested if requested < store.oldest().get() => {
             let outdated = tree::Refusal::Outdated {
                 oldest: store.oldest(),
-                wanted: requested,
+                requested,
             };
             Err(Error::of_store(&outdated, current.get()))
         }

@@ -90,7 +90,7 @@ impl Nodes {
     fn timed(&self, deadline: Option<&Deadline>) -> Option<(UnixMs, i64)> {
         deadline.map(|deadline| {
             let left_ms = i128::from(deadline.at.0) - i128::from(self.now.0);
-            (deadline.shown, json::seconds(left_ms))
+            (deadline.expiration, json::seconds(left_ms))
         })
     }
 }
@@ -101,14 +101,14 @@ pub(super) fn event(out: &mut Vec<u8>, event: &Event, siblings: usize) {
     out.extend_from_slice(b"{\"action\":");
     json::string(out, action_name(event.action).as_bytes());
     out.extend_from_slice(b",\"node\":");
-    let left = |deadline: &Deadline| (deadline.shown, json::seconds(event.left_ms(deadline)));
+    let left = |deadline: &Deadline| (deadline.expiration, json::seconds(event.left_ms(deadline)));
     event_node(out, &event.node, event.node.deadline.as_ref().map(left));
     if let Some(previous) = &event.previous {
         out.extend_from_slice(b",\"prevNode\":");
         // The key expired by cluster time, so the remaining TTL is 0, even if the wall clocks differ.
         let ended = event.action == Action::Expire;
         let timed = previous.deadline.as_ref().map(|deadline| match ended {
-            true => (deadline.shown, 0),
+            true => (deadline.expiration, 0),
             false => left(deadline),
         });
         event_node(out, previous, timed);

@@ -80,7 +80,7 @@ impl Nodes {
             // The snapshot does not say how often the key was written.
             count: if created == modified { 1 } else { 2 },
             sub: 0,
-            v2_event: V2Event::shown(Action::Set),
+            v2_event: V2Event::visible(Action::Set),
             value,
             expiry: Expiry::from_deadline(deadline),
         };
@@ -144,6 +144,6 @@ fn deadline(text: &str) -> Result<Option<Deadline>, prost_types::TimestampError>
         .map(i64::unsigned_abs);
     Ok(ns.map(|ns| Deadline {
         at: ClusterTime(ns),
-        shown: UnixMs(ns / MS_NS),
+        expiration: UnixMs(ns / MS_NS),
     }))
 }

@@ -71,7 +71,7 @@ impl Driver {
             KeyKind::Key => {
                 let file = store.version_written_at(key, *revision);
                 let expired =
-                    file.is_some_and(|file| file.v2_event == V2Event::shown(Action::Expire));
+                    file.is_some_and(|file| file.v2_event == V2Event::visible(Action::Expire));
                 let before = || store.version_at(key, revision.previous());
                 expired && before().is_some_and(|file| file.expiry.deadline().is_some())
             }

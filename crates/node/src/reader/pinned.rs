@@ -26,7 +26,7 @@ impl Reader {
     /// If the revision cannot be read.
     pub async fn pin(self: &Arc<Self>, revision: i64) -> Result<(Pinned, Revision), Refusal> {
         let pin = |store: &Store| {
-            let pinned = self.pin_in(store, store.revision_asked(revision)?);
+            let pinned = self.pin_in(store, store.resolve_revision(revision)?);
             Ok((pinned, store.revision()))
         };
         self.view(pin).await
@@ -113,7 +113,7 @@ impl Drop for Pinned {
 /// The error of a read at `revision` that cannot continue.
 pub(super) fn compacted(store: &Store, revision: Revision) -> Refusal {
     Refusal::Compacted {
-        asked: revision.to_wire(),
+        requested: revision.to_wire(),
         oldest: store.oldest(),
     }
 }

@@ -86,7 +86,7 @@ impl Reader {
         let scanned = on_thread(move |thread, caller| {
             let version = |store: &Store| (store.compacted(), reader.state.state_number());
             loop {
-                let begin = |store: &Store| (store.revision_asked(revision), version(store));
+                let begin = |store: &Store| (store.resolve_revision(revision), version(store));
                 let (last, first_version) = reader.view_with(thread, begin);
                 let last = last?;
                 let check = |store: &Store| match version(store) == first_version {

@@ -266,7 +266,7 @@ impl Store {
             },
             count: write.version,
             sub: self.record(&mut batch, KeyKind::Key, &key),
-            v2_event: V2Event::shown(action),
+            v2_event: V2Event::visible(action),
             value: batch.value(&write.value),
             expiry: Expiry::from_lease(write.lease),
         };

@@ -74,14 +74,14 @@ impl Store {
     }
 
     /// In a txn, a negative revision may be compacted; outside, it means the latest.
-    fn check_revision(&self, asked: i64) -> Result<(), Refusal> {
-        if asked < 0 && asked < self.compacted {
+    fn check_revision(&self, requested: i64) -> Result<(), Refusal> {
+        if requested < 0 && requested < self.compacted {
             return Err(Refusal::Compacted {
-                asked,
+                requested,
                 oldest: self.oldest(),
             });
         }
-        self.revision_asked(asked).map(|_| ())
+        self.resolve_revision(requested).map(|_| ())
     }
 
     fn execute(

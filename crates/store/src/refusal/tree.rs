@@ -38,11 +38,11 @@ pub enum TreeRefusal {
     #[error("path too long")]
     TooLong,
     /// The requested history was compacted.
-    #[error("the requested history has been cleared [{oldest}/{wanted}]")]
+    #[error("the requested history has been cleared [{oldest}/{requested}]")]
     Outdated {
         /// The oldest available index.
         oldest: Revision,
         /// The requested index.
-        wanted: u64,
+        requested: u64,
     },
 }

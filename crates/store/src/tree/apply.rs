@@ -85,14 +85,14 @@ pub(crate) fn expire(store: &mut Store, batch: &mut WriteBatch) {
         match kind {
             crate::KeyKind::Key => {
                 tree.store
-                    .delete_key(tree.batch, &key, V2Event::shown(Action::Expire));
+                    .delete_key(tree.batch, &key, V2Event::visible(Action::Expire));
             }
             crate::KeyKind::Dir => {
                 let image = tree.view().dir(&key).expect("a deadline's directory");
                 // The tombstone keeps the directory's indexes, which its event reports.
                 let ends = (image.created, image.modified);
                 tree.delete_below(&key, Action::Expire);
-                let v2_event = V2Event::shown(Action::Expire);
+                let v2_event = V2Event::visible(Action::Expire);
                 tree.store.delete_dir(tree.batch, &key, v2_event, ends);
             }
         }
@@ -127,7 +127,7 @@ pub(crate) fn import(store: &mut Store, v2: V2Tree, first: &WriteBatch) -> Resul
             ttl_s: node.ttl_s,
             refresh: false,
         };
-        let v2_event = V2Event::shown(Action::Set);
+        let v2_event = V2Event::visible(Action::Set);
         Tree { store, batch }.make(&node.path, node.is_dir, &write, v2_event, None);
         store.finish(batch);
     }
@@ -172,7 +172,7 @@ impl Tree<'_> {
         };
         let v2_event = V2Event {
             refresh: write.refresh,
-            ..V2Event::shown(Action::Set)
+            ..V2Event::visible(Action::Set)
         };
         self.make(path, dir, write, v2_event, old.as_ref());
         Ok(())
@@ -209,7 +209,7 @@ impl Tree<'_> {
             refresh: false,
             ..write.clone()
         };
-        self.make(path, dir, &write, V2Event::shown(Action::Create), None);
+        self.make(path, dir, &write, V2Event::visible(Action::Create), None);
         Ok(())
     }
 
@@ -233,7 +233,7 @@ impl Tree<'_> {
             }) => {
                 let v2_event = V2Event {
                     refresh: write.refresh,
-                    ..V2Event::shown(Action::Update)
+                    ..V2Event::visible(Action::Update)
                 };
                 let deadline = self.deadline(write.ttl_s);
                 self.store
@@ -270,7 +270,7 @@ impl Tree<'_> {
         Ok(self.expected(path, condition, values)?.map(|_| {
             let key = Key::from(path.as_bytes());
             self.store
-                .delete_key(self.batch, &key, V2Event::shown(Action::CompareAndDelete));
+                .delete_key(self.batch, &key, V2Event::visible(Action::CompareAndDelete));
         }))
     }
 
@@ -279,7 +279,7 @@ impl Tree<'_> {
             return Err(Refusal::RootReadOnly);
         }
         let key = Key::from(path.as_bytes());
-        let v2_event = V2Event::shown(Action::Delete);
+        let v2_event = V2Event::visible(Action::Delete);
         match self.view().find(path)? {
             FileOrDir::File(_) => {
                 // v3 can write keys below a key, which the file hides (one-store.md M2). A
@@ -318,7 +318,7 @@ impl Tree<'_> {
             return;
         }
         let key = Key::from(node.path.as_bytes());
-        let (deadline, v2_event) = (self.deadline(node.ttl_s), V2Event::shown(Action::Set));
+        let (deadline, v2_event) = (self.deadline(node.ttl_s), V2Event::visible(Action::Set));
         if node.is_dir {
             if self.view().file(&key).is_some() {
                 self.store
@@ -387,7 +387,7 @@ impl Tree<'_> {
             expiry: Expiry::from_deadline(self.deadline(write.ttl_s)),
             v2_event: V2Event {
                 refresh: write.refresh,
-                ..V2Event::shown(action)
+                ..V2Event::visible(action)
             },
             resets_creation: false,
         };
@@ -477,11 +477,11 @@ impl Tree<'_> {
     fn deadline(&self, ttl_s: Option<u64>) -> Option<Deadline> {
         // A TTL that overflows means no limit.
         let ttl_ms = ttl_s?.checked_mul(1000)?;
-        let shown = self.batch.wall.0.checked_add(ttl_ms)?;
-        (shown <= LAST_MS).then(|| Deadline {
+        let expiration = self.batch.wall.0.checked_add(ttl_ms)?;
+        (expiration <= LAST_MS).then(|| Deadline {
             // The cluster time decides when the node expires. The wall clock is only for responses.
             at: ClusterTime(self.batch.time.0.saturating_add(ttl_ms)),
-            shown: UnixMs(shown),
+            expiration: UnixMs(expiration),
         })
     }
 }

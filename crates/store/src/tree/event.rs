@@ -52,8 +52,8 @@ impl Event {
         let between = |end: u64, start: u64| i128::from(end) - i128::from(start);
         match &self.node.deadline {
             // Deadlines are compared by cluster time, because the wall clocks of members may differ.
-            Some(own) => between(own.shown.0, self.wall.0) + between(deadline.at.0, own.at.0),
-            None => between(deadline.shown.0, self.wall.0),
+            Some(own) => between(own.expiration.0, self.wall.0) + between(deadline.at.0, own.at.0),
+            None => between(deadline.expiration.0, self.wall.0),
         }
     }
 
@@ -350,13 +350,13 @@ mod tests {
 
     #[test]
     fn remaining_ttl_does_not_depend_on_wall_clocks() {
-        let node = |at, shown| EventNode {
+        let node = |at, expiration| EventNode {
             path: Key::from(&b"/a"[..]),
             value: None,
             dir: false,
             deadline: Some(Deadline {
                 at: ClusterTime(at),
-                shown: UnixMs(shown),
+                expiration: UnixMs(expiration),
             }),
             modified: Revision::ZERO,
             created: Revision::ZERO,

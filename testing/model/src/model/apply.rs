@@ -284,18 +284,18 @@ impl Model {
         }
     }
 
-    fn check_compaction(&self, asked: i64) -> Result<(), Refusal> {
-        if asked <= self.compacted {
+    fn check_compaction(&self, requested: i64) -> Result<(), Refusal> {
+        if requested <= self.compacted {
             let oldest = Revision::new(self.oldest());
-            return Err(Refusal::Compacted { asked, oldest });
+            return Err(Refusal::Compacted { requested, oldest });
         }
-        self.check_future(asked)
+        self.check_future(requested)
     }
 
-    pub(super) fn check_future(&self, asked: i64) -> Result<(), Refusal> {
+    pub(super) fn check_future(&self, requested: i64) -> Result<(), Refusal> {
         let latest = Revision::new(self.revision);
-        if asked > latest.to_wire() {
-            return Err(Refusal::Future { asked, latest });
+        if requested > latest.to_wire() {
+            return Err(Refusal::Future { requested, latest });
         }
         Ok(())
     }

@@ -318,7 +318,7 @@ fn dir_node(path: &[u8], dir: &Dir) -> EventNode {
 fn deadline(due: Due) -> Deadline {
     Deadline {
         at: ClusterTime(due.at),
-        shown: UnixMs(due.shown),
+        expiration: UnixMs(due.shown),
     }
 }
 

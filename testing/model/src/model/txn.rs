@@ -21,8 +21,8 @@ impl Apply<'_> {
             match op {
                 // In a transaction, a negative revision counts as compacted.
                 Op::Range(range) if range.revision < 0 && range.revision < self.model.compacted => {
-                    let (asked, oldest) = (range.revision, Revision::new(self.model.oldest()));
-                    return Err(Refusal::Compacted { asked, oldest });
+                    let (requested, oldest) = (range.revision, Revision::new(self.model.oldest()));
+                    return Err(Refusal::Compacted { requested, oldest });
                 }
                 Op::Range(range) => self.model.check_revision(range.revision)?,
                 Op::Put(put) => self.check_put(put)?,
@@ -54,11 +54,11 @@ impl Apply<'_> {
 }
 
 impl Model {
-    fn check_revision(&self, asked: i64) -> Result<(), Refusal> {
-        self.check_future(asked)?;
-        if asked > 0 && asked < self.compacted {
+    fn check_revision(&self, requested: i64) -> Result<(), Refusal> {
+        self.check_future(requested)?;
+        if requested > 0 && requested < self.compacted {
             let oldest = Revision::new(self.oldest());
-            return Err(Refusal::Compacted { asked, oldest });
+            return Err(Refusal::Compacted { requested, oldest });
         }
         Ok(())
     }

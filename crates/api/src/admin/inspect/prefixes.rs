@@ -230,7 +230,7 @@ impl Api {
                     let value_bytes = (is_newest && version.count > 0).then(|| version.value.len());
                     piece.push((key.clone(), version.quota_bytes(key), value_bytes));
                 };
-                store.kept_versions(&mut after, (store.oldest(), last), PIECE, &mut add)
+                store.retained_versions(&mut after, (store.oldest(), last), PIECE, &mut add)
             });
             let more = step.await;
             let mut pace = Pace::default();

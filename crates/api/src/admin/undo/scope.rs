@@ -56,9 +56,9 @@ impl Scope {
         let refused = |refusal| refused(undone, refusal);
         let (pinned, latest) = reader.pin(before.to_wire()).await.map_err(refused)?;
         let now = Revision::from_wire(request.shown_revision).unwrap_or(latest);
-        if let Some(asked) = undone.into_iter().chain([now]).find(|at| *at > latest) {
-            let asked = asked.to_wire();
-            return Err(refused(Refusal::Future { asked, latest }));
+        if let Some(requested) = undone.into_iter().chain([now]).find(|at| *at > latest) {
+            let requested = requested.to_wire();
+            return Err(refused(Refusal::Future { requested, latest }));
         }
         if now < before {
             let reason = "`shown_revision` is before the revision to return to";
@@ -245,8 +245,8 @@ fn refused(undone: Option<Revision>, refusal: Refusal) -> Status {
             "the state before revision {undone} is compacted: only revisions after {oldest} can be undone"
         )),
         (Refusal::Future { latest, .. }, Some(undone)) if undone > latest => {
-            let asked = undone.to_wire();
-            Status::out_of_range(Refusal::Future { asked, latest }.to_string())
+            let requested = undone.to_wire();
+            Status::out_of_range(Refusal::Future { requested, latest }.to_string())
         }
         (refusal @ (Refusal::Compacted { .. } | Refusal::Future { .. }), _) => {
             Status::out_of_range(refusal.to_string())
