@@ -15,7 +15,6 @@ mod passwords;
 mod queue;
 mod tokens;
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -24,18 +23,11 @@ use quorate_store::{Auth, Requester};
 
 use crate::config::{Config, TokenKind};
 use jwt::Jwt;
+pub use jwt::KeyError;
 pub use passwords::Passwords;
 use quorate_net::tls::ClientCertificate;
 use tokens::SimpleTokens;
 pub use tokens::random as random_token;
-
-/// A key file named in `--auth-token` cannot be used.
-#[derive(Debug, thiserror::Error)]
-#[error("--auth-token: {file}: {why}", file = file.display())]
-pub struct KeyError {
-    file: PathBuf,
-    why: String,
-}
 
 /// Authenticates clients.
 pub struct Identities {

@@ -6,9 +6,11 @@
 #![allow(missing_docs, reason = "a counter's name says what it counts")]
 
 mod applied;
+mod call;
 mod calls;
 mod last_long;
 mod peers;
+mod series;
 mod tree;
 
 use std::sync::Arc;
@@ -18,9 +20,11 @@ use std::time::Duration;
 use quorate_metrics::{Counter, Doubling, Histogram};
 
 pub use applied::Applied;
-pub use calls::{Call, Calls};
+pub use call::Call;
+pub use calls::Calls;
 pub use last_long::LastLong;
 pub use peers::{Peer, Peers};
+pub use series::{Outcomes, StepBounds, StepTimes};
 pub use tree::{TreeCounts, WriteKind};
 
 /// The counters of one run of a member.
@@ -72,23 +76,6 @@ pub struct Metrics {
     pub applied: Applied,
 }
 
-/// Counts successes and failures.
-#[derive(Debug, Default)]
-pub struct Outcomes {
-    pub successes: Counter,
-    pub failures: Counter,
-}
-
-impl Outcomes {
-    pub fn add(&self, is_success: bool) {
-        if is_success {
-            self.successes.increment();
-        } else {
-            self.failures.increment();
-        }
-    }
-}
-
 /// Results of a check of `/livez` or `/readyz`.
 #[derive(Debug, Default)]
 pub struct Probe {
@@ -134,10 +121,6 @@ impl Metrics {
 
 /// Durations of syncs, in the buckets of etcd's `etcd_disk_wal_fsync_duration_seconds`: 1 ms to 8 s.
 type SyncTimes = Histogram<Doubling<1_000, 14>>;
-
-/// Durations of one step of a request, in the buckets of etcd's `etcd_server_apply_duration_seconds`: 0.1 ms to 52 s.
-pub type StepTimes = Histogram<StepBounds>;
-pub type StepBounds = Doubling<100, 20>;
 
 /// Writes through one handle of the data directory.
 #[derive(Debug, Default)]

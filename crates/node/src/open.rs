@@ -1,26 +1,26 @@
 //! Starts a member from its data directory.
 
+mod error;
 mod force;
 mod member_dir;
 
-use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
 use quorate_backup::Backlog;
 use quorate_log::{Disk as _, Identity, LogError};
 use quorate_member::handshake::{Force, ForceFlag, Handshake, Startup};
-use quorate_member::{Halt, Member, Opened, Settings, Sizes, StateLimits, Upkeep};
-use quorate_store::{Alarm, AlarmBy, AlarmKind, Refusal, Requester};
+use quorate_member::{Member, Opened, Settings, Sizes, StateLimits, Upkeep};
+use quorate_store::{Alarm, AlarmBy, AlarmKind, Requester};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use crate::auth::{Identities, KeyError};
+use crate::auth::Identities;
 use crate::backup::BACKLOG_ENTRIES;
 use crate::backup::thread::BackupThread;
 use crate::config::Config;
-use crate::data_dir::{NotDataDir, WipeAdvice};
-use crate::disk::{DirLock, FsDisk, LockError, LogQueue, LogThread, ReserveOptions, Segments};
+use crate::data_dir::WipeAdvice;
+use crate::disk::{DirLock, FsDisk, LogQueue, LogThread, ReserveOptions, Segments};
 use crate::driver::{Driver, TaskContext, Tasks};
 use crate::error::Unavailable;
 use crate::inbox::Inbox;
@@ -31,6 +31,7 @@ use crate::random;
 use crate::space::Space;
 use crate::state::State;
 use crate::unlocked::unlocked;
+pub use error::OpenError;
 pub use member_dir::{MemberDir, Plan, common_command_bytes};
 pub use quorate_member::handshake::ForceError;
 use quorate_net::tls::Tls;
@@ -43,81 +44,6 @@ const REPLAY_BYTES: u64 = 16 << 20;
 const PURGE_CHANGES: usize = 500;
 /// Maximum number of connected peers that the state does not contain.
 const MAX_UNKNOWN_PEERS: usize = 8;
-
-/// Why a member did not start.
-#[derive(Debug, thiserror::Error)]
-pub enum OpenError {
-    /// The data directory cannot be created.
-    #[error("cannot create the data directory {path}: {error}")]
-    Directory {
-        /// Its path.
-        path: String,
-        /// The system's error.
-        error: io::Error,
-    },
-    /// The data directory cannot be used, or another process has locked it.
-    #[error(transparent)]
-    Locked(#[from] LockError),
-    /// An import did not finish.
-    #[error(transparent)]
-    NotDataDir(#[from] NotDataDir),
-    /// The data directory belongs to etcd.
-    #[error(
-        "the data directory {path} is etcd's. To migrate, stop all members of its cluster, run \
-         `quorate util import {path} --data-dir={path}.quorate{flags}`, and start Quorate with \
-         --data-dir={path}.quorate. For a cluster, import the same member's directory on each machine"
-    )]
-    Etcd {
-        /// Its path.
-        path: String,
-        /// Flags for `quorate util import`, each after a space.
-        flags: String,
-    },
-    /// There is not enough disk space for a new data directory.
-    #[error("not enough disk space for a new data directory in {0}: {1}")]
-    NoRoom(String, String),
-    /// The directory was made for another member.
-    #[error(
-        "the data directory belongs to member {member:x} of cluster {cluster:x}, but these \
-        settings create another one: empty the directory, or use the settings of its first start. \
-        {advice}"
-    )]
-    OtherMember {
-        /// The directory's member id.
-        member: u64,
-        /// The directory's cluster id.
-        cluster: u64,
-        /// How to empty the directory.
-        advice: WipeAdvice,
-    },
-    /// `--force-new-cluster` is refused.
-    #[error("--force-new-cluster: {0}")]
-    Force(#[from] ForceError),
-    /// The log is corrupt, and the other members cannot repair it.
-    #[error("{0}. {1}")]
-    Corrupt(Box<quorate_member::OpenError>, WipeAdvice),
-    /// The key for tokens is not usable.
-    #[error(transparent)]
-    Key(#[from] KeyError),
-    /// The data on disk could not be read or verified.
-    #[error("{0}")]
-    Log(#[from] LogError),
-    /// The data on disk is not a valid member state.
-    #[error("{0}")]
-    Halt(#[from] Halt),
-    /// The state could not be restored from disk.
-    #[error(transparent)]
-    Read(quorate_member::OpenError),
-    /// The cluster refuses this member.
-    #[error(
-        "the cluster refuses this member: {0}; remove it, and add it again with an empty \
-        directory. {1}"
-    )]
-    Refused(Refusal, WipeAdvice),
-    /// The member ran, but did not become ready.
-    #[error("the member did not become ready: {0}")]
-    NotReady(#[from] Unavailable),
-}
 
 /// A running member with its tasks.
 pub struct Running {

@@ -2,7 +2,7 @@
 //!
 //! The claims are `username`, `revision` (the auth revision of the login) and `exp`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,8 +18,15 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
 
-use super::KeyError;
 use crate::config::JwtKeys;
+
+/// A key file named in `--auth-token` cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("--auth-token: {file}: {why}", file = file.display())]
+pub struct KeyError {
+    file: PathBuf,
+    why: String,
+}
 
 pub(crate) struct Jwt {
     header: Header,
