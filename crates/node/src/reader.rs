@@ -21,7 +21,7 @@
 //!
 //! # A read within a read does not compile
 //!
-//! It could deadlock (LOCKS-1). One read after the other is fine:
+//! It could deadlock. One read after the other is fine:
 //!
 //! ```
 //! # use std::task::Context;
@@ -42,7 +42,7 @@
 //! }
 //! ```
 //!
-//! But a closure cannot await:
+//! But a closure cannot await (LOCKS-1):
 //!
 //! ```compile_fail,E0728
 //! # use quorate_node::Reader;

@@ -3,6 +3,7 @@
 //! A module's header declares an invariant: `//! JOURNAL-2: after a failed write …`. It is checked
 //! where the label is
 //! - in a comment or a string next to an assertion or the start of a test,
+//! - next to the start of a doc test that must not compile,
 //! - in the name of a test (`journal_2_…`), or
 //! - in a file of test data.
 
@@ -77,7 +78,10 @@ fn checked(
                 let label = &found[0];
                 if !declarations.contains_key(label) {
                     wrong.insert(format!("{file}:{}: {label} is not declared", at + 1));
-                } else if is_data(file) || (!line.starts_with("//!") && is_near()) {
+                } else if is_data(file)
+                    || (!line.starts_with("//!") && is_near())
+                    || near.clone().any(|line| line.contains("```compile_fail"))
+                {
                     checked.insert(label.to_owned());
                 }
             }

@@ -190,6 +190,7 @@ impl Site {
     pub(super) fn wait(&mut self, goal: &str, is_reached: impl Fn(&Self) -> bool) {
         let deadline_ms = self.now_ms + WAIT_LIMIT_MS;
         while !is_reached(self) {
+            // Checks the invariants that promise progress, such as HANDSHAKE-3.
             assert!(
                 self.now_ms < deadline_ms,
                 "{goal}: timed out\n{}",

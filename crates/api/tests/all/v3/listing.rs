@@ -356,7 +356,7 @@ fn a_physical_compaction_does_not_take_the_grace_period_of_the_next_one() {
     });
 }
 
-/// LISTING-2
+/// LISTING-2, PINNED-1
 #[test]
 fn a_range_that_is_overtaken_by_a_compaction_is_complete_or_fails_as_compacted() {
     block_on(async {
