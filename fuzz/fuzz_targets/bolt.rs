@@ -6,17 +6,17 @@ use std::sync::OnceLock;
 use quorate_etcd_files::bolt::{Bucket, Database, write};
 
 /// Changed buckets may contain each other, so a walk could go on forever.
-const MOST_ITEMS: u32 = 10_000;
+const MAX_ITEMS: u32 = 10_000;
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    static WHOLE: OnceLock<Vec<u8>> = OnceLock::new();
-    let mut file = WHOLE.get_or_init(whole).clone();
+    static ORIGINAL: OnceLock<Vec<u8>> = OnceLock::new();
+    let mut file = ORIGINAL.get_or_init(original).clone();
     quorate_fuzz::edit(&mut file, bytes);
     let Ok(database) = Database::open(file) else {
         return;
     };
     let _ = database.bucket(b"deep");
-    let (mut buckets, mut left) = (vec![database.root()], MOST_ITEMS);
+    let (mut buckets, mut left) = (vec![database.root()], MAX_ITEMS);
     while let Some(bucket) = buckets.pop() {
         walk(&database, &bucket, &mut buckets, &mut left);
     }
@@ -42,7 +42,7 @@ fn walk(database: &Database<Vec<u8>>, bucket: &Bucket, found: &mut Vec<Bucket>, 
 }
 
 /// A file with a tree of three levels, a value of many pages, and a bucket without items.
-fn whole() -> Vec<u8> {
+fn original() -> Vec<u8> {
     let key = |number: u32| [&number.to_be_bytes()[..], &[7; 1000]].concat();
     let deep = (0..20).map(|number| (key(number), vec![1; 10]));
     let large = (0..2_u8).map(|number| (vec![number], vec![2; 9_000]));

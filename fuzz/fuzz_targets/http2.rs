@@ -17,14 +17,14 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
         connection_window: 1 << 16,
         header_bytes: 1 << 10,
     });
-    let (mut held, mut sent) = (PREFACE.to_vec(), Vec::new());
+    let (mut buffered, mut sent) = (PREFACE.to_vec(), Vec::new());
     for piece in input.chunks(usize::from(how % 64) * 8 + 1) {
-        held.extend_from_slice(piece);
-        let mut rest = &held[..];
+        buffered.extend_from_slice(piece);
+        let mut rest = &buffered[..];
         while let Ok(Some(event)) = http2.read(&mut rest) {
             respond(&mut http2, event, how / 64);
         }
-        held = rest.to_vec();
+        buffered = rest.to_vec();
         while let Some(stream) = http2.next_with_room() {
             http2.data(stream, Bytes::from_static(&[b'x'; 5_000]), how % 2 == 0);
         }

@@ -30,8 +30,8 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
             vote: 1,
             commit: index - 1,
         };
-        let mut places = Vec::new();
-        let appended = journal.append(Some(hard), &[entry], index - 1, &mut places);
+        let mut positions = Vec::new();
+        let appended = journal.append(Some(hard), &[entry], index - 1, &mut positions);
         appended.expect("memory");
         journal.sync().expect("memory");
     }

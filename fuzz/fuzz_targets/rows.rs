@@ -11,21 +11,21 @@ use quorate_store::{Loader, Revision};
 const GOLDEN: &str = include_str!("../../crates/store/testdata/golden_v1/state");
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    static WHOLE: OnceLock<Vec<u8>> = OnceLock::new();
+    static ORIGINAL: OnceLock<Vec<u8>> = OnceLock::new();
     let Some((pick, bytes)) = bytes.split_first() else {
         return;
     };
     if pick % 2 == 0 {
         return rows(bytes);
     }
-    let mut whole = WHOLE.get_or_init(golden).clone();
-    quorate_fuzz::edit(&mut whole, bytes);
-    rows(&whole);
+    let mut original = ORIGINAL.get_or_init(golden).clone();
+    quorate_fuzz::edit(&mut original, bytes);
+    rows(&original);
 });
 
 /// The golden rows, each behind its length.
 fn golden() -> Vec<u8> {
-    let mut whole = Vec::new();
+    let mut original = Vec::new();
     for line in GOLDEN.lines() {
         let (_, hex) = line.split_once(": ").expect("a name and hex");
         let digits = hex.as_bytes().chunks(2);
@@ -35,10 +35,10 @@ fn golden() -> Vec<u8> {
         });
         let row: Vec<u8> = row.collect();
         let len = u16::try_from(row.len()).expect("a short row");
-        whole.extend_from_slice(&len.to_le_bytes());
-        whole.extend_from_slice(&row);
+        original.extend_from_slice(&len.to_le_bytes());
+        original.extend_from_slice(&row);
     }
-    whole
+    original
 }
 
 fn rows(bytes: &[u8]) {

@@ -5,14 +5,14 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::OnceLock;
 
-const WHOLE: &[u8] = include_bytes!("../../crates/etcd-files/testdata/etcd-3.4.23.snapshot");
+const ORIGINAL: &[u8] = include_bytes!("../../crates/etcd-files/testdata/etcd-3.4.23.snapshot");
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     // One file for all inputs: they are of one length.
     static SCRATCH: OnceLock<File> = OnceLock::new();
-    let mut whole = WHOLE.to_vec();
-    quorate_fuzz::edit(&mut whole, bytes);
+    let mut original = ORIGINAL.to_vec();
+    quorate_fuzz::edit(&mut original, bytes);
     let scratch = SCRATCH.get_or_init(|| quorate_fuzz::scratch().expect("a temporary file"));
-    scratch.write_all_at(&whole, 0).expect("a temporary file");
+    scratch.write_all_at(&original, 0).expect("a temporary file");
     quorate_etcd_files::fuzz(scratch.try_clone().expect("a descriptor"));
 });

@@ -301,11 +301,11 @@ impl V2Row {
         bytes.bool(self.v2_event.covered);
         bytes.bool(self.v2_event.refresh);
         bytes.bool(self.deadline.is_some());
-        let (at, shown) = self
+        let (at, expiration_ms) = self
             .deadline
             .map_or((0, 0), |due| (due.at.0, due.expiration.0));
         bytes.u64(at);
-        bytes.u64(shown);
+        bytes.u64(expiration_ms);
         bytes
     }
 

@@ -60,7 +60,7 @@ impl Caller {
             let text = String::from_utf8_lossy(text);
             Arc::from(text.strip_prefix("Bearer ").unwrap_or(&text))
         });
-        let name = certificate.map(|shown| &shown.common_name);
+        let name = certificate.map(|certificate| &certificate.common_name);
         Self {
             token,
             common_name: name.filter(|name| !name.is_empty()).cloned(),

@@ -302,7 +302,7 @@ impl Driver {
             } => {
                 self.inbox.lock().waiters.not_done(first..=last, reason);
             }
-            Effect::ReadReady { last } => self.turns.reads.answer(last),
+            Effect::ReadReady { last } => self.turns.reads.complete(last),
             Effect::Quarantine(reason) => self.set_quarantine(reason),
             Effect::Start(task) => {
                 let received = self
@@ -313,13 +313,13 @@ impl Driver {
                 self.tasks.start(unlocked, &self.reader, task, received);
             }
             Effect::CancelTasks => self.tasks.cancel(),
-            Effect::Free(kept) => self.state.log.request(LogRequest::Free(kept)),
+            Effect::Free(live_segments) => self.state.log.request(LogRequest::Free(live_segments)),
             Effect::Reserve(bytes) => self.state.log.request(LogRequest::Reserve(bytes)),
             Effect::ProposeTick => self.proposer.propose_own(Operation::Tick),
             Effect::ReplaceState => self.replace_state(unlocked)?,
             Effect::DropState => {
                 let received = self.turns.received.take();
-                received.map(|(_, answer)| answer.send(Ok(())));
+                received.map(|(_, sender)| sender.send(Ok(())));
             }
         }
         Ok(())
@@ -348,7 +348,7 @@ impl Driver {
             {
                 inbox
                     .waiters
-                    .answer(id.counter, Ok((outcome, times.clone())));
+                    .complete(id.counter, Ok((outcome, times.clone())));
             }
         }
     }
@@ -372,18 +372,18 @@ impl Driver {
         match input {
             PeerInput::Step(input) => self.step(unlocked, input)?,
             PeerInput::UnknownPeer => self.link(unlocked),
-            PeerInput::Install(state_machine, answer) => {
+            PeerInput::Install(state_machine, sender) => {
                 self.cluster
                     .member
                     .with(|member| member.received_state(state_machine.applied()));
-                self.turns.received = Some(((*state_machine).into(), answer));
+                self.turns.received = Some(((*state_machine).into(), sender));
             }
         }
         Ok(())
     }
 
     /// Reads log entries for a lagging member on a blocking thread, and passes them to the driver.
-    fn fetch(&self, first: u64, places: Vec<ValueAt>) {
+    fn fetch(&self, first: u64, positions: Vec<ValueAt>) {
         let (segments, inbox) = (self.state.segments.clone(), self.inbox.clone());
         spawn_blocking(move |thread| {
             let read = |reader: &disk::Reader<'_>, at| {
@@ -391,7 +391,7 @@ impl Driver {
             };
             let entries = {
                 let reader = segments.reader(thread);
-                places.iter().map(|at| read(&reader, at)).collect()
+                positions.iter().map(|at| read(&reader, at)).collect()
             };
             inbox.step(Input::Fetched { first, entries });
         });
@@ -399,7 +399,7 @@ impl Driver {
 
     /// Replaces this member's state with the received one.
     fn replace_state(&mut self, unlocked: &mut Unlocked) -> Result<(), Halt> {
-        let (state_machine, answer) = self.turns.received.take().expect("a state was received");
+        let (state_machine, sender) = self.turns.received.take().expect("a state was received");
         let state_machine =
             Arc::into_inner(state_machine).expect("the task that saved it has ended");
         let (index, _) = state_machine.applied();
@@ -421,7 +421,7 @@ impl Driver {
         self.link(unlocked);
         tracing::info!(index, "installed the state received from another member");
         // The task that received the state may have ended.
-        let _ = answer.send(Ok(()));
+        let _ = sender.send(Ok(()));
         Ok(())
     }
 }

@@ -28,7 +28,7 @@ pub enum Unavailable {
         "the response would be longer than {} MiB: request fewer keys",
         MAX_RESPONSE_BYTES >> 20
     )]
-    AnswerTooLong,
+    ResponseTooLong,
     /// Not done: it would block other requests for too long; see [`MAX_TXN_KEYS`].
     #[error("the txn examines the same keys too often: split it, or use smaller ranges")]
     TooMuchWork,

@@ -29,7 +29,7 @@ const DAY_S: i64 = 24 * 60 * 60;
 
 /// The answer of another member to a request for its status.
 #[derive(Clone, Debug)]
-pub struct StatusAnswer {
+pub struct PeerStatus {
     /// `None` if its version cannot report it.
     pub status: Option<MemberStatus>,
     /// By how many milliseconds its clock is ahead of this member's; 0 if the difference is within the round trip.
@@ -67,23 +67,23 @@ impl Inspector {
     }
 
     /// The status of another member; `None` if it does not answer within a second.
-    pub async fn status_of(&self, member: u64) -> Option<StatusAnswer> {
+    pub async fn status_of(&self, member: u64) -> Option<PeerStatus> {
         if !self.links.is_up(member) {
             return None;
         }
-        let asked = wall_clock().0;
+        let sent_ms = wall_clock().0;
         // Older versions respond only to requests with an id.
         let request = [0; size_of::<i64>()];
         let deadline = Instant::now() + TIMEOUT.min(self.process.config().election_timeout);
-        let answer = self
+        let response = self
             .links
             .request(member, RequestKind::Status, &request, deadline)
             .await?;
-        let status = (!answer.is_empty()).then(|| MemberStatus::decode(answer).ok());
+        let status = (!response.is_empty()).then(|| MemberStatus::decode(response).ok());
         let status = status.flatten();
         let clock = status.as_ref().map_or(0, |status| status.clock);
-        Some(StatusAnswer {
-            clock_ahead_ms: clock_ahead(clock, asked, wall_clock().0),
+        Some(PeerStatus {
+            clock_ahead_ms: clock_ahead(clock, sent_ms, wall_clock().0),
             status,
         })
     }
@@ -135,11 +135,11 @@ impl Inspector {
 }
 
 /// By how much a clock is ahead that was read between two times of this member's clock, all in milliseconds.
-fn clock_ahead(theirs: u64, asked: u64, answered: u64) -> i64 {
-    if theirs == 0 || (asked..=answered).contains(&theirs) {
+fn clock_ahead(theirs: u64, sent_ms: u64, received_ms: u64) -> i64 {
+    if theirs == 0 || (sent_ms..=received_ms).contains(&theirs) {
         return 0;
     }
-    let middle = asked.midpoint(answered);
+    let middle = sent_ms.midpoint(received_ms);
     theirs.wrapping_sub(middle) as i64
 }
 

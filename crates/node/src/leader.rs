@@ -71,9 +71,9 @@ impl Leadership {
 
     /// Whether a request probably failed because the leader was lost: a new leader was found within two election
     /// timeouts after the request.
-    pub(super) fn was_between(&self, asked: Instant, election: Duration) -> bool {
+    pub(super) fn was_between(&self, requested_at: Instant, election: Duration) -> bool {
         let found = self.seen().found;
-        found.is_some_and(|found| asked < found && found < asked + 2 * election)
+        found.is_some_and(|found| requested_at < found && found < requested_at + 2 * election)
     }
 }
 

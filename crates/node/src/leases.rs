@@ -49,7 +49,8 @@ impl Leases {
         let renewals = match self.renew_here(leases) {
             Some(renewals) => renewals,
             None => decode_renewals(
-                self.ask_leader(RequestKind::RenewLeases, leases).await?,
+                self.request_from_leader(RequestKind::RenewLeases, leases)
+                    .await?,
                 leases.len(),
             )?,
         };
@@ -89,7 +90,10 @@ impl Leases {
         while Instant::now() < deadline {
             let left = match self.lease_left_here(lease) {
                 Some(left) => left,
-                None => decode_left(self.ask_leader(RequestKind::LeaseTime, &[lease]).await?)?,
+                None => decode_left(
+                    self.request_from_leader(RequestKind::LeaseTime, &[lease])
+                        .await?,
+                )?,
             };
             if left.is_some() {
                 return Ok(left);
@@ -174,7 +178,11 @@ impl Leases {
 
     /// Asks the leader, and repeats the request until an answer arrives or the request times out. The leader may change
     /// in the meantime.
-    async fn ask_leader(&self, kind: RequestKind, leases: &[i64]) -> Result<Bytes, Unavailable> {
+    async fn request_from_leader(
+        &self,
+        kind: RequestKind,
+        leases: &[i64],
+    ) -> Result<Bytes, Unavailable> {
         let mut request = Vec::new();
         leases.iter().for_each(|lease| request.i64(*lease));
         let deadline = self.process.deadline();
@@ -185,9 +193,9 @@ impl Leases {
                 Some(leader) => {
                     let soon =
                         deadline.min(Instant::now() + self.process.config().election_timeout);
-                    let asked = self.links.request(leader, kind, &request, soon).await;
-                    if let Some(answer) = asked.filter(|answer| !answer.is_empty()) {
-                        return Ok(answer);
+                    let response = self.links.request(leader, kind, &request, soon).await;
+                    if let Some(response) = response.filter(|response| !response.is_empty()) {
+                        return Ok(response);
                     }
                 }
                 None if leader.is_none() && Instant::now() + pause >= deadline => {
@@ -200,14 +208,14 @@ impl Leases {
             }
             tokio::time::sleep(pause).await;
             // This member may be the leader by now.
-            if let Some(answer) = self.answer_here(kind, leases) {
-                return Ok(answer);
+            if let Some(response) = self.respond_here(kind, leases) {
+                return Ok(response);
             }
         }
     }
 
     /// The answer to a request; `None` if this member is not the leader, or it is not about leases.
-    pub(crate) fn answer_here(&self, kind: RequestKind, leases: &[i64]) -> Option<Bytes> {
+    pub(crate) fn respond_here(&self, kind: RequestKind, leases: &[i64]) -> Option<Bytes> {
         match kind {
             RequestKind::RenewLeases => self.renew_here(leases).map(encode_renewals),
             RequestKind::LeaseTime => self.lease_left_here(*leases.first()?).map(encode_left),

@@ -60,7 +60,7 @@ pub use cluster::Cluster;
 pub use config::Config;
 pub use error::{MAX_RESPONSE_BYTES, MAX_TXN_KEYS, TimeoutCause, Unavailable};
 pub use inbox::MAX_WAITING;
-pub use inspect::{Inspector, StatusAnswer, VERSION};
+pub use inspect::{Inspector, PeerStatus, VERSION};
 pub use leases::{Leases, MAX_RENEWALS};
 pub use login::{IdentifyError, LoginError, Logins};
 pub use members::Members;
@@ -72,8 +72,8 @@ pub use quarantine::describe;
 pub use quorate_member::handshake::{cluster_id, member_id};
 pub use random::random;
 pub use reader::{
-    HeldState, PAGE_BYTES, Pace, Pages, Pinned, RangeEncoder, RangeLimits, RangeOutput,
-    RangeSummary, Reader, Scan, Waits,
+    PAGE_BYTES, Pace, Pages, Pinned, RangeEncoder, RangeLimits, RangeOutput, RangeSummary, Reader,
+    Scan, SnapshotSource, Waits,
 };
 pub use slow::SlowRequests;
 pub use spool::Spool;

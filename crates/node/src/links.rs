@@ -225,8 +225,8 @@ impl Outbox {
     pub(crate) fn take(&self, out: &mut BytesMut) -> io::Result<usize> {
         let mut queue = self.queue();
         if queue.bytes > MAX_QUEUED {
-            let why = "the peer does not read from the connection";
-            return Err(io::Error::new(io::ErrorKind::TimedOut, why));
+            let reason = "the peer does not read from the connection";
+            return Err(io::Error::new(io::ErrorKind::TimedOut, reason));
         }
         let mut taken = 0;
         while out.len() < WRITE_BYTES

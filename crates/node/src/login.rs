@@ -139,7 +139,7 @@ impl Logins {
         let failed = LoginError::Refused(Refusal::LoginFailed);
         let (name, revision) = match self.authenticate(name, password).await {
             Ok(Requester::User { name, revision }) => (name, revision),
-            Err(IdentifyError::Unavailable(why)) => return Err(LoginError::Unavailable(why)),
+            Err(IdentifyError::Unavailable(reason)) => return Err(LoginError::Unavailable(reason)),
             _ => return Err(failed),
         };
         let token = match &self.identities.tokens {

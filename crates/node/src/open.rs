@@ -169,7 +169,7 @@ impl Running {
         let room = ReserveOptions {
             checkpoint_bytes: longest_checkpoint(&disk)? + sizes.checkpoint_growth,
             is_low_on_space: alarms.get(&own) == Some(&AlarmBy::Member),
-            kept: reserve,
+            reserve_state: reserve,
         };
         let limits = StateLimits {
             quota_bytes: config.quota_bytes,

@@ -29,7 +29,7 @@ pub struct Waiting {
     /// Their total size in bytes.
     pub bytes: usize,
     /// The total size at which further requests are refused, in bytes.
-    pub most_bytes: usize,
+    pub max_bytes: usize,
 }
 
 /// Proposes writes.
@@ -73,7 +73,7 @@ impl Proposer {
             return Ok(outcome);
         }
         let deadline = self.process.deadline();
-        let (answer, is_first) = {
+        let (result, is_first) = {
             let mut inbox = self.inbox.lock();
             if inbox.closed {
                 return Err(Unavailable::Stopped);
@@ -96,16 +96,16 @@ impl Proposer {
             if proposal.len() > self.space.longest_entry {
                 return Err(Unavailable::TooLarge);
             }
-            let answer = inbox.waiters.add(proposal.len(), deadline);
+            let result = inbox.waiters.add(proposal.len(), deadline);
             let is_first = !inbox.arrived.has_requests();
             inbox.arrived.proposals.push(proposal);
-            (answer, is_first)
+            (result, is_first)
         };
         if is_first {
             self.inbox.request_turn();
         }
         let began = || deadline - self.process.request_timeout();
-        match answer.await.unwrap_or(Err(TIMED_OUT)) {
+        match result.await.unwrap_or(Err(TIMED_OUT)) {
             Ok((outcome, times)) => {
                 if let (Some(tracer), Some(times)) = (self.process.tracer(), times) {
                     tracer.write(began(), &times);
@@ -130,7 +130,7 @@ impl Proposer {
         Waiting {
             requests: inbox.waiters.len(),
             bytes: inbox.waiters.bytes(),
-            most_bytes: self.space.queue.max_bytes(inbox.others),
+            max_bytes: self.space.queue.max_bytes(inbox.others),
         }
     }
 
@@ -234,7 +234,7 @@ fn check_size(store: &Store, operation: &Operation) -> Result<(), Unavailable> {
         return Err(Unavailable::TooMuchWork);
     }
     if store.response_bytes(operation, MAX_RESPONSE_BYTES) > MAX_RESPONSE_BYTES {
-        return Err(Unavailable::AnswerTooLong);
+        return Err(Unavailable::ResponseTooLong);
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ pub(super) struct Gate {
 
 #[derive(Default)]
 struct State {
-    why: Option<Quarantine>,
+    reason: Option<Quarantine>,
     waiting: Vec<Waker>,
 }
 
@@ -39,7 +39,7 @@ impl Gate {
             return false;
         }
         let mut state = self.state();
-        let is_shut = state.why.is_some();
+        let is_shut = state.reason.is_some();
         let waker = context.waker();
         if is_shut && !state.waiting.iter().any(|known| known.will_wake(waker)) {
             state.waiting.push(waker.clone());
@@ -48,13 +48,13 @@ impl Gate {
     }
 
     pub(crate) fn reason(&self) -> Option<Quarantine> {
-        self.is_shut().then(|| self.state().why).flatten()
+        self.is_shut().then(|| self.state().reason).flatten()
     }
 
     /// Begins a quarantine, or changes its reason. Returns whether it is new.
     pub(crate) fn shut(&self, reason: Quarantine) -> bool {
         let mut state = self.state();
-        let is_new = state.why.replace(reason).is_none();
+        let is_new = state.reason.replace(reason).is_none();
         self.is_shut.store(true, Ordering::Release);
         is_new
     }
@@ -62,15 +62,15 @@ impl Gate {
     /// Ends a quarantine, if there is one. Returns the tasks to wake.
     pub(crate) fn open(&self) -> Option<Vec<Waker>> {
         let mut state = self.state();
-        state.why.take()?;
+        state.reason.take()?;
         self.is_shut.store(false, Ordering::Release);
         Some(std::mem::take(&mut state.waiting))
     }
 }
 
 /// Describes the reason for operators.
-pub fn describe(why: Quarantine) -> String {
-    match why {
+pub fn describe(reason: Quarantine) -> String {
+    match reason {
         Quarantine::Differs { index } => {
             format!("its state at entry {index} differs from that of most members")
         }

@@ -87,7 +87,7 @@ mod values;
 
 pub use access::Reader;
 pub use encoder::RangeEncoder;
-pub use hold::HeldState;
+pub use hold::SnapshotSource;
 pub use pace::Pace;
 pub use pages::{PAGE_BYTES, Pages, RangeSummary};
 pub use pinned::Pinned;

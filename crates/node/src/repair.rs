@@ -95,9 +95,9 @@ impl Repairer {
     fn store_copy(&self, thread: &mut Unlocked, corrupt: &CorruptValue, data: Bytes) -> Option<()> {
         let CorruptValue { key, revision, at } = corrupt.clone();
         assert!(Value::verifies(&at, &data), "VALUE-1");
-        let wanted = LiveValue { key, revision, at };
-        let moved = wanted.with(data);
-        self.state.relocate(thread, vec![wanted], vec![moved])
+        let live = LiveValue { key, revision, at };
+        let moved = live.with(data);
+        self.state.relocate(thread, vec![live], vec![moved])
     }
 }
 

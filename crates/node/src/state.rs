@@ -135,12 +135,12 @@ impl State {
     pub(super) fn relocate(
         &self,
         thread: &mut Unlocked,
-        wanted: Vec<LiveValue>,
+        live: Vec<LiveValue>,
         moved: Vec<CopiedValue>,
     ) -> Option<()> {
         let _copies = self.copies();
-        let places = self.log.copy(moved)?;
-        self.write(thread).moved(wanted.into_iter().zip(places));
+        let positions = self.log.copy(moved)?;
+        self.write(thread).moved(live.into_iter().zip(positions));
         Some(())
     }
 

@@ -18,7 +18,7 @@ use crate::error::{TIMED_OUT, Unavailable};
 type ProposalResult = Result<(Outcome, Option<Arc<WriteTimes>>), Unavailable>;
 
 struct Slot {
-    answer: Option<oneshot::Sender<ProposalResult>>,
+    sender: Option<oneshot::Sender<ProposalResult>>,
     bytes: usize,
     deadline: Instant,
 }
@@ -64,9 +64,9 @@ impl Waiters {
         bytes: usize,
         deadline: Instant,
     ) -> oneshot::Receiver<ProposalResult> {
-        let (answer, receiver) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         self.slots.push_back(Slot {
-            answer: Some(answer),
+            sender: Some(sender),
             bytes,
             deadline,
         });
@@ -75,27 +75,27 @@ impl Waiters {
         receiver
     }
 
-    pub(super) fn answer(&mut self, counter: u64, answer: ProposalResult) {
+    pub(super) fn complete(&mut self, counter: u64, result: ProposalResult) {
         let Some(at) = counter.checked_sub(self.first) else {
             return;
         };
         if let Some(slot) = self.slots.get_mut(at as usize)
-            && let Some(sender) = slot.answer.take()
+            && let Some(sender) = slot.sender.take()
         {
             self.bytes -= slot.bytes;
             self.open -= 1;
             // The task that asked may have ended.
-            let _ = sender.send(answer);
+            let _ = sender.send(result);
         }
-        self.forget_answered();
+        self.forget_completed();
     }
 
     /// Reports that these requests did not happen and never will.
-    pub(super) fn not_done(&mut self, counters: RangeInclusive<u64>, why: NotDone) {
+    pub(super) fn not_done(&mut self, counters: RangeInclusive<u64>, reason: NotDone) {
         let first = (*counters.start()).max(self.first);
         let last = (*counters.end()).min(self.next_counter() - 1);
         for counter in first..=last {
-            self.answer(counter, Err(Unavailable::NotDone(why)));
+            self.complete(counter, Err(Unavailable::NotDone(reason)));
         }
     }
 
@@ -105,7 +105,7 @@ impl Waiters {
         while let Some(slot) = self.slots.front()
             && slot.deadline <= now
         {
-            self.answer(self.first, Err(TIMED_OUT));
+            self.complete(self.first, Err(TIMED_OUT));
         }
         (self.first > first).then(|| self.first - 1)
     }
@@ -113,19 +113,19 @@ impl Waiters {
     /// Fails all requests, because their outcome is unknown.
     pub(super) fn give_up(&mut self) {
         for counter in self.first..self.next_counter() {
-            self.answer(counter, Err(TIMED_OUT));
+            self.complete(counter, Err(TIMED_OUT));
         }
     }
 
     /// Fails all requests, because the member has stopped.
     pub(super) fn close(&mut self) {
         while !self.slots.is_empty() {
-            self.answer(self.first, Err(Unavailable::Stopped));
+            self.complete(self.first, Err(Unavailable::Stopped));
         }
     }
 
-    fn forget_answered(&mut self) {
-        while self.slots.front().is_some_and(|slot| slot.answer.is_none()) {
+    fn forget_completed(&mut self) {
+        while self.slots.front().is_some_and(|slot| slot.sender.is_none()) {
             self.slots.pop_front();
             self.first += 1;
         }

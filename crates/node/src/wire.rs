@@ -71,8 +71,8 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         let [a, b, c, d, crc @ ..] = *head;
         let length = u32::from_le_bytes([a, b, c, d]) as usize;
         if length > MAX_BYTES {
-            let why = format!("a frame of {length} bytes exceeds the limit of {MAX_BYTES}");
-            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+            let reason = format!("a frame of {length} bytes exceeds the limit of {MAX_BYTES}");
+            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
         if self.gathered.len() < HEAD + length {
             // ARRIVING-1: the buffer grows as the bytes arrive.
@@ -80,8 +80,8 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         }
         let frame = Bytes::copy_from_slice(&self.gathered[HEAD..HEAD + length]);
         if self::head(&[&frame])[4..] != crc {
-            let why = "a frame has a wrong checksum";
-            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+            let reason = "a frame has a wrong checksum";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
         bytes::Buf::advance(&mut self.gathered, HEAD + length);
         Ok(Some(frame))

@@ -78,7 +78,7 @@ pub(crate) fn check_revision(model: &Model, store: &Store, values: &dyn Values, 
         let version = store.version_at(key, Revision::new(revision));
         let due = version.and_then(|version| version.expiry.deadline());
         let found = due.map(|due| (due.at.0, due.expiration.0));
-        let expected = file.due.map(|due| (due.at, due.shown));
+        let expected = file.due.map(|due| (due.at, due.expiration_ms));
         assert_eq!(found, expected, "P3: the deadline at revision {revision}");
     }
     let pair = PAIR.map(|key| files.get(key.as_bytes()).map(|file| &file.value));
@@ -103,7 +103,7 @@ fn image(
     path: &[u8],
 ) -> Option<Image> {
     if let Some(dir) = dirs.get(path) {
-        let due = dir.due.map(|due| (due.at, due.shown));
+        let due = dir.due.map(|due| (due.at, due.expiration_ms));
         return Some((dir.created, dir.modified, due));
     }
     let (_, first) = files.iter().find(|(key, _)| is_below(key, path))?;

@@ -160,7 +160,7 @@ impl SimMember {
 
     /// Whether a write failed because the disk was full, and there is still not enough space.
     pub(crate) fn is_low_on_space(&self) -> bool {
-        self.log.files().kept.is_low_on_space
+        self.log.files().reserve_state.is_low_on_space
     }
 
     pub(crate) fn is_purged(&self) -> bool {
@@ -257,7 +257,7 @@ impl SimMember {
             self.member.done(done, &mut effects)?;
         }
         let around = Conditions {
-            reserve: self.log.files().kept,
+            reserve: self.log.files().reserve_state,
             is_receiving: !self.incoming.is_none(),
         };
         self.member.schedule(now, around, &mut effects)?;
@@ -350,7 +350,7 @@ impl SimMember {
             Effect::Quarantine(reason) => out.extend(reason.map(|_| MemberEvent::Quarantined)),
             Effect::Start(task) => self.start(task),
             Effect::CancelTasks => self.cancel_tasks(),
-            Effect::Free(kept) => self.requests.push_back(LogRequest::Free(kept)),
+            Effect::Free(segments) => self.requests.push_back(LogRequest::Free(segments)),
             Effect::Reserve(bytes) => self.requests.push_back(LogRequest::Reserve(bytes)),
             Effect::ProposeTick => out.push(MemberEvent::Proposes(Operation::Tick)),
             Effect::ReplaceState => {

@@ -311,7 +311,7 @@ fn limits(out: &mut Text, node: &Node) {
         ("quorate_waiting_requests", waiting.requests as u64),
         ("quorate_waiting_requests_bound", MAX_WAITING as u64),
         ("quorate_waiting_bytes", waiting.bytes as u64),
-        ("quorate_waiting_bytes_bound", waiting.most_bytes as u64),
+        ("quorate_waiting_bytes_bound", waiting.max_bytes as u64),
         ("quorate_request_bytes_bound", config.max_request_bytes),
         ("quorate_txn_operations_bound", config.max_txn_ops),
         (

@@ -132,7 +132,7 @@ pub(crate) fn unavailable(error: Unavailable) -> Status {
         // etcd declares this code, but sends Unknown by mistake.
         Unavailable::TooManyRequests
         | Unavailable::TooManyPasswords
-        | Unavailable::AnswerTooLong
+        | Unavailable::ResponseTooLong
         | Unavailable::TooMuchWork
         | Unavailable::NotDone(NotDone::TooMany) => Code::ResourceExhausted,
         Unavailable::NoLeader

@@ -94,7 +94,7 @@ async fn read_limited(
             Ok(frame) => frame.into_data().unwrap_or_default(),
             Err(late @ BodyError::TimedOut) => return Err(FormError::Late(late.to_string())),
             Err(BodyError::OverBudget) => return Err(FormError::TooMany),
-            Err(BodyError::Broken(_)) => return Err(FormError::CutShort),
+            Err(BodyError::Broken(_)) => return Err(FormError::Truncated),
         };
         if (text.len() + piece.len()) as u64 > limit {
             drop((text, arriving));

@@ -26,7 +26,7 @@ pub(crate) enum FormError {
     #[error("mime: {0}")]
     MediaType(&'static str),
     #[error("unexpected EOF")]
-    CutShort,
+    Truncated,
     #[error("{0}")]
     Late(String),
     #[error("too many requests")]

@@ -22,10 +22,10 @@ use crate::config::JwtKeys;
 
 /// A key file named in `--auth-token` cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[error("--auth-token: {file}: {why}", file = file.display())]
+#[error("--auth-token: {file}: {reason}", file = file.display())]
 pub struct KeyError {
     file: PathBuf,
-    why: String,
+    reason: String,
 }
 
 pub(crate) struct Jwt {
@@ -48,17 +48,17 @@ impl Jwt {
         };
         let public = match (&keys.public, &private) {
             (Some(file), _) if !is_secret(keys.method) => {
-                public_key(keys.method, &read(file)?).map_err(|why| wrong(file, why))?
+                public_key(keys.method, &read(file)?).map_err(|reason| wrong(file, reason))?
             }
             (_, Some((file, text))) => {
                 let own = own_public_key(keys.method, text);
-                own.map_err(|why| wrong(file, why))?
+                own.map_err(|reason| wrong(file, reason))?
             }
             (_, None) => unreachable!("the flag needs one of them"),
         };
         let private = private.map(|(file, text)| {
             let key = private_key(keys.method, &text);
-            key.map_err(|why| wrong(file, why))
+            key.map_err(|reason| wrong(file, reason))
         });
         Ok(Self {
             header: Header::new(keys.method),
@@ -94,13 +94,13 @@ fn is_secret(method: Algorithm) -> bool {
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, KeyError> {
-    std::fs::read(file).map_err(|why| wrong(file, why))
+    std::fs::read(file).map_err(|reason| wrong(file, reason))
 }
 
-fn wrong(file: &Path, why: impl ToString) -> KeyError {
+fn wrong(file: &Path, reason: impl ToString) -> KeyError {
     KeyError {
         file: file.to_owned(),
-        why: why.to_string(),
+        reason: reason.to_string(),
     }
 }
 
@@ -120,7 +120,7 @@ fn private_key(method: Algorithm, text: &[u8]) -> Read<EncodingKey> {
 fn ec_key(curve: &'static EcdsaSigningAlgorithm, text: &[u8]) -> Read<EncodingKey> {
     let key = PrivateKeyDer::from_pem_slice(text)?;
     let pair = EcdsaKeyPair::from_private_key_der(curve, key.secret_der())
-        .map_err(|why| format!("no private key of this method's curve: {why}"))?;
+        .map_err(|reason| format!("no private key of this method's curve: {reason}"))?;
     Ok(EncodingKey::from_ec_der(pair.to_pkcs8v1()?.as_ref()))
 }
 

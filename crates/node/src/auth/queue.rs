@@ -73,8 +73,8 @@ impl Queue {
     /// Takes the next attempt; the caller then calls [`Self::finish`].
     pub(super) fn next(&mut self) -> Option<Attempt> {
         self.waiting.retain(|pending| !pending.result.is_closed());
-        let (.., Reverse(place)) = self.ranks().min()?;
-        let next = self.waiting.remove(place);
+        let (.., Reverse(position)) = self.ranks().min()?;
+        let next = self.waiting.remove(position);
         let attempt = next.attempt.clone();
         self.running.push(next);
         Some(attempt)
@@ -111,9 +111,9 @@ impl Queue {
             *of_user.entry(&attempt.user).or_insert(0) += 1;
         }
         let waiting = self.waiting.iter().enumerate();
-        waiting.map(move |(place, Pending { attempt, .. })| {
+        waiting.map(move |(position, Pending { attempt, .. })| {
             let address = of_address[&attempt.address];
-            (address, of_user[&attempt.user], Reverse(place))
+            (address, of_user[&attempt.user], Reverse(position))
         })
     }
 }

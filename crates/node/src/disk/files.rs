@@ -23,7 +23,7 @@ pub struct ReserveOptions {
     /// The disk was short of space when the member stopped.
     pub is_low_on_space: bool,
     /// Receives the state of the reserve after each job.
-    pub kept: watch::Sender<Option<ReserveState>>,
+    pub reserve_state: watch::Sender<Option<ReserveState>>,
 }
 
 /// A handle to the thread. Dropping it waits for all queued jobs.
@@ -38,7 +38,7 @@ pub(super) struct Files {
     /// The last segment that was mapped for readers.
     mapped: u32,
     filled: Instant,
-    kept: watch::Receiver<Option<ReserveState>>,
+    reserve_state: watch::Receiver<Option<ReserveState>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -60,10 +60,10 @@ impl Files {
         );
         let (jobs, todo) = channel::<FileJob>();
         let (report, done) = channel();
-        let kept = room.kept.subscribe();
+        let reserve_state = room.reserve_state.subscribe();
         let run = move || {
             for job in todo {
-                let prepared = work(&mut reserve, job, &room.kept);
+                let prepared = work(&mut reserve, job, &room.reserve_state);
                 if report.send(prepared).is_err() {
                     return;
                 }
@@ -77,7 +77,7 @@ impl Files {
             pending: 0,
             mapped: 0,
             filled: Instant::now(),
-            kept,
+            reserve_state,
             thread: Some(thread.expect("a process that starts gets its first few threads")),
         };
         files.send(FileJob::Reserve(0));
@@ -85,8 +85,12 @@ impl Files {
     }
 
     /// While the disk is short of space, retries to fill the reserve. Returns when to call this again.
-    pub(super) fn retry_if_short(&mut self) -> Duration {
-        if !self.kept.borrow().is_some_and(|kept| kept.is_low_on_space) {
+    pub(super) fn retry_if_low_on_space(&mut self) -> Duration {
+        if !self
+            .reserve_state
+            .borrow()
+            .is_some_and(|reserve_state| reserve_state.is_low_on_space)
+        {
             return Duration::MAX;
         }
         if self.pending == 0 && self.filled.elapsed() >= RETRY {
@@ -145,12 +149,12 @@ impl SegmentFiles for Files {
 fn work(
     reserve: &mut Reserve<FsDisk>,
     job: FileJob,
-    kept: &watch::Sender<Option<ReserveState>>,
+    reserve_state: &watch::Sender<Option<ReserveState>>,
 ) -> Option<u32> {
     let done = job.run(reserve);
     match reserve.state() {
         Ok(now) => {
-            kept.send_replace(Some(now));
+            reserve_state.send_replace(Some(now));
         }
         Err(error) => tracing::error!(%error, "cannot read the size of the disk reserve"),
     }

@@ -20,7 +20,7 @@ use rustix::io::Errno;
 use super::WriteStats;
 
 /// Number of files that stay open. Files with unsynced writes are never closed, so there may be more.
-const MOST_OPEN: usize = 8;
+const MAX_OPEN_FILES: usize = 8;
 
 /// A data directory. Clones share its descriptors.
 #[derive(Clone, Debug)]
@@ -108,9 +108,9 @@ impl FsDisk {
     /// # Errors
     /// If a system call fails.
     pub fn free_bytes(&self) -> Result<Option<u64>, DiskError> {
-        let asked = rustix::fs::fstatvfs(&self.shared.directory);
-        let asked = asked.map_err(|error| refused("read the metadata of", ".", &error.into()))?;
-        Ok((asked.f_blocks > 0).then_some(asked.f_bavail * asked.f_frsize))
+        let stats = rustix::fs::fstatvfs(&self.shared.directory);
+        let stats = stats.map_err(|error| refused("read the metadata of", ".", &error.into()))?;
+        Ok((stats.f_blocks > 0).then_some(stats.f_bavail * stats.f_frsize))
     }
 
     /// Total size of the directory's files, in bytes.
@@ -220,7 +220,7 @@ fn take(files: &mut Vec<OpenFile>, name: &str) -> Option<OpenFile> {
 
 /// Keeps a file open, and closes the least recently used one if there are too many.
 fn keep(files: &mut Vec<OpenFile>, open: OpenFile) {
-    if files.len() >= MOST_OPEN
+    if files.len() >= MAX_OPEN_FILES
         && let Some(at) = files.iter().position(|open| !open.is_dirty)
     {
         files.remove(at);
@@ -419,14 +419,14 @@ mod tests {
     fn only_a_few_descriptors_stay_open() {
         let parent = tempfile::tempdir().unwrap();
         let disk = FsDisk::open(parent.path()).unwrap();
-        for number in 0..100 * MOST_OPEN {
+        for number in 0..100 * MAX_OPEN_FILES {
             let name = number.to_string();
             disk.create(&name).unwrap();
             disk.write_at(&name, 0, b"x").unwrap();
             disk.sync(&name).unwrap();
         }
-        assert_eq!(disk.files().len(), MOST_OPEN);
+        assert_eq!(disk.files().len(), MAX_OPEN_FILES);
         assert_eq!(disk.read_at("0", 0, &mut [0; 9]).unwrap(), 1);
-        assert_eq!(disk.files().len(), MOST_OPEN);
+        assert_eq!(disk.files().len(), MAX_OPEN_FILES);
     }
 }

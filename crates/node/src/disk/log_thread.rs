@@ -39,9 +39,9 @@ impl LogQueue {
 
     /// Appends copies of values to the log, and waits until they are durable; `None` if the thread has ended.
     pub fn copy(&self, moved: Vec<CopiedValue>) -> Option<Vec<EntryAt>> {
-        let (answer, answered) = channel();
-        self.request(LogRequest::Copy(moved, answer));
-        answered.recv().ok()
+        let (sender, receiver) = channel();
+        self.request(LogRequest::Copy(moved, sender));
+        receiver.recv().ok()
     }
 }
 
@@ -118,7 +118,7 @@ fn run(
 ) -> Result<(), LogError> {
     let mut stops = false;
     while !stops {
-        let retry = writer.files_mut().retry_if_short();
+        let retry = writer.files_mut().retry_if_low_on_space();
         let idle = if writer.is_marked() { retry } else { IDLE };
         match requests.recv_timeout(idle) {
             Ok(Some(first)) => {
@@ -163,7 +163,7 @@ mod tests {
         ReserveOptions {
             checkpoint_bytes: 1 << 10,
             is_low_on_space: false,
-            kept: watch::Sender::new(None),
+            reserve_state: watch::Sender::new(None),
         }
     }
 
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_freed_is_no_longer_mapped_and_what_is_kept_is() {
+    fn only_freed_segments_are_unmapped() {
         let directory = tempfile::tempdir().unwrap();
         let (journal, segments) = create(directory.path());
         let (report, reports) = mpsc::channel();
@@ -303,7 +303,7 @@ mod tests {
 
         let path = |number| directory.path().join(segment_name(number));
         for number in 1..=last {
-            let is_kept = number == 2 || number == last;
+            let is_live = number == 2 || number == last;
             let value = ValueAt {
                 segment: number,
                 offset: 0,
@@ -311,10 +311,10 @@ mod tests {
                 crc: 0,
             };
             let is_mapped = segments.reader(Unlocked::for_test()).bytes(value).is_ok();
-            assert_eq!(is_mapped, is_kept, "segment {number}");
+            assert_eq!(is_mapped, is_live, "segment {number}");
             let is_in_maps = quorate_os::is_mapped(&path(number));
-            assert_ne!(is_in_maps, Some(!is_kept), "segment {number}");
-            assert_eq!(path(number).exists(), is_kept, "segment {number}");
+            assert_ne!(is_in_maps, Some(!is_live), "segment {number}");
+            assert_eq!(path(number).exists(), is_live, "segment {number}");
         }
     }
 

@@ -276,19 +276,19 @@ fn is_resident(map: &MmapRaw, offset: usize, len: usize) -> bool {
     let mut start = offset / page * page;
     while start < end {
         let mut pages = [0_u8; 64];
-        let asked = (end - start).min(pages.len() * page);
+        let length = (end - start).min(pages.len() * page);
         #[allow(unsafe_code)]
         // SAFETY: The range lies within the mapping and begins on a page; `pages` has a byte for each page of it. Only
         // `pages` is written.
         let answered = unsafe {
             let address = map.as_mut_ptr().add(start);
-            libc::mincore(address.cast(), asked, pages.as_mut_ptr().cast())
+            libc::mincore(address.cast(), length, pages.as_mut_ptr().cast())
         };
-        let pages = &pages[..asked.div_ceil(page)];
+        let pages = &pages[..length.div_ceil(page)];
         if answered == 0 && pages.iter().any(|page| page & 1 == 0) {
             return false;
         }
-        start += asked;
+        start += length;
     }
     true
 }

@@ -30,7 +30,7 @@ impl Reads {
     }
 
     /// Answers all reads up to `last`.
-    pub(super) fn answer(&mut self, last: ReadId) {
+    pub(super) fn complete(&mut self, last: ReadId) {
         while let Some(batch) = self.waiting.pop_front_if(|batch| batch.id <= last) {
             for read in batch.reads {
                 // The client may be gone.

@@ -255,23 +255,23 @@ fn reclaim(
     let mut more = true;
     while more {
         let began = Instant::now();
-        let mut wanted = Vec::new();
+        let mut chunk = Vec::new();
         let bounds = (CHUNK_VERSIONS, CHUNK_BYTES);
-        more = round.gather(context.state.read(thread).store(), bounds, &mut wanted);
+        more = round.gather(context.state.read(thread).store(), bounds, &mut chunk);
         let (mut copied, mut moved) = (Vec::new(), Vec::new());
-        for wanted in wanted {
-            if let Some(value) = wanted.read(disk) {
+        for live in chunk {
+            if let Some(value) = live.read(disk) {
                 context
                     .process
                     .metrics()
                     .bytes_moved
-                    .add(wanted.at.len.into());
-                copied.push(wanted);
+                    .add(live.at.len.into());
+                copied.push(live);
                 moved.push(value);
-            } else if !repair(context, &wanted, cancelled) {
+            } else if !repair(context, &live, cancelled) {
                 return match cancelled.load(Ordering::Relaxed) {
                     true => Reclaimed::Nothing,
-                    false => Reclaimed::Unreadable(wanted.at.segment),
+                    false => Reclaimed::Unreadable(live.at.segment),
                 };
             }
         }
@@ -285,8 +285,8 @@ fn reclaim(
 }
 
 /// Replaces a corrupt value with another member's copy, at a new place. Returns whether that succeeded.
-fn repair(context: &TaskContext, wanted: &LiveValue, cancelled: &AtomicBool) -> bool {
-    let LiveValue { key, revision, at } = wanted.clone();
+fn repair(context: &TaskContext, live: &LiveValue, cancelled: &AtomicBool) -> bool {
+    let LiveValue { key, revision, at } = live.clone();
     let (repairer, corrupt) = (context.repairer.clone(), CorruptValue { key, revision, at });
     let (done, repaired) = channel();
     // Do not block on the runtime: when the member stops, it waits for this thread.

@@ -127,7 +127,7 @@ impl Peers {
             }
             Some(kind @ (RequestKind::RenewLeases | RequestKind::LeaseTime)) => {
                 let leases = std::iter::from_fn(|| read.i64().ok()).take(MAX_RENEWALS);
-                self.leases.answer_here(kind, &Vec::from_iter(leases))
+                self.leases.respond_here(kind, &Vec::from_iter(leases))
             }
             None => None,
         };
@@ -213,8 +213,8 @@ fn clock_drift(theirs: UnixMs, ours: UnixMs, took: Duration) -> Option<i64> {
     let took_ms = i64::try_from(took.as_millis()).ok()?;
     let ahead_ms = theirs.0.wrapping_sub(ours.0) as i64;
     let is_high = |drift_ms: i64| drift_ms.unsigned_abs() > MAX_DRIFT.as_millis() as u64;
-    let (least, most) = (ahead_ms, ahead_ms.saturating_add(took_ms));
-    let is_sure = is_high(least) && is_high(most) && (least > 0) == (most > 0);
+    let (min, max) = (ahead_ms, ahead_ms.saturating_add(took_ms));
+    let is_sure = is_high(min) && is_high(max) && (min > 0) == (max > 0);
     is_sure.then_some(ahead_ms.saturating_add(took_ms / 2))
 }
 

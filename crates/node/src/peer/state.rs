@@ -29,7 +29,7 @@ use crate::wire::{self, Frames};
 /// Size of a chunk in bytes (approximate).
 const CHUNK_BYTES: usize = 512 << 10;
 /// Maximum number of versions read per lock of the state machine.
-const MOST_VERSIONS: usize = 512;
+const MAX_VERSIONS: usize = 512;
 /// Maximum number of chunks queued for the socket.
 const WAITING: usize = 4;
 /// Timeout for the other side to read or send anything.
@@ -114,9 +114,9 @@ async fn send_to(peers: &Arc<Peers>, member: u64) -> Result<u64, TransferError> 
     // The receiver writes a checkpoint before it answers.
     let mut frames = Frames::new(read);
     match frames.next().await? {
-        Some(answer) if &answer[..] == DONE => Ok(bytes),
-        Some(answer) => Err(TransferError::Refused(
-            String::from_utf8_lossy(&answer).into(),
+        Some(response) if &response[..] == DONE => Ok(bytes),
+        Some(response) => Err(TransferError::Refused(
+            String::from_utf8_lossy(&response).into(),
         )),
         None => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
     }
@@ -137,7 +137,7 @@ fn walk(
     );
     spool.send(sending.head().into())?;
     let throttle = RequestThrottle::new(reader.process.metrics());
-    let most = (MOST_VERSIONS, CHUNK_BYTES);
+    let limits = (MAX_VERSIONS, CHUNK_BYTES);
     let (mut chunk, mut bytes, mut reported) = (Vec::new(), 0, Instant::now());
     let mut more = true;
     while more {
@@ -145,7 +145,7 @@ fn walk(
         more = reader.read_blocking(thread, |state_machine, values| {
             // This may run again, after a value that was not in memory was loaded.
             chunk.truncate(before);
-            sending.frame(state_machine, values, most, &mut chunk)
+            sending.frame(state_machine, values, limits, &mut chunk)
         })?;
         if guard.is_over() {
             return Err(TransferError::Replaced);
@@ -180,11 +180,11 @@ pub(super) async fn receive(peers: &Arc<Peers>, member: u64, connected: Connecte
     };
     let taken = match taken {
         Ok(Ok(Some(state_machine))) => {
-            let (answer, answered) = oneshot::channel();
+            let (sender, result) = oneshot::channel();
             peers
                 .inbox
-                .peer_input(PeerInput::Install(Box::new(state_machine), answer));
-            answered
+                .peer_input(PeerInput::Install(Box::new(state_machine), sender));
+            result
                 .await
                 .unwrap_or(Err("the member is stopping".to_owned()))
         }
@@ -200,9 +200,9 @@ pub(super) async fn receive(peers: &Arc<Peers>, member: u64, connected: Connecte
             "could not install the state that a member sent"
         );
     }
-    let answer = taken.err().map_or(DONE.to_vec(), String::into_bytes);
+    let response = taken.err().map_or(DONE.to_vec(), String::into_bytes);
     let mut out = BytesMut::new();
-    wire::put(&answer, &mut out);
+    wire::put(&response, &mut out);
     // The sender may be gone; the state is installed anyway.
     let _ = write.write_all(&out).await;
     let _ = write.shutdown().await;
@@ -238,7 +238,7 @@ fn take(
         let frame = next()?.ok_or_else(end)?;
         bytes += frame.len();
         let values = Receiving::values(&frame).map_err(|error| garbled(&error))?;
-        let places = if values.is_empty() {
+        let positions = if values.is_empty() {
             Vec::new()
         } else {
             peers
@@ -249,7 +249,7 @@ fn take(
                 .ok_or(TransferError::Stopped)?
         };
         receiving
-            .take(frame, &places)
+            .take(frame, &positions)
             .map_err(|error| garbled(&error))?;
         if reported.elapsed() > PROGRESS_INTERVAL {
             reported = Instant::now();

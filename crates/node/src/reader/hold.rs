@@ -11,7 +11,7 @@ use crate::unlocked::Unlocked;
 
 /// The state that a snapshot reads. Nothing is purged until this is dropped, so compacted versions
 /// take space until then.
-pub struct HeldState<'a> {
+pub struct SnapshotSource<'a> {
     reader: &'a Reader,
     thread: &'a mut Unlocked,
     _guard: StateReadGuard,
@@ -20,9 +20,9 @@ pub struct HeldState<'a> {
 
 impl Reader {
     /// Holds the current state for a snapshot, which a blocking thread of the runtime writes.
-    pub fn hold<'a>(&'a self, thread: &'a mut Unlocked) -> (SnapshotHeader, HeldState<'a>) {
+    pub fn hold<'a>(&'a self, thread: &'a mut Unlocked) -> (SnapshotHeader, SnapshotSource<'a>) {
         let (header, _guard) = self.state.begin_walk(thread, SnapshotHeader::of);
-        let source = HeldState {
+        let source = SnapshotSource {
             reader: self,
             thread,
             _guard,
@@ -32,7 +32,7 @@ impl Reader {
     }
 }
 
-impl Source for HeldState<'_> {
+impl Source for SnapshotSource<'_> {
     fn with_store<R>(&mut self, work: impl FnOnce(&Store) -> R) -> R {
         let result = self.reader.view_with(self.thread, work);
         self.throttle.pause();

@@ -112,13 +112,13 @@ impl Reader {
                     return Ok(Err(Unavailable::TooMuchWork));
                 }
                 if store.txn_response_bytes(txn, max_bytes) > max_bytes {
-                    return Ok(Err(Unavailable::AnswerTooLong));
+                    return Ok(Err(Unavailable::ResponseTooLong));
                 }
                 Ok(Ok((store.revision(), store.read_txn(txn, values)?)))
             }
         };
         match self.read(within(SMALL_BYTES as u64)).await {
-            Ok(Err(Unavailable::AnswerTooLong)) => {
+            Ok(Err(Unavailable::ResponseTooLong)) => {
                 self.read_in_turn(within(MAX_RESPONSE_BYTES)).await
             }
             result => result,

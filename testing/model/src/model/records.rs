@@ -42,7 +42,7 @@ pub struct Due {
     /// In cluster time, in milliseconds.
     pub at: u64,
     /// The wall-clock time that clients see, in milliseconds.
-    pub shown: u64,
+    pub expiration_ms: u64,
     /// Earliest correct time, in milliseconds of the test's clock: when the request was sent, plus the TTL.
     pub not_before: u64,
 }

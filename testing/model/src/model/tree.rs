@@ -234,7 +234,7 @@ impl Apply<'_> {
         i64::try_from(expiration_ms.checked_mul(1_000_000)?).ok()?;
         Some(Due {
             at: self.command.time.0 + ttl_ms,
-            shown: self.command.wall.0 + ttl_ms,
+            expiration_ms: self.command.wall.0 + ttl_ms,
             not_before: self.times.sent + ttl_ms,
         })
     }
@@ -318,7 +318,7 @@ fn dir_node(path: &[u8], dir: &Dir) -> EventNode {
 fn deadline(due: Due) -> Deadline {
     Deadline {
         at: ClusterTime(due.at),
-        expiration: UnixMs(due.shown),
+        expiration: UnixMs(due.expiration_ms),
     }
 }
 

@@ -13,7 +13,7 @@ pub(super) struct SimFiles {
     reserve: Reserve<SimDisk>,
     jobs: VecDeque<FileJob>,
     ready: Option<u32>,
-    pub(super) kept: ReserveState,
+    pub(super) reserve_state: ReserveState,
 }
 
 impl SimFiles {
@@ -22,19 +22,19 @@ impl SimFiles {
             reserve,
             jobs: VecDeque::from([FileJob::Reserve(0)]),
             ready: None,
-            kept: ReserveState::default(),
+            reserve_state: ReserveState::default(),
         }
     }
 
     /// Runs all jobs. While the disk is full, tries again to fill the reserve.
     pub(super) fn work(&mut self) {
-        if self.jobs.is_empty() && self.kept.is_low_on_space {
+        if self.jobs.is_empty() && self.reserve_state.is_low_on_space {
             self.send(FileJob::Reserve(0));
         }
         for job in std::mem::take(&mut self.jobs) {
             // If it fails, the journal prepares the segment itself or reports the error.
             self.ready = job.run(&mut self.reserve).ok().flatten().or(self.ready);
-            self.kept = self.reserve.state().unwrap_or(self.kept);
+            self.reserve_state = self.reserve.state().unwrap_or(self.reserve_state);
         }
     }
 }

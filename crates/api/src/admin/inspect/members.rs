@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
-use quorate_node::StatusAnswer;
+use quorate_node::PeerStatus;
 use quorate_proto::inspect::{Alarm, Member, MemberStatus, MembersResponse};
 use quorate_store::{AlarmBy, AlarmKind, Role};
 
@@ -47,11 +47,11 @@ impl Api {
         }
     }
 
-    pub(crate) async fn status_of(&self, member: u64) -> Option<StatusAnswer> {
+    pub(crate) async fn status_of(&self, member: u64) -> Option<PeerStatus> {
         if member != self.node.member_id() {
             return self.node.inspector().status_of(member).await;
         }
-        Some(StatusAnswer {
+        Some(PeerStatus {
             status: Some(self.node.inspector().own_status().await),
             clock_ahead_ms: 0,
         })
