@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # APScheduler 3.11.3 (PyPI) with its `EtcdJobStore`, on etcd 3.4.23.
-# Expected: job stores with the paths `/jobs` and `/jobs-staging` are independent.
-# Actual: the first lists the jobs of the second, and `remove_all_jobs` deletes them. It uses its path as a prefix without a final slash.
+# Expected: job stores with the paths `/jobs` and `/jobs-staging` are independent. Actual: the first
+# lists the jobs of the second, and `remove_all_jobs` deletes them. It uses its path as a prefix
+# without a final slash.
 source "$(dirname "$0")/etcd.bash"
 start_etcd
 

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# etcd 3.4.23, election service: the lease of a waiting candidate is revoked, then the leader resigns.
-# Expected: Campaign fails, because the candidate's key was deleted with its lease.
-# Actual: Campaign succeeds, and returns a key that no longer exists. A third candidate that campaigns now becomes leader, too.
+# etcd 3.4.23, election service: the lease of a waiting candidate is revoked, then the leader
+# resigns. Expected: Campaign fails, because the candidate's key was deleted with its lease. Actual:
+# Campaign succeeds, and returns a key that no longer exists. A third candidate that campaigns now
+# becomes leader, too.
 source "$(dirname "$0")/etcd.bash"
 start_etcd
 

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # etcd 3.4.23, v2 API: a PUT with a JSON body.
 # Expected: the request is refused, or its "value" is stored.
-# Actual: the response is 200, and the key now has an empty value. etcd reads only form fields, and treats a missing value as empty.
+# Actual: the response is 200, and the key now has an empty value. etcd reads only form fields, and
+# treats a missing value as empty.
 source "$(dirname "$0")/etcd.bash"
 start_etcd --enable-v2
 

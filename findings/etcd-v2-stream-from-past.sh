@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# etcd 3.4.23, v2 API: a streaming watch (`wait=true&stream=true`) that begins at an index in the past.
-# Expected: the stream sends every event from that index on, and then new ones.
-# Actual: it sends the first event, and then nothing, neither past nor new events. Clients must send a new request after each event.
+# etcd 3.4.23, v2 API: a streaming watch (`wait=true&stream=true`) that begins at an index in the
+# past. Expected: the stream sends every event from that index on, and then new ones. Actual: it
+# sends the first event, and then nothing, neither past nor new events. Clients must send a new
+# request after each event.
 source "$(dirname "$0")/etcd.bash"
 start_etcd --enable-v2
 

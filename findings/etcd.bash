@@ -1,4 +1,5 @@
-# Sourced by the scripts: creates a temporary folder. On exit, stops the server and removes the folder.
+# Sourced by the scripts: creates a temporary folder. On exit, stops the server and removes the
+# folder.
 set -euo pipefail
 folder=$(mktemp -d)
 server=
@@ -8,7 +9,8 @@ finish() {
 }
 trap finish EXIT
 
-# Starts Debian's etcd 3.4.23 with the given flags. Its address is in $etcd, its client is `etcdctl`.
+# Starts Debian's etcd 3.4.23 with the given flags. Its address is in $etcd, its client is
+# `etcdctl`.
 start_etcd() {
   chmod 755 "$folder"
   local packages=(etcd-server=3.4.23-4+b4 etcd-client=3.4.23-4+b4)

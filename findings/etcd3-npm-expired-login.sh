@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# etcd3 1.1.2 (npm) watches a key of etcd 3.4.23 as a user. It is disconnected until its login has expired. Then the key is changed.
-# Expected: the watcher logs in again, and returns the event.
-# Actual: it reconnects with the old token, the server ends the stream, and no event arrives within a minute.
+# etcd3 1.1.2 (npm) watches a key of etcd 3.4.23 as a user. It is disconnected until its login has
+# expired. Then the key is changed. Expected: the watcher logs in again, and returns the event.
+# Actual: it reconnects with the old token, the server ends the stream, and no event arrives within
+# a minute.
 source "$(dirname "$0")/etcd.bash"
 start_etcd --auth-token-ttl 2
 mapfile -d '' command <"/proc/$server/cmdline"

@@ -1,7 +1,9 @@
 #!/usr/bin/env bash
-# etcd3 1.1.2 (npm) watches a key of etcd 3.4.23 from a past revision. The server is killed and restarted while it sends the 30 events.
-# Expected: the watcher reconnects, and returns all 30 events.
-# Actual: it continues from the revision that the store had when the watch began, so most events are missing.
+# etcd3 1.1.2 (npm) watches a key of etcd 3.4.23 from a past revision. The server is killed and
+# restarted while it sends the 30 events. Expected: the watcher reconnects, and returns all 30
+# events.
+# Actual: it continues from the revision that the store had when the watch began, so most events are
+# missing.
 source "$(dirname "$0")/etcd.bash"
 start_etcd
 mapfile -d '' command <"/proc/$server/cmdline"

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # @keyv/etcd 2.1.1 (npm) with its option `ttl`, on etcd 3.4.23.
 # Expected: each value expires `ttl` after it was set.
-# Actual: the store has one lease for all values, which is granted once and never renewed. When it expires, all values are deleted, and every later `set` fails.
+# Actual: the store has one lease for all values, which is granted once and never renewed. When it
+# expires, all values are deleted, and every later `set` fails.
 source "$(dirname "$0")/etcd.bash"
 start_etcd
 

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # kombu 5.7.0 (PyPI) with its `etcd://` transport, on etcd 3.4.23.
 # Expected: a queue returns messages in the order in which they were put.
-# Actual: it returns them in any order. kombu takes the last key of an unsorted listing, which etcd returns in random order.
+# Actual: it returns them in any order. kombu takes the last key of an unsorted listing, which etcd
+# returns in random order.
 source "$(dirname "$0")/etcd.bash"
 start_etcd --enable-v2
 

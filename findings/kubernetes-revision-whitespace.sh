@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# kube-apiserver 1.34.3: add a label to a ControllerRevision that was created from JSON with a space in its `data`.
-# Expected: white space in JSON has no meaning, and a patch of the labels does not touch `data`.
-# Actual: 422, "data: … field is immutable". The same object without the space accepts the patch. Needs micromamba and openssl.
+# kube-apiserver 1.34.3: add a label to a ControllerRevision that was created from JSON with a space
+# in its `data`. Expected: white space in JSON has no meaning, and a patch of the labels does not
+# touch `data`. Actual: 422, "data: … field is immutable". The same object without the space accepts
+# the patch. Needs micromamba and openssl.
 source "$(dirname "$0")/etcd.bash"
 start_etcd
 cd "$folder"

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # python-etcd 0.4.5 (PyPI): the children of an empty directory, on etcd 3.4.23.
 # Expected: the list is empty.
-# Actual: the list contains the directory itself. A loop that deletes or counts children works on the wrong key.
+# Actual: the list contains the directory itself. A loop that deletes or counts children works on
+# the wrong key.
 source "$(dirname "$0")/etcd.bash"
 start_etcd --enable-v2
 

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # etcd3 0.12.0 (PyPI, the usual v3 client for Python): `pip install etcd3`, then `import etcd3`.
 # Expected: the import works with the versions that pip chooses.
-# Actual: it fails with TypeError. etcd3's generated code does not work with protobuf 4 and later, although its requirements allow them; protobuf 3.20.3 works.
+# Actual: it fails with TypeError. etcd3's generated code does not work with protobuf 4 and later,
+# although its requirements allow them; protobuf 3.20.3 works.
 source "$(dirname "$0")/etcd.bash"
 
 python3 -m venv "$folder/venv"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# rclone 1.73.3, `rclone serve s3`: two uploads of the same object, both with `If-None-Match: *`, as programs do to elect an owner.
-# Expected: the second one fails, with 412 as in S3, or with 501 if conditions are not supported.
-# Actual: both succeed, and the second one replaces the object.
+# rclone 1.73.3, `rclone serve s3`: two uploads of the same object, both with `If-None-Match: *`, as
+# programs do to elect an owner. Expected: the second one fails, with 412 as in S3, or with 501 if
+# conditions are not supported. Actual: both succeed, and the second one replaces the object.
 source "$(dirname "$0")/etcd.bash"
 micromamba create -q -y -p "$folder/rclone" -c conda-forge rclone=1.73.3 >"$folder/install.log" 2>&1 || { cat "$folder/install.log"; exit 2; }
 mkdir -p "$folder/data/bucket"

@@ -1,7 +1,7 @@
 # Alert rules for Prometheus. docs/guide/monitoring.md says how to use them.
 #
-# Alerts that etcd has as well have the same names, so that routes and runbooks for them stay valid. The rules apply to
-# all jobs whose name contains "etcd" or "quorate".
+# Alerts that etcd has as well have the same names, so that routes and runbooks for them stay valid.
+# The rules apply to all jobs whose name contains "etcd" or "quorate".
 groups:
   - name: quorate-cluster
     rules:

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Packs the programs in a directory as a tarball, .deb, .rpm and container image: pack.sh PROGRAMS VERSION TARGET
+# Packs the programs in a directory as a tarball, .deb, .rpm and container image: pack.sh PROGRAMS
+# VERSION TARGET
 #
 # `cargo xtask dist` builds the programs, installs the tools that this needs, and calls it.
 set -euo pipefail

@@ -51,7 +51,8 @@ ln -s quoratectl %{buildroot}/usr/bin/etcdctl
 
 %post
 systemd-sysusers quorate.conf
-# No file of the package: upgrades would ask about changes, and a removal would delete the settings but keep the data.
+# No file of the package: upgrades would ask about changes, and a removal would delete the settings
+# but keep the data.
 [ -e /etc/default/quorate ] || install -D -m 644 /usr/share/quorate/settings /etc/default/quorate
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload

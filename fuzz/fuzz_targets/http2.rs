@@ -1,5 +1,5 @@
-//! An HTTP/2 connection behind its preface: a number that says how the input is cut and how requests
-//! are answered, then the client's frames.
+//! An HTTP/2 connection behind its preface: a number that says how the input is cut and how
+//! requests are answered, then the client's frames.
 #![no_main]
 
 use std::io::IoSlice;

@@ -1,5 +1,5 @@
-//! Rows of a checkpoint, golden ones whose bytes were changed or others: a store that can be read and
-//! changed, or refused.
+//! Rows of a checkpoint, golden ones whose bytes were changed or others: a store that can be read
+//! and changed, or refused.
 #![no_main]
 
 use std::sync::OnceLock;

@@ -366,7 +366,8 @@ class Maker:
             self.maybe(ttl, pairs, "ttl", r.choice(ttls))
             self.maybe(0.1, pairs, "noValueOnSuccess", r.choice(BOOLEANS))
             self.maybe(0.12, pairs, "refresh", r.choice(BOOLEANS))
-        # compat.md: conditions that a POST would not read are refused, and so is a body without a known parameter.
+        # compat.md: conditions that a POST would not read are refused, and so is a body without a
+        # known parameter.
         if method != "POST":
             self.maybe(0.1, pairs, "prevValue", r.choice(VALUES[1:6]))
             self.maybe(0.15, pairs, "prevIndex", r.choice(("{mod %s}" % quoted(path), "{mod %s}" % quoted(path), "{now}", "0", "1", "{now+5}")))

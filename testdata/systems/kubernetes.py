@@ -19,7 +19,8 @@ UNCACHED = "secrets#0"
 
 def short(program):
     api = basics(program)
-    # Only without a cache: after a slow election on a busy machine, the API server rebuilds it and ends its watches.
+    # Only without a cache: after a slow election on a busy machine, the API server rebuilds it and
+    # ends its watches.
     with load(api, "faults", kinds=["secrets"]) as progress:
         kill_members(api.database, progress, 1)
     return api.database.usage()

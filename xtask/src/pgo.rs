@@ -32,7 +32,8 @@ pub(crate) fn build(build: &mut Command, server: &Path) -> Result<()> {
     run(&[&format!("-Cprofile-use={}", profile.display())])
 }
 
-/// Builds the benchmark, and returns its command. Unoptimised, its load would use too much CPU time.
+/// Builds the benchmark, and returns its command. Unoptimised, its load would use too much CPU
+/// time.
 pub(crate) fn bench() -> Result<Command> {
     // Unlike `--package`, this reuses the dependencies of the README's build.
     tools::run(&mut cargo(&[

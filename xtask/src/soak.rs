@@ -13,7 +13,8 @@ use crate::{fuzz, sim};
 pub(crate) struct Soak {
     /// Run only this part. Some need root, and `cargo xtask setup`.
     part: Option<Part>,
-    /// Minutes for the simulation, for random faults in each kind of network, and for all fuzzers together.
+    /// Minutes for the simulation, for random faults in each kind of network, and for all fuzzers
+    /// together.
     #[arg(long, default_value_t = 10)]
     minutes: u64,
     /// Seed of the loads, the faults and the simulation; random by default.

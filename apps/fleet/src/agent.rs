@@ -1,10 +1,11 @@
 //! Runs the instances that the engine assigns to this machine.
 //!
-//! Everything that an agent writes to the cluster depends on one lease. While that is certainly valid, the keepers
-//! let commands run ([`crate::keeper`]). When it may have expired, they kill them, and the agent starts again.
+//! Everything that an agent writes to the cluster depends on one lease. While that is certainly
+//! valid, the keepers let commands run ([`crate::keeper`]). When it may have expired, they kill
+//! them, and the agent starts again.
 //!
-//! - An instance runs only under its lock, which ends with the lease. The lock is released only after all processes of
-//!   the instance have ended.
+//! - An instance runs only under its lock, which ends with the lease. The lock is released only
+//!   after all processes of the instance have ended.
 //! - An instance starts only if its assignment is unchanged: the token is still the same.
 
 use std::collections::BTreeMap;
@@ -95,7 +96,8 @@ impl Agent {
         }
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
-        // After a signal, the agent always stops, even if the lease is lost before all commands have ended.
+        // After a signal, the agent always stops, even if the lease is lost before all commands
+        // have ended.
         let mut is_stopping = false;
         let mut end = async || {
             if !is_stopping {
@@ -173,7 +175,8 @@ impl Agent {
         }
     }
 
-    /// Waits for a change, and reads the fleet. Answers requests for the output of instances that run here.
+    /// Waits for a change, and reads the fleet. Answers requests for the output of instances that
+    /// run here.
     async fn next_change(&self, revision: i64) -> Fleet {
         if revision > 0 {
             // If this fails, the next request fails as well and reports the error.
@@ -368,7 +371,8 @@ fn rotate(output: &File, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Retries a request until it succeeds. If that takes too long, the lease expires and the caller is cancelled.
+/// Retries a request until it succeeds. If that takes too long, the lease expires and the caller is
+/// cancelled.
 async fn retry<T>(mut request: impl AsyncFnMut() -> Result<T, Failure>) -> T {
     loop {
         match request().await {

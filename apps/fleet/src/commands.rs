@@ -71,7 +71,8 @@ fn unknown(name: &str) -> Failure {
     Failure::error(format!("unit {name} is missing or invalid: submit it"))
 }
 
-/// Changes a unit, and retries after a conflict with another user. Returns false if it did not exist.
+/// Changes a unit, and retries after a conflict with another user. Returns false if it did not
+/// exist.
 async fn change(
     client: &Client,
     name: &str,
@@ -150,7 +151,8 @@ fn describe(run: &Run) -> String {
 }
 
 impl Fleet {
-    /// Whether enough instances run or have ended, all with their current assignments, or none if none is wanted.
+    /// Whether enough instances run or have ended, all with their current assignments, or none if
+    /// none is wanted.
     fn is_settled(&self, name: &str) -> bool {
         let runs = self.runs.iter();
         let runs: Vec<_> = runs.filter(|(instance, _)| instance.unit == name).collect();

@@ -1,7 +1,7 @@
 //! Assigns instances to machines while it is the leader of the engines.
 //!
-//! Each write is a transaction that checks the leadership: an engine that was paused and replaced cannot change
-//! anything.
+//! Each write is a transaction that checks the leadership: an engine that was paused and replaced
+//! cannot change anything.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -17,7 +17,8 @@ use crate::fleet::{Fleet, key, wait_for_change};
 use crate::schedule::schedule;
 use crate::unit::json;
 
-/// TTL of the leadership, in seconds. If the leading engine fails, nothing is assigned for this long.
+/// TTL of the leadership, in seconds. If the leading engine fails, nothing is assigned for this
+/// long.
 const TTL_S: i64 = 5;
 /// Writes per transaction; the cluster allows 128.
 const MAX_OPS: usize = 100;

@@ -1,8 +1,9 @@
 //! A process between the agent and a command, which kills the command in time.
 //!
-//! The fencing rule: **a command runs only while its agent repeatedly confirms that the machine's lease is alive.**
-//! Each confirmation is a deadline, earlier than the lease can expire. After the last deadline, the keeper kills the
-//! command and all its child processes, whether the agent has lost the cluster, hangs, or has died.
+//! The fencing rule: **a command runs only while its agent repeatedly confirms that the machine's
+//! lease is alive.** Each confirmation is a deadline, earlier than the lease can expire. After the
+//! last deadline, the keeper kills the command and all its child processes, whether the agent has
+//! lost the cluster, hangs, or has died.
 //!
 //! A keeper is the process `quorate-fleet keep`, which leads the command's process group. It reads
 //! lines from standard input: first a [`Launch`] as JSON, then deadlines in milliseconds of the
@@ -59,7 +60,8 @@ impl Keeper {
 
     /// Allows the command to run for the returned time from now on.
     pub(crate) fn extend(&mut self, by: impl FnOnce() -> Duration) {
-        // Read the clock first: if the process is paused in between, the deadline is too early, not too late.
+        // Read the clock first: if the process is paused in between, the deadline is too early, not
+        // too late.
         let deadline = now() + by();
         self.send(&deadline.as_millis().to_string());
     }
@@ -89,7 +91,8 @@ pub(crate) fn wait_for_start(report: ChildStdout) -> io::Result<()> {
 /// Waits until a keeper exits, then kills the rest of its process group. Blocks.
 pub(crate) fn wait(mut keeper: Child) -> u8 {
     let pid = Pid::from_raw(keeper.id().cast_signed());
-    // Reap the keeper only after the group is killed, so that its process id cannot be reused before.
+    // Reap the keeper only after the group is killed, so that its process id cannot be reused
+    // before.
     let id = WaitId::Pid(rustix::process::Pid::from_child(&keeper));
     let _ = waitid(id, WaitIdOptions::EXITED | WaitIdOptions::NOWAIT);
     let _ = killpg(pid, Signal::SIGKILL);

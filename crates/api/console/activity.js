@@ -7,7 +7,10 @@ import { store } from "./state.js";
 export const EVERY = 2;
 export const CAPACITY = 150;
 
-/** The last measurements: requests per second, latencies of requests and disk syncs in seconds, watchers; or `null`. */
+/**
+ * The last measurements: requests per second, latencies of requests and disk syncs in seconds,
+ * watchers; or `null`.
+ */
 export const activity = store([]);
 
 const HANDLED = /^grpc_server_handled_total\{|^etcd_http_received_total/;
@@ -27,7 +30,10 @@ function buckets(values, pattern) {
   return sums;
 }
 
-/** The duration below which 99 % of what was measured since the last time stayed; null if there was nothing. */
+/**
+ * The duration below which 99 % of what was measured since the last time stayed; null if there was
+ * nothing.
+ */
 function slowest(now, before) {
   const counts = [...now].map(([bound, count]) =>
     [bound === "+Inf" ? Infinity : Number(bound), count - (before.get(bound) ?? 0)]);

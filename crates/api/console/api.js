@@ -1,10 +1,11 @@
-// Calls to the member that serves this page. The token of a login exists only in this module's memory.
+// Calls to the member that serves this page. The token of a login exists only in this module's
+// memory.
 
 import { store } from "./state.js";
 
 /**
- * The user that is logged in, if any, and whether a login is needed now. `isInPlace`: the page was already in use, so it
- * keeps its content, and calls wait for the login.
+ * The user that is logged in, if any, and whether a login is needed now. `isInPlace`: the page was
+ * already in use, so it keeps its content, and calls wait for the login.
  */
 export const session = store({ user: null, needsLogin: false, isInPlace: false });
 /** Whether this member allows changes by the console. A restart can change it. */
@@ -29,7 +30,10 @@ class CallError extends Error {
 
 const LOGIN_ERRORS = /invalid auth token|user name is empty|auth: token/;
 
-/** Notes that a token, or none, is not accepted any more. A late response must not end a newer login. */
+/**
+ * Notes that a token, or none, is not accepted any more. A late response must not end a newer
+ * login.
+ */
 function expire(used) {
   if (token !== used || session.get().needsLogin) return;
   token = null;
@@ -48,7 +52,10 @@ const nextLogin = () => new Promise((resolve, reject) => {
   check(session.get());
 });
 
-/** Sends a request, again after a login if the member has forgotten the last one: it then did not execute the call. */
+/**
+ * Sends a request, again after a login if the member has forgotten the last one: it then did not
+ * execute the call.
+ */
 async function send(path, request, signal) {
   for (;;) {
     const used = token;

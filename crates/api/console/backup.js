@@ -1,4 +1,5 @@
-// The page Backup: the state of the continuous backup, and a snapshot of all keys, users and leases.
+// The page Backup: the state of the continuous backup, and a snapshot of all keys, users and
+// leases.
 
 import { stream } from "./api.js";
 import { fromBase64, toArray } from "./bytes.js";

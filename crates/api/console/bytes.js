@@ -1,4 +1,5 @@
-// Byte strings: keys and values as JavaScript strings with one character for each byte. They sort as the store sorts keys.
+// Byte strings: keys and values as JavaScript strings with one character for each byte. They sort
+// as the store sorts keys.
 
 const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 

@@ -5,8 +5,8 @@ import { duration, percent, plural, size } from "./format.js";
 import { store } from "./state.js";
 
 /**
- * The last response of `/v3/inspect/members`, and the error of the last attempt. `isPartial`: the user may not see the
- * state of the members, only their names. Each member then has `is_unknown`.
+ * The last response of `/v3/inspect/members`, and the error of the last attempt. `isPartial`: the
+ * user may not see the state of the members, only their names. Each member then has `is_unknown`.
  */
 export const cluster = store({ header: {}, members: null, alarms: [], isPartial: false, error: null });
 
@@ -50,7 +50,10 @@ export const self = ({ header, members }) => members?.find((member) => member.id
 
 const sentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1).replace(/\.?$/, ".")}`;
 
-/** Why an alarm refuses writes. Its `cause` ends with the consequence: "the disk is full, so writes …". */
+/**
+ * Why an alarm refuses writes. Its `cause` ends with the consequence: "the disk is full, so writes
+ * …".
+ */
 function refusal({ member_id: id, name, cause }, members) {
   const member = members.find((one) => one.id === id);
   return member?.status?.is_disk_short ? `the disk of ${nameOf(member)} is full` : cause.split(", so ")[0].replace("this alarm", `the alarm ${name}`);

@@ -3,7 +3,10 @@
 import { Lines } from "./text.js";
 import { html, useMemo } from "./vendor/preact.js";
 
-/** With more changed lines than this, all lines between the first and the last difference count as changed. */
+/**
+ * With more changed lines than this, all lines between the first and the last difference count as
+ * changed.
+ */
 const MAX_CHANGES = 800;
 /** With more lines than this between the first and the last difference, texts are not compared. */
 const MAX_LINES = 20_000;
@@ -13,7 +16,10 @@ const MAX_SHOWN_CHARACTERS = 100_000;
 /** Unchanged lines that are shown around changes. */
 const CONTEXT = 3;
 
-/** Returns the points of the shortest path from (0, 0) to the ends of both lists (Myers' algorithm), or null. */
+/**
+ * Returns the points of the shortest path from (0, 0) to the ends of both lists (Myers' algorithm),
+ * or null.
+ */
 function path(a, b) {
   const best = new Map([[1, 0]]);
   const rounds = [];
@@ -107,8 +113,8 @@ function Marked({ text, other }) {
 }
 
 /**
- * The line that a changed line replaced, or that replaced it. Only known where as many lines were added as removed, one
- * block after the other.
+ * The line that a changed line replaced, or that replaced it. Only known where as many lines were
+ * added as removed, one block after the other.
  */
 function counterpart(lines, at) {
   const [sign] = lines[at];

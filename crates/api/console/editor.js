@@ -7,7 +7,10 @@ import { Form, keyLink, say } from "./parts.js";
 import { Comparison, formatJson, formats } from "./value.js";
 import { html, useRef, useState } from "./vendor/preact.js";
 
-/** Writes a key unless it was changed after `revision`; 0: it must not exist. Returns the row that was there instead. */
+/**
+ * Writes a key unless it was changed after `revision`; 0: it must not exist. Returns the row that
+ * was there instead.
+ */
 export async function swap(name, value, revision, lease = "0") {
   const key = toBase64(name);
   const { succeeded, responses } = await call("/v3/kv/txn", {

@@ -1,4 +1,5 @@
-// The page Fleet: the commands that quorate-fleet runs, and its machines. apps/fleet/src/fleet.rs describes the keys.
+// The page Fleet: the commands that quorate-fleet runs, and its machines. apps/fleet/src/fleet.rs
+// describes the keys.
 
 import { call } from "./api.js";
 import { fromBase64, fromText, prefixEnd, toBase64, toText } from "./bytes.js";

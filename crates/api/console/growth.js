@@ -1,4 +1,5 @@
-// The page Growth: which keys take the space, which ones are written, and when the quota will be full.
+// The page Growth: which keys take the space, which ones are written, and when the quota will be
+// full.
 
 import { call } from "./api.js";
 import { fromBase64, fromUrl, toBase64, toUrl } from "./bytes.js";
@@ -32,8 +33,9 @@ async function load(prefix, signal) {
 }
 
 /**
- * The bytes by which the current keys have grown in the observed changes, if they continue to. The smaller of the last two
- * quarters counts, so that keys which were created once are no trend. History does not count: compaction frees it.
+ * The bytes by which the current keys have grown in the observed changes, if they continue to. The
+ * smaller of the last two quarters counts, so that keys which were created once are no trend.
+ * History does not count: compaction frees it.
  */
 async function growth({ total, seconds, since, revision, changes }, signal) {
   const isEnough = seconds >= MIN_SECONDS || (seconds > 0 && changes >= MIN_CHANGES);

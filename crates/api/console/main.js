@@ -34,7 +34,10 @@ const PAGES = [
   ["backup", "Backup", Backup],
 ];
 
-/** The page and the rest of the address: `#/keys/app/config` is the rest `/app/config` of the page `keys`. */
+/**
+ * The page and the rest of the address: `#/keys/app/config` is the rest `/app/config` of the page
+ * `keys`.
+ */
 function usePlace() {
   const read = () => {
     const [, path, rest] = /^#?\/?([^/]*)\/?(.*)$/s.exec(location.hash);
@@ -106,7 +109,9 @@ const Login = () => html`
     <${LoginForm} />
   </main>`;
 
-/** Lets the user continue where the login has ended, for example because the member was restarted. */
+/**
+ * Lets the user continue where the login has ended, for example because the member was restarted.
+ */
 const LoginAgain = ({ user }) => html`
   <${Dialog} title=${user ? "Your login has expired" : "Log in"}>
     <p>After the login, you can continue where you were.${user && html` <button onClick=${logOut}>Log out</button>`}</p>

@@ -2,7 +2,10 @@
 
 import { html } from "./vendor/preact.js";
 
-/** One bar for each member; the leader's is higher. A member that is not reachable is an outline; one whose state is unknown is grey. */
+/**
+ * One bar for each member; the leader's is higher. A member that is not reachable is an outline;
+ * one whose state is unknown is grey.
+ */
 export function Mark({ members }) {
   const bars = members?.length ? members : [{}, { is_leader: true }, {}];
   return html`

@@ -1,4 +1,5 @@
-// The page Overview: whether the cluster works, what to do next, its members, and how busy this one is.
+// The page Overview: whether the cluster works, what to do next, its members, and how busy this one
+// is.
 
 import { activity, CAPACITY, EVERY } from "./activity.js";
 import { connection } from "./api.js";
@@ -13,7 +14,10 @@ import { html } from "./vendor/preact.js";
 /** Fewer entries than this are in progress, not behind. */
 const IN_PROGRESS = 100;
 
-/** How far the log of a member reaches, compared with the leader's. Each tenth of the track is a tenfold lag. */
+/**
+ * How far the log of a member reaches, compared with the leader's. Each tenth of the track is a
+ * tenfold lag.
+ */
 function Track({ member }) {
   if (!member.is_reachable && !member.is_unknown) return html`<span class="track lost"><i /></span> <span>not reachable</span>`;
   if (!member.status) return html`<span class="quiet">unknown</span>`;

@@ -7,7 +7,9 @@ import { store, useStore } from "./state.js";
 import { Bytes } from "./text.js";
 import { html, useEffect, useRef, useState } from "./vendor/preact.js";
 
-/** Whether this member allows changes by the console. All pages are rendered again when it changes. */
+/**
+ * Whether this member allows changes by the console. All pages are rendered again when it changes.
+ */
 export let mayWrite = access.get();
 access.subscribe((now) => {
   mayWrite = now;
@@ -73,8 +75,8 @@ export function Dialog({ title, onClose, children }) {
 }
 
 /**
- * A form that makes one call, and shows its error. `submit` gets the values by name, and returns false if they are not
- * saved yet.
+ * A form that makes one call, and shows its error. `submit` gets the values by name, and returns
+ * false if they are not saved yet.
  */
 export function Form({ submit, action, onCancel, danger = false, isEdit = true, children }) {
   const form = useRef();
@@ -143,8 +145,8 @@ export const Heading = ({ title, note, children }) => html`
   </header>`;
 
 /**
- * A table. A column has a `name`, a function `cell` of the row, and perhaps a `kind`: "number" or "wide". On narrow
- * screens, each row becomes a block that repeats the names.
+ * A table. A column has a `name`, a function `cell` of the row, and perhaps a `kind`: "number" or
+ * "wide". On narrow screens, each row becomes a block that repeats the names.
  */
 export function Table({ label, columns, rows, id, empty }) {
   if (!rows.length) return html`<p class="empty">${empty}</p>`;

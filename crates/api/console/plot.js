@@ -23,8 +23,8 @@ function segments(points, x, y) {
 }
 
 /**
- * A line over time. `points` are values or `null`, the newest one last; `capacity` is the number of points that fit.
- * `hovered` is shared by several plots, so that all of them show the same moment.
+ * A line over time. `points` are values or `null`, the newest one last; `capacity` is the number of
+ * points that fit. `hovered` is shared by several plots, so that all of them show the same moment.
  */
 function Plot({ title, points, capacity, every, format, hovered, setHovered }) {
   const top = ceiling(Math.max(...points.map((point) => point ?? 0)));

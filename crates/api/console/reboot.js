@@ -1,4 +1,5 @@
-// The page Reboot lock: how many machines may reboot at once, and which ones do. See docs/guide/reboot-lock.md.
+// The page Reboot lock: how many machines may reboot at once, and which ones do. See
+// docs/guide/reboot-lock.md.
 
 import { call } from "./api.js";
 import { fromBase64, fromText, prefixEnd, toBase64, toText } from "./bytes.js";

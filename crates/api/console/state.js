@@ -31,8 +31,9 @@ export function useStore(shared) {
 }
 
 /**
- * Calls `load` now, whenever `inputs` change and, unless `seconds` is 0, again and again while the page is visible.
- * Returns the last data, the error of the last attempt, and a function that loads again.
+ * Calls `load` now, whenever `inputs` change and, unless `seconds` is 0, again and again while the
+ * page is visible. Returns the last data, the error of the last attempt, and a function that loads
+ * again.
  */
 export function useLive(load, inputs, seconds = 0) {
   const [state, setState] = useState({ data: null, error: null });

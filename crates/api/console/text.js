@@ -1,9 +1,13 @@
-// Shows text from the cluster. It can contain anything: what is invisible or changes the direction is shown escaped.
+// Shows text from the cluster. It can contain anything: what is invisible or changes the direction
+// is shown escaped.
 
 import { toText } from "./bytes.js";
 import { html } from "./vendor/preact.js";
 
-/** Control characters, formatting characters and unpaired surrogates; in texts of several lines, not the usual ones. */
+/**
+ * Control characters, formatting characters and unpaired surrogates; in texts of several lines, not
+ * the usual ones.
+ */
 const HIDDEN = /([\p{C}\p{Zl}\p{Zp}]+)/u;
 const HIDDEN_IN_LINES = /((?:(?![\n\t])[\p{C}\p{Zl}\p{Zp}])+)/u;
 /** Only the beginning of longer keys and names is shown. */

@@ -18,7 +18,10 @@ async function list(prefix, from) {
   return { names: names.map(fromBase64), next: fromBase64(next) };
 }
 
-/** Lists what the roles of the user permit to read below a prefix that the user may not read as a whole. */
+/**
+ * Lists what the roles of the user permit to read below a prefix that the user may not read as a
+ * whole.
+ */
 async function readable(prefix, user) {
   const { roles = [] } = await call("/v3/auth/user/get", { name: user });
   const known = await Promise.all(roles.map((role) => call("/v3/auth/role/get", { role })));

@@ -1,7 +1,7 @@
 // Shows values as JSON, YAML, text or hexadecimal bytes.
 //
-// JSON is formatted token by token, not by `JSON.parse` and back: large numbers, the order of fields and repeated names
-// stay as they are.
+// JSON is formatted token by token, not by `JSON.parse` and back: large numbers, the order of
+// fields and repeated names stay as they are.
 
 import { toArray, toText } from "./bytes.js";
 import { Difference } from "./diff.js";
@@ -14,8 +14,9 @@ const TOKEN = /"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g;
 const YAML_LINE = /^(\s*(?:- +)*)([\w"'./-][^:#]*)(:)(?=\s|$)|(#.*)$/;
 const PLAIN_YAML = /^(?!(?:true|false|null|yes|no|on|off|y|n)$)[a-z_/][\w./@-]*$/i;
 /**
- * Limits above which formatting a value would block the page. Only the beginning of longer texts is shown, and JSON with
- * more tokens or levels is shown as it is: the indentation of 5,000 brackets takes 50 MB.
+ * Limits above which formatting a value would block the page. Only the beginning of longer texts is
+ * shown, and JSON with more tokens or levels is shown as it is: the indentation of 5,000 brackets
+ * takes 50 MB.
  */
 const MAX_LENGTH = 100_000;
 const MAX_TOKENS = 20_000;
@@ -177,7 +178,10 @@ function content(bytes, format) {
   return html`<${Lines} text=${text} />`;
 }
 
-/** Whether a value can be edited here: text fields with many lines or control characters block the page for longest. */
+/**
+ * Whether a value can be edited here: text fields with many lines or control characters block the
+ * page for longest.
+ */
 export const isEditable = (bytes) => bytes.length <= MAX_LENGTH;
 
 /** Offers the whole value if only its beginning is shown. */

@@ -1,5 +1,5 @@
-//! What operators use: monitoring and debugging over HTTP, and the gRPC services Inspect and Mirror,
-//! which etcd does not have.
+//! What operators use: monitoring and debugging over HTTP, and the gRPC services Inspect and
+//! Mirror, which etcd does not have.
 
 mod debug;
 mod health;

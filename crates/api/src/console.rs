@@ -1,10 +1,10 @@
 //! The console: web pages below `/ui/` that show and change a cluster.
 //!
-//! Serves the files of `crates/api/console`, and passes JSON calls below `/ui/v3/` to the gateway after its own checks.
-//! A user can do nothing here that the same user cannot do over gRPC.
+//! Serves the files of `crates/api/console`, and passes JSON calls below `/ui/v3/` to the gateway
+//! after its own checks. A user can do nothing here that the same user cannot do over gRPC.
 //!
-//! CONSOLE-1: pages of other origins cannot call anything, whatever `--cors` allows: a browser adds its client
-//! certificate to their requests, too.
+//! CONSOLE-1: pages of other origins cannot call anything, whatever `--cors` allows: a browser adds
+//! its client certificate to their requests, too.
 //! CONSOLE-2: unless [`Console::Write`] is configured, only methods that read are called.
 //! CONSOLE-3: all other calls are logged with their outcome, without values and passwords.
 //! CONSOLE-4: a request that a proxy has forwarded is not from this machine.
@@ -24,10 +24,12 @@ use crate::audit::{AuditEntry, Outcome, Source};
 use crate::gateway::{self, CallOptions, Gateway};
 use crate::{Console, origin, web};
 
-/// Has the value of [`access`] in all responses, so that open pages notice when a restart has changed it.
+/// Has the value of [`access`] in all responses, so that open pages notice when a restart has
+/// changed it.
 const ACCESS: HeaderName = HeaderName::from_static("quorate-console");
 
-/// Headers of all responses. Scripts and styles come only from files, so text from the cluster is never executed.
+/// Headers of all responses. Scripts and styles come only from files, so text from the cluster is
+/// never executed.
 const HEADERS: [(HeaderName, &str); 6] = [
     (
         header::CONTENT_SECURITY_POLICY,
@@ -47,7 +49,8 @@ const HEADERS: [(HeaderName, &str); 6] = [
     ),
 ];
 
-/// Whether the console answers a request. At `/`, it redirects browsers; other clients get what etcd answers.
+/// Whether the console answers a request. At `/`, it redirects browsers; other clients get what
+/// etcd answers.
 pub(crate) fn serves(console: Console, request: &Request<Body>) -> bool {
     let accept = || request.headers().get(header::ACCEPT);
     match request.uri().path() {

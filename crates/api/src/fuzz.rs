@@ -1,7 +1,7 @@
 //! Entry points for the fuzz targets in `fuzz/`, compiled only with `cfg(fuzzing)`.
 
-/// Decodes a JSON request of the gateway. The first byte selects the method, and the second one is the length of the
-/// pieces in which the JSON arrives.
+/// Decodes a JSON request of the gateway. The first byte selects the method, and the second one is
+/// the length of the pieces in which the JSON arrives.
 pub fn gateway(bytes: &[u8]) {
     if let Some((&[pick, piece], bytes)) = bytes.split_first_chunk() {
         crate::gateway::fuzz(pick, piece, bytes);

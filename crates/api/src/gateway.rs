@@ -93,8 +93,8 @@ pub(crate) fn only_reads(path: &str) -> bool {
     route(path.as_bytes()).is_some_and(|route| Policy::of(route.method).effect == Effect::Read)
 }
 
-/// Decodes JSON, cut into pieces, as the request of one of the routes. Everything that the gateway accepts must be a
-/// valid message for the services.
+/// Decodes JSON, cut into pieces, as the request of one of the routes. Everything that the gateway
+/// accepts must be a valid message for the services.
 #[cfg(fuzzing)]
 pub(crate) fn fuzz(pick: u8, piece: u8, text: &[u8]) {
     let method = descriptor(Method::ALL[usize::from(pick) % Method::ALL.len()]);
@@ -277,7 +277,8 @@ impl Gateway {
     }
 }
 
-/// Returns the headers that are metadata of the call. Names that gRPC reserves (`grpc-*`) are dropped.
+/// Returns the headers that are metadata of the call. Names that gRPC reserves (`grpc-*`) are
+/// dropped.
 fn metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     for (name, value) in headers {

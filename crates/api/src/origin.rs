@@ -1,8 +1,9 @@
 //! Refuses requests from web pages of other sites, on every port.
 //!
-//! A page can send requests to any server that its browser reaches. Browsers add the page's `Origin`. An attacker can
-//! make the page's own host name resolve to this machine (DNS rebinding), but its requests still have that name as
-//! `Host`. Other clients send no `Origin`, so only their `Host` is checked.
+//! A page can send requests to any server that its browser reaches. Browsers add the page's
+//! `Origin`. An attacker can make the page's own host name resolve to this machine (DNS rebinding),
+//! but its requests still have that name as `Host`. Other clients send no `Origin`, so only their
+//! `Host` is checked.
 //!
 //! A listener on a public address accepts any `Host`, since it cannot know all names of its
 //! machine.
@@ -10,8 +11,8 @@
 //! ORIGIN-1: a browser changes nothing for a page of another origin, or under a host name that an
 //!     attacker could own, unless `--cors` or `--host-whitelist` allows it.
 //!
-//! The host of gRPC requests is not checked: browsers use HTTP/2 only with TLS, and gRPC clients put arbitrary names
-//! into `:authority`.
+//! The host of gRPC requests is not checked: browsers use HTTP/2 only with TLS, and gRPC clients
+//! put arbitrary names into `:authority`.
 
 use std::net::IpAddr;
 
@@ -34,7 +35,8 @@ pub(crate) fn check(
     only_reads: impl Fn() -> bool,
 ) -> Result<Option<HeaderValue>, (StatusCode, &'static str)> {
     let host = host(request);
-    // With TLS, DNS rebinding fails: this server has no valid certificate for the attacker's host name.
+    // With TLS, DNS rebinding fails: this server has no valid certificate for the attacker's host
+    // name.
     let is_secured = request.extensions().get::<Secured>().is_some();
     if !is_secured && !is_host_allowed(config, host) {
         let text = "the host name of the request is not allowed: \
@@ -159,8 +161,8 @@ pub(crate) fn is_loopback(host: &str) -> bool {
     host.eq_ignore_ascii_case("localhost") || ip.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
-/// Whether an origin is a page of `host`. The scheme is not compared, since a proxy in front of this server may
-/// terminate TLS.
+/// Whether an origin is a page of `host`. The scheme is not compared, since a proxy in front of
+/// this server may terminate TLS.
 fn is_same_host(origin: &str, host: &str) -> bool {
     let site = origin.split_once("://").map(|(_, site)| site);
     site.is_some_and(|site| site.eq_ignore_ascii_case(host))
@@ -176,7 +178,8 @@ pub(crate) fn is_foreign(request: &Request<Body>) -> bool {
     !origin.is_none_or(is_own)
 }
 
-/// Whether a page of another origin caused a request for which browsers send no `Origin`, such as a link or an image.
+/// Whether a page of another origin caused a request for which browsers send no `Origin`, such as a
+/// link or an image.
 pub(crate) fn is_cross_origin(headers: &HeaderMap) -> bool {
     let site = headers.get("sec-fetch-site");
     site.is_some_and(|site| site != "none" && site != "same-origin")

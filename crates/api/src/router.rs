@@ -114,7 +114,8 @@ impl Router {
     }
 }
 
-/// Serves the connections of a listener on `threads` until the server stops, then waits for those that are open.
+/// Serves the connections of a listener on `threads` until the server stops, then waits for those
+/// that are open.
 ///
 /// Returns a boxed future, so that the code for requests is compiled only once, in this crate.
 pub fn accept(

@@ -50,7 +50,8 @@ pub(crate) fn json_only(status: StatusCode, body: impl Into<Body>) -> Response<B
     (status, kind, body.into()).into_response()
 }
 
-/// Redirects to the clean path. As in Go, only GET has a body, and only GET and HEAD a content type.
+/// Redirects to the clean path. As in Go, only GET has a body, and only GET and HEAD a content
+/// type.
 pub(crate) fn redirect(clean: &[u8], request: &Request<Body>) -> Response<Body> {
     let query = request.uri().query().filter(|query| !query.is_empty());
     let query = query.map(|query| format!("?{query}")).unwrap_or_default();

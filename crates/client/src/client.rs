@@ -1,8 +1,8 @@
 //! Sends requests to the cluster. Tries the endpoints in turn until the command timeout.
 //!
-//! Reads are retried after any failure. Writes are retried only if they certainly were not executed: no connection
-//! existed yet, or the server says so. Otherwise only the user can decide whether to repeat the write, so the error
-//! says that it may have been executed.
+//! Reads are retried after any failure. Writes are retried only if they certainly were not
+//! executed: no connection existed yet, or the server says so. Otherwise only the user can decide
+//! whether to repeat the write, so the error says that it may have been executed.
 //!
 //! CLIENT-1: A write that may have been executed is never retried automatically.
 
@@ -53,7 +53,8 @@ use crate::settings::Settings;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Go's gRPC servers close connections that send keepalive pings more often.
 const MIN_KEEPALIVE: Duration = Duration::from_secs(10);
-/// Errors that mean that the server did not execute the request. It may succeed on another member or later.
+/// Errors that mean that the server did not execute the request. It may succeed on another member
+/// or later.
 const NOT_EXECUTED: [&str; 2] = ["etcdserver: no leader", "etcdserver: leader changed"];
 /// Errors after which the request, which was not executed either, needs a new token.
 const TOKEN_REFUSED: [&str; 2] = [
@@ -123,7 +124,8 @@ impl From<RequestError> for Failure {
 }
 
 impl Client {
-    /// Creates a client and reads the certificate files. It connects when the first request is sent.
+    /// Creates a client and reads the certificate files. It connects when the first request is
+    /// sent.
     ///
     /// # Errors
     /// If there is no endpoint, or a file is invalid.
@@ -249,7 +251,8 @@ impl Client {
         ))))
     }
 
-    /// Calls any gRPC method, including streaming ones. Retries after any failure only if `is_repeatable`.
+    /// Calls any gRPC method, including streaming ones. Retries after any failure only if
+    /// `is_repeatable`.
     ///
     /// # Errors
     /// The error of the last attempt.
@@ -276,7 +279,8 @@ impl Client {
         }
     }
 
-    /// Selects the next endpoint if another member may be able to respond, and returns whether it did so.
+    /// Selects the next endpoint if another member may be able to respond, and returns whether it
+    /// did so.
     pub fn fail_over(&self, status: &Status) -> bool {
         // Without a password, a new connection would send the same token again.
         if !self.settings.auth_jwt_token.is_empty() && TOKEN_REFUSED.contains(&status.message()) {
@@ -360,7 +364,8 @@ impl Client {
         Ok(String::from_utf8_lossy(response.body()).into_owned())
     }
 
-    /// Sends a request to an endpoint with HTTP/1.1, on a new connection. Its URI has only a path and a query.
+    /// Sends a request to an endpoint with HTTP/1.1, on a new connection. Its URI has only a path
+    /// and a query.
     ///
     /// # Errors
     /// If there is no complete response within the command timeout.
@@ -389,7 +394,8 @@ impl Client {
         response.map_err(|error| Failure::error(format!("cannot {what}: {error}")))
     }
 
-    /// Connects and waits for the server's first bytes: the kernel also accepts connections for a suspended process.
+    /// Connects and waits for the server's first bytes: the kernel also accepts connections for a
+    /// suspended process.
     async fn connect(&self, endpoint: &str) -> io::Result<Channel> {
         let url = parse(endpoint, self.tls_by_default).map_err(io::Error::other)?;
         let (sender, first_bytes) = oneshot::channel();
@@ -461,7 +467,8 @@ impl Client {
     }
 }
 
-/// Parses an endpoint as etcdctl does: `a:2379`, `:2379` for this machine, an IPv4 address in brackets, and any path.
+/// Parses an endpoint as etcdctl does: `a:2379`, `:2379` for this machine, an IPv4 address in
+/// brackets, and any path.
 fn parse(endpoint: &str, tls_by_default: bool) -> Result<Url, UrlError> {
     if let Ok(url) = Url::parse(endpoint)
         && url.scheme.is_unix()

@@ -1,9 +1,10 @@
 //! The client library of `quoratectl` and `quorate-fleet`.
 //!
-//! Tries endpoints in turn, supports TLS and passwords, and retries requests if that is safe. Keeps leases alive,
-//! with the locks that depend on them, and resumes watchers after a lost connection.
+//! Tries endpoints in turn, supports TLS and passwords, and retries requests if that is safe. Keeps
+//! leases alive, with the locks that depend on them, and resumes watchers after a lost connection.
 //!
-//! Defines the flags for connecting, and prints no results. Its errors are messages for the user of the command.
+//! Defines the flags for connecting, and prints no results. Its errors are messages for the user of
+//! the command.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
@@ -44,7 +45,8 @@ pub fn runtime() -> Result<Runtime, Failure> {
 /// How long the same error of a retried request is not written again.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Writes the error of a request that is retried to standard error, the same one at most once a minute.
+/// Writes the error of a request that is retried to standard error, the same one at most once a
+/// minute.
 pub fn note_retry(error: &Failure) {
     static RECENT: Mutex<RecentErrors<String>> = Mutex::new(RecentErrors::new());
     let mut recent = RECENT.lock().unwrap_or_else(PoisonError::into_inner);

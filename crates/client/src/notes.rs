@@ -10,8 +10,8 @@ macro_rules! note {
     ($($text:tt)*) => { $crate::note(format_args!($($text)*)) };
 }
 
-/// Writes a line to standard error, or drops it if that would block or fail: a program that keeps a lease alive
-/// must neither wait for a full pipe nor exit because of a closed one.
+/// Writes a line to standard error, or drops it if that would block or fail: a program that keeps a
+/// lease alive must neither wait for a full pipe nor exit because of a closed one.
 pub fn note(line: std::fmt::Arguments<'_>) {
     let stderr = stderr();
     let mut descriptors = [PollFd::new(&stderr, PollFlags::OUT)];

@@ -28,7 +28,8 @@ pub struct Session<'a> {
     client: &'a Client,
     lease: i64,
     ttl: Duration,
-    /// The lease is certainly valid until this time. The TTL is counted from when the last successful renewal was sent.
+    /// The lease is certainly valid until this time. The TTL is counted from when the last
+    /// successful renewal was sent.
     valid_until: Cell<Instant>,
 }
 
@@ -61,8 +62,9 @@ impl<'a> Session<'a> {
         until.saturating_duration_since(Instant::now())
     }
 
-    /// Renews the lease, and returns when that fails: immediately if the lease no longer exists, otherwise when a
-    /// tenth of the TTL is left, so that there is time to stop what the lease protects.
+    /// Renews the lease, and returns when that fails: immediately if the lease no longer exists,
+    /// otherwise when a tenth of the TTL is left, so that there is time to stop what the lease
+    /// protects.
     pub async fn lease_lost(&self) {
         loop {
             let sent = Instant::now();
@@ -84,8 +86,9 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Returns when another client may hold the lock: after [`Self::lease_lost`] or [`Self::key_deleted`] has returned.
-    /// The key is also deleted if another client revokes the lease.
+    /// Returns when another client may hold the lock: after [`Self::lease_lost`] or
+    /// [`Self::key_deleted`] has returned. The key is also deleted if another client revokes the
+    /// lease.
     pub async fn lock_lost(&self, grant: &LockGrant) {
         tokio::select! {
             () = self.key_deleted(grant) => {}

@@ -160,8 +160,8 @@ impl Settings {
 /// Variables that only `quoratectl` reads, or only etcdctl.
 const OTHER_VARIABLES: [&str; 5] = ["API", "HEX", "WATCH_KEY", "WATCH_RANGE_END", "WRITE_OUT"];
 
-/// Returns flags for those environment variables whose names are `ETCDCTL_` and a global flag of `command`, unless the
-/// command line has the flag. Warns about unknown flags.
+/// Returns flags for those environment variables whose names are `ETCDCTL_` and a global flag of
+/// `command`, unless the command line has the flag. Warns about unknown flags.
 #[must_use]
 pub fn flags_from_variables(
     command: &Command,
@@ -198,7 +198,8 @@ pub fn flags_from_variables(
     flags
 }
 
-/// Accepts the flags of a program also after its subcommands, and switches such as `--debug=false`, like Go.
+/// Accepts the flags of a program also after its subcommands, and switches such as `--debug=false`,
+/// like Go.
 #[must_use]
 pub fn with_global_flags(command: Command) -> Command {
     with_go_booleans(command.mut_args(|arg| arg.global(true)))

@@ -35,7 +35,8 @@ impl Keys {
         )
     }
 
-    /// Returns the key and the range end. The errors are for contradicting flags, and for a second key with a flag.
+    /// Returns the key and the range end. The errors are for contradicting flags, and for a second
+    /// key with a flag.
     pub(crate) fn range_or(
         &self,
         conflict: &str,

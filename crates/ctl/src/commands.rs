@@ -98,7 +98,8 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// Runs a command that needs no server, else returns `None`. `root` is the definition of the command line.
+    /// Runs a command that needs no server, else returns `None`. `root` is the definition of the
+    /// command line.
     pub(crate) fn run_locally(
         &self,
         print: &Printer,

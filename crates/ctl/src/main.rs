@@ -1,7 +1,7 @@
 //! `quoratectl`: a command line client for etcd's v3 API, compatible with `etcdctl`.
 //!
-//! Each command or family has a file: a type for its arguments, whose documentation is the help, and `run`, which sends
-//! requests and prints responses. Called as `etcdctl`, it uses that name.
+//! Each command or family has a file: a type for its arguments, whose documentation is the help,
+//! and `run`, which sends requests and prints responses. Called as `etcdctl`, it uses that name.
 //!
 //! Owns flags, output formats and exit codes. The server decides what requests mean.
 //!

@@ -1,7 +1,7 @@
 //! Formats any response as JSON or as lines of fields, by its `.proto` definition.
 //!
-//! The JSON is not protojson but that of Go's standard encoder for etcd's messages: names as in the `.proto` file,
-//! numbers and enums as numbers, and no zero or empty values.
+//! The JSON is not protojson but that of Go's standard encoder for etcd's messages: names as in the
+//! `.proto` file, numbers and enums as numbers, and no zero or empty values.
 
 use std::fmt::Write as _;
 use std::sync::LazyLock;

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-/// Samples by name and labels, such as `grpc_server_handled_total{grpc_code="OK",grpc_method="Put"}`.
+/// Samples by name and labels, such as
+/// `grpc_server_handled_total{grpc_code="OK",grpc_method="Put"}`.
 #[derive(Debug, Default)]
 pub(crate) struct Metrics(BTreeMap<String, Vec<Sample>>);
 
@@ -52,7 +53,8 @@ impl Metrics {
         sums
     }
 
-    /// The cumulative buckets of a histogram, by their upper bounds. Only samples with these labels are counted.
+    /// The cumulative buckets of a histogram, by their upper bounds. Only samples with these labels
+    /// are counted.
     pub(crate) fn buckets(&self, name: &str, labels: &[(&str, &str)]) -> Vec<(f64, f64)> {
         let mut buckets: Vec<(f64, f64)> = Vec::new();
         for sample in self.0.get(&format!("{name}_bucket")).into_iter().flatten() {

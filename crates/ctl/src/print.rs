@@ -69,7 +69,8 @@ impl Printer {
         message::fields(message, self.hex)
     }
 
-    /// Prints items as a table, or in the simple format separated by commas. `row` returns headings and cells.
+    /// Prints items as a table, or in the simple format separated by commas. `row` returns headings
+    /// and cells.
     pub(crate) fn rows<T: Default>(
         &self,
         items: &[T],
@@ -84,7 +85,8 @@ impl Printer {
         }
     }
 
-    /// Prints a response that consists of items, in the simple format as columns. `row` returns headings and cells.
+    /// Prints a response that consists of items, in the simple format as columns. `row` returns
+    /// headings and cells.
     pub(crate) fn columns<T: Default>(
         &self,
         response: &impl Name,

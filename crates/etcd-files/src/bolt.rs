@@ -1,13 +1,17 @@
-//! bbolt's file format, in which etcd keeps its state: read from untrusted bytes, written front to back.
+//! bbolt's file format, in which etcd keeps its state: read from untrusted bytes, written front to
+//! back.
 //!
-//! Knows pages, elements, buckets and the checksum of the meta pages, and nothing of what etcd stores in them.
+//! Knows pages, elements, buckets and the checksum of the meta pages, and nothing of what etcd
+//! stores in them.
 //!
 //! BOLT-1: reading never panics, and never allocates more than the file has.
-//! BOLT-2: reading ends: the keys of a bucket must be in ascending order, so no page is returned twice, and the depth
-//!         of a tree is limited.
-//! BOLT-3: each page that is written is a meta page, the empty free list, or part of exactly one bucket.
+//! BOLT-2: reading ends: the keys of a bucket must be in ascending order, so no page is returned
+//!         twice, and the depth of a tree is limited.
+//! BOLT-3: each page that is written is a meta page, the empty free list, or part of exactly one
+//! bucket.
 //!
-//! Format: docs/formats/snapshot.md. Source: bbolt's documentation, and files that etcd 3.4.23 wrote.
+//! Format: docs/formats/snapshot.md. Source: bbolt's documentation, and files that etcd 3.4.23
+//! wrote.
 
 mod layout;
 mod page;

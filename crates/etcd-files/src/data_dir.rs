@@ -1,7 +1,7 @@
 //! etcd's data directory, read only: `member/snap/db` and the write-ahead log after it.
 //!
-//! etcd acknowledges a write when it is in the log, and commits `db` up to 100 ms later. The v2 store is only
-//! written as a snapshot (`*.snap`), every 10,000 or 100,000 entries.
+//! etcd acknowledges a write when it is in the log, and commits `db` up to 100 ms later. The v2
+//! store is only written as a snapshot (`*.snap`), every 10,000 or 100,000 entries.
 //!
 //! Format: docs/formats/etcd.md.
 
@@ -75,8 +75,9 @@ struct Snapshot {
 }
 
 impl DataDir {
-    /// Opens the data directory `path` of a stopped etcd. `wal_dir` is the value of its `--wal-dir`. Keys of the v2 store
-    /// are imported below `v2_prefix`, or not at all if that is `None`.
+    /// Opens the data directory `path` of a stopped etcd. `wal_dir` is the value of its
+    /// `--wal-dir`. Keys of the v2 store are imported below `v2_prefix`, or not at all if that is
+    /// `None`.
     ///
     /// # Errors
     /// [`DataDirError`].
@@ -121,8 +122,8 @@ impl DataDir {
         &entries[entries.partition_point(|entry| entry.index <= index)..]
     }
 
-    /// Returns the contents of the v2 store after the log, for a state with the cluster time `time`. `None` if no client
-    /// has used it.
+    /// Returns the contents of the v2 store after the log, for a state with the cluster time
+    /// `time`. `None` if no client has used it.
     pub(crate) fn take_v2(&mut self, time: ClusterTime) -> Result<Option<V2Contents>, ImportError> {
         let Some((mut store, prefix)) = self.v2.take() else {
             return Ok(None);
@@ -133,8 +134,8 @@ impl DataDir {
         store.finish(&prefix, time, self.time_ns)
     }
 
-    /// What an operator should know about the log. `applied` is the last entry in the database, `members` the size of the
-    /// cluster.
+    /// What an operator should know about the log. `applied` is the last entry in the database,
+    /// `members` the size of the cluster.
     pub(crate) fn notes(&self, applied: u64, members: usize) -> Vec<String> {
         let mut notes = Vec::new();
         let replayed = self.entries_after(applied).len();
@@ -163,8 +164,8 @@ impl DataDir {
     }
 }
 
-/// Opens the database, or a later one that the leader sent and that has not replaced it yet. Also returns the index of
-/// the last entry in it.
+/// Opens the database, or a later one that the leader sent and that has not replaced it yet. Also
+/// returns the index of the last entry in it.
 fn newest_database(snap: &Path, db: PathBuf) -> Result<(Database<File>, u64), DataDirError> {
     let open = |path: PathBuf| {
         let database = file::open(&path, HashCheck::Skipped)?;

@@ -102,7 +102,8 @@ impl Metadata {
         Ok(())
     }
 
-    /// Passes all versions of all keys to `out`, in the order of revisions. Returns the last revision.
+    /// Passes all versions of all keys to `out`, in the order of revisions. Returns the last
+    /// revision.
     pub(crate) fn versions(
         &mut self,
         database: &Database<File>,

@@ -40,8 +40,8 @@ pub struct Exported {
     pub bytes: u64,
 }
 
-/// Writes a snapshot of the data directory `disk`, whose id is `directory`, to the new file `path`. Does not change the
-/// data directory.
+/// Writes a snapshot of the data directory `disk`, whose id is `directory`, to the new file `path`.
+/// Does not change the data directory.
 ///
 /// # Errors
 /// [`ExportError`]; the file does not exist then.
@@ -71,8 +71,8 @@ pub fn export<D: Disk>(
     })
 }
 
-/// Ignores writes: a journal repairs its end when it is opened, and the data directory may be on a read-only file
-/// system.
+/// Ignores writes: a journal repairs its end when it is opened, and the data directory may be on a
+/// read-only file system.
 #[derive(Clone)]
 struct ReadOnly<D>(D);
 
@@ -118,8 +118,8 @@ impl<D: Disk> Disk for ReadOnly<D> {
     }
 }
 
-/// Applies the rest of the log, some of which may have been acknowledged. A member of a cluster of one commits it when it
-/// is elected.
+/// Applies the rest of the log, some of which may have been acknowledged. A member of a cluster of
+/// one commits it when it is elected.
 fn apply_rest<D: Disk>(
     opened: &mut Opened<ReadOnly<D>>,
     values: &dyn Values,

@@ -43,8 +43,8 @@ impl<'a> History<'a> {
         &self.metadata.auth
     }
 
-    /// Passes all versions that the snapshot has kept to `out`, in the order in which they were written. Returns the latest
-    /// revision.
+    /// Passes all versions that the snapshot has kept to `out`, in the order in which they were
+    /// written. Returns the latest revision.
     ///
     /// # Errors
     /// [`ImportError`].

@@ -203,7 +203,8 @@ impl<'a, D: Disk> Import<'a, D> {
         Ok(())
     }
 
-    /// Adds the v2 store with its indexes. Its history is unknown, so revisions before its last index are compacted.
+    /// Adds the v2 store with its indexes. Its history is unknown, so revisions before its last
+    /// index are compacted.
     fn add_v2(&mut self, v2: V2Contents, options: Options) -> Result<(), ImportError> {
         let is_in_both = |key: &[u8]| {
             let last = self.keys.versions.get(key).and_then(|all| all.last());

@@ -1,10 +1,12 @@
 //! etcd's files: snapshots and databases in and out, data directories in.
 //!
-//! A database is a bbolt file ([`bolt`]) with buckets such as `key` (by revision) and `lease`; a snapshot is a
-//! database followed by its SHA-256. What etcd does not have (directories, v2 deadlines, how v2 sees a version) is
-//! in an extra bucket, `quorate`, which etcd keeps and ignores.
+//! A database is a bbolt file ([`bolt`]) with buckets such as `key` (by revision) and `lease`; a
+//! snapshot is a database followed by its SHA-256. What etcd does not have (directories, v2
+//! deadlines, how v2 sees a version) is in an extra bucket, `quorate`, which etcd keeps and
+//! ignores.
 //!
-//! SNAPSHOT-1: a snapshot is of one revision: it has all versions up to it that compaction kept, and no later ones.
+//! SNAPSHOT-1: a snapshot is of one revision: it has all versions up to it that compaction kept,
+//! and no later ones.
 //! SNAPSHOT-2: an import that succeeds leaves a data directory that a member can open.
 //!
 //! Formats: docs/formats/snapshot.md, docs/formats/etcd.md.

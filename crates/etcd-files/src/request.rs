@@ -198,8 +198,8 @@ impl Request {
         })
     }
 
-    /// The command on the v3 store, with its client. `None` if there is none or it can never be valid.
-    /// A transaction may be one that only etcd accepts.
+    /// The command on the v3 store, with its client. `None` if there is none or it can never be
+    /// valid. A transaction may be one that only etcd accepts.
     ///
     /// `time` is the cluster time of the store. `salt` must be different for each entry.
     pub(crate) fn command(
@@ -350,8 +350,8 @@ fn alarm(request: &pb::AlarmRequest) -> Option<Operation> {
     })
 }
 
-/// The hash of a new password. Up to etcd 3.4 the log has the password itself, and each member hashes it with a random
-/// salt; here, all data directories made from one log must be equal.
+/// The hash of a new password. Up to etcd 3.4 the log has the password itself, and each member
+/// hashes it with a random salt; here, all data directories made from one log must be equal.
 fn hash(password: &str, hashed_base64: &str, salt: [u8; 16]) -> Option<String> {
     if hashed_base64.is_empty() {
         let hash = bcrypt::non_truncating_hash_with_salt(password, bcrypt::DEFAULT_COST, salt);

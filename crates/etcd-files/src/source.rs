@@ -5,10 +5,12 @@ use quorate_store::{ClusterTime, Head, Store, ValueError, Values};
 
 /// A state that stays readable while commands are applied. Nothing may be purged from it.
 pub trait Source {
-    /// Looks at the store. A running member cannot apply commands meanwhile, so `work` must be short.
+    /// Looks at the store. A running member cannot apply commands meanwhile, so `work` must be
+    /// short.
     fn with_store<R>(&mut self, work: impl FnOnce(&Store) -> R) -> R;
 
-    /// Looks at the store and reads values. `attempt` is repeated if a value has to be fetched from disk first.
+    /// Looks at the store and reads values. `attempt` is repeated if a value has to be fetched from
+    /// disk first.
     ///
     /// # Errors
     /// Those of `attempt`.
@@ -44,7 +46,8 @@ pub struct SnapshotHeader {
 }
 
 impl SnapshotHeader {
-    /// The header of the current state. Nothing is purged from `state_machine` until [`StateMachine::end_walk`].
+    /// The header of the current state. Nothing is purged from `state_machine` until
+    /// [`StateMachine::end_walk`].
     pub fn of(state_machine: &mut StateMachine) -> Self {
         let (_, cursor) = state_machine.begin_walk();
         Self {

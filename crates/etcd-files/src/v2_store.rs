@@ -1,9 +1,9 @@
 //! The v2 store of an etcd up to 3.5: its last snapshot and the log after it.
 //!
-//! etcd has separate indexes for this store, and uses it for more than client keys: these are below `/1`, members below
-//! `/0`, users below `/2`. So the log is replayed into a separate store whose revisions are etcd's indexes, and the
-//! client keys are copied from it (docs/spec/one-store.md). Its cluster time is in nanoseconds since 1970, like the
-//! times of etcd's v2.
+//! etcd has separate indexes for this store, and uses it for more than client keys: these are below
+//! `/1`, members below `/0`, users below `/2`. So the log is replayed into a separate store whose
+//! revisions are etcd's indexes, and the client keys are copied from it (docs/spec/one-store.md).
+//! Its cluster time is in nanoseconds since 1970, like the times of etcd's v2.
 //!
 //! Format: docs/formats/etcd.md.
 
@@ -30,7 +30,8 @@ use snapshot::{Nodes, Snapshot, directory};
 use values::{FIRST_EXPIRATION_NS, MS_NS, SECOND_NS, invalid, path};
 
 const KEYS: &str = "/1";
-/// Versions from v2 have subs from this one on, so that they differ from v3's versions of the same revision.
+/// Versions from v2 have subs from this one on, so that they differ from v3's versions of the same
+/// revision.
 const FIRST_SUB: u32 = 1 << 31;
 
 #[derive(Clone, PartialEq, Message)]
@@ -252,8 +253,8 @@ impl V2Store {
             .is_some())
     }
 
-    /// Returns the keys below `prefix`, for a state with the cluster time `time`, which is `now_ns` here. `None` if no
-    /// client has used the store.
+    /// Returns the keys below `prefix`, for a state with the cluster time `time`, which is `now_ns`
+    /// here. `None` if no client has used the store.
     pub(crate) fn finish(
         self,
         prefix: &str,

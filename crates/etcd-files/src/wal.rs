@@ -1,7 +1,8 @@
 //! etcd's write-ahead log, read only.
 //!
-//! It is a sequence of files, each preallocated with zeros. Only the last one may end in a torn record, which
-//! was never acknowledged; anything else that does not verify is corruption, and refused.
+//! It is a sequence of files, each preallocated with zeros. Only the last one may end in a torn
+//! record, which was never acknowledged; anything else that does not verify is corruption, and
+//! refused.
 //!
 //! The bytes are in docs/formats/etcd.md.
 
@@ -132,8 +133,8 @@ pub enum WalError {
     },
 }
 
-/// Reads the entries after `after`. `is_needed` decides whether the data of an entry is kept; it is called for older
-/// entries too.
+/// Reads the entries after `after`. `is_needed` decides whether the data of an entry is kept; it is
+/// called for older entries too.
 pub(crate) fn read(
     dir: &Path,
     after: u64,
@@ -240,8 +241,8 @@ impl Reading<'_> {
         }
     }
 
-    /// An entry replaces the one with its index and all later ones. Gaps are valid up to `after`: they are left when a
-    /// leader sends its state.
+    /// An entry replaces the one with its index and all later ones. Gaps are valid up to `after`:
+    /// they are left when a leader sends its state.
     fn push(&mut self, mut entry: Entry) -> Result<(), &'static str> {
         let is_needed = (self.is_needed)(&entry);
         let Some(offset) = entry.index.checked_sub(self.after.saturating_add(1)) else {
@@ -284,8 +285,9 @@ fn frame(file: &[u8], at: usize) -> Option<Frame> {
     })
 }
 
-/// Whether the end or a sector of a record was not written before a power loss. `written` is the rest of the record,
-/// at `start` in the file. A corrupt length looks the same, but contradicts the record's own fields.
+/// Whether the end or a sector of a record was not written before a power loss. `written` is the
+/// rest of the record, at `start` in the file. A corrupt length looks the same, but contradicts the
+/// record's own fields.
 fn is_torn(written: &[u8], start: usize, frame: &Frame) -> bool {
     if own_length(written).is_some_and(|bytes| bytes != frame.bytes as u64) {
         return false;

@@ -178,7 +178,8 @@ fn write_quorate(
 /// Takes a key and a value.
 type WriteItem<'a> = dyn FnMut(&[u8], &[u8]) -> io::Result<()> + 'a;
 
-/// SNAPSHOT-1: all versions up to the revision of `header` that compaction kept, in the order of their revisions.
+/// SNAPSHOT-1: all versions up to the revision of `header` that compaction kept, in the order of
+/// their revisions.
 fn versions(source: &mut impl Source, header: &SnapshotHeader) -> Vec<Version> {
     let oldest = Revision::oldest_after(header.head.compacted);
     let bounds = (oldest, header.head.revision);
@@ -263,8 +264,8 @@ fn quorate_head(header: &SnapshotHeader) -> Vec<u8> {
     head.encode()
 }
 
-/// etcd takes the revision of the last item in `key` as the latest. If the last changes were of directories, which are
-/// not in that bucket, a tombstone without a key adds the revision.
+/// etcd takes the revision of the last item in `key` as the latest. If the last changes were of
+/// directories, which are not in that bucket, a tombstone without a key adds the revision.
 fn last_revision_key(header: &SnapshotHeader, versions: &[Version]) -> Option<Vec<u8>> {
     let revision = header.head.revision;
     let last = versions.last();
@@ -303,15 +304,16 @@ fn quorate_sizes(
     sizes
 }
 
-/// Passes the rows of clock times and directories to `out`. Commands that are applied between two calls do not change
-/// them.
+/// Passes the rows of clock times and directories to `out`. Commands that are applied between two
+/// calls do not change them.
 fn state_rows(
     source: &mut impl Source,
     header: &SnapshotHeader,
     out: &mut dyn FnMut(&[u8]) -> io::Result<()>,
 ) -> io::Result<()> {
     let revision = header.head.revision;
-    // One version of a directory per row: newer versions count towards `max`, so longer rows would differ between calls.
+    // One version of a directory per row: newer versions count towards `max`, so longer rows would
+    // differ between calls.
     for (mut cursor, max, repeat) in [
         (Cursor::of_clock_times(revision), STEP, 1),
         (Cursor::of_directories(revision), 1, STEP),

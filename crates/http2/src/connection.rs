@@ -1,10 +1,10 @@
 //! A server connection; this file handles what the client sends.
 //!
-//! [`Connection::read`] decodes bytes into events. Responses that the protocol itself requires are added to the
-//! output immediately. `sending` handles responses to requests.
+//! [`Connection::read`] decodes bytes into events. Responses that the protocol itself requires are
+//! added to the output immediately. `sending` handles responses to requests.
 //!
-//! HTTP2-1: the client's flow-control windows never exceed [`Limits`]. Received data counts until it is released or its
-//!     stream ends.
+//! HTTP2-1: the client's flow-control windows never exceed [`Limits`]. Received data counts until
+//! it is released or its stream ends.
 //! HTTP2-2: after a [`Fault`] nothing more is read, and the last frame sent contains the reason.
 
 mod blocks;
@@ -30,7 +30,8 @@ pub struct Limits {
     pub stream_window: u32,
     /// Flow-control window of the connection, in bytes; at least 65,535, HTTP/2's initial window.
     pub connection_window: u32,
-    /// Maximum size of a request's headers, by HTTP/2's definition. Larger ones are answered with 431.
+    /// Maximum size of a request's headers, by HTTP/2's definition. Larger ones are answered
+    /// with 431.
     pub header_bytes: u32,
 }
 
@@ -88,7 +89,8 @@ pub struct Connection {
     pub(crate) streams: BTreeMap<u32, Stream>,
     /// The highest stream that the client has opened.
     last: u32,
-    /// Streams that this side closed before the end of the request: frames may still arrive for them.
+    /// Streams that this side closed before the end of the request: frames may still arrive for
+    /// them.
     closed_early: VecDeque<u32>,
     /// The connection's remaining receive window, in bytes.
     receivable: u32,
@@ -195,7 +197,8 @@ impl Connection {
         !matches!(self.stage, Stage::Preface | Stage::Settings)
     }
 
-    /// Reports that `bytes` bytes of a request's body were processed, so that the client may send as many more.
+    /// Reports that `bytes` bytes of a request's body were processed, so that the client may send
+    /// as many more.
     pub fn release(&mut self, stream: u32, bytes: usize) {
         let Some(found) = self.streams.get_mut(&stream) else {
             return;
@@ -213,7 +216,8 @@ impl Connection {
         self.release_all(bytes);
     }
 
-    /// Starts a graceful shutdown: tells the client to send no more requests. Those in progress are answered.
+    /// Starts a graceful shutdown: tells the client to send no more requests. Those in progress are
+    /// answered.
     pub fn stop(&mut self) {
         if self.stage == Stage::Preface {
             self.stage = Stage::Stopped;
@@ -421,8 +425,8 @@ impl Connection {
         Ok(Some(Event::Reset { stream: id }))
     }
 
-    /// Counts a request that ended in the turn in which it arrived, which costs only the server. Cancelling a request
-    /// after waiting for its response is normal.
+    /// Counts a request that ended in the turn in which it arrived, which costs only the server.
+    /// Cancelling a request after waiting for its response is normal.
     fn count_reset(&mut self, stream: &Stream) -> Result<(), Fault> {
         self.resets += u32::from(stream.opened == self.turn);
         if self.resets > MAX_RESETS {

@@ -2,7 +2,8 @@
 
 /// Length of a frame's header.
 pub const HEAD_BYTES: usize = 9;
-/// Maximum payload in both directions: HTTP/2's default. A client may allow more, but larger frames have no benefit.
+/// Maximum payload in both directions: HTTP/2's default. A client may allow more, but larger frames
+/// have no benefit.
 pub(crate) const MAX_PAYLOAD: usize = 16 << 10;
 
 /// Kind: a part of a body.
@@ -127,8 +128,8 @@ pub(crate) fn put_headers(to: &mut Vec<u8>, stream: u32, block: &[u8], ended: bo
     put(to, kind, flags | END_HEADERS, stream, rest);
 }
 
-/// Removes the padding from the payload of a frame that may have some. `None` if the padding is longer than the
-/// payload.
+/// Removes the padding from the payload of a frame that may have some. `None` if the padding is
+/// longer than the payload.
 pub fn unpadded(head: Head, payload: &[u8]) -> Option<&[u8]> {
     if !head.has(PADDED) {
         return Some(payload);

@@ -1,6 +1,7 @@
 //! Header compression. Decodes clients' header blocks with the dynamic table; encodes without it.
 //!
-//! HPACK-1: after each decoded block, the table equals the client's, even if the request was refused.
+//! HPACK-1: after each decoded block, the table equals the client's, even if the request was
+//! refused.
 //! HPACK-2: the table holds at most [`TABLE_BYTES`], and a block's fields at most the given limit.
 //!
 //! Source: RFC 7541.
@@ -166,7 +167,8 @@ impl Decoder {
     }
 }
 
-/// Decodes one block to names and values, for a client that allows no dynamic table. `None` if it is malformed.
+/// Decodes one block to names and values, for a client that allows no dynamic table. `None` if it
+/// is malformed.
 pub fn read_block(block: &[u8]) -> Option<Vec<(Vec<u8>, Vec<u8>)>> {
     let mut fields = Fields::default();
     Decoder::default()

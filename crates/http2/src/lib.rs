@@ -1,7 +1,7 @@
 //! The server side of HTTP/2 without I/O: bytes become events, and responses become bytes.
 //!
-//! Implements frames, header compression, flow control in both directions, and limits for clients. Uses no sockets,
-//! clocks or tasks, and does not interpret requests. Start with [`Connection`].
+//! Implements frames, header compression, flow control in both directions, and limits for clients.
+//! Uses no sockets, clocks or tasks, and does not interpret requests. Start with [`Connection`].
 //!
 //! Source: RFC 9113 (HTTP/2), RFC 7541 (HPACK).
 

@@ -1,4 +1,5 @@
-//! The output buffer of a connection: small writes are copied into one buffer, large ones are kept as they are.
+//! The output buffer of a connection: small writes are copied into one buffer, large ones are kept
+//! as they are.
 //!
 //! OUTPUT-1: bytes are sent in the order in which they were added, each exactly once.
 

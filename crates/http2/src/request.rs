@@ -1,6 +1,7 @@
 //! The header block of a request, checked against the rules of HTTP/2.
 //!
-//! The authority is not checked: Go's etcd client up to 3.4 sends a whole URL, and no decision here depends on it.
+//! The authority is not checked: Go's etcd client up to 3.4 sends a whole URL, and no decision here
+//! depends on it.
 //!
 //! Source: RFC 9113 §8.2, §8.3.
 

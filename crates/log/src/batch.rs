@@ -1,8 +1,8 @@
 //! Batches: records that are written and synced together.
 //!
-//! The checksum of a batch is seeded with the directory's id, the segment's number and the batch's own offset, and
-//! covers the checksum of the previous batch. So a batch is valid only at the location where it was written, and after
-//! the same previous batch.
+//! The checksum of a batch is seeded with the directory's id, the segment's number and the batch's
+//! own offset, and covers the checksum of the previous batch. So a batch is valid only at the
+//! location where it was written, and after the same previous batch.
 
 use alloc::vec::Vec;
 
@@ -47,8 +47,8 @@ pub(crate) struct BatchChecksum {
 }
 
 impl BatchChecksum {
-    /// The magic number of batches is derived from the directory's random id, so that clients cannot put it
-    /// into values to slow down the search for batches.
+    /// The magic number of batches is derived from the directory's random id, so that clients
+    /// cannot put it into values to slow down the search for batches.
     pub(crate) fn new(directory: DirectoryId, segment: u32) -> Self {
         // The set bit keeps the magic number from being zero, which unwritten space would match.
         let magic = (crc32c(&directory.0) | 1).to_le_bytes();
@@ -74,8 +74,8 @@ impl BatchChecksum {
         crc.finish()
     }
 
-    /// Writes the header of a batch that will be stored at `offset`. `batch` has [`BATCH_HEAD`] unused bytes,
-    /// followed by the records. Returns the checksum.
+    /// Writes the header of a batch that will be stored at `offset`. `batch` has [`BATCH_HEAD`]
+    /// unused bytes, followed by the records. Returns the checksum.
     pub(crate) fn close(
         &self,
         batch: &mut Vec<u8>,

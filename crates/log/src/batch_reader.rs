@@ -103,8 +103,8 @@ impl<'a, D: Disk> BatchReader<'a, D> {
     /// Reads the next batch, or finds out why there is none.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`] for an invalid batch with a valid one after it, or a batch that does not follow
-    /// the previous one.
+    /// [`LogError::Corrupt`] for an invalid batch with a valid one after it, or a batch that does
+    /// not follow the previous one.
     pub(crate) fn step(&mut self) -> Result<Step, LogError> {
         let Some(batch) = self.batch_at(self.link.at.offset)? else {
             return self.tail();
@@ -120,8 +120,8 @@ impl<'a, D: Disk> BatchReader<'a, D> {
         Ok(Step::Batch(batch))
     }
 
-    /// Checksum and end of the previous batch, as the header of the batch at the current offset states them;
-    /// `None` if there is no valid batch.
+    /// Checksum and end of the previous batch, as the header of the batch at the current offset
+    /// states them; `None` if there is no valid batch.
     pub(crate) fn first_follows(mut self) -> Result<Option<(u32, EntryAt)>, DiskError> {
         let first = self.batch_at(self.link.at.offset)?;
         Ok(first.map(|batch| (batch.head.previous, batch.head.synced)))
@@ -179,7 +179,8 @@ impl<'a, D: Disk> BatchReader<'a, D> {
         })
     }
 
-    /// Searches for a valid batch of this segment from `from` on, and does not check which batch it follows.
+    /// Searches for a valid batch of this segment from `from` on, and does not check which batch it
+    /// follows.
     pub(crate) fn scan(&mut self, from: u32) -> Result<Scan, DiskError> {
         const ZEROS: [u8; 4096] = [0; 4096];
         assert!(

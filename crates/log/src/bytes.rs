@@ -29,7 +29,8 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// False when fuzzing: all checksums are then 0, because generated input would otherwise never pass the checks.
+/// False when fuzzing: all checksums are then 0, because generated input would otherwise never pass
+/// the checks.
 const CHECKED: bool = !cfg!(fuzzing);
 
 /// Computes a CRC32C incrementally.

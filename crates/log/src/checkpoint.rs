@@ -1,8 +1,8 @@
 //! Checkpoints: the state machine at one index, as rows that are opaque to this crate.
 //!
-//! Written under a temporary name, and synced after every MiB, so that syncs of the journal do not wait for long.
-//! Renamed once everything is durable (LOG-5). The two newest are kept. On a full disk it uses the space that is
-//! reserved for it.
+//! Written under a temporary name, and synced after every MiB, so that syncs of the journal do not
+//! wait for long. Renamed once everything is durable (LOG-5). The two newest are kept. On a full
+//! disk it uses the space that is reserved for it.
 //!
 //! This module defines the format and writes it; `read_checkpoint` reads it.
 
@@ -30,7 +30,8 @@ const SYNC_EVERY: u64 = 1 << 20;
 const SUFFIX: &str = ".checkpoint";
 /// Suffix of corrupt checkpoints.
 pub(crate) const REJECTED: &str = ".bad";
-/// Suffix of an empty file that marks a checkpoint written by [`CheckpointWriter::finish_received_state`].
+/// Suffix of an empty file that marks a checkpoint written by
+/// [`CheckpointWriter::finish_received_state`].
 const RECEIVED_MARKER: &str = ".alone";
 const UNFINISHED: &str = "checkpoint.tmp";
 
@@ -77,8 +78,8 @@ fn marker_name(index: u64) -> String {
     format!("{index:020}{RECEIVED_MARKER}")
 }
 
-/// Whether [`CheckpointWriter::finish_received_state`] wrote this checkpoint: replay from older ones does not lead to
-/// its state.
+/// Whether [`CheckpointWriter::finish_received_state`] wrote this checkpoint: replay from older
+/// ones does not lead to its state.
 pub(crate) fn is_received_state<D: Disk>(disk: &D, index: u64) -> Result<bool, DiskError> {
     Ok(disk.list()?.contains(&marker_name(index)))
 }
@@ -115,7 +116,8 @@ pub(crate) fn block_crc(directory: DirectoryId, index: u64, number: u64, checked
     crc.finish()
 }
 
-/// Writes one checkpoint. If it is dropped before [`CheckpointWriter::finish`], no checkpoint is created.
+/// Writes one checkpoint. If it is dropped before [`CheckpointWriter::finish`], no checkpoint is
+/// created.
 ///
 /// There may be only one per directory. It may run on another thread than the journal.
 #[derive(Debug)]
@@ -134,8 +136,8 @@ pub struct CheckpointWriter<D> {
 impl<D: Disk> CheckpointWriter<D> {
     /// Begins the checkpoint of the state at entry `index`, which is of `term`.
     ///
-    /// `position` is the result of [`crate::Journal::position_for`] for `index`; `meta` is returned with the
-    /// head.
+    /// `position` is the result of [`crate::Journal::position_for`] for `index`; `meta` is returned
+    /// with the head.
     ///
     /// # Errors
     /// Those of the disk.
@@ -204,9 +206,9 @@ impl<D: Disk> CheckpointWriter<D> {
         self.finish_keeping(2)
     }
 
-    /// As [`Self::finish`], for a state received from another member (see [`crate::Journal::install`]): removes
-    /// all other checkpoints, because replay from them does not lead to this state. If a crash leaves some, the
-    /// next start removes them.
+    /// As [`Self::finish`], for a state received from another member (see
+    /// [`crate::Journal::install`]): removes all other checkpoints, because replay from them does
+    /// not lead to this state. If a crash leaves some, the next start removes them.
     ///
     /// # Errors
     /// Those of the disk; the checkpoint may then exist or not, and older ones may be left.

@@ -1,15 +1,16 @@
 //! The interface to files: one flat directory.
 //!
-//! The server implements it with system calls. `sim` implements it in memory, and simulates crashes and I/O errors.
+//! The server implements it with system calls. `sim` implements it in memory, and simulates crashes
+//! and I/O errors.
 
 use alloc::string::String;
 use alloc::vec::Vec;
 
 /// One flat directory of named files: the only way in which this crate reaches a disk.
 ///
-/// All methods take `&self`, and a clone refers to the same directory. Written data is durable after
-/// [`Disk::sync`] of its file, a name after [`Disk::sync_dir`]. Before that, a crash may keep or lose either,
-/// also in part.
+/// All methods take `&self`, and a clone refers to the same directory. Written data is durable
+/// after [`Disk::sync`] of its file, a name after [`Disk::sync_dir`]. Before that, a crash may keep
+/// or lose either, also in part.
 ///
 /// # Errors
 /// Every method fails with a [`DiskError`]; [`DiskErrorKind::NotFound`] if the name is absent.
@@ -20,8 +21,8 @@ pub trait Disk: Clone {
     /// A file's length in bytes.
     fn len(&self, name: &str) -> Result<u64, DiskError>;
 
-    /// Fills `into` from `offset` on, and returns the number of bytes read: fewer than requested only at the
-    /// end of the file.
+    /// Fills `into` from `offset` on, and returns the number of bytes read: fewer than requested
+    /// only at the end of the file.
     fn read_at(&self, name: &str, offset: u64, into: &mut [u8]) -> Result<usize, DiskError>;
 
     /// Creates an empty file, and replaces an existing one with this name.
@@ -30,8 +31,9 @@ pub trait Disk: Clone {
     /// Writes all of `bytes` at `offset`, and extends the file if necessary.
     fn write_at(&self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError>;
 
-    /// Extends the file with zeros to `bytes` bytes, if it is shorter, and allocates the disk blocks: later
-    /// writes to this range need no more space, except on a copy-on-write file system.
+    /// Extends the file with zeros to `bytes` bytes, if it is shorter, and allocates the disk
+    /// blocks: later writes to this range need no more space, except on a copy-on-write file
+    /// system.
     fn allocate(&self, name: &str, bytes: u64) -> Result<(), DiskError>;
 
     /// Makes the file's contents and length durable (fdatasync).
@@ -72,7 +74,8 @@ pub struct DiskError {
     pub reason: String,
 }
 
-/// Replaces a whole small file atomically: a reader sees the old or the new contents, never a mixture.
+/// Replaces a whole small file atomically: a reader sees the old or the new contents, never a
+/// mixture.
 ///
 /// Durable when it returns.
 ///

@@ -32,8 +32,8 @@ pub enum LogError {
     /// The disk returned an error. The journal is poisoned: halt, do not retry.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// There is no space for the next segment or the identity, not even in the reserve. Halt and show the
-    /// message.
+    /// There is no space for the next segment or the identity, not even in the reserve. Halt and
+    /// show the message.
     #[error(
         "the disk is full, and so is its reserve ({0}): free some space, then restart this member"
     )]
@@ -68,8 +68,8 @@ pub enum LogError {
 }
 
 impl LogError {
-    /// Converts an error of an operation that may use the reserve: [`DiskErrorKind::Full`] means that the
-    /// reserve is used up, too.
+    /// Converts an error of an operation that may use the reserve: [`DiskErrorKind::Full`] means
+    /// that the reserve is used up, too.
     pub fn of_reserve(error: DiskError) -> Self {
         match error.kind {
             DiskErrorKind::Full => Self::Full(error),

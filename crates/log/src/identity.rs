@@ -1,8 +1,10 @@
-//! The identity of a data directory: a random id, the member that it belongs to, and how often it was opened.
+//! The identity of a data directory: a random id, the member that it belongs to, and how often it
+//! was opened.
 //!
-//! IDENTITY-1: the file exists only if the first segment was created durably before it. A journal without an identity, or
-//!     an identity without a journal, is refused.
-//! IDENTITY-2: the incarnation is increased durably before anything else is done with the directory.
+//! IDENTITY-1: the file exists only if the first segment was created durably before it. A journal
+//!     without an identity, or an identity without a journal, is refused.
+//! IDENTITY-2: the incarnation is increased durably before anything else is done with the
+//! directory.
 
 use alloc::vec::Vec;
 
@@ -58,12 +60,14 @@ impl Identity {
         Self::decode(&read_file(disk, NAME)?).map(Some)
     }
 
-    /// Initializes a new directory for a member: the first segment, then the identity, with incarnation 1.
+    /// Initializes a new directory for a member: the first segment, then the identity, with
+    /// incarnation 1.
     ///
     /// `random` must never be used for another directory.
     ///
     /// # Errors
-    /// Those of the disk; then the directory belongs to no member, and `create` can be called again.
+    /// Those of the disk; then the directory belongs to no member, and `create` can be called
+    /// again.
     pub fn create<D: Disk>(
         disk: &D,
         config: Config,
@@ -95,7 +99,8 @@ impl Identity {
             ..self.clone()
         };
         let bytes = increased.encode();
-        // A member must start on a full disk, even if it was killed while a checkpoint used the reserve.
+        // A member must start on a full disk, even if it was killed while a checkpoint used the
+        // reserve.
         remove_unfinished(disk)?;
         // Unlike a checkpoint, this may use up the last spare segment.
         let replaced = with_reserve(disk, 0, || replace_file(disk, NAME, &bytes));
@@ -158,8 +163,8 @@ impl Identity {
     }
 }
 
-/// Refuses a directory that was used and has lost its identity. It may contain only an unused first segment,
-/// from an interrupted creation.
+/// Refuses a directory that was used and has lost its identity. It may contain only an unused first
+/// segment, from an interrupted creation.
 fn check_unused<D: Disk>(disk: &D) -> Result<(), LogError> {
     let missing = |what: &str| Err(LogError::Corrupt(Corrupt::new(NAME, 0, what)));
     if !list_checkpoints(disk)?.is_empty() {

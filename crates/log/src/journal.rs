@@ -1,12 +1,14 @@
 //! Write-ahead log: a sequence of checksummed segment files.
 //!
-//! [`Journal::append`] buffers records as a batch; they are durable once [`Journal::sync`] returns. A batch is one
-//! write and one sync, and no batch is written before the sync of the previous one has finished.
+//! [`Journal::append`] buffers records as a batch; they are durable once [`Journal::sync`] returns.
+//! A batch is one write and one sync, and no batch is written before the sync of the previous one
+//! has finished.
 //!
-//! Owns the positions of batches, the change to the next segment, and the repair of an incomplete last batch. Never
-//! decides what to log or when to sync.
+//! Owns the positions of batches, the change to the next segment, and the repair of an incomplete
+//! last batch. Never decides what to log or when to sync.
 //!
-//! JOURNAL-1: everything before `link` is durable; after it there are only zeros while no sync is running.
+//! JOURNAL-1: everything before `link` is durable; after it there are only zeros while no sync is
+//! running.
 //! JOURNAL-2: after a failed write or sync, nothing more is written.
 //! JOURNAL-3: a segment always has space for the batch that seals it.
 
@@ -68,7 +70,8 @@ pub struct Journal<D> {
     segment_bytes: u32,
     /// Where the buffered batch will be written: the end of the durable part.
     link: Link,
-    /// Last index and hard state: `durable` excludes the buffered records, `buffered` includes them.
+    /// Last index and hard state: `durable` excludes the buffered records, `buffered` includes
+    /// them.
     durable: (u64, HardState),
     buffered: (u64, HardState),
     /// The highest known commit index.
@@ -84,8 +87,8 @@ pub struct Journal<D> {
 }
 
 impl<D: Disk> Journal<D> {
-    /// Opens the journal of `directory`, replays it from `checkpoint` on, and repairs its end. All that is
-    /// returned is durable.
+    /// Opens the journal of `directory`, replays it from `checkpoint` on, and repairs its end. All
+    /// that is returned is durable.
     ///
     /// # Errors
     /// [`LogError::Corrupt`], before anything is changed, if acknowledged data would be lost.
@@ -98,8 +101,9 @@ impl<D: Disk> Journal<D> {
         Self::open_with(disk, directory, config, checkpoint, None)
     }
 
-    /// As [`Self::open`], but passes entries known to be committed to `committed`, if given, during the replay, so that
-    /// they need not all be in memory at once. If opening fails, they must be ignored.
+    /// As [`Self::open`], but passes entries known to be committed to `committed`, if given, during
+    /// the replay, so that they need not all be in memory at once. If opening fails, they must be
+    /// ignored.
     ///
     /// # Errors
     /// As [`Self::open`].
@@ -120,9 +124,9 @@ impl<D: Disk> Journal<D> {
         Self::continue_after(disk, directory, config, replayed)
     }
 
-    /// Opens a journal that is corrupt or cannot be applied, so that it can continue after a state received
-    /// from another member. Recovers only the member's term, vote and last entry; `None` if these cannot be
-    /// read. [`Self::install`] must be called before anything else.
+    /// Opens a journal that is corrupt or cannot be applied, so that it can continue after a state
+    /// received from another member. Recovers only the member's term, vote and last entry; `None`
+    /// if these cannot be read. [`Self::install`] must be called before anything else.
     ///
     /// # Errors
     /// As [`Self::open`], except for [`LogError::Corrupt`].
@@ -190,8 +194,8 @@ impl<D: Disk> Journal<D> {
 
     /// Buffers a hard state and entries, in this order, for the next [`Journal::sync`].
     ///
-    /// Adds the location of each entry's data to `locations`. Writes and syncs buffered records by itself when
-    /// there are many or a segment is full, so some may be durable early.
+    /// Adds the location of each entry's data to `locations`. Writes and syncs buffered records by
+    /// itself when there are many or a segment is full, so some may be durable early.
     ///
     /// # Errors
     /// [`LogError::TooLarge`], and nothing is buffered; any other error poisons the journal.
@@ -238,10 +242,11 @@ impl<D: Disk> Journal<D> {
             self.make_room(ENTRY_HEAD + entry.data.len())?;
             encode_entry(entry, &mut self.batch);
             self.buffered.0 = entry.index;
-            // `make_room` may write a batch, which contains the commit index. Update the index after the call
-            // for this entry: the batch must not mark entries as committed that this one replaces. Update it
-            // before the next call, which may write this entry: if this is a membership change, its batch must
-            // show that earlier ones are committed, or two majorities might not overlap.
+            // `make_room` may write a batch, which contains the commit index. Update the index
+            // after the call for this entry: the batch must not mark entries as committed that this
+            // one replaces. Update it before the next call, which may write this entry: if this is
+            // a membership change, its batch must show that earlier ones are committed, or two
+            // majorities might not overlap.
             self.commit = self.commit.max(commit);
             locations.push((entry.index, self.location_of_last(entry.data.len())));
         }
@@ -249,14 +254,15 @@ impl<D: Disk> Journal<D> {
         Ok(())
     }
 
-    /// Buffers copies of values for the next [`Journal::sync`], and adds their locations to `locations`. Until a
-    /// sync covers a copy, the old location must be used.
+    /// Buffers copies of values for the next [`Journal::sync`], and adds their locations to
+    /// `locations`. Until a sync covers a copy, the old location must be used.
     ///
     /// # Errors
     /// Any error poisons the journal.
     ///
     /// # Panics
-    /// If a value does not fit into a segment. The entry that wrote it was longer, so this is a bug.
+    /// If a value does not fit into a segment. The entry that wrote it was longer, so this is a
+    /// bug.
     pub fn append_copies(
         &mut self,
         moved: &[CopiedValue],
@@ -283,7 +289,8 @@ impl<D: Disk> Journal<D> {
         }
     }
 
-    /// Makes all appended records durable with one write and one sync. Does nothing if there are none.
+    /// Makes all appended records durable with one write and one sync. Does nothing if there are
+    /// none.
     ///
     /// # Errors
     /// Any error poisons the journal.
@@ -301,9 +308,9 @@ impl<D: Disk> Journal<D> {
         }
     }
 
-    /// Makes all appended records durable, then writes an empty batch after them, the *idle mark*: it
-    /// distinguishes corruption of the last records from a torn write. Does nothing if the journal already ends
-    /// with one.
+    /// Makes all appended records durable, then writes an empty batch after them, the *idle mark*:
+    /// it distinguishes corruption of the last records from a torn write. Does nothing if the
+    /// journal already ends with one.
     ///
     /// # Errors
     /// Any error poisons the journal.
@@ -332,15 +339,16 @@ impl<D: Disk> Journal<D> {
             .iter()
             .map(|moved| MOVED_HEAD + moved.key.len() + moved.data.len());
         let data: usize = entries.chain(moved).sum();
-        // Large appends are split into several batches; a sixteenth is more than enough for their headers.
+        // Large appends are split into several batches; a sixteenth is more than enough for their
+        // headers.
         !self.fits(HARD_STATE_BYTES + data + data / 16 + 2 * batch_bytes(0))
     }
 
-    /// The number of the next segment, if it should be prepared now. This is when the current one is a quarter
-    /// full, so that a member that writes little does not need disk space for two.
+    /// The number of the next segment, if it should be prepared now. This is when the current one
+    /// is a quarter full, so that a member that writes little does not need disk space for two.
     ///
-    /// Call [`Journal::set_prepared`] after [`prepare_segment`]. Until then, append nothing for which
-    /// [`Journal::may_roll`] returns true: the journal would prepare the same segment.
+    /// Call [`Journal::set_prepared`] after [`prepare_segment`]. Until then, append nothing for
+    /// which [`Journal::may_roll`] returns true: the journal would prepare the same segment.
     pub fn wants_prepared(&self) -> Option<u32> {
         (!self.next_prepared && self.link.at.offset >= self.segment_bytes / 4)
             .then_some(self.link.at.segment + 1)
@@ -369,9 +377,9 @@ impl<D: Disk> Journal<D> {
         self.directory
     }
 
-    /// Where replay must start for a checkpoint of the state at index `applied`, which must not decrease
-    /// between calls. Replay also reads about `recent_bytes` of the journal before that, if available:
-    /// entries that other members may need.
+    /// Where replay must start for a checkpoint of the state at index `applied`, which must not
+    /// decrease between calls. Replay also reads about `recent_bytes` of the journal before that,
+    /// if available: entries that other members may need.
     pub fn position_for(&mut self, applied: u64, recent_bytes: u64) -> Position {
         let (last_index, hard) = self.durable;
         let end = ReplayPoint {
@@ -403,11 +411,11 @@ impl<D: Disk> Journal<D> {
         Position { point, segments }
     }
 
-    /// Continues after a received state that ends with entry `index`. Earlier records are then needed only for
-    /// their values. Returns where replay must start for that state.
+    /// Continues after a received state that ends with entry `index`. Earlier records are then
+    /// needed only for their values. Returns where replay must start for that state.
     ///
-    /// No entries may be appended until the state's checkpoint is durable: after a crash, the member starts
-    /// with the old state, which they do not follow.
+    /// No entries may be appended until the state's checkpoint is durable: after a crash, the
+    /// member starts with the old state, which they do not follow.
     ///
     /// # Errors
     /// Any error poisons the journal.
@@ -435,11 +443,11 @@ impl<D: Disk> Journal<D> {
         Ok(Position { point, segments })
     }
 
-    /// Drops the segments that are needed neither for replay nor for their values, and returns their numbers.
-    /// Pass these to [`crate::Reserve::recycle`] once nobody reads the segments.
+    /// Drops the segments that are needed neither for replay nor for their values, and returns
+    /// their numbers. Pass these to [`crate::Reserve::recycle`] once nobody reads the segments.
     ///
-    /// `checkpoints` are the positions of the kept checkpoints. With fewer than two, nothing is freed: if the only
-    /// checkpoint is corrupt, the whole journal is replayed.
+    /// `checkpoints` are the positions of the kept checkpoints. With fewer than two, nothing is
+    /// freed: if the only checkpoint is corrupt, the whole journal is replayed.
     pub fn free(&mut self, checkpoints: &[Position]) -> Vec<u32> {
         // Replay must also work from the older checkpoint, in case the newer one is corrupt.
         let oldest = checkpoints
@@ -472,7 +480,8 @@ impl<D: Disk> Journal<D> {
         }
     }
 
-    /// Whether the buffered batch fits this segment with `more` bytes of records, and the batch that seals it.
+    /// Whether the buffered batch fits this segment with `more` bytes of records, and the batch
+    /// that seals it.
     fn fits(&self, more: usize) -> bool {
         let batch = batch_bytes(self.buffered_bytes() + more) + seal_bytes() as usize;
         self.link.at.offset as usize + batch <= self.segment_bytes as usize
@@ -568,9 +577,9 @@ fn start(checkpoint: Option<&CheckpointHead>) -> (Position, u64) {
     resume.unwrap_or((Position::beginning(), 0))
 }
 
-/// Makes the result of replay durable: overwrites a torn batch with zeros, or writes the last batch again.
-/// Replay may have read that batch from the page cache only: after a failed sync, the kernel may treat
-/// unwritten pages as written.
+/// Makes the result of replay durable: overwrites a torn batch with zeros, or writes the last batch
+/// again. Replay may have read that batch from the page cache only: after a failed sync, the kernel
+/// may treat unwritten pages as written.
 fn repair<D: Disk>(disk: &D, replayed: &Replayed) -> Result<(), DiskError> {
     let EntryAt { segment, offset } = replayed.link.at;
     if let Some(end) = replayed.torn_end {

@@ -12,7 +12,8 @@ pub(crate) const BATCH_ALIGN: usize = 8;
 
 /// Location of the first byte of an entry's data.
 ///
-/// It differs between members, and is not part of the replicated state. Segments are numbered from 1.
+/// It differs between members, and is not part of the replicated state. Segments are numbered
+/// from 1.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct EntryAt {
     /// The segment's number.
@@ -22,7 +23,8 @@ pub struct EntryAt {
 }
 
 impl EntryAt {
-    /// Approximate distance from an earlier location, in bytes, if segments have `segment_bytes` bytes.
+    /// Approximate distance from an earlier location, in bytes, if segments have `segment_bytes`
+    /// bytes.
     pub(crate) fn bytes_since(self, earlier: Self, segment_bytes: u32) -> u64 {
         assert!(earlier <= self, "{earlier:?} is after {self:?}");
         let segments = u64::from(self.segment - earlier.segment) * u64::from(segment_bytes);
@@ -208,8 +210,8 @@ fn is_batch_start(at: EntryAt) -> bool {
 
 /// Some of the locations where replay may start, in the order of the journal.
 ///
-/// There is one about every [`ReplayPoints::SPACING`] bytes, so that replay starts at most that far before the first
-/// entry that it needs.
+/// There is one about every [`ReplayPoints::SPACING`] bytes, so that replay starts at most that far
+/// before the first entry that it needs.
 #[derive(Debug)]
 pub(crate) struct ReplayPoints(Vec<ReplayPoint>);
 
@@ -230,8 +232,8 @@ impl ReplayPoints {
         }
     }
 
-    /// The newest point that is `old_enough` and has only entries up to `applied` before it. Older points are
-    /// dropped.
+    /// The newest point that is `old_enough` and has only entries up to `applied` before it. Older
+    /// points are dropped.
     pub(crate) fn newest_for(
         &mut self,
         applied: u64,

@@ -20,18 +20,19 @@ use crate::window::Window;
 /// The checkpoint that a member starts from.
 #[derive(Debug)]
 pub struct NewestCheckpoint<D> {
-    /// The newest valid checkpoint, at its first row. `None`: start from an empty state and the journal's
-    /// beginning.
+    /// The newest valid checkpoint, at its first row. `None`: start from an empty state and the
+    /// journal's beginning.
     pub reader: Option<CheckpointReader<D>>,
     /// Newer checkpoints that are corrupt. They were renamed; to be reported to the operator.
     pub rejected: Vec<Corrupt>,
 }
 
-/// Finds the newest valid checkpoint, and renames newer ones, which are corrupt. Reads each completely to check
-/// it.
+/// Finds the newest valid checkpoint, and renames newer ones, which are corrupt. Reads each
+/// completely to check it.
 ///
 /// # Errors
-/// [`LogError::Corrupt`] if all are corrupt and the state cannot be rebuilt from the journal either.
+/// [`LogError::Corrupt`] if all are corrupt and the state cannot be rebuilt from the journal
+/// either.
 pub fn newest_checkpoint<D: Disk>(
     disk: &D,
     directory: DirectoryId,
@@ -39,7 +40,8 @@ pub fn newest_checkpoint<D: Disk>(
     remove_unfinished(disk)?;
     let mut rejected = Vec::new();
     let mut reader = None;
-    // Whether a corrupt checkpoint had a received state, which replay of the whole journal does not rebuild.
+    // Whether a corrupt checkpoint had a received state, which replay of the whole journal does not
+    // rebuild.
     let mut was_received_state = false;
     for index in list_checkpoints(disk)? {
         // Verify the whole file before any row is used: a half-loaded state could not fall back to
@@ -73,8 +75,8 @@ pub fn newest_checkpoint<D: Disk>(
     Ok(NewestCheckpoint { reader, rejected })
 }
 
-/// Removes the checkpoints before one with a received state. This must be done before anything is logged,
-/// because new entries follow only the received state.
+/// Removes the checkpoints before one with a received state. This must be done before anything is
+/// logged, because new entries follow only the received state.
 fn remove_older<D: Disk>(disk: &D, index: u64) -> Result<(), LogError> {
     for older in list_checkpoints(disk)? {
         if older < index {

@@ -28,7 +28,8 @@ pub struct Entry {
     pub data: Bytes,
 }
 
-/// A value that a member copied to the end of its log, so that the segment of the original can be freed.
+/// A value that a member copied to the end of its log, so that the segment of the original can be
+/// freed.
 ///
 /// Each member copies values independently. The version then refers to the copy.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -53,7 +54,8 @@ pub struct HardState {
 }
 
 impl HardState {
-    /// Whether a member may continue with this state: its term never goes back, and it votes once in each term.
+    /// Whether a member may continue with this state: its term never goes back, and it votes once
+    /// in each term.
     pub(crate) fn may_follow(self, previous: Self) -> bool {
         // A vote of 0 means that the member has not voted in this term yet.
         self.term > previous.term
@@ -61,8 +63,8 @@ impl HardState {
     }
 }
 
-/// Upper limit of terms and indexes, exclusive. An election or an entry adds only one, so higher numbers are
-/// invalid.
+/// Upper limit of terms and indexes, exclusive. An election or an entry adds only one, so higher
+/// numbers are invalid.
 pub const MAX_NUMBER: u64 = 1 << 62;
 
 /// The format byte of all kinds of records.

@@ -25,11 +25,11 @@ pub struct Recovered {
     pub hard: HardState,
     /// Index of the last entry, before or after the checkpoint; 0 in a new directory.
     pub last_index: u64,
-    /// Entries and the locations of their data, without gaps: all entries after the checkpoint or, with
-    /// [`crate::Journal::open_with`], all that were not passed to its callback.
+    /// Entries and the locations of their data, without gaps: all entries after the checkpoint or,
+    /// with [`crate::Journal::open_with`], all that were not passed to its callback.
     pub entries: Vec<(Entry, EntryAt)>,
-    /// Values that were copied after the checkpoint, in order. Each belongs to a version that a committed entry
-    /// wrote, or that no longer exists.
+    /// Values that were copied after the checkpoint, in order. Each belongs to a version that a
+    /// committed entry wrote, or that no longer exists.
     pub moved: Vec<CopyLocation>,
     /// The torn batch that was discarded. To be reported to the operator.
     pub torn: Option<Torn>,
@@ -85,9 +85,9 @@ pub(crate) struct Replayed {
 /// Receives entries that are known to be committed, in order.
 pub(crate) type Committed<'a> = dyn FnMut(Vec<(Entry, EntryAt)>) + 'a;
 
-/// Reads the journal from `from` to its end. Returns the entries after `applied`. If `committed` is given,
-/// passes every entry to it instead, including earlier ones, once a batch header shows that the entry is
-/// committed.
+/// Reads the journal from `from` to its end. Returns the entries after `applied`. If `committed` is
+/// given, passes every entry to it instead, including earlier ones, once a batch header shows that
+/// the entry is committed.
 ///
 /// # Errors
 /// [`LogError::Corrupt`] if anything but the last batch is invalid.
@@ -180,7 +180,8 @@ fn check_no_later_batch<D: Disk>(
     Ok(())
 }
 
-/// The error for a segment that ends at `link` without a seal, although `later` has a batch at `good`.
+/// The error for a segment that ends at `link` without a seal, although `later` has a batch at
+/// `good`.
 pub(crate) fn unsealed(link: Link, later: u32, good: u32) -> LogError {
     let what = format!(
         "no valid batch here, but {} has one at offset {good}",
@@ -292,7 +293,8 @@ impl ReplayState {
                     data,
                     data_offset,
                 } => {
-                    // An entry follows the last one or replaces earlier ones; the first of all may have any index.
+                    // An entry follows the last one or replaces earlier ones; the first of all may
+                    // have any index.
                     if self.last_index > 0 && index > self.last_index + 1 {
                         let what = format!("entry {index} follows entry {}", self.last_index);
                         let offset = u64::from(batch.offset_of(data_offset));

@@ -1,15 +1,17 @@
 //! Reserves disk space for when the disk is full, and creates segments from it.
 //!
-//! The reserve is [`RESERVE_SEGMENTS`] spare files of a segment's length, and one file as long as a checkpoint may
-//! become. Their blocks are allocated, their contents are meaningless. There may be one more spare file, which becomes
-//! the next segment. A segment is created from a spare beyond the reserve, else from free space, else from the reserve.
-//! After the latter, the disk is *low on space* until the reserve is complete again and there is space for one more
-//! segment.
+//! The reserve is [`RESERVE_SEGMENTS`] spare files of a segment's length, and one file as long as a
+//! checkpoint may become. Their blocks are allocated, their contents are meaningless. There may be
+//! one more spare file, which becomes the next segment. A segment is created from a spare beyond
+//! the reserve, else from free space, else from the reserve. After the latter, the disk is *low on
+//! space* until the reserve is complete again and there is space for one more segment.
 //!
 //! Owns the spare files and their names. Never decides what to do when the disk is low on space.
 //!
-//! RESERVE-1: the file of a freed segment is overwritten only after its rename to a spare is durable.
-//! RESERVE-2: the reserve is used only after the disk had no free space, until it is complete again.
+//! RESERVE-1: the file of a freed segment is overwritten only after its rename to a spare is
+//! durable.
+//! RESERVE-2: the reserve is used only after the disk had no free space, until it is complete
+//! again.
 
 use alloc::format;
 use alloc::string::String;
@@ -48,8 +50,8 @@ pub struct ReserveState {
 }
 
 impl<D: Disk> Reserve<D> {
-    /// `checkpoint_bytes` is the maximum length of a checkpoint; `is_low_on_space` says whether the disk was low on space
-    /// when the member stopped. Nothing is reserved until [`Self::fill`].
+    /// `checkpoint_bytes` is the maximum length of a checkpoint; `is_low_on_space` says whether the
+    /// disk was low on space when the member stopped. Nothing is reserved until [`Self::fill`].
     pub fn new(
         disk: D,
         directory: DirectoryId,
@@ -78,8 +80,8 @@ impl<D: Disk> Reserve<D> {
         })
     }
 
-    /// Reserves space for a checkpoint of this many bytes, at the next [`Self::fill`]. Never shrinks the
-    /// reserve.
+    /// Reserves space for a checkpoint of this many bytes, at the next [`Self::fill`]. Never
+    /// shrinks the reserve.
     pub fn raise_checkpoint_bytes(&mut self, bytes: u64) {
         self.checkpoint_bytes = self.checkpoint_bytes.max(bytes);
     }
@@ -89,7 +91,8 @@ impl<D: Disk> Reserve<D> {
     /// # Errors
     /// Those of the disk; [`DiskErrorKind::Full`] if the reserve is used up.
     pub fn prepare(&mut self, number: u32) -> Result<(), DiskError> {
-        // While the disk is low on space, all spares are used first, and free space is left for a checkpoint.
+        // While the disk is low on space, all spares are used first, and free space is left for a
+        // checkpoint.
         let min_spares = if self.is_low_on_space {
             0
         } else {
@@ -105,8 +108,8 @@ impl<D: Disk> Reserve<D> {
         prepared.map(drop)
     }
 
-    /// Turns the files of segments that are no longer needed or read into spares, up to one more than the
-    /// reserve, and removes the others.
+    /// Turns the files of segments that are no longer needed or read into spares, up to one more
+    /// than the reserve, and removes the others.
     ///
     /// # Errors
     /// Those of the disk. Remaining files are freed again after the next start.
@@ -128,8 +131,8 @@ impl<D: Disk> Reserve<D> {
         self.disk.sync_dir()
     }
 
-    /// Completes the reserve. If the disk is low on space, also adds one more spare segment: once that succeeds, it
-    /// is no longer low on space.
+    /// Completes the reserve. If the disk is low on space, also adds one more spare segment: once
+    /// that succeeds, it is no longer low on space.
     ///
     /// # Errors
     /// Those of the disk, except [`DiskErrorKind::Full`].
@@ -191,10 +194,11 @@ impl<D: Disk> Reserve<D> {
     }
 }
 
-/// Prepares segment `number` for use: complete, filled with zeros, and durable under its final name.
+/// Prepares segment `number` for use: complete, filled with zeros, and durable under its final
+/// name.
 ///
-/// May run on another thread than the journal's: it uses only this file and spares. Returns false if the disk
-/// was full and the reserve was used.
+/// May run on another thread than the journal's: it uses only this file and spares. Returns false
+/// if the disk was full and the reserve was used.
 ///
 /// # Errors
 /// Those of the disk; the next call replaces unfinished files.
@@ -240,8 +244,8 @@ fn prepare<D: Disk>(
     Ok(had_room)
 }
 
-/// Runs an operation that needs space. While the disk is full, first removes the space reserved for a
-/// checkpoint, then spare segments, except `leave_segments` of them, and tries again.
+/// Runs an operation that needs space. While the disk is full, first removes the space reserved for
+/// a checkpoint, then spare segments, except `leave_segments` of them, and tries again.
 pub(crate) fn with_reserve<D: Disk, T>(
     disk: &D,
     leave_segments: usize,

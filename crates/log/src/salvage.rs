@@ -1,7 +1,8 @@
 //! Recovers term, vote and last entry of a member from a journal that is corrupt in the middle.
 //!
-//! Entries after the corruption cannot be applied. But term, vote and last entry show what the member has acknowledged:
-//! it can rejoin the cluster once it has received a state that is at least as new (docs/formats/log.md).
+//! Entries after the corruption cannot be applied. But term, vote and last entry show what the
+//! member has acknowledged: it can rejoin the cluster once it has received a state that is at least
+//! as new (docs/formats/log.md).
 //!
 //! SALVAGE-1: term, vote and last entry are used only if they come after the last corrupt part.
 
@@ -16,8 +17,8 @@ use crate::record::HardState;
 use crate::replay::{Replayed, replay};
 use crate::segment::{list_segments, segment_name, segment_number};
 
-/// Reads the journal from `from` to its end, and skips corrupt parts. Returns only the last entry. `None` if
-/// the last entry, the term or the vote is in a corrupt part.
+/// Reads the journal from `from` to its end, and skips corrupt parts. Returns only the last entry.
+/// `None` if the last entry, the term or the vote is in a corrupt part.
 ///
 /// # Errors
 /// Those of the disk; [`LogError::Newer`].
@@ -57,8 +58,8 @@ pub(crate) fn salvage<D: Disk>(
     }
 }
 
-/// Finds the first valid batch after a corruption, in its segment or the next one, and the batch that it
-/// follows.
+/// Finds the first valid batch after a corruption, in its segment or the next one, and the batch
+/// that it follows.
 fn next_good<D: Disk>(
     disk: &D,
     directory: DirectoryId,

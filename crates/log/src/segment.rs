@@ -22,10 +22,11 @@ const MAGIC: [u8; 8] = *b"QRTSEGM\0";
 /// The header's checksum is its last field and covers everything before it.
 const CRC_AT: usize = 60;
 const SUFFIX: &str = ".segment";
-/// A new segment is written and synced in pieces of this length, so that the journal's own syncs do not wait
-/// until 64 MiB are flushed.
+/// A new segment is written and synced in pieces of this length, so that the journal's own syncs do
+/// not wait until 64 MiB are flushed.
 const PIECE: u32 = 1 << 20;
-/// Zeros per write. Linux may cache each write as one large page (a folio), and then walks all its blocks for every append.
+/// Zeros per write. Linux may cache each write as one large page (a folio), and then walks all its
+/// blocks for every append.
 const ZEROS: u32 = 32 << 10;
 
 /// Space reserved in every segment for the batch that seals it, in bytes.

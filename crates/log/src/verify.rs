@@ -17,8 +17,8 @@ use crate::record::Record;
 use crate::replay::{Torn, replay, unsealed};
 use crate::segment::{check_segment, list_segments, segment_name};
 
-/// Index of the first log entry of a new cluster; its initial state is at index 1. The log of a restored member
-/// begins later.
+/// Index of the first log entry of a new cluster; its initial state is at index 1. The log of a
+/// restored member begins later.
 const FIRST_INDEX: u64 = 2;
 
 /// The contents of a data directory. `Display` prints them for the operator.
@@ -124,7 +124,8 @@ pub fn verify<D: Disk>(disk: &D) -> Result<Report, LogError> {
     Ok(report)
 }
 
-/// Reads one segment. `previous` is the end of the one before, if known; returns the end of this one.
+/// Reads one segment. `previous` is the end of the one before, if known; returns the end of this
+/// one.
 fn verify_segment<D: Disk>(
     disk: &D,
     directory: DirectoryId,
@@ -183,7 +184,8 @@ fn verify_segment<D: Disk>(
     let read = count_segment(disk, directory, segment_bytes, &mut link, &mut found);
     let read = report.collect_corruption(read)?;
     report.segments.push(found);
-    // One error per segment is enough: after an invalid batch, the next segment is checked by itself.
+    // One error per segment is enough: after an invalid batch, the next segment is checked by
+    // itself.
     Ok(read.map(|()| link))
 }
 

@@ -1,7 +1,7 @@
 //! Compares the members' states at the same applied index, about once per election timeout.
 //!
-//! The leader asks all members for a digest at its applied index; each answers once it has applied that index.
-//! `consensus::repair` handles members whose state differs from the majority's.
+//! The leader asks all members for a digest at its applied index; each answers once it has applied
+//! that index. `consensus::repair` handles members whose state differs from the majority's.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -33,14 +33,16 @@ pub(crate) struct Comparison {
     pub(crate) differing: Vec<u64>,
     /// All members that can answer have done so, and it is still unknown whose state is wrong.
     pub(crate) is_split: bool,
-    /// The largest group with another digest, if it is at least as large as the one with this member's.
+    /// The largest group with another digest, if it is at least as large as the one with this
+    /// member's.
     pub(crate) rival_group: Vec<u64>,
     /// `rival_group` is larger than the group with this member's digest.
     pub(crate) is_outnumbered: bool,
 }
 
 impl Agreement {
-    /// Starts with the digest of a loaded state, so that it can be compared before another entry is applied.
+    /// Starts with the digest of a loaded state, so that it can be compared before another entry is
+    /// applied.
     pub(crate) fn starting_at(applied: u64, digest: u64) -> Self {
         Self {
             digests: VecDeque::from([digest]),
@@ -159,8 +161,8 @@ fn compare(
         .iter()
         .filter(|(_, digest)| majority.is_some_and(|majority| majority != **digest));
     let is_outnumbered = rival_group.len() > own_group_len;
-    // While voters have not answered, it may still be decided whose state is wrong. Lagging members do not help:
-    // they will agree with the member that sends them its state.
+    // While voters have not answered, it may still be decided whose state is wrong. Lagging members
+    // do not help: they will agree with the member that sends them its state.
     let mut silent = voters.iter().filter(|voter| !responses.contains_key(voter));
     let is_decided = match silent.clone().next() {
         None => is_outnumbered,

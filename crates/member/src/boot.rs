@@ -19,18 +19,20 @@ pub struct Settings {
     pub election_ticks: usize,
     /// Milliseconds between ticks.
     pub tick_ms: u64,
-    /// How long a leader may delay entries for followers that no request waits for, in milliseconds; 0 for no delay.
+    /// How long a leader may delay entries for followers that no request waits for, in
+    /// milliseconds; 0 for no delay.
     pub replication_delay_ms: u64,
     /// Applied entries to keep in memory if there are other members, in bytes.
     pub recent_bytes: usize,
-    /// Log before its checkpoint that a starting member reads again, to send it to other members, in bytes.
+    /// Log before its checkpoint that a starting member reads again, to send it to other members,
+    /// in bytes.
     pub replay_bytes: u64,
     /// Seed for random election timeouts.
     pub seed: u64,
     /// The clocks at start.
     pub now: Now,
-    /// Whether the first election may start up to one election timeout early, because there is no known leader
-    /// to disturb.
+    /// Whether the first election may start up to one election timeout early, because there is no
+    /// known leader to disturb.
     pub early_election: bool,
 }
 

@@ -1,7 +1,8 @@
 //! Writes the state as a checkpoint, some keys at a time, while commands are applied.
 //!
-//! The caller alternates [`CheckpointJob::gather`], which needs the state machine, and [`CheckpointJob::write`], which needs
-//! the disk, so the state machine is not locked during disk I/O.
+//! The caller alternates [`CheckpointJob::gather`], which needs the state machine, and
+//! [`CheckpointJob::write`], which needs the disk, so the state machine is not locked during disk
+//! I/O.
 
 use quorate_log::{CheckpointWriter, DirectoryId, Disk, LogError, Position};
 use quorate_planted::planted;
@@ -9,7 +10,8 @@ use quorate_store::Cursor;
 
 use crate::state_machine::StateMachine;
 
-/// The state at one index, to be read some keys at a time. Nothing is purged until [`StateMachine::end_walk`].
+/// The state at one index, to be read some keys at a time. Nothing is purged until
+/// [`StateMachine::end_walk`].
 #[derive(Clone, Debug)]
 pub struct Walk {
     pub(crate) index: u64,
@@ -61,8 +63,8 @@ pub struct Checkpoint {
 }
 
 impl StateMachine {
-    /// Keeps only the segments of a position that hold values of this state. No copies of values may be in
-    /// flight to the log meanwhile: see [`StateMachine::moved`].
+    /// Keeps only the segments of a position that hold values of this state. No copies of values
+    /// may be in flight to the log meanwhile: see [`StateMachine::moved`].
     pub fn keep_needed(&self, position: &mut Position) {
         position.retain(|segment| {
             !planted!(CheckpointOmitsSegments) && self.store().needs_segment(segment)
@@ -71,8 +73,8 @@ impl StateMachine {
 }
 
 impl<D: Disk> CheckpointJob<D> {
-    /// `position` is the result of [`quorate_log::Journal::position_for`] for the index of `walk`, after
-    /// [`StateMachine::keep_needed`].
+    /// `position` is the result of [`quorate_log::Journal::position_for`] for the index of `walk`,
+    /// after [`StateMachine::keep_needed`].
     ///
     /// # Errors
     /// Those of the disk.

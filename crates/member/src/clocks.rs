@@ -15,9 +15,9 @@ pub struct Now {
     pub wall: UnixMs,
 }
 
-/// A member's estimate of cluster time: the time in the leader's last message, or the highest one in the log,
-/// plus the monotonic time since (docs/spec/one-store.md, M7). It is never ahead of the leader's clock, so
-/// nothing expires early.
+/// A member's estimate of cluster time: the time in the leader's last message, or the highest one
+/// in the log, plus the monotonic time since (docs/spec/one-store.md, M7). It is never ahead of the
+/// leader's clock, so nothing expires early.
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterClock {
     stamp: ClusterTime,

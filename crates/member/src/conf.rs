@@ -1,7 +1,7 @@
 //! Checks that the leader makes before it proposes a membership change.
 //!
-//! They ensure that the cluster keeps its quorum. The store checks whether the change is valid (the id exists, no URL
-//! is used twice) when it is applied.
+//! They ensure that the cluster keeps its quorum. The store checks whether the change is valid (the
+//! id exists, no URL is used twice) when it is applied.
 //!
 //! Source: etcd's strict-reconfig-check, docs/spec/v3-api.md §2.11.
 
@@ -149,7 +149,8 @@ mod tests {
         };
         assert_eq!(remove(&three, &[2], 3), Ok(()));
         assert_eq!(remove(&three, &[2], 2), Err(NotDone::Unhealthy));
-        // Member 3 may reconnect and acknowledge its own removal: then member 1 is left without a quorum.
+        // Member 3 may reconnect and acknowledge its own removal: then member 1 is left without a
+        // quorum.
         assert_eq!(remove(&three, &[], 3), Err(NotDone::Unhealthy));
         assert_eq!(remove(&four, &[2], 4), Ok(()));
     }

@@ -1,11 +1,13 @@
 //! One member's Raft, timers and reads, and the leader's work on leases, v2 TTLs and learners.
 //!
-//! Each step takes an [`Input`] and returns [`Effect`]s. The owner performs these in order, and reports the
-//! results as inputs.
+//! Each step takes an [`Input`] and returns [`Effect`]s. The owner performs these in order, and
+//! reports the results as inputs.
 //!
-//! FORWARD-1: A command is sent only to the leader of one term. If an entry of a later term is applied first, the
-//!     command will never be applied, and the member reports [`Effect::NotDone`].
-//! FORWARD-2: Commands that the leader creates itself (expirations, promotions) are never forwarded.
+//! FORWARD-1: A command is sent only to the leader of one term. If an entry of a later term is
+//!     applied first, the command will never be applied, and the member reports
+//!     [`Effect::NotDone`].
+//! FORWARD-2: Commands that the leader creates itself (expirations, promotions) are never
+//! forwarded.
 
 mod commands;
 mod duties;
@@ -71,8 +73,8 @@ pub struct Consensus {
     /// Last command counter of this member sent in each term (FORWARD-1).
     sent: VecDeque<(u64, u64)>,
     reads: Reads,
-    /// Index of a new leader's first entry, until it is applied. Until then, entries of earlier leaders may be
-    /// unapplied.
+    /// Index of a new leader's first entry, until it is applied. Until then, entries of earlier
+    /// leaders may be unapplied.
     led_from: Option<u64>,
     /// The read round that must be confirmed before this leader may act on its clock.
     unconfirmed: Option<u64>,
@@ -96,7 +98,8 @@ pub struct Consensus {
     quarantine: Option<Quarantine>,
     /// Term in which a majority of voters had this leader's state at the last comparison, else 0.
     verified_term: u64,
-    /// At the last comparison, at least as many voters shared another state as had this leader's (REPAIR-4).
+    /// At the last comparison, at least as many voters shared another state as had this leader's
+    /// (REPAIR-4).
     is_contested: bool,
     /// Members that were denied the state since the last comparison.
     refused: BTreeSet<u64>,
@@ -187,20 +190,21 @@ impl Consensus {
         self.clock.at(now.monotonic)
     }
 
-    /// Whether this member leads, has applied all entries of earlier leaders, trusts its state, and has
-    /// confirmed its leadership since the process was last suspended.
+    /// Whether this member leads, has applied all entries of earlier leaders, trusts its state, and
+    /// has confirmed its leadership since the process was last suspended.
     pub fn leads(&self) -> bool {
         let is_ready = self.led_from.is_none() && self.unconfirmed.is_none();
         is_ready && self.raft.knows_commit() && self.quarantine.is_none()
     }
 
-    /// Whether this member leads and may act on its clocks between two ticks: the process was not suspended
-    /// since the last tick, and a majority was heard from within an election timeout. After short suspensions
-    /// those messages may be another election timeout old, so a new leader extends leases by two election
-    /// timeouts.
+    /// Whether this member leads and may act on its clocks between two ticks: the process was not
+    /// suspended since the last tick, and a majority was heard from within an election timeout.
+    /// After short suspensions those messages may be another election timeout old, so a new leader
+    /// extends leases by two election timeouts.
     pub fn leads_at(&self, now: Now) -> bool {
         let since = now.monotonic.0.saturating_sub(self.last_tick);
-        // Skipped for the planted bug: this check would hide the missing grace period from the simulator.
+        // Skipped for the planted bug: this check would hide the missing grace period from the
+        // simulator.
         let is_heard = self.hears_majority(now) || planted!(NoGracePeriod);
         self.leads() && since <= self.election_ms && is_heard
     }
@@ -219,9 +223,9 @@ impl Consensus {
         voters.map(|member| member.id)
     }
 
-    /// Whether a linearizable read needs no round: no other member can lead, so everything that was ever
-    /// acknowledged was applied here first (CONSENSUS-1). This includes what learners acknowledge, because the frames
-    /// of a turn leave after the turn has applied its entries.
+    /// Whether a linearizable read needs no round: no other member can lead, so everything that was
+    /// ever acknowledged was applied here first (CONSENSUS-1). This includes what learners
+    /// acknowledge, because the frames of a turn leave after the turn has applied its entries.
     pub fn reads_at_once(&self) -> bool {
         let has_applied = self.led_from.is_none() || planted!(LoneReadsBeforeApply);
         let is_lone_voter = self.raft.is_lone_voter() || planted!(ReadsAsLoneVoter);
@@ -248,8 +252,9 @@ impl Consensus {
         last_contact.is_some_and(|last_contact| now.monotonic.0 < last_contact.0 + self.election_ms)
     }
 
-    /// The voters that may take over leadership, most up-to-date first. Members without a connection are
-    /// excluded: one that has just stopped was still heard from within the election timeout.
+    /// The voters that may take over leadership, most up-to-date first. Members without a
+    /// connection are excluded: one that has just stopped was still heard from within the election
+    /// timeout.
     pub fn successors(&self, now: Now) -> Vec<u64> {
         let mut candidates = self.progress();
         candidates.retain(|peer| {
@@ -273,8 +278,8 @@ impl Consensus {
         self.raft.hard()
     }
 
-    /// Whether a member that receives the state, or the entries after it, needs older entries of the log.
-    /// Segments are then kept while there is disk space.
+    /// Whether a member that receives the state, or the entries after it, needs older entries of
+    /// the log. Segments are then kept while there is disk space.
     pub fn needs_log(&self) -> bool {
         self.raft.needs_log()
     }
@@ -397,9 +402,9 @@ impl Consensus {
             };
             let (before, voters) = (self.voters().collect(), ids(true));
             self.raft.configure(&voters, &ids(false))?;
-            // Log another entry, so that the others store this commit index before a removed member stops.
-            // Otherwise they might restart with the old configuration, and request votes from the removed
-            // member.
+            // Log another entry, so that the others store this commit index before a removed member
+            // stops. Otherwise they might restart with the old configuration, and request votes
+            // from the removed member.
             if self.raft.is_leader() && voters != before {
                 self.propose_own(now, &Operation::Tick);
             }
@@ -490,13 +495,13 @@ impl Consensus {
                 if time > latest {
                     return Ok(());
                 }
-                // A member that has started authenticates itself with its data directory's secret id when it
-                // connects.
+                // A member that has started authenticates itself with its data directory's secret
+                // id when it connects.
                 let times = (!has_started).then_some(self.time..=latest);
                 let newest = self.raft.receive(from, message, times)?;
                 if has_started && self.raft.leader() == Some(from) {
-                    // This may set the clock back. If it stayed ahead of the leader's, leases and TTLs would
-                    // expire early once this member leads (promise P5).
+                    // This may set the clock back. If it stayed ahead of the leader's, leases and
+                    // TTLs would expire early once this member leads (promise P5).
                     let time = newest.map_or(time, |newest| newest.max(time));
                     self.clock = ClusterClock::new(time, now.monotonic);
                 }

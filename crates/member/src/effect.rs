@@ -30,7 +30,8 @@ pub enum Effect {
         /// The encoded frame.
         frame: Bytes,
     },
-    /// Read these entries back from the log for a member that is behind, then send [`crate::Input::Fetched`].
+    /// Read these entries back from the log for a member that is behind, then send
+    /// [`crate::Input::Fetched`].
     Fetch {
         /// Index of the first entry.
         first: u64,
@@ -47,16 +48,16 @@ pub enum Effect {
         /// The member that takes over; `None` if none can, or the last transfer was too recent.
         to: Option<u64>,
     },
-    /// The states of these members differ from the majority's. They are informed, and will be sent another
-    /// state. `members` is empty if no majority agrees.
+    /// The states of these members differ from the majority's. They are informed, and will be sent
+    /// another state. `members` is empty if no majority agrees.
     Diverged {
         /// Their ids.
         members: Vec<u64>,
         /// The index at which the states differ.
         index: u64,
     },
-    /// This member's requests with these counters, unless already answered, were not executed and never will
-    /// be.
+    /// This member's requests with these counters, unless already answered, were not executed and
+    /// never will be.
     NotDone {
         /// The first counter.
         first: u64,
@@ -77,7 +78,8 @@ pub enum Effect {
     Reserve(u64),
     /// Propose a command that changes nothing: the next checkpoint needs a newer entry.
     ProposeTick,
-    /// Replace this member's state with the received one, and call [`crate::Member::replace_state`].
+    /// Replace this member's state with the received one, and call
+    /// [`crate::Member::replace_state`].
     ReplaceState,
     /// Discard the received state.
     DropState,
@@ -91,7 +93,8 @@ pub enum Task {
         /// Older entries to keep for other members, in bytes.
         recent_bytes: u64,
     },
-    /// Copy live values out of segments that contain mostly dead ones; see [`crate::Reclaim::choose`].
+    /// Copy live values out of segments that contain mostly dead ones; see
+    /// [`crate::Reclaim::choose`].
     Reclaim {
         /// Segments that are kept only for their values.
         value_segments: Vec<u32>,

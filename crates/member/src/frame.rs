@@ -1,7 +1,7 @@
 //! Messages between members, and their encoding.
 //!
-//! A frame is a kind and its fields. Only [`crate::raw_raft`] decodes the Raft messages in [`Frame::Raft`]. An
-//! invalid frame is dropped, as if the network had lost it.
+//! A frame is a kind and its fields. Only [`crate::raw_raft`] decodes the Raft messages in
+//! [`Frame::Raft`]. An invalid frame is dropped, as if the network had lost it.
 
 use bytes::Bytes;
 use quorate_store::ClusterTime;
@@ -18,8 +18,8 @@ const NOT_DONE: u8 = 3;
 const READ_INDEX_REQUEST: u8 = 4;
 const READ_INDEX_RESPONSE: u8 = 5;
 const STATE_REQUEST: u8 = 9;
-// Change these numbers whenever `Store::digest` returns another result for the same state, so that members that
-// compute it differently do not compare it. 6 to 8 were used by earlier versions.
+// Change these numbers whenever `Store::digest` returns another result for the same state, so that
+// members that compute it differently do not compare it. 6 to 8 were used by earlier versions.
 const DIGEST_REQUEST: u8 = 10;
 const DIGEST: u8 = 11;
 const DIFFERS: u8 = 12;
@@ -40,9 +40,11 @@ pub(crate) enum Frame {
     DigestRequest(u64),
     /// An index, and the digest of the sender's state there.
     Digest(u64, u64),
-    /// An index at which the receiver's state differs from the majority's, and the majority's digest.
+    /// An index at which the receiver's state differs from the majority's, and the majority's
+    /// digest.
     Differs(u64, u64),
-    /// Asks for a state that ends with the entry of this term and index, or a later one, to replace the sender's.
+    /// Asks for a state that ends with the entry of this term and index, or a later one, to replace
+    /// the sender's.
     StateRequest(u64, u64),
 }
 

@@ -12,7 +12,8 @@ use crate::state_machine::Notice;
 pub enum Input {
     /// Time has passed. Sent at least once per tick.
     Tick,
-    /// The time of [`crate::Consensus::flush_due`] has come. Any other input has the same effect then.
+    /// The time of [`crate::Consensus::flush_due`] has come. Any other input has the same effect
+    /// then.
     Flush,
     /// Commands from this member's clients, to be proposed.
     Propose(Vec<Proposal>),
@@ -55,8 +56,8 @@ pub enum Input {
     },
     /// The member will stop: if it leads, transfer leadership to any member that can take it.
     HandOver,
-    /// Whether a received state is being installed. Until the consensus layer restarts from it, the log takes no
-    /// entries and no election starts.
+    /// Whether a received state is being installed. Until the consensus layer restarts from it, the
+    /// log takes no entries and no election starts.
     Installing(bool),
     /// The result of a [`crate::Effect::Fetch`].
     Fetched {
@@ -65,11 +66,11 @@ pub enum Input {
         /// The entries' data; `None` if it cannot be read.
         entries: Option<Vec<Bytes>>,
     },
-    /// An entry could not be applied, because a value that it needs cannot be read. Nothing more is applied
-    /// until another state is installed.
+    /// An entry could not be applied, because a value that it needs cannot be read. Nothing more is
+    /// applied until another state is installed.
     Stuck,
-    /// No client waits for this member's requests up to this counter any more: drop those that are still
-    /// queued.
+    /// No client waits for this member's requests up to this counter any more: drop those that are
+    /// still queued.
     Forget {
         /// The highest such counter.
         counter: u64,

@@ -1,11 +1,14 @@
-//! Remaining time of each lease. The leader counts it down, and logs some expiration times for the next leader.
+//! Remaining time of each lease. The leader counts it down, and logs some expiration times for the
+//! next leader.
 //!
-//! Renewals are usually not logged, so a new leader restarts the lease's full TTL. If a lease is not renewed for an
-//! [`interval_ms`], its expiration time is logged, and later leaders use that. So a change of leader delays the
-//! expiration by at most one interval.
+//! Renewals are usually not logged, so a new leader restarts the lease's full TTL. If a lease is
+//! not renewed for an [`interval_ms`], its expiration time is logged, and later leaders use that.
+//! So a change of leader delays the expiration by at most one interval.
 //!
-//! LEASECLOCK-1: A lease whose expiration time is logged, or being logged, is renewed only through the log.
-//! LEASECLOCK-2: While an entry that ends or renews a lease is in flight, the lease does not expire.
+//! LEASECLOCK-1: A lease whose expiration time is logged, or being logged, is renewed only through
+//! the log.
+//! LEASECLOCK-2: While an entry that ends or renews a lease is in flight, the lease does not
+//! expire.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -22,8 +25,8 @@ const LONGEST_INTERVAL_MS: u64 = 5 * 60 * 1000;
 pub(crate) struct LeaseClocks {
     leases: BTreeMap<i64, LeaseClock>,
     queues: Queues,
-    /// Leases that are ended or renewed by an entry in flight, and the index of the last such entry. They may
-    /// not be granted yet.
+    /// Leases that are ended or renewed by an entry in flight, and the index of the last such
+    /// entry. They may not be granted yet.
     in_flight: BTreeMap<i64, u64>,
     /// The same entries as (index, lease), in the order of the log.
     entries: VecDeque<(u64, i64)>,
@@ -46,7 +49,8 @@ struct LeaseClock {
 enum Stage {
     /// Only this member knows when it expires.
     Unlogged,
-    /// The same, and its expiration time is not logged, because an older member could not read that entry.
+    /// The same, and its expiration time is not logged, because an older member could not read that
+    /// entry.
     Unloggable,
     /// Its expiration time is logged, or being logged (LEASECLOCK-1).
     Logged,
@@ -202,8 +206,9 @@ impl LeaseClocks {
         self.round_end = None;
     }
 
-    /// This member leads, and has applied all entries of earlier leaders. A lease without a logged expiration
-    /// time gets its full TTL again, and `grace_ms` more: the previous leader may renew it until it steps down.
+    /// This member leads, and has applied all entries of earlier leaders. A lease without a logged
+    /// expiration time gets its full TTL again, and `grace_ms` more: the previous leader may renew
+    /// it until it steps down.
     pub(crate) fn take_over(&mut self, now: ClusterTime, grace_ms: u64) {
         // A follower does not see renewals, so its times are stale. Rebuild them from the log.
         self.queues = Queues::default();
@@ -234,7 +239,8 @@ impl LeaseClocks {
                 let ttl_s = lease.ttl_s;
                 assert_eq!(lease.logged, None, "LEASECLOCK-1");
                 self.change(id, |lease| {
-                    // The time may include a grace period for the previous leader's renewals: never shorten it.
+                    // The time may include a grace period for the previous leader's renewals: never
+                    // shorten it.
                     let before = lease.ends;
                     lease.restart(now);
                     lease.ends = lease.ends.max(before);
@@ -253,8 +259,8 @@ impl LeaseClocks {
         Some((left_ms.min(ttl_ms(lease.ttl_s)), lease.ttl_s))
     }
 
-    /// Up to `max` leases whose expiration time is to be logged now, with that time (LEASECLOCK-1); none if
-    /// `is_loggable` is false.
+    /// Up to `max` leases whose expiration time is to be logged now, with that time (LEASECLOCK-1);
+    /// none if `is_loggable` is false.
     pub(crate) fn take_unlogged(
         &mut self,
         now: ClusterTime,
@@ -330,8 +336,8 @@ impl LeaseClocks {
     }
 }
 
-/// How long a lease may go without a renewal before its expiration time is logged: half its TTL. etcd's clients
-/// renew after a third, and so never wait for the log.
+/// How long a lease may go without a renewal before its expiration time is logged: half its TTL.
+/// etcd's clients renew after a third, and so never wait for the log.
 fn interval_ms(ttl_s: i64) -> u64 {
     (ttl_ms(ttl_s) / 2).min(LONGEST_INTERVAL_MS)
 }

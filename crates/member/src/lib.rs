@@ -21,8 +21,8 @@
 //!    segments, install a received state, or stop.
 //! 3. [`Consensus`] adds to Raft what a cluster needs: it forwards commands to the leader, confirms
 //!    reads, keeps the cluster time, expires leases, and compares the members' states.
-//! 4. `RawRaft` wraps the `raft` library, which holds elections and replicates the log. It checks the
-//!    messages of peers, and delays its own until the disk allows them.
+//! 4. `RawRaft` wraps the `raft` library, which holds elections and replicates the log. It checks
+//!    the messages of peers, and delays its own until the disk allows them.
 //!
 //! Two more parts belong to the owner, so that it can use them on other threads.
 //! [`StateMachine`] applies committed entries to the store, which clients read. [`LogWriter`]
@@ -249,7 +249,8 @@ pub enum Halt {
     /// The log cannot be written.
     #[error("the log cannot be written: {0}")]
     Log(#[from] quorate_log::LogError),
-    /// The log already continues after a received state, but that state's checkpoint cannot be written.
+    /// The log already continues after a received state, but that state's checkpoint cannot be
+    /// written.
     #[error("the checkpoint of a received state cannot be written: {0}")]
     SaveState(quorate_log::LogError),
     /// The cluster has removed this member.

@@ -16,7 +16,8 @@ use quorate_planted::planted;
 pub struct Persist {
     /// Number of the Raft library's Ready, returned in [`Persisted`].
     pub ready: u64,
-    /// The hard state; `None` if it has not changed and there are no other members. Written before the entries.
+    /// The hard state; `None` if it has not changed and there are no other members. Written before
+    /// the entries.
     pub hard: Option<HardState>,
     /// New entries; each one replaces those at its index and after it.
     pub entries: Vec<Entry>,
@@ -180,8 +181,8 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
         Ok(persisted)
     }
 
-    /// Writes an idle mark, unless the log ends with one: an invalid batch before the mark is then corruption,
-    /// not a torn write.
+    /// Writes an idle mark, unless the log ends with one: an invalid batch before the mark is then
+    /// corruption, not a torn write.
     ///
     /// # Errors
     /// As [`Self::run`].

@@ -1,7 +1,8 @@
-//! Applied entries that are in the log but no longer in memory, for members that are somewhat behind.
+//! Applied entries that are in the log but no longer in memory, for members that are somewhat
+//! behind.
 //!
-//! Knows the term and location of each. When the Raft library needs some of them, the owner reads them from the log
-//! ([`crate::Effect::Fetch`]), and the library then asks again.
+//! Knows the term and location of each. When the Raft library needs some of them, the owner reads
+//! them from the log ([`crate::Effect::Fetch`]), and the library then asks again.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -16,8 +17,8 @@ use raft::{GetEntriesContext, StorageError};
 /// Approximate size of the entries in a message, in bytes; a single one may be longer.
 pub(crate) const MESSAGE_BYTES: u64 = 1 << 20;
 
-/// Maximum size of the entries that are tracked here, in bytes. A member that is further behind is sent the
-/// state.
+/// Maximum size of the entries that are tracked here, in bytes. A member that is further behind is
+/// sent the state.
 const MAX_BYTES: usize = 256 << 20;
 /// Bytes counted for each entry besides its data, which limits their number to a million.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
@@ -104,8 +105,8 @@ impl LoggedEntries {
         usize::try_from(index.checked_sub(self.start.0 + 1)?).ok()
     }
 
-    /// Returns the fetched entries. If they must still be read, returns an error: the library then waits or, if
-    /// it cannot, sends the state.
+    /// Returns the fetched entries. If they must still be read, returns an error: the library then
+    /// waits or, if it cannot, sends the state.
     pub(crate) fn entries(
         &self,
         first: u64,
@@ -153,8 +154,8 @@ impl LoggedEntries {
         Some((*first, locations.collect()))
     }
 
-    /// Takes entries that were read; the library then asks for them again. If the first is missing or
-    /// corrupt, drops all entries up to it.
+    /// Takes entries that were read; the library then asks for them again. If the first is missing
+    /// or corrupt, drops all entries up to it.
     pub(crate) fn fetched(
         &mut self,
         first: u64,

@@ -1,15 +1,17 @@
 //! One member: runs Raft, and decides when to write a checkpoint, reclaim segments, purge history,
 //! install a received state, or stop.
 //!
-//! Synchronous, without clocks, files or threads. Its owner passes inputs to [`Member::step`] and results of tasks to
-//! [`Member::done`], calls [`Member::schedule`] at the end of each turn, and performs the [`Effect`]s in the order in
-//! which they were given. The server and `sim` are its only owners.
+//! Synchronous, without clocks, files or threads. Its owner passes inputs to [`Member::step`] and
+//! results of tasks to [`Member::done`], calls [`Member::schedule`] at the end of each turn, and
+//! performs the [`Effect`]s in the order in which they were given. The server and `sim` are its
+//! only owners.
 //!
-//! MEMBER-1: once the log continues after a received state, only terms and votes are appended until that state is
-//!     installed.
-//! MEMBER-2: no checkpoint begins while a state is being received: no state refers to its values in the log yet, so
-//!     their segments would be freed.
-//! MEMBER-3: a member whose log cannot be applied takes no checkpoints: the log it needs to start would be freed.
+//! MEMBER-1: once the log continues after a received state, only terms and votes are appended until
+//!     that state is installed.
+//! MEMBER-2: no checkpoint begins while a state is being received: no state refers to its values in
+//!     the log yet, so their segments would be freed.
+//! MEMBER-3: a member whose log cannot be applied takes no checkpoints: the log it needs to start
+//! would be freed.
 
 mod install;
 
@@ -34,7 +36,8 @@ use crate::quarantine::Quarantine;
 use crate::schedule::CheckpointSchedule;
 use crate::state_machine::{Purged, StateMachine};
 
-/// How long a removed member keeps running, so that the others learn of its removal, in milliseconds.
+/// How long a removed member keeps running, so that the others learn of its removal, in
+/// milliseconds.
 const REMOVED_STOPS_AFTER_MS: u64 = 1000;
 
 /// Sizes that decide how often work is done.
@@ -42,7 +45,8 @@ const REMOVED_STOPS_AFTER_MS: u64 = 1000;
 pub struct Sizes {
     /// Length of a segment, in bytes.
     pub segment_bytes: u32,
-    /// Disk space reserved for the next checkpoint, in addition to the length of the last one, in bytes.
+    /// Disk space reserved for the next checkpoint, in addition to the length of the last one, in
+    /// bytes.
     pub checkpoint_growth: u64,
     /// The minimum space that reclaiming segments must free, in bytes.
     pub reclaim_bytes: u64,
@@ -109,7 +113,8 @@ pub struct Member {
     /// Changes made since the last purge.
     changes: usize,
     install: Install,
-    /// As last reported to the owner. The owner reads the initial value from [`Consensus::quarantine`].
+    /// As last reported to the owner. The owner reads the initial value from
+    /// [`Consensus::quarantine`].
     quarantine: Option<Quarantine>,
     is_low_on_space: bool,
     has_ticked: bool,
@@ -198,8 +203,8 @@ impl Member {
         Ok(())
     }
 
-    /// Handles an entry that could not be applied. Returns the input for the next step if other members can send their
-    /// state.
+    /// Handles an entry that could not be applied. Returns the input for the next step if other
+    /// members can send their state.
     ///
     /// # Errors
     /// `halt`, if this member must stop.
@@ -268,13 +273,15 @@ impl Member {
                             "a checkpoint has only applied entries"
                         );
                         let checkpoints = self.schedule.taken(position, bytes);
-                        // While other members need the log, its segments are kept until a later checkpoint.
+                        // While other members need the log, its segments are kept until a later
+                        // checkpoint.
                         if self.is_low_on_space || !self.consensus.needs_log() {
                             out.push(Effect::Free(checkpoints));
                         }
                         bytes + self.sizes.checkpoint_growth
                     }
-                    // The log is still complete. A partial checkpoint may have used the space reserved for it.
+                    // The log is still complete. A partial checkpoint may have used the space
+                    // reserved for it.
                     Err(_) => 0,
                 };
                 out.push(Effect::Reserve(bytes));
@@ -344,7 +351,8 @@ impl Member {
         Ok(())
     }
 
-    /// Two checkpoints are kept, so both must be replaced before the segments that they need are freed.
+    /// Two checkpoints are kept, so both must be replaced before the segments that they need are
+    /// freed.
     fn free_early(&mut self) {
         self.forced_checkpoints = 2;
     }
@@ -360,7 +368,8 @@ impl Member {
             None => true,
             // MEMBER-3.
             Some(Quarantine::Lost { .. }) => planted!(CheckpointsLostLog),
-            // Write a checkpoint of a wrong state only if the log would otherwise grow without limit.
+            // Write a checkpoint of a wrong state only if the log would otherwise grow without
+            // limit.
             Some(Quarantine::Differs { .. } | Quarantine::Rebuilt { .. }) => {
                 self.schedule.is_overdue()
             }
@@ -393,9 +402,9 @@ impl Member {
         if is_busy || !self.is_purged {
             return;
         }
-        // Segments are freed only after two more checkpoints, so reclaiming must free enough space. If the disk
-        // is low on space, the copies (at most `min_bytes` bytes) must fit into a reserved segment, or into the rest of
-        // the last one.
+        // Segments are freed only after two more checkpoints, so reclaiming must free enough space.
+        // If the disk is low on space, the copies (at most `min_bytes` bytes) must fit into a
+        // reserved segment, or into the rest of the last one.
         let segment_bytes = u64::from(self.sizes.segment_bytes);
         let min_bytes = match (self.is_low_on_space, conditions.reserve.segments) {
             (true, 0) => segment_bytes / 2,

@@ -1,7 +1,7 @@
 //! Reads a data directory into the state that the consensus layer starts with.
 //!
-//! First the newest checkpoint is loaded, then the journal after it is replayed, and entries known to be committed are
-//! applied. Later entries are applied once a leader has committed them.
+//! First the newest checkpoint is loaded, then the journal after it is replayed, and entries known
+//! to be committed are applied. Later entries are applied once a leader has committed them.
 
 use bytes::Bytes;
 use quorate_log::{
@@ -62,7 +62,8 @@ pub struct Opened<D> {
     pub state_machine: StateMachine,
     /// The contents of the journal after the checkpoint.
     pub recovered: Recovered,
-    /// Newer checkpoints that are corrupt, and why another state is needed. To be reported to the operator.
+    /// Newer checkpoints that are corrupt, and why another state is needed. To be reported to the
+    /// operator.
     pub rejected: Vec<Corrupt>,
     /// Whether another member's state must replace this one.
     pub quarantine: Option<Quarantine>,
@@ -85,8 +86,8 @@ pub fn has_no_state<D: Disk>(disk: &D) -> Result<bool, LogError> {
     Ok(!names.iter().any(|name| name.contains(".checkpoint")))
 }
 
-/// Writes the state of a new cluster, as if a snapshot had been taken at its first entry. All initial members
-/// write the same; a member that joins later is sent the state instead.
+/// Writes the state of a new cluster, as if a snapshot had been taken at its first entry. All
+/// initial members write the same; a member that joins later is sent the state instead.
 ///
 /// # Errors
 /// Those of the disk.
@@ -116,8 +117,8 @@ pub fn write_genesis<D: Disk>(
     )
 }
 
-/// Completes a journal that has only the values of an imported or restored state, and begins its checkpoint. `time` is
-/// the state's cluster time.
+/// Completes a journal that has only the values of an imported or restored state, and begins its
+/// checkpoint. `time` is the state's cluster time.
 ///
 /// # Errors
 /// Those of the disk.
@@ -125,7 +126,8 @@ pub fn begin_restored<D: Disk>(
     journal: &mut Journal<D>,
     time: ClusterTime,
 ) -> Result<CheckpointWriter<D>, LogError> {
-    // A new member never starts at this index, so a directory that has lost its checkpoint is not mistaken for an empty one.
+    // A new member never starts at this index, so a directory that has lost its checkpoint is not
+    // mistaken for an empty one.
     let (index, term) = (1_000, 1);
     let entry = Entry {
         index,
@@ -173,11 +175,11 @@ pub fn write_rows<D: Disk>(
 impl<D: Disk> Opened<D> {
     /// Reads the member in `directory`. Everything that it returns is durable.
     ///
-    /// If the log is corrupt but other members can send their state, this member's state is used only to find
-    /// these members.
+    /// If the log is corrupt but other members can send their state, this member's state is used
+    /// only to find these members.
     ///
-    /// Applied entries are kept in memory up to `recent_bytes`, if there are other members. `values` reads
-    /// the journal's segments; `seen` is called with all applied entries.
+    /// Applied entries are kept in memory up to `recent_bytes`, if there are other members.
+    /// `values` reads the journal's segments; `seen` is called with all applied entries.
     ///
     /// # Errors
     /// [`OpenError`]: the data on disk cannot be trusted, or is not the state of a member.
@@ -282,16 +284,19 @@ impl<D: Disk> Opened<D> {
 }
 
 impl<D> Opened<D> {
-    /// Schedules checkpoints at least `min_growth` bytes of log apart. Call it before [`Self::boot`].
+    /// Schedules checkpoints at least `min_growth` bytes of log apart. Call it before
+    /// [`Self::boot`].
     pub fn schedule(&self, min_growth: u64) -> CheckpointSchedule {
-        // Replayed bytes count: otherwise a member that restarts often would never take a checkpoint.
+        // Replayed bytes count: otherwise a member that restarts often would never take a
+        // checkpoint.
         let (newest, replayed) = (self.checkpoint, self.replayed_bytes);
         CheckpointSchedule::new(min_growth, newest, self.position.clone(), replayed)
     }
 
-    /// As [`Self::boot`], but the member continues as the only one, regardless of the members in its state
-    /// (`--force-new-cluster`). Entries that may have been committed are kept, up to the first membership change, which
-    /// could add the others again. [`MemberChange::Alone`] must be the first command that it proposes.
+    /// As [`Self::boot`], but the member continues as the only one, regardless of the members in
+    /// its state (`--force-new-cluster`). Entries that may have been committed are kept, up to the
+    /// first membership change, which could add the others again. [`MemberChange::Alone`] must be
+    /// the first command that it proposes.
     ///
     /// [`MemberChange::Alone`]: quorate_store::MemberChange::Alone
     pub fn boot_alone(&mut self, settings: Settings) -> Boot {
@@ -392,7 +397,8 @@ fn corruption<T>(
     }
 }
 
-/// Opens a corrupt log, if its term, vote and last entry can be read and others can send their state.
+/// Opens a corrupt log, if its term, vote and last entry can be read and others can send their
+/// state.
 fn open_lost<D: Disk>(
     disk: D,
     directory: DirectoryId,
@@ -415,8 +421,8 @@ fn open_lost<D: Disk>(
     }))
 }
 
-/// Refuses entries that do not follow the state. An imported log does not begin with the first entry: without
-/// its checkpoint, it must not be applied to an empty state.
+/// Refuses entries that do not follow the state. An imported log does not begin with the first
+/// entry: without its checkpoint, it must not be applied to an empty state.
 fn check_no_gap(
     state_machine: &StateMachine,
     entries: &[(Entry, EntryAt)],

@@ -15,8 +15,8 @@ pub enum Quarantine {
         /// Index of that entry.
         index: u64,
     },
-    /// Another member's state has replaced it, and some entries that were already applied must still be applied
-    /// again.
+    /// Another member's state has replaced it, and some entries that were already applied must
+    /// still be applied again.
     Rebuilt {
         /// Index of the last entry that was applied before.
         until: u64,

@@ -2,13 +2,14 @@
 //!
 //! docs/decisions/002-raft.md explains how to use it.
 //!
-//! RAFT-1: `on_persist_ready(n)` also acknowledges all smaller numbers, so it is called only when everything
-//!     written up to n is durable.
+//! RAFT-1: `on_persist_ready(n)` also acknowledges all smaller numbers, so it is called only when
+//!     everything written up to n is durable.
 //! RAFT-2: Entries are readable through [`RaftStorage`] before `advance_append_async` drops them.
-//! RAFT-3: The messages of a Ready are sent once it and all before it are durable. Those that need not wait (messages
-//!     of a leader, heartbeat responses) are sent at once, but only if the term is durable.
-//! RAFT-4: The library does not see configuration changes in entries: the leader proposes one at a time
-//!     (`consensus::commands`), and the library is informed when it is applied.
+//! RAFT-3: The messages of a Ready are sent once it and all before it are durable. Those that need
+//!     not wait (messages of a leader, heartbeat responses) are sent at once, but only if the term
+//!     is durable.
+//! RAFT-4: The library does not see configuration changes in entries: the leader proposes one at a
+//!     time (`consensus::commands`), and the library is informed when it is applied.
 
 mod batching;
 mod codec;
@@ -59,8 +60,8 @@ pub(crate) struct RawRaft {
     role: (u64, StateRole),
     /// A received state is about to replace this member's.
     installing: bool,
-    /// This member is non-electable: it leads only if no other member wins an election, and only until another member
-    /// has its log.
+    /// This member is non-electable: it leads only if no other member wins an election, and only
+    /// until another member has its log.
     non_electable: bool,
     /// Elections that it has skipped since it last knew a leader.
     skipped_elections: u32,
@@ -161,8 +162,8 @@ impl RawRaft {
         self.node.raft.raft_log.term(index).unwrap_or_default()
     }
 
-    /// Whether this leader has committed an entry of its own term. Before that it cannot know the commit
-    /// index.
+    /// Whether this leader has committed an entry of its own term. Before that it cannot know the
+    /// commit index.
     pub(crate) fn knows_commit(&self) -> bool {
         self.is_leader() && self.node.raft.commit_to_current_term()
     }
@@ -209,8 +210,9 @@ impl RawRaft {
         Ok(())
     }
 
-    /// Makes this member non-electable. If it leads, transfers leadership to one of `transfer_candidates`. Keeps more
-    /// of its log in memory, to apply it to the state that will replace this one.
+    /// Makes this member non-electable. If it leads, transfers leadership to one of
+    /// `transfer_candidates`. Keeps more of its log in memory, to apply it to the state that will
+    /// replace this one.
     pub(crate) fn make_non_electable(&mut self, transfer_candidates: &BTreeSet<u64>) {
         self.non_electable = true;
         self.node.mut_store().keep_more_entries();
@@ -219,9 +221,10 @@ impl RawRaft {
         }
     }
 
-    /// At its election timeout a non-electable member does not campaign. It only forgets its leader, because
-    /// it would otherwise refuse to vote for others. If several elections fail, its log may be the only one
-    /// with all committed entries: then it campaigns, and leads until another member has caught up.
+    /// At its election timeout a non-electable member does not campaign. It only forgets its
+    /// leader, because it would otherwise refuse to vote for others. If several elections fail, its
+    /// log may be the only one with all committed entries: then it campaigns, and leads until
+    /// another member has caught up.
     fn skip_election(&mut self) {
         if self.is_leader() {
             // This member leads only because no other could win. It hands over as soon as a voter
@@ -302,8 +305,8 @@ impl RawRaft {
 
     /// Processes a frame from another member. Returns the newest stamp of its entries.
     ///
-    /// `unknown_sender_times` is set if the sender may not be a member: the range of times with which a
-    /// leader can have stamped entries that are not applied here.
+    /// `unknown_sender_times` is set if the sender may not be a member: the range of times with
+    /// which a leader can have stamped entries that are not applied here.
     pub(crate) fn receive(
         &mut self,
         from: u64,
@@ -361,7 +364,8 @@ impl RawRaft {
             Ok(()) | Err(raft::Error::StepPeerNotFound) => {}
             Err(error) => return Err(refused(error)),
         }
-        // The response would only wake the leader. If it needs one, it asks again with the same commit index.
+        // The response would only wake the leader. If it needs one, it asks again with the same
+        // commit index.
         if only_commits && self.committed() == commit {
             self.node.raft.msgs.truncate(queued);
         }
@@ -369,15 +373,16 @@ impl RawRaft {
         Ok(newest)
     }
 
-    /// Whether a member acknowledges entries that this leader does not have: the library would panic.
+    /// Whether a member acknowledges entries that this leader does not have: the library would
+    /// panic.
     fn acknowledges_too_much(&self, message: &Message) -> bool {
         self.is_leader()
             && message.get_msg_type() == MessageType::MsgAppendResponse
             && message.index.max(message.reject_hint) > self.last_index()
     }
 
-    /// Whether a message from an unknown sender may reach the log. Its entries must be commands with
-    /// ascending stamps: otherwise every member that stores them would panic at each start.
+    /// Whether a message from an unknown sender may reach the log. Its entries must be commands
+    /// with ascending stamps: otherwise every member that stores them would panic at each start.
     fn is_harmless(&self, message: &Message, times: RangeInclusive<ClusterTime>) -> bool {
         let log = &self.node.raft.raft_log;
         if !log.match_term(message.index, message.log_term) {
@@ -402,8 +407,9 @@ impl RawRaft {
         })
     }
 
-    /// Checks for what would make the library panic: the leader has committed entries that this member
-    /// acknowledged but does not have, or has other ones where this member has committed entries.
+    /// Checks for what would make the library panic: the leader has committed entries that this
+    /// member acknowledged but does not have, or has other ones where this member has committed
+    /// entries.
     fn check(&self, message: &Message) -> Result<(), Halt> {
         // The library ignores messages of an old leader.
         if message.term < self.term() {
@@ -455,8 +461,8 @@ impl RawRaft {
         self.node.report_snapshot(member, status);
     }
 
-    /// The next entries to read back from the log for a member that is behind: the index of the first, and
-    /// their locations.
+    /// The next entries to read back from the log for a member that is behind: the index of the
+    /// first, and their locations.
     pub(crate) fn next_fetch(&mut self) -> Option<(u64, Vec<ValueAt>)> {
         self.node.mut_store().logged.next_fetch()
     }
@@ -470,7 +476,8 @@ impl RawRaft {
         }
     }
 
-    /// Whether a member that receives the state, or the entries after it, needs older entries of the log.
+    /// Whether a member that receives the state, or the entries after it, needs older entries of
+    /// the log.
     pub(crate) fn needs_log(&self) -> bool {
         self.node.store().is_pinned()
     }
@@ -560,8 +567,8 @@ impl RawRaft {
         Ok(())
     }
 
-    /// Ends the leadership of a member that is non-electable or has lost its vote. The library would let the
-    /// latter continue, and count it in the quorum that confirms its reads.
+    /// Ends the leadership of a member that is non-electable or has lost its vote. The library
+    /// would let the latter continue, and count it in the quorum that confirms its reads.
     fn step_down(&mut self, voters: &BTreeSet<u64>) {
         let progress = self.progress().into_iter();
         let candidates = progress.filter(|peer| voters.contains(&peer.member) && peer.is_active);

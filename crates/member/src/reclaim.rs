@@ -1,11 +1,12 @@
-//! Chooses segments with few live values, and finds these values, so that they can be copied and the segments freed.
+//! Chooses segments with few live values, and finds these values, so that they can be copied and
+//! the segments freed.
 //!
-//! If a segment is only kept for its values, and less than half of it is live, these values are copied to the
-//! end of the log. Two checkpoints later the segment is freed. Each member does this by itself: the
-//! replicated state does not include the locations of values.
+//! If a segment is only kept for its values, and less than half of it is live, these values are
+//! copied to the end of the log. Two checkpoints later the segment is freed. Each member does this
+//! by itself: the replicated state does not include the locations of values.
 //!
-//! RECLAIM-1: The state refers to the copy of a value only once the copy is durable. The original is kept until two
-//!     more checkpoints have been taken.
+//! RECLAIM-1: The state refers to the copy of a value only once the copy is durable. The original
+//!     is kept until two more checkpoints have been taken.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +19,8 @@ use quorate_store::{Key, Revision, Store, Value, ValueAt};
 pub struct Reclaim {
     segments: BTreeSet<u32>,
     after: Option<(Key, Revision)>,
-    /// Bytes of live values that were not found yet; an upper limit, because some may have been compacted.
+    /// Bytes of live values that were not found yet; an upper limit, because some may have been
+    /// compacted.
     left: u64,
 }
 
@@ -34,8 +36,8 @@ pub struct LiveValue {
 }
 
 impl LiveValue {
-    /// Reads the value; `None` if it cannot be read or is corrupt. A segment is not freed while a value in it
-    /// is live, so no lock is needed.
+    /// Reads the value; `None` if it cannot be read or is corrupt. A segment is not freed while a
+    /// value in it is live, so no lock is needed.
     pub fn read<D: Disk>(&self, disk: &D) -> Option<CopiedValue> {
         let mut data = vec![0; self.at.len as usize];
         let name = segment_name(self.at.segment);
@@ -56,9 +58,9 @@ impl LiveValue {
 }
 
 impl Reclaim {
-    /// Chooses from the segments that are `value_segments` only for their values, each of `segment_bytes` bytes, those
-    /// with the fewest live bytes, until `min_bytes` bytes are to be copied. `None` if that frees less than
-    /// `min_bytes` bytes.
+    /// Chooses from the segments that are `value_segments` only for their values, each of
+    /// `segment_bytes` bytes, those with the fewest live bytes, until `min_bytes` bytes are to be
+    /// copied. `None` if that frees less than `min_bytes` bytes.
     pub fn choose(
         store: &Store,
         value_segments: impl Iterator<Item = u32>,
@@ -94,8 +96,8 @@ impl Reclaim {
         self.segments.iter().copied()
     }
 
-    /// Finds the next live values. Looks at up to `max_versions` versions, and stops when the values have
-    /// `max_bytes` bytes or more. Returns whether more may be left.
+    /// Finds the next live values. Looks at up to `max_versions` versions, and stops when the
+    /// values have `max_bytes` bytes or more. Returns whether more may be left.
     pub fn gather(
         &mut self,
         store: &Store,

@@ -7,8 +7,8 @@ const RECORD_BYTES: u64 = 32;
 
 /// Decides when a checkpoint is due.
 ///
-/// It is due when the log has grown by the length of the last checkpoint, and by at least a minimum. So
-/// checkpoints write at most about as many bytes as the log.
+/// It is due when the log has grown by the length of the last checkpoint, and by at least a
+/// minimum. So checkpoints write at most about as many bytes as the log.
 #[derive(Debug)]
 pub struct CheckpointSchedule {
     min_growth: u64,
@@ -21,8 +21,8 @@ pub struct CheckpointSchedule {
 }
 
 impl CheckpointSchedule {
-    /// `min_growth` is in bytes. `newest` and `position` belong to the checkpoint that the member started
-    /// from; `replayed` is the length of the log after it, in bytes.
+    /// `min_growth` is in bytes. `newest` and `position` belong to the checkpoint that the member
+    /// started from; `replayed` is the length of the log after it, in bytes.
     pub(crate) fn new(
         min_growth: u64,
         newest: u64,
@@ -54,16 +54,16 @@ impl CheckpointSchedule {
         self.grown >= self.threshold
     }
 
-    /// Whether the log has grown so far beyond the threshold that even a quarantined state needs a checkpoint:
-    /// otherwise the log would grow without limit.
+    /// Whether the log has grown so far beyond the threshold that even a quarantined state needs a
+    /// checkpoint: otherwise the log would grow without limit.
     pub fn is_overdue(&self) -> bool {
         self.grown >= 8 * self.threshold
     }
 
     /// Begins a checkpoint of the state at `index`. Returns false if there is one already.
     ///
-    /// Two checkpoints at one index would be the same file but count as two, and segments that only the
-    /// previous checkpoint needs would be freed.
+    /// Two checkpoints at one index would be the same file but count as two, and segments that only
+    /// the previous checkpoint needs would be freed.
     pub fn begin(&mut self, index: u64) -> bool {
         let is_new = index > self.newest;
         if is_new {

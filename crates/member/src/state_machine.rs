@@ -22,7 +22,8 @@ pub struct StateMachine {
     applied: (u64, u64),
     /// The highest cluster time in an applied entry.
     time: ClusterTime,
-    /// Newest command format applied. Versions of the program that do not know it cannot read the state.
+    /// Newest command format applied. Versions of the program that do not know it cannot read the
+    /// state.
     format: u8,
     /// Number of walks in progress; see [`Self::begin_walk`]. Meanwhile nothing is purged.
     walks: usize,
@@ -179,8 +180,8 @@ impl StateMachine {
     /// Applies committed entries.
     ///
     /// # Errors
-    /// [`Halt`]: this member cannot apply an entry that others can. No more entries can be applied to this
-    /// state.
+    /// [`Halt`]: this member cannot apply an entry that others can. No more entries can be applied
+    /// to this state.
     pub fn apply(&mut self, batch: &[Committed], values: &dyn Values) -> Result<Applied, Halt> {
         // A failed entry may have changed the store in part, so every later call fails, too.
         let applied = match self.failed.take() {
@@ -325,8 +326,8 @@ impl StateMachine {
         }
     }
 
-    /// Starts a walk of the current state; see [`Store::walk`]. Several may be in progress. Nothing is purged
-    /// until [`Self::end_walk`] was called for each.
+    /// Starts a walk of the current state; see [`Store::walk`]. Several may be in progress. Nothing
+    /// is purged until [`Self::end_walk`] was called for each.
     pub fn begin_walk(&mut self) -> (Vec<u8>, Cursor) {
         self.walks += 1;
         (Self::meta(self.format, self.time), self.store.begin_walk())

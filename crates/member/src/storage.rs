@@ -1,7 +1,7 @@
 //! The end of the log in memory, which the Raft library reads without I/O.
 //!
-//! Holds all unapplied entries, and the newest few megabytes of applied ones. Of older entries it knows only
-//! the locations ([`LoggedEntries`]).
+//! Holds all unapplied entries, and the newest few megabytes of applied ones. Of older entries it
+//! knows only the locations ([`LoggedEntries`]).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,8 +12,8 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use crate::logged::LoggedEntries;
 
-/// Entries to keep in memory until another state is received, in bytes. If more entries follow that state, it
-/// cannot be used.
+/// Entries to keep in memory until another state is received, in bytes. If more entries follow that
+/// state, it cannot be used.
 const QUARANTINE_BYTES: usize = 256 << 20;
 
 #[derive(Debug)]
@@ -158,8 +158,8 @@ impl RaftStorage {
         self.slots.get(self.slot(index)?)?.location
     }
 
-    /// Notes the applied index, and drops applied entries that exceed the memory limit. If there is no other
-    /// member that could be behind, all are dropped.
+    /// Notes the applied index, and drops applied entries that exceed the memory limit. If there is
+    /// no other member that could be behind, all are dropped.
     pub(crate) fn trim(&mut self, applied: u64, is_alone: bool) {
         assert!(
             self.applied <= applied,
@@ -252,8 +252,8 @@ impl Storage for RaftStorage {
         Ok(self.last())
     }
 
-    /// Returns only the index and term that a member must have before it can use entries. The state itself is
-    /// sent separately.
+    /// Returns only the index and term that a member must have before it can use entries. The state
+    /// itself is sent separately.
     fn snapshot(&self, _request_index: u64, _to: u64) -> raft::Result<Snapshot> {
         let mut snapshot = Snapshot::default();
         let metadata = snapshot.mut_metadata();

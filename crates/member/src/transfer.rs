@@ -1,9 +1,12 @@
-//! Transfers the state of one member to another: the rows of a checkpoint, and the values that they refer to.
+//! Transfers the state of one member to another: the rows of a checkpoint, and the values that they
+//! refer to.
 //!
-//! A stream is a header, followed by frames of values and rows. Rows are encoded as in a checkpoint, each after its
-//! values. The receiver writes the values to its own log, and changes the rows to refer to them there.
+//! A stream is a header, followed by frames of values and rows. Rows are encoded as in a
+//! checkpoint, each after its values. The receiver writes the values to its own log, and changes
+//! the rows to refer to them there.
 //!
-//! TRANSFER-1: Received data is a valid state or is refused. This includes lengths and checksums of values.
+//! TRANSFER-1: Received data is a valid state or is refused. This includes lengths and checksums of
+//! values.
 
 use std::collections::VecDeque;
 
@@ -56,8 +59,8 @@ impl Sending {
         self.walk.index
     }
 
-    /// Appends the next frame to `out`. It has at most `max_versions` versions, and fewer if their values exceed
-    /// `max_bytes`, but at least one. Returns whether more are left.
+    /// Appends the next frame to `out`. It has at most `max_versions` versions, and fewer if their
+    /// values exceed `max_bytes`, but at least one. Returns whether more are left.
     ///
     /// # Errors
     /// [`ValueError`] if a value cannot be read. The next call tries this frame again.
@@ -201,7 +204,8 @@ impl Receiving {
         self.is_complete
     }
 
-    /// The values in a frame, to be written to the log. Their locations are then passed to [`Self::take`].
+    /// The values in a frame, to be written to the log. Their locations are then passed to
+    /// [`Self::take`].
     ///
     /// # Errors
     /// [`DecodeError`], also if a value does not match its checksum (TRANSFER-1).

@@ -1,10 +1,11 @@
-//! When a member raises or clears its NOSPACE alarm, and when it compacts history without a request.
+//! When a member raises or clears its NOSPACE alarm, and when it compacts history without a
+//! request.
 //!
-//! Each decision is a command that the owner proposes, because all members must refuse the same writes and have the
-//! same history. If a command is lost, a later decision proposes it again.
+//! Each decision is a command that the owner proposes, because all members must refuse the same
+//! writes and have the same history. If a command is lost, a later decision proposes it again.
 //!
-//! UPKEEP-1: an alarm that a client has raised is never cleared, and one that a client has cleared is raised again only
-//!     after another write was refused, or accepted by another member.
+//! UPKEEP-1: an alarm that a client has raised is never cleared, and one that a client has cleared
+//!     is raised again only after another write was refused, or accepted by another member.
 //! UPKEEP-2: the leader clears the alarm of a member that it does not hear from, once the quota has
 //!     space. A member that returns and still has no space raises its alarm again.
 
@@ -17,11 +18,13 @@ use quorate_store::{Alarm, AlarmBy, AlarmKind, Operation, Revision, Store};
 use crate::clocks::{Monotonic, Now};
 use crate::member::Member;
 
-/// Time for a proposed command to be applied, and between two checks of the history, in milliseconds.
+/// Time for a proposed command to be applied, and between two checks of the history, in
+/// milliseconds.
 const INTERVAL_MS: u64 = 1000;
 /// Time between two compactions by revision, in milliseconds. Source: etcd's revision mode.
 const REVISION_INTERVAL_MS: u64 = 5 * 60 * 1000;
-/// Checks with too much history after which a follower compacts it. The leader does so after the first.
+/// Checks with too much history after which a follower compacts it. The leader does so after the
+/// first.
 const FOLLOWER_CHECKS: u32 = 3;
 
 /// Time after which the leader clears a silent member's alarm, in milliseconds. It begins one
@@ -344,7 +347,8 @@ mod tests {
         Monotonic(60_000 * minutes)
     }
 
-    /// Compactions as (minute, revision in minutes), with one write per second and one tick per minute.
+    /// Compactions as (minute, revision in minutes), with one write per second and one tick per
+    /// minute.
     fn compactions(retention: Duration, keep_at_least: u64, minutes: u64) -> Vec<(u64, u64)> {
         let mut upkeep = upkeep(retention, keep_at_least);
         let compacted = (0..=minutes).filter_map(|minute| {

@@ -16,7 +16,8 @@ pub struct Text {
 const WRITES: &str = "writing to a String does not fail";
 
 impl Text {
-    /// Creates an empty text. `documentation` is Markdown with a row ``| `name` | … | help |`` for each metric.
+    /// Creates an empty text. `documentation` is Markdown with a row ``| `name` | … | help |`` for
+    /// each metric.
     pub fn new(documentation: &'static str) -> Self {
         let rows = documentation.lines().filter_map(|row| {
             let (name, rest) = row.strip_prefix("| `")?.split_once("` | ")?;

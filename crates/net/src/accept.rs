@@ -19,7 +19,8 @@ use crate::{Counters, Scheme};
 /// How long to wait after a connection could not be accepted.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Serves the connections of a listener on `threads` until the server stops, then waits until the open connections end.
+/// Serves the connections of a listener on `threads` until the server stops, then waits until the
+/// open connections end.
 pub async fn accept<H: Handler>(
     listener: Listener,
     port: Arc<Port<H>>,
@@ -55,7 +56,8 @@ pub async fn accept<H: Handler>(
                 }
             }
             Err(error) => {
-                // The process has probably run out of file descriptors. Open connections are still served.
+                // The process has probably run out of file descriptors. Open connections are still
+                // served.
                 tracing::warn!(%error, "could not accept a connection");
                 tokio::time::sleep(RETRY_DELAY).await;
             }

@@ -1,4 +1,5 @@
-//! Limits on request bodies while they arrive: the time between two pieces, and the memory for all bodies.
+//! Limits on request bodies while they arrive: the time between two pieces, and the memory for all
+//! bodies.
 //!
 //! ARRIVING-1: a buffer grows with the bytes that have arrived, never by an announced length, and
 //!     these bytes count against [`MAX_ARRIVING_BYTES`] until the request is complete.

@@ -1,7 +1,7 @@
 //! Serves one connection, from its first byte to its last.
 //!
-//! [`Handler::respond`] answers the requests of both HTTP versions. Only the most frequent requests take a faster path,
-//! on which the handler reads and returns raw bytes.
+//! [`Handler::respond`] answers the requests of both HTTP versions. Only the most frequent requests
+//! take a faster path, on which the handler reads and returns raw bytes.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -217,8 +217,8 @@ impl<H: Handler> Connection<H> {
         is_open
     }
 
-    /// Serves HTTP/1.1 on a peer port, where a connection can be upgraded to the protocol between members. Output is
-    /// not buffered.
+    /// Serves HTTP/1.1 on a peer port, where a connection can be upgraded to the protocol between
+    /// members. Output is not buffered.
     async fn serve_peer(mut self) {
         let service = self.service();
         let from = self.stream.open.address;

@@ -1,5 +1,5 @@
-//! The fast path of HTTP/1.1: small requests that arrive completely, and that the handler parses and
-//! responds to as raw bytes (docs/decisions/015-http1-fast-path.md).
+//! The fast path of HTTP/1.1: small requests that arrive completely, and that the handler parses
+//! and responds to as raw bytes (docs/decisions/015-http1-fast-path.md).
 //!
 //! hyper serves the first request that the handler declines, and the rest of the connection.
 
@@ -25,8 +25,8 @@ use crate::unread::{LONG_BYTES, Unread};
 
 /// Maximum length of a request, in bytes.
 pub const MAX_BYTES: usize = 16 << 10;
-/// Time in which the rest of a request must arrive. After that, hyper serves it, and [`crate::timeouts`] limits its
-/// time.
+/// Time in which the rest of a request must arrive. After that, hyper serves it, and
+/// [`crate::timeouts`] limits its time.
 const REST_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Serves the requests in `input` and those that arrive after them. Stops at the first request that

@@ -1,15 +1,16 @@
 //! One HTTP/2 connection, served by one task that reads, polls the calls, and writes.
 //!
-//! If [`Handler::call`] supports the method of a request, and the message arrives together with the request's head, the
-//! handler receives and returns raw bytes. Every other request is converted to the types of the crate `http`, and the
-//! body of its response is polled for the next piece when there is room for it.
+//! If [`Handler::call`] supports the method of a request, and the message arrives together with the
+//! request's head, the handler receives and returns raw bytes. Every other request is converted to
+//! the types of the crate `http`, and the body of its response is polled for the next piece when
+//! there is room for it.
 //!
-//! Each poll of the connection polls only the calls that were woken. A call is cancelled when its stream is reset, and
-//! all calls are cancelled when the connection ends.
+//! Each poll of the connection polls only the calls that were woken. A call is cancelled when its
+//! stream is reset, and all calls are cancelled when the connection ends.
 //!
-//! CALLS-1: while the client does not read responses, no more requests are accepted, and at most one piece of each
-//!     response is buffered. While too many bytes wait (`buffered`), other calls wait as well, except watches and
-//!     lease keepalives.
+//! CALLS-1: while the client does not read responses, no more requests are accepted, and at most
+//!     one piece of each response is buffered. While too many bytes wait (`buffered`), other calls
+//!     wait as well, except watches and lease keepalives.
 //! CALLS-2: long reads that the client does not read never fill the buffer. They stop earlier, so
 //!     that other calls, and long reads that the client does read, continue. Those stop early as
 //!     well, because the client may stop reading at any time.
@@ -49,10 +50,11 @@ use wakers::{CallWaker, Wakers};
 /// Flow-control windows for requests, in bytes.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 4 << 20;
-/// Maximum size of a request's headers, in bytes as defined by HTTP/2. Requests with larger headers get status 431.
+/// Maximum size of a request's headers, in bytes as defined by HTTP/2. Requests with larger headers
+/// get status 431.
 const MAX_HEADER_BYTES: u32 = 64 << 10;
-/// Maximum number of calls that wait until the client reads responses. Further calls are refused, and are safe to
-/// retry.
+/// Maximum number of calls that wait until the client reads responses. Further calls are refused,
+/// and are safe to retry.
 const MAX_DELAYED: usize = 4_096;
 const READ_BYTES: usize = 64 << 10;
 /// Maximum number of reads before the task yields to other tasks.
@@ -102,8 +104,9 @@ thread_local! {
 }
 
 impl<H: Handler> Serving<H> {
-    /// `first` contains the bytes that were already read from the connection. Once `shutdown` is ready, no more
-    /// requests are accepted, and the connection ends when all open requests are answered.
+    /// `first` contains the bytes that were already read from the connection. Once `shutdown` is
+    /// ready, no more requests are accepted, and the connection ends when all open requests are
+    /// answered.
     pub(crate) fn new(
         stream: Counted<Stream>,
         first: &[u8],
@@ -293,8 +296,8 @@ impl<H: Handler> Serving<H> {
         }
     }
 
-    /// Handles the head of a request. Requests from web pages always go to [`Handler::respond`], which checks their
-    /// origin.
+    /// Handles the head of a request. Requests from web pages always go to [`Handler::respond`],
+    /// which checks their origin.
     fn request(&mut self, stream: u32, request: Arc<Request>, ended: bool) {
         self.stream.open.stage.requests.add_unshared(1);
         if !ended

@@ -15,11 +15,12 @@ const RESERVED_FILES: u64 = 300;
 /// If the limit on open files is low, half of it plus this number is reserved.
 const FEW_RESERVED_FILES: u64 = 8;
 
-/// Maximum number of unauthenticated connections to the peer ports, and of those to the metrics ports.
+/// Maximum number of unauthenticated connections to the peer ports, and of those to the metrics
+/// ports.
 const MAX_UNAUTHENTICATED: usize = 64;
 
-/// Idle time after which TCP keepalive probes are sent, and the time between them. Without them, a client that has
-/// disappeared would keep its connection and its watches forever.
+/// Idle time after which TCP keepalive probes are sent, and the time between them. Without them, a
+/// client that has disappeared would keep its connection and its watches forever.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// Who connects to a port.
@@ -49,8 +50,9 @@ pub(crate) fn client_connections(files: Option<u64>) -> usize {
         .min(Semaphore::MAX_PERMITS)
 }
 
-/// The open unauthenticated connections of a port: to the peer port before a member's hello, and to the metrics port.
-/// Beyond [`MAX_UNAUTHENTICATED`] the oldest is closed, so that silent connections cannot keep members out.
+/// The open unauthenticated connections of a port: to the peer port before a member's hello, and to
+/// the metrics port. Beyond [`MAX_UNAUTHENTICATED`] the oldest is closed, so that silent
+/// connections cannot keep members out.
 #[derive(Default)]
 pub(crate) struct Unauthenticated(Mutex<VecDeque<AbortHandle>>);
 

@@ -9,8 +9,8 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use crate::{ListenUrl, Scheme, Url, limits, unix};
 
-/// Maximum number of connections that wait to be accepted, if the system allows it. When a member restarts, all of its
-/// clients reconnect at once. Source: etcd.
+/// Maximum number of connections that wait to be accepted, if the system allows it. When a member
+/// restarts, all of its clients reconnect at once. Source: etcd.
 const BACKLOG: u32 = 4096;
 
 /// The server cannot listen on a URL.
@@ -45,8 +45,8 @@ enum Socket {
 }
 
 impl Listener {
-    /// Listens on all of `urls`; those that differ only in their scheme share a socket. `reuse_port` lets other
-    /// processes listen on the same ports.
+    /// Listens on all of `urls`; those that differ only in their scheme share a socket.
+    /// `reuse_port` lets other processes listen on the same ports.
     ///
     /// # Errors
     /// [`ListenError`], for the first URL that fails.

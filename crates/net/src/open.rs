@@ -1,7 +1,8 @@
 //! The open connections, with what operators see of each.
 //!
-//! The counters of a connection are changed only by the task that serves it, so they cost no more than an addition.
-//! [`OpenConnections`] is locked when a connection of a client begins and ends, never by a request.
+//! The counters of a connection are changed only by the task that serves it, so they cost no more
+//! than an addition. [`OpenConnections`] is locked when a connection of a client begins and ends,
+//! never by a request.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -85,7 +86,8 @@ impl OpenConnection {
         self.stage.requests.get()
     }
 
-    /// The user of the last request that had one. Pages in a browser share a connection, also after another login.
+    /// The user of the last request that had one. Pages in a browser share a connection, also after
+    /// another login.
     pub fn user(&self) -> Option<Arc<str>> {
         self.last_user().clone()
     }

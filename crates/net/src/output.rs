@@ -1,12 +1,12 @@
 //! Buffered output of an HTTP/1.1 connection: all responses of one poll are sent in one write.
 //!
-//! hyper writes and flushes each response separately. Here, that only fills the buffer. After each poll of the
-//! connection, its task calls [`Output::write_out`].
+//! hyper writes and flushes each response separately. Here, that only fills the buffer. After each
+//! poll of the connection, its task calls [`Output::write_out`].
 //!
-//! PACING-1: the buffer holds at most [`MAX_BYTES`] plus one write. When it is full, the connection waits. A full
-//!     buffer is written at once, as far as the socket takes it.
-//! PACING-2: after every poll of the connection either everything is written and flushed, or the task will be woken
-//!     when the socket has room.
+//! PACING-1: the buffer holds at most [`MAX_BYTES`] plus one write. When it is full, the connection
+//!     waits. A full buffer is written at once, as far as the socket takes it.
+//! PACING-2: after every poll of the connection either everything is written and flushed, or the
+//!     task will be woken when the socket has room.
 //! PACING-3: at most one piece of a [`Paced`] body is buffered.
 
 use std::io;
@@ -21,7 +21,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 const MAX_BYTES: usize = 128 << 10;
 /// A larger buffer is freed once it is written.
 const KEEP_BYTES: usize = 16 << 10;
-/// After a write of this size, more are likely to follow, so the buffer is allocated at its full size.
+/// After a write of this size, more are likely to follow, so the buffer is allocated at its full
+/// size.
 const LARGE_BYTES: usize = 8 << 10;
 
 /// A connection for hyper, which writes into the buffer.
@@ -112,7 +113,8 @@ impl<W: AsyncWrite + Unpin> Output<W> {
     }
 }
 
-/// A body that yields a piece only after the previous one was sent. Otherwise hyper would buffer 400 kB.
+/// A body that yields a piece only after the previous one was sent. Otherwise hyper would buffer
+/// 400 kB.
 pub(crate) struct Paced<B, W> {
     body: B,
     output: Arc<Output<W>>,

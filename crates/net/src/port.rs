@@ -1,4 +1,5 @@
-//! A port of the server: who connects to it, how its connections are limited, and what answers their requests.
+//! A port of the server: who connects to it, how its connections are limited, and what answers
+//! their requests.
 
 use std::sync::Arc;
 
@@ -15,8 +16,9 @@ use crate::tls::{ClientCertificate, Tls};
 
 /// Answers the requests of a port.
 ///
-/// Every request can be answered by [`Self::respond`]. On ports for clients, the most frequent ones are read and
-/// answered as raw bytes: gRPC calls by [`Self::call`], small requests over HTTP/1.1 by [`Self::respond_fast`].
+/// Every request can be answered by [`Self::respond`]. On ports for clients, the most frequent ones
+/// are read and answered as raw bytes: gRPC calls by [`Self::call`], small requests over HTTP/1.1
+/// by [`Self::respond_fast`].
 pub trait Handler: Send + Sync + 'static {
     /// A unary gRPC method.
     type Method: Copy + Send;
@@ -32,8 +34,8 @@ pub trait Handler: Send + Sync + 'static {
     /// The method that a path names, if [`Self::call`] answers it.
     fn method(path: &[u8]) -> Option<Self::Method>;
 
-    /// Whether a method writes. The response to a write is created when the write is applied, so the call must wait
-    /// until there is room for the response.
+    /// Whether a method writes. The response to a write is created when the write is applied, so
+    /// the call must wait until there is room for the response.
     fn is_write(method: Self::Method) -> bool;
 
     /// Answers a gRPC call. `message` includes the header of its gRPC frame.
@@ -48,8 +50,8 @@ pub trait Handler: Send + Sync + 'static {
     /// Reads the first request of `input`.
     fn parse_fast(&self, input: &[u8]) -> Parsed<Self::FastRequest>;
 
-    /// Returns the bytes of the response, and a body if the rest is to be sent in chunks. `is_last` returns whether the
-    /// connection closes after this response.
+    /// Returns the bytes of the response, and a body if the rest is to be sent in chunks. `is_last`
+    /// returns whether the connection closes after this response.
     fn respond_fast(
         &self,
         request: Self::FastRequest,
@@ -96,7 +98,8 @@ pub(crate) enum ConnectionLimit {
 }
 
 impl<H: Handler> Port<H> {
-    /// A port for `role`. `max_streams` is the maximum number of open requests on one HTTP/2 connection.
+    /// A port for `role`. `max_streams` is the maximum number of open requests on one HTTP/2
+    /// connection.
     pub fn new(
         role: Role,
         handler: H,

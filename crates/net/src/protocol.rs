@@ -49,7 +49,8 @@ pub(crate) async fn detect<R: AsyncRead + Unpin>(read: &mut R) -> io::Result<(Pr
     }
 }
 
-/// Returns the first bytes again, then reads the rest of the connection. Informs `stage` when new bytes arrive.
+/// Returns the first bytes again, then reads the rest of the connection. Informs `stage` when new
+/// bytes arrive.
 pub(crate) struct Rewind<R> {
     first: BytesMut,
     read: R,

@@ -1,4 +1,5 @@
-//! Limits how often errors of connections are logged: a client or member that is refused retries several times a second.
+//! Limits how often errors of connections are logged: a client or member that is refused retries
+//! several times a second.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

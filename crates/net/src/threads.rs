@@ -1,8 +1,9 @@
 //! Threads that serve the connections of clients, each with its own runtime.
 //!
-//! A connection stays on one thread, so its tasks need no locks among themselves. Waking a task of another thread costs
-//! a system call, and the member answers many requests at once. So other threads wake connections through the thread's
-//! [`WakeUps`], where only the first of several wake-ups makes the call.
+//! A connection stays on one thread, so its tasks need no locks among themselves. Waking a task of
+//! another thread costs a system call, and the member answers many requests at once. So other
+//! threads wake connections through the thread's [`WakeUps`], where only the first of several
+//! wake-ups makes the call.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -18,8 +19,8 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
 
-/// The threads; by default none, so that connections are served by the tasks that accept them. Dropping this ends the
-/// threads and their connections.
+/// The threads; by default none, so that connections are served by the tasks that accept them.
+/// Dropping this ends the threads and their connections.
 #[derive(Default)]
 pub struct ClientThreads(Vec<ClientThread>);
 

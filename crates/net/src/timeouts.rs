@@ -1,4 +1,5 @@
-//! Limits the time in which the head of a request must arrive, and closes connections that exceed it.
+//! Limits the time in which the head of a request must arrive, and closes connections that exceed
+//! it.
 //!
 //! Idle connections of clients have no time limit.
 
@@ -104,8 +105,8 @@ impl HeadTimeout {
     }
 }
 
-/// Sends `bytes` and closes the connection once the client has read them: closing a socket with unread input may
-/// discard its output.
+/// Sends `bytes` and closes the connection once the client has read them: closing a socket with
+/// unread input may discard its output.
 pub(crate) async fn close_with(mut stream: impl AsyncRead + AsyncWrite + Unpin, bytes: &[u8]) {
     let steps = async {
         stream.write_all(bytes).await?;

@@ -1,7 +1,7 @@
 //! TLS on all ports and to other members.
 //!
-//! A handshake takes as long as a hundred requests, so a separate thread performs all handshakes. Afterwards the
-//! connection moves back to the thread that serves it.
+//! A handshake takes as long as a hundred requests, so a separate thread performs all handshakes.
+//! Afterwards the connection moves back to the thread that serves it.
 //!
 //! TLS-1: no connection is served before the other side's certificate is verified.
 //!
@@ -81,8 +81,8 @@ impl Tls {
         Ok(())
     }
 
-    /// Reads the files that the settings name, and creates missing self-signed certificates for the hosts of the client
-    /// and peer URLs. They are kept in `fixtures` of the data directory.
+    /// Reads the files that the settings name, and creates missing self-signed certificates for the
+    /// hosts of the client and peer URLs. They are kept in `fixtures` of the data directory.
     ///
     /// # Errors
     /// [`TlsError`].
@@ -124,7 +124,8 @@ impl Tls {
         Self::load(&settings, Path::new(""), [&[], &[]])
     }
 
-    /// As [`Self::outgoing`], without a certificate, and with the authorities that the system trusts.
+    /// As [`Self::outgoing`], without a certificate, and with the authorities that the system
+    /// trusts.
     pub fn anonymous() -> Arc<Self> {
         let opened = Self::outgoing(Transport::default());
         opened.expect("no setting names a file")
@@ -177,8 +178,8 @@ impl Tls {
         endpoints.flat_map(Endpoint::certificates).collect()
     }
 
-    /// Warnings about certificates that are not valid for the hosts that this member advertises to clients and to other
-    /// members.
+    /// Warnings about certificates that are not valid for the hosts that this member advertises to
+    /// clients and to other members.
     pub fn wrong_hosts(&self, client_urls: &[Url], peer_urls: &[Url]) -> Vec<String> {
         let clients = self.clients.as_ref();
         let clients = clients.and_then(|endpoint| endpoint.wrong_hosts(client_urls));

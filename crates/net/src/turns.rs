@@ -1,4 +1,5 @@
-//! Lets long reads on a thread take turns, so that a short request waits behind one of them, however many there are.
+//! Lets long reads on a thread take turns, so that a short request waits behind one of them,
+//! however many there are.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -9,7 +10,8 @@ use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
 thread_local! {
-    /// The long reads that wait for their turn on this thread, or `None` if the next one need not wait.
+    /// The long reads that wait for their turn on this thread, or `None` if the next one need not
+    /// wait.
     static WAITING: RefCell<Option<VecDeque<oneshot::Sender<()>>>> = const { RefCell::new(None) };
     static GATE: Cell<Gate> = const { Cell::new(Gate::Open) };
 }
@@ -42,8 +44,8 @@ pub(crate) fn is_paused() -> bool {
     GATE.get() == Gate::Reached
 }
 
-/// Gives the waiting reads their turns, in a task of its own: a connection's tasks may pause while its client does not
-/// read.
+/// Gives the waiting reads their turns, in a task of its own: a connection's tasks may pause while
+/// its client does not read.
 struct Turns;
 
 /// Waits until this thread can begin another long read, which must not wait for anything itself.

@@ -1,7 +1,8 @@
 //! Unix sockets, for clients and members on the same machine.
 //!
-//! Connections are converted to `TcpStream`. Reading, writing, peeking and shutting down use the same system calls for
-//! both kinds of sockets, and options that only TCP has (keepalive, no delay) fail harmlessly.
+//! Connections are converted to `TcpStream`. Reading, writing, peeking and shutting down use the
+//! same system calls for both kinds of sockets, and options that only TCP has (keepalive, no delay)
+//! fail harmlessly.
 
 use std::fs;
 use std::io;

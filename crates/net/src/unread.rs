@@ -1,7 +1,8 @@
-//! The bytes of responses that a connection's client has not read yet, and when to close the connection because of them.
+//! The bytes of responses that a connection's client has not read yet, and when to close the
+//! connection because of them.
 //!
-//! UNREAD-1: while [`MAX_UNREAD_BYTES`] wait in all, a connection with a long response is closed if its client reads
-//!     nothing for [`STALL_TIMEOUT`]. At twice that, it is closed at once.
+//! UNREAD-1: while [`MAX_UNREAD_BYTES`] wait in all, a connection with a long response is closed if
+//!     its client reads nothing for [`STALL_TIMEOUT`]. At twice that, it is closed at once.
 
 use std::io;
 use std::pin::Pin;
@@ -13,14 +14,15 @@ use tokio::time::{Sleep, sleep};
 
 use crate::Counters;
 
-/// Total number of unread bytes at which each HTTP/2 connection is limited to one response at a time, and stalled
-/// connections are closed.
+/// Total number of unread bytes at which each HTTP/2 connection is limited to one response at a
+/// time, and stalled connections are closed.
 pub const MAX_UNREAD_BYTES: u64 = 256 << 20;
 /// Connections with fewer unread bytes are not closed.
 pub(crate) const LONG_BYTES: usize = 64 << 10;
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Number of unread bytes of one connection. Included in the total of all connections until this is dropped.
+/// Number of unread bytes of one connection. Included in the total of all connections until this is
+/// dropped.
 pub struct Unread {
     counters: Arc<Counters>,
     bytes: usize,

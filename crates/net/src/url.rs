@@ -47,8 +47,8 @@ pub enum Scheme {
 
 /// An address at which a member listens, or which it advertises to clients and members.
 ///
-/// Displayed as written, since member IDs are hashes of that text. Only the scheme, as in etcd, and IPv6 addresses
-/// are normalized, so that equal addresses are equal texts.
+/// Displayed as written, since member IDs are hashes of that text. Only the scheme, as in etcd, and
+/// IPv6 addresses are normalized, so that equal addresses are equal texts.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Url {
     /// How to connect.
@@ -125,8 +125,8 @@ impl Url {
         sorted(items.filter(|item| !item.is_empty()))
     }
 
-    /// The host name for which the server's certificate must be valid. For a unix socket it is the name of its file, as
-    /// in etcd's clients.
+    /// The host name for which the server's certificate must be valid. For a unix socket it is the
+    /// name of its file, as in etcd's clients.
     pub fn server_name(&self) -> &str {
         if self.scheme.is_unix() {
             let file = self.host.rsplit('/').next().unwrap_or_default();
@@ -152,7 +152,8 @@ fn sorted<'a>(texts: impl Iterator<Item = &'a str>) -> Result<Vec<Url>, UrlError
     Ok(urls)
 }
 
-/// Scheme and path of a unix socket's URL: `unix:///absolute`, `unix://relative` or `unix:/absolute`.
+/// Scheme and path of a unix socket's URL: `unix:///absolute`, `unix://relative` or
+/// `unix:/absolute`.
 fn unix(text: &str) -> Option<(Scheme, &str)> {
     let (scheme, path) = text.split_once(':')?;
     let scheme = match scheme.to_ascii_lowercase().as_str() {

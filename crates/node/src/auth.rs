@@ -1,11 +1,13 @@
 //! Authenticates clients.
 //!
-//! Supports simple tokens ([`tokens`]), JSON Web Tokens ([`jwt`]), passwords ([`passwords`]) and the common names of
-//! client certificates. `quorate_store::auth` decides what a user may do.
+//! Supports simple tokens ([`tokens`]), JSON Web Tokens ([`jwt`]), passwords ([`passwords`]) and
+//! the common names of client certificates. `quorate_store::auth` decides what a user may do.
 //!
 //! Costs are bounded:
-//! - While authentication is disabled, a call only checks whether it has a token, and reads one atomic flag.
-//! - bcrypt never runs on a connection's thread, and runs once for all requests with the same user and password.
+//! - While authentication is disabled, a call only checks whether it has a token, and reads one
+//!   atomic flag.
+//! - bcrypt never runs on a connection's thread, and runs once for all requests with the same user
+//!   and password.
 //! - A flood of wrong passwords delays other clients by a few comparisons at most ([`queue`]).
 //!
 //! Source: docs/spec/v3-api.md §1.3, §2.10.
@@ -67,7 +69,8 @@ impl Caller {
         }
     }
 
-    /// Whether the call has a token. If so, authentication may be enabled although this member does not know it yet.
+    /// Whether the call has a token. If so, authentication may be enabled although this member does
+    /// not know it yet.
     pub fn has_token(&self) -> bool {
         self.token.is_some()
     }
@@ -98,7 +101,8 @@ impl Identities {
         self.enabled.load(Ordering::Relaxed)
     }
 
-    /// Updates the flag from the applied state. Called before the write lock of that state is released.
+    /// Updates the flag from the applied state. Called before the write lock of that state is
+    /// released.
     pub(crate) fn follow(&self, auth: &Auth) {
         if self.is_enabled() != auth.is_enabled() {
             self.enabled.store(auth.is_enabled(), Ordering::Relaxed);
@@ -114,7 +118,8 @@ impl Identities {
 
     /// Identifies a caller from this member's applied state.
     ///
-    /// Returns `None` for an invalid or expired token, and if this member has not applied the login yet.
+    /// Returns `None` for an invalid or expired token, and if this member has not applied the login
+    /// yet.
     pub fn of(&self, caller: &Caller, auth: &Auth) -> Option<Requester> {
         if !auth.is_enabled() {
             return Some(Requester::Anonymous);

@@ -59,8 +59,8 @@ impl Cluster {
         self.member.with(|member| member.consensus().status())
     }
 
-    /// Transfers leadership if this member is the leader and another one can take over, so that the cluster need not
-    /// wait for an election timeout when this member stops.
+    /// Transfers leadership if this member is the leader and another one can take over, so that the
+    /// cluster need not wait for an election timeout when this member stops.
     pub async fn hand_over(&self) {
         if !self.with_member(|member, now| member.consensus().successors(now).is_empty()) {
             self.inbox.step(Input::HandOver);
@@ -71,7 +71,8 @@ impl Cluster {
         }
     }
 
-    /// Transfers leadership from this member to another one. Returns whether that succeeded in time.
+    /// Transfers leadership from this member to another one. Returns whether that succeeded in
+    /// time.
     pub async fn transfer(&self, member: u64, within: Duration) -> bool {
         self.inbox.step(Input::Transfer { member });
         self.wait_for_leader(|leader| leader == Some(member), within)
@@ -110,7 +111,8 @@ impl Cluster {
         self.leadership.known_for()
     }
 
-    /// Whether this is an initial member of a cluster that has never had a leader, as far as it knows.
+    /// Whether this is an initial member of a cluster that has never had a leader, as far as it
+    /// knows.
     pub fn has_never_had_leader(&self) -> bool {
         self.with_member(|member, _| handshake::has_never_had_leader(member.consensus()))
     }

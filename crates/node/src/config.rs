@@ -22,8 +22,8 @@ pub struct Config {
     pub advertise_peer_urls: Vec<Url>,
     /// The listeners that other machines can connect to. Used only in the status.
     pub network_listeners: Vec<Listener>,
-    /// Flags for `quorate util import` that match these settings, each preceded by a space. Used only in error
-    /// messages.
+    /// Flags for `quorate util import` that match these settings, each preceded by a space. Used
+    /// only in error messages.
     pub import_flags: String,
     /// Authentication of users.
     pub logins: LoginConfig,
@@ -43,7 +43,8 @@ pub struct Config {
     pub heartbeat_interval: Duration,
     /// Time without a leader before an election: 5 heartbeats to 50 s.
     pub election_timeout: Duration,
-    /// How long a leader may delay entries for followers that no request waits for: zero to one heartbeat interval.
+    /// How long a leader may delay entries for followers that no request waits for: zero to one
+    /// heartbeat interval.
     pub replication_delay: Duration,
     /// Maximum length of new log segments. It is raised to 4 MiB, or to fit the longest request.
     pub max_segment_bytes: u32,
@@ -111,8 +112,8 @@ pub struct JwtKeys {
     pub method: Algorithm,
     /// A PEM file with the public key. `None`: it is derived from the private key.
     pub public: Option<PathBuf>,
-    /// A PEM file with the private key, or a file with the secret of an HMAC method (HS256 and others). `None`: no
-    /// logins on this member.
+    /// A PEM file with the private key, or a file with the secret of an HMAC method (HS256 and
+    /// others). `None`: no logins on this member.
     pub private: Option<PathBuf>,
     /// How long a token is valid.
     pub ttl: Duration,

@@ -2,8 +2,8 @@
 //!
 //! `lost+found` is ignored, because a data directory may be a mount point.
 //!
-//! DATADIR-1: a new directory counts as a data directory only once its identity file exists. That file is moved into
-//!     place last.
+//! DATADIR-1: a new directory counts as a data directory only once its identity file exists. That
+//!     file is moved into place last.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -119,7 +119,8 @@ pub fn check(path: &Path) -> Result<(), NotDataDir> {
     })
 }
 
-/// Whether etcd has used the directory. One of the parts is enough: etcd's log may be elsewhere (`--wal-dir`).
+/// Whether etcd has used the directory. One of the parts is enough: etcd's log may be elsewhere
+/// (`--wal-dir`).
 pub(crate) fn is_of_etcd(path: &Path) -> bool {
     let parts = ["member/wal", "member/snap"];
     parts.iter().any(|part| path.join(part).exists())
@@ -140,7 +141,8 @@ fn check_unused(path: &Path) -> Result<(), CreateError> {
     Ok(())
 }
 
-/// Creates the data directory `path`, with its parents. `write` writes the files into the directory that it is given.
+/// Creates the data directory `path`, with its parents. `write` writes the files into the directory
+/// that it is given.
 ///
 /// # Errors
 /// [`CreateError`] and those of `write`. Everything that was created is then removed.
@@ -156,7 +158,8 @@ pub fn create<T, E: From<CreateError>>(
         Ok(written)
     });
     if written.is_err() {
-        // Ignore further errors: the caller reports the first one, and the operator can remove leftovers.
+        // Ignore further errors: the caller reports the first one, and the operator can remove
+        // leftovers.
         let _ = fs::remove_dir_all(&unfinished);
         if is_new {
             let _ = fs::remove_dir_all(path);

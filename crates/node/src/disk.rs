@@ -1,7 +1,8 @@
-//! The data directory on a real disk: files, the thread that writes the log, and mapped segments for readers.
+//! The data directory on a real disk: files, the thread that writes the log, and mapped segments
+//! for readers.
 //!
-//! Owns system calls, threads and the directory's lock. `quorate_log` defines the format of the files, and
-//! `quorate_member` decides when to write them.
+//! Owns system calls, threads and the directory's lock. `quorate_log` defines the format of the
+//! files, and `quorate_member` decides when to write them.
 
 mod files;
 mod fs;

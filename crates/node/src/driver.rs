@@ -1,7 +1,8 @@
 //! Runs the `Member`: passes inputs to it, and performs its effects in order.
 //!
-//! One task of the main thread. A turn takes all waiting input, so the requests of a turn form one batch. The `Member`
-//! makes all decisions. A panic of the `Member` or the state machine stops the member.
+//! One task of the main thread. A turn takes all waiting input, so the requests of a turn form one
+//! batch. The `Member` makes all decisions. A panic of the `Member` or the state machine stops the
+//! member.
 
 mod apply;
 mod publish;
@@ -87,7 +88,8 @@ impl Driver {
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut flush, mut awaits_flush) = (pin!(sleep(Duration::ZERO)), false);
         loop {
-            // Not moved when its append is sent early: setting a timer costs more than a needless turn.
+            // Not moved when its append is sent early: setting a timer costs more than a needless
+            // turn.
             if !awaits_flush
                 && let Some(due) = self
                     .cluster

@@ -105,8 +105,9 @@ impl Inbox {
         self.wake.notified().await;
     }
 
-    /// Wakes the driver for the first request of its next turn. If that runs on another thread, the other tasks of this
-    /// thread run first: their requests join the turn, so a wake-up serves many.
+    /// Wakes the driver for the first request of its next turn. If that runs on another thread, the
+    /// other tasks of this thread run first: their requests join the turn, so a wake-up serves
+    /// many.
     pub(crate) fn request_turn(self: &Arc<Self>) {
         if std::thread::current().id() == self.driver_thread || Handle::try_current().is_err() {
             return self.wake.notify_one();

@@ -1,4 +1,5 @@
-//! The status that a member reports about itself to operators, and to other members on their behalf.
+//! The status that a member reports about itself to operators, and to other members on their
+//! behalf.
 //!
 //! The message is that of the API, so members of different versions can read it.
 
@@ -32,7 +33,8 @@ const DAY_S: i64 = 24 * 60 * 60;
 pub struct PeerStatus {
     /// `None` if its version cannot report it.
     pub status: Option<MemberStatus>,
-    /// By how many milliseconds its clock is ahead of this member's; 0 if the difference is within the round trip.
+    /// By how many milliseconds its clock is ahead of this member's; 0 if the difference is within
+    /// the round trip.
     pub clock_ahead_ms: i64,
 }
 
@@ -134,7 +136,8 @@ impl Inspector {
     }
 }
 
-/// By how much a clock is ahead that was read between two times of this member's clock, all in milliseconds.
+/// By how much a clock is ahead that was read between two times of this member's clock, all in
+/// milliseconds.
 fn clock_ahead(theirs: u64, sent_ms: u64, received_ms: u64) -> i64 {
     if theirs == 0 || (sent_ms..=received_ms).contains(&theirs) {
         return 0;

@@ -69,8 +69,8 @@ impl Leadership {
         is_found
     }
 
-    /// Whether a request probably failed because the leader was lost: a new leader was found within two election
-    /// timeouts after the request.
+    /// Whether a request probably failed because the leader was lost: a new leader was found within
+    /// two election timeouts after the request.
     pub(super) fn was_between(&self, requested_at: Instant, election: Duration) -> bool {
         let found = self.seen().found;
         found.is_some_and(|found| requested_at < found && found < requested_at + 2 * election)

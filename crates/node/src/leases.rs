@@ -176,8 +176,8 @@ impl Leases {
         })
     }
 
-    /// Asks the leader, and repeats the request until an answer arrives or the request times out. The leader may change
-    /// in the meantime.
+    /// Asks the leader, and repeats the request until an answer arrives or the request times out.
+    /// The leader may change in the meantime.
     async fn request_from_leader(
         &self,
         kind: RequestKind,

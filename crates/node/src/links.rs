@@ -1,8 +1,8 @@
 //! Connections to the other members: one each, for outgoing frames.
 //!
-//! Frames from a member arrive on the connection that it opened. A link that is down drops frames, and the consensus layer is
-//! informed. A link that is up delivers them in order. Its queue is limited, so a peer that does not read uses bounded
-//! memory.
+//! Frames from a member arrive on the connection that it opened. A link that is down drops frames,
+//! and the consensus layer is informed. A link that is up delivers them in order. Its queue is
+//! limited, so a peer that does not read uses bounded memory.
 
 mod requests;
 
@@ -75,7 +75,8 @@ struct Queue {
 }
 
 impl Links {
-    /// Keeps links to these members only, with their peer URLs. `dial` starts the task of a new one.
+    /// Keeps links to these members only, with their peer URLs. `dial` starts the task of a new
+    /// one.
     pub(crate) fn set(
         &self,
         members: &[(u64, Vec<String>)],

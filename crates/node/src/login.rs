@@ -1,7 +1,7 @@
 //! Identifies clients and logs them in.
 //!
-//! This member may lag behind the cluster: another one may have processed a login, or changed a password or a
-//! permission. So before a client is refused, the member catches up and checks again.
+//! This member may lag behind the cluster: another one may have processed a login, or changed a
+//! password or a permission. So before a client is refused, the member catches up and checks again.
 
 use std::sync::Arc;
 
@@ -59,8 +59,8 @@ impl Logins {
                 .view(|store| self.identities.of(caller, store.auth()))
         };
         if !self.identities.is_enabled() {
-            // This member may not know yet that authentication was enabled. Without a leader, its own
-            // state decides.
+            // This member may not know yet that authentication was enabled. Without a leader, its
+            // own state decides.
             let _ = self.reader.read_index().await;
         }
         let requester = match known().await {

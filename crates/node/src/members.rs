@@ -27,7 +27,8 @@ impl Members {
         self.admission.is_removed().await
     }
 
-    /// Whether this member is a learner, which serves only some requests. A joining voter serves all.
+    /// Whether this member is a learner, which serves only some requests. A joining voter serves
+    /// all.
     pub fn is_learner(&self) -> bool {
         self.state.is_learner.load(Ordering::Relaxed)
     }
@@ -49,8 +50,8 @@ impl Members {
             .await
         {
             Ok(outcome) => Ok(outcome.result.map(drop)),
-            // The others may no longer send the entry to the removed member. It then learns of its removal when they
-            // refuse its connection.
+            // The others may no longer send the entry to the removed member. It then learns of its
+            // removal when they refuse its connection.
             Err(_) if removes_itself && self.admission.is_removed().await => Ok(Ok(())),
             Err(error) => Err(error),
         }
@@ -61,7 +62,8 @@ impl Members {
         u64::from_ne_bytes(random()).max(1)
     }
 
-    /// The change that adds a member with these peer URLs. A joining voter gets its vote once it has caught up.
+    /// The change that adds a member with these peer URLs. A joining voter gets its vote once it
+    /// has caught up.
     pub fn addition(&self, urls: &[Url], is_learner: bool) -> MemberChange {
         MemberChange::Add {
             peer_urls: urls.iter().map(Url::to_string).collect(),

@@ -1,7 +1,7 @@
 //! The counters of a member since its start.
 //!
-//! Counting is one relaxed atomic addition. This module uses no other module of the crate except `trace`:
-//! `quorate_api::admin` renders `/metrics` from these counters and the state of the node.
+//! Counting is one relaxed atomic addition. This module uses no other module of the crate except
+//! `trace`: `quorate_api::admin` renders `/metrics` from these counters and the state of the node.
 
 #![allow(missing_docs, reason = "a counter's name says what it counts")]
 
@@ -50,7 +50,8 @@ pub struct Metrics {
     pub leases_renewed: Counter,
     /// Range requests that were served without the log.
     pub ranges: Counter,
-    /// The time that reading took for failed and for successful ranges, without waiting for the log.
+    /// The time that reading took for failed and for successful ranges, without waiting for the
+    /// log.
     pub range_times: [StepTimes; 2],
     pub events_sent: Counter,
     pub watch_streams: Arc<Counter>,
@@ -119,7 +120,8 @@ impl Metrics {
     }
 }
 
-/// Durations of syncs, in the buckets of etcd's `etcd_disk_wal_fsync_duration_seconds`: 1 ms to 8 s.
+/// Durations of syncs, in the buckets of etcd's `etcd_disk_wal_fsync_duration_seconds`: 1 ms to 8
+/// s.
 type SyncTimes = Histogram<Doubling<1_000, 14>>;
 
 /// Writes through one handle of the data directory.

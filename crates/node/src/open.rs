@@ -36,7 +36,8 @@ pub use member_dir::{MemberDir, Plan, common_command_bytes};
 pub use quorate_member::handshake::ForceError;
 use quorate_net::tls::Tls;
 
-/// Applied entries kept in memory for members that lag slightly, in bytes. Older ones are read from the log.
+/// Applied entries kept in memory for members that lag slightly, in bytes. Older ones are read from
+/// the log.
 const RECENT_BYTES: usize = 1 << 20;
 /// Applied entries that a member can still send after a restart, in bytes.
 const REPLAY_BYTES: u64 = 16 << 20;
@@ -79,7 +80,8 @@ impl Running {
             others,
         } = dir;
         let mut identity = identity.expect("the caller has created a member");
-        // Half of the memory is expected to cache the log. The other half is for the index and for requests.
+        // Half of the memory is expected to cache the log. The other half is for the index and for
+        // requests.
         let resident_bytes = quorate_os::memory_limit_bytes() / 2;
         let segments = Segments::open(&disk, resident_bytes).map_err(LogError::from)?;
 

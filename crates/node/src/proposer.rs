@@ -44,7 +44,8 @@ pub struct Proposer {
 }
 
 impl Proposer {
-    /// Proposes a write on behalf of a client or, with [`Requester::Member`], of this member itself.
+    /// Proposes a write on behalf of a client or, with [`Requester::Member`], of this member
+    /// itself.
     ///
     /// # Errors
     /// [`Unavailable`]; after [`Unavailable::TimedOut`] or [`Unavailable::Stopped`] the write may

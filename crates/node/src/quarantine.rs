@@ -1,9 +1,10 @@
 //! Stops serving clients from a state that may be wrong, until it is rebuilt.
 //!
-//! New requests are refused. Requests in progress wait, so a watch resumes at its last position. `quorate_member`
-//! decides when a quarantine begins and ends (`consensus::repair`).
+//! New requests are refused. Requests in progress wait, so a watch resumes at its last position.
+//! `quorate_member` decides when a quarantine begins and ends (`consensus::repair`).
 //!
-//! During a quarantine, no task reads state or values for a client, and no watch hub learns of changes.
+//! During a quarantine, no task reads state or values for a client, and no watch hub learns of
+//! changes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};

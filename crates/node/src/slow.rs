@@ -1,7 +1,8 @@
 //! Says which step delayed a slow request.
 //!
-//! [`LastLong`](super::metrics::LastLong) has the last long occurrence of each step. A slow request is attributed to the
-//! step that took most of its time, so a request that is not slow costs nothing.
+//! [`LastLong`](super::metrics::LastLong) has the last long occurrence of each step. A slow request
+//! is attributed to the step that took most of its time, so a request that is not slow costs
+//! nothing.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -23,7 +24,8 @@ pub struct SlowRequests {
 }
 
 impl SlowRequests {
-    /// Logs a request if it took long. Logs at most one request per second, and how many others were slow.
+    /// Logs a request if it took long. Logs at most one request per second, and how many others
+    /// were slow.
     pub fn report_if_slow(&self, request: &str, took: Duration) {
         if took < self.process.config().slow_request {
             return;

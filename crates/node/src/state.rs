@@ -24,11 +24,12 @@ const NEVER_POISONED: &str = "a panic while applying ends the process";
 /// The applied state of this member. Only the driver applies commands to it.
 pub struct State {
     state_machine: RwLock<StateMachine>,
-    /// Held by a writer that waits for `state_machine`, so that new readers wait behind it. `RwLock` alone lets threads that read
-    /// without pause keep a writer waiting for hundreds of milliseconds.
+    /// Held by a writer that waits for `state_machine`, so that new readers wait behind it.
+    /// `RwLock` alone lets threads that read without pause keep a writer waiting for hundreds of
+    /// milliseconds.
     writer_waits: Mutex<()>,
-    /// Held while values are copied within the log, until the state machine refers to the copies. Locked before the
-    /// machine, and never by the driver.
+    /// Held while values are copied within the log, until the state machine refers to the copies.
+    /// Locked before the machine, and never by the driver.
     copies: Mutex<()>,
     pub(crate) log: LogQueue,
     pub(crate) segments: Arc<Segments>,
@@ -130,8 +131,8 @@ impl State {
         self.copies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Appends copies of values to the log and, once they are durable, updates their places in the state; `None` if the
-    /// member stops.
+    /// Appends copies of values to the log and, once they are durable, updates their places in the
+    /// state; `None` if the member stops.
     pub(super) fn relocate(
         &self,
         thread: &mut Unlocked,
@@ -157,7 +158,8 @@ impl State {
         }
     }
 
-    /// Refuses new requests that read keys while some are missing, because another cluster is still being copied.
+    /// Refuses new requests that read keys while some are missing, because another cluster is still
+    /// being copied.
     ///
     /// # Errors
     /// [`Unavailable::Incomplete`], and those of [`Self::admit`].

@@ -1,7 +1,8 @@
 //! Slows down a thread that reads the whole state.
 //!
-//! After each read, the thread sleeps for longer the more requests arrived since the last read. Otherwise it would
-//! compete with them for the cores and the lock of the state machine. On an idle member it runs at full speed.
+//! After each read, the thread sleeps for longer the more requests arrived since the last read.
+//! Otherwise it would compete with them for the cores and the lock of the state machine. On an idle
+//! member it runs at full speed.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -11,7 +12,8 @@ use crate::metrics::Metrics;
 
 /// Sleep per request: about ten times what a request costs.
 const PAUSE_PER_REQUEST: Duration = Duration::from_micros(400);
-/// Longest sleep after a read. A snapshot reads 64 KiB of values at a time, so its rate stays above 20 MiB/s.
+/// Longest sleep after a read. A snapshot reads 64 KiB of values at a time, so its rate stays above
+/// 20 MiB/s.
 const LONGEST_PAUSE: Duration = Duration::from_millis(2);
 
 /// Throttles a thread by the number of requests since its last sleep.

@@ -1,8 +1,9 @@
 //! Traces of client requests, by OpenTelemetry.
 //!
-//! [`Tracer`] starts the span of a request. [`RequestSpan::run`] makes it the current one while the request runs, so that
-//! the steps of the request find it. A step becomes a child span once it has ended. If tracing is disabled, there is no
-//! [`Tracer`], and each step costs one branch. `quorate::traces` sends the spans.
+//! [`Tracer`] starts the span of a request. [`RequestSpan::run`] makes it the current one while the
+//! request runs, so that the steps of the request find it. A step becomes a child span once it has
+//! ended. If tracing is disabled, there is no [`Tracer`], and each step costs one branch.
+//! `quorate::traces` sends the spans.
 //!
 //! Source: OpenTelemetry's semantic conventions for RPC and HTTP, in the version of etcd 3.7.
 
@@ -57,7 +58,8 @@ impl Tracer {
         Self(global::tracer("quorate"))
     }
 
-    /// Starts the span of a gRPC call, in the trace that its headers name. Returns `None` if it is not sampled.
+    /// Starts the span of a gRPC call, in the trace that its headers name. Returns `None` if it is
+    /// not sampled.
     pub fn call<'a>(
         &self,
         service: &str,
@@ -73,7 +75,8 @@ impl Tracer {
         })
     }
 
-    /// Starts the span of an HTTP request, in the trace that its headers name. Returns `None` if it is not sampled.
+    /// Starts the span of an HTTP request, in the trace that its headers name. Returns `None` if it
+    /// is not sampled.
     ///
     /// `route` is the part of `path` that selects what answers.
     pub fn http<'a>(

@@ -1,6 +1,7 @@
 //! Proposals that wait for an answer.
 //!
-//! Proposals are numbered consecutively, so a counter minus the first one is an index into the queue.
+//! Proposals are numbered consecutively, so a counter minus the first one is an index into the
+//! queue.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -99,7 +100,8 @@ impl Waiters {
         }
     }
 
-    /// Fails the requests that timed out. Returns the last counter before the oldest open request, if it changed.
+    /// Fails the requests that timed out. Returns the last counter before the oldest open request,
+    /// if it changed.
     pub(super) fn expire(&mut self, now: Instant) -> Option<u64> {
         let first = self.first;
         while let Some(slot) = self.slots.front()

@@ -1,7 +1,7 @@
 //! Frames on a connection between members: length, checksum, bytes.
 //!
-//! The checksum detects corruption by the network. Otherwise corrupt entries would reach the log and get a valid
-//! checksum there (P6).
+//! The checksum detects corruption by the network. Otherwise corrupt entries would reach the log
+//! and get a valid checksum there (P6).
 
 use std::io;
 

@@ -1,7 +1,8 @@
 //! Conversions between protobuf messages and the types of the store (feature `store`).
 //!
-//! Requests become commands and reads, or are refused. Checks that need no state are made here, in etcd's order where
-//! the order affects the answer. Keys and values are not copied: they are slices of the receive buffer.
+//! Requests become commands and reads, or are refused. Checks that need no state are made here, in
+//! etcd's order where the order affects the answer. Keys and values are not copied: they are slices
+//! of the receive buffer.
 //!
 //! Source: docs/spec/v3-api.md §2.2 to §2.5.
 
@@ -71,8 +72,8 @@ pub fn delete(request: DeleteRangeRequest) -> Result<command::DeleteRange, Refus
 /// A transaction with its nested transactions.
 ///
 /// # Errors
-/// [`Refusal`] for the first operation that is invalid, for more operations than `limits` allows, and for two
-/// writes to one key.
+/// [`Refusal`] for the first operation that is invalid, for more operations than `limits` allows,
+/// and for two writes to one key.
 pub fn txn(request: TxnRequest, limits: Limits) -> Result<command::Txn, Refusal> {
     let txn = level(request, limits.max_txn_ops)?;
     txn.check(limits)?;
@@ -119,7 +120,8 @@ fn op(request: RequestOp, budget: usize) -> Result<Op, Refusal> {
     })
 }
 
-/// A comparison. As in etcd, an unknown target is equal to any value, and an unknown result always holds.
+/// A comparison. As in etcd, an unknown target is equal to any value, and an unknown result always
+/// holds.
 fn comparison(request: Compare) -> Result<command::Compare, Refusal> {
     let result = CompareResult::try_from(request.result);
     let target = CompareTarget::try_from(request.target);

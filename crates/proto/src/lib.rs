@@ -1,7 +1,8 @@
-//! etcd's v3 API and our own service: messages, service traits and clients, generated from `proto/*.proto`.
+//! etcd's v3 API and our own service: messages, service traits and clients, generated from
+//! `proto/*.proto`.
 //!
-//! Every `bytes` field is a [`bytes::Bytes`] that shares the receive buffer: copy it to keep it for long.
-//! With the feature `store`, [`convert`] maps messages to the types of `quorate-store`.
+//! Every `bytes` field is a [`bytes::Bytes`] that shares the receive buffer: copy it to keep it for
+//! long. With the feature `store`, [`convert`] maps messages to the types of `quorate-store`.
 
 // Generated from the .proto files, where the comments are.
 #![allow(missing_docs, clippy::all)]
@@ -18,7 +19,8 @@ pub mod method;
 #[warn(missing_docs, clippy::all)]
 pub mod time;
 
-/// All of the .proto files as a `FileDescriptorSet`, for the JSON gateway, which finds fields by their names.
+/// All of the .proto files as a `FileDescriptorSet`, for the JSON gateway, which finds fields by
+/// their names.
 pub const DESCRIPTORS: &[u8] = include_bytes!("../descriptors.binpb");
 
 /// The request of a method that takes one message and returns one.

@@ -1,7 +1,8 @@
 //! A contender for a lock or for leadership. Both work in the same way.
 //!
-//! Each contender creates a key `NAME/LEASE`, which is deleted when its lease ends. The contender with the oldest key
-//! is the holder. Each other one waits until the key just before its own is deleted, so a release wakes only one.
+//! Each contender creates a key `NAME/LEASE`, which is deleted when its lease ends. The contender
+//! with the oldest key is the holder. Each other one waits until the key just before its own is
+//! deleted, so a release wakes only one.
 
 use bytes::Bytes;
 
@@ -24,8 +25,8 @@ pub struct Contender {
 pub enum Next {
     /// Send this request, and pass the response to [`Contender::next`].
     Send(Txn),
-    /// Watch `key` from revision `from` on. When it is deleted, or if `from` is compacted, send [`Contender::check`].
-    /// Sending it too early is harmless.
+    /// Watch `key` from revision `from` on. When it is deleted, or if `from` is compacted, send
+    /// [`Contender::check`]. Sending it too early is harmless.
     Wait {
         /// The key just before the contender's own.
         key: Bytes,
@@ -34,7 +35,8 @@ pub enum Next {
     },
     /// The contender is the holder.
     Acquired(LockGrant),
-    /// Its key is deleted: the lease expired, or a client deleted the key. The contender may start again.
+    /// Its key is deleted: the lease expired, or a client deleted the key. The contender may start
+    /// again.
     Lost,
 }
 
@@ -43,18 +45,21 @@ pub enum Next {
 pub struct LockGrant {
     /// The holder's key. The lock is held as long as this exists with the same create revision.
     pub key: Bytes,
-    /// The key's create revision. It is the fencing token: greater than that of every earlier holder.
+    /// The key's create revision. It is the fencing token: greater than that of every earlier
+    /// holder.
     pub revision: i64,
 }
 
 impl Contender {
-    /// Contends for the lock with this name. If `lease` already holds the lock, the contender gets it immediately.
+    /// Contends for the lock with this name. If `lease` already holds the lock, the contender gets
+    /// it immediately.
     #[must_use]
     pub fn lock(name: &[u8], lease: i64) -> Self {
         Self::new(name, lease, None)
     }
 
-    /// Contends in the election with this name. `proposal` is the value that others read if it wins.
+    /// Contends in the election with this name. `proposal` is the value that others read if it
+    /// wins.
     #[must_use]
     pub fn campaign(name: &[u8], lease: i64, proposal: Bytes) -> Self {
         Self::new(name, lease, Some(proposal))
@@ -91,7 +96,8 @@ impl Contender {
         }
     }
 
-    /// The request after waiting. It checks whether the contender's key still exists, and which key is before it.
+    /// The request after waiting. It checks whether the contender's key still exists, and which key
+    /// is before it.
     #[must_use]
     pub fn check(&self) -> Txn {
         let before = Op::Newest {
@@ -149,11 +155,11 @@ impl Contender {
         &self.key
     }
 
-    /// The request to leave the queue, for a contender that stops waiting. `seen` is the response to [`Self::check`].
-    /// If the request fails (`succeeded` is false), send [`Self::check`] again.
+    /// The request to leave the queue, for a contender that stops waiting. `seen` is the response
+    /// to [`Self::check`]. If the request fails (`succeeded` is false), send [`Self::check`] again.
     ///
-    /// `None` if the contender is not in the queue, or has become the holder: another call with the same lease may
-    /// rely on the lock.
+    /// `None` if the contender is not in the queue, or has become the holder: another call with the
+    /// same lease may rely on the lock.
     #[must_use]
     pub fn withdraw(&self, seen: &TxnResponse) -> Option<Txn> {
         let before = seen.rows.last()?.as_ref()?;
@@ -172,8 +178,8 @@ impl Contender {
 }
 
 impl LockGrant {
-    /// Makes a transaction fail once the lock is lost. Add it to the comparisons of each write that the lock
-    /// protects. Then a client whose lease expired while it was paused cannot write.
+    /// Makes a transaction fail once the lock is lost. Add it to the comparisons of each write that
+    /// the lock protects. Then a client whose lease expired while it was paused cannot write.
     #[must_use]
     pub fn guard(&self) -> Compare {
         Compare::Created(self.key.clone(), self.revision)
@@ -186,7 +192,8 @@ impl LockGrant {
         self.guarded(Op::Get(self.key.clone()))
     }
 
-    /// Replaces the value that the leader proclaims. `succeeded` is false if it is no longer the leader.
+    /// Replaces the value that the leader proclaims. `succeeded` is false if it is no longer the
+    /// leader.
     #[must_use]
     pub fn proclaim(&self, value: Bytes, lease: i64) -> Txn {
         self.guarded(self.put(value, lease))

@@ -7,15 +7,16 @@ use crate::txn::{Op, Row, Txn, TxnResponse};
 /// The current leader, and what to watch for changes.
 #[derive(Debug, Eq, PartialEq)]
 pub enum LeaderStatus {
-    /// There is a leader. Watch its key: a PUT event contains the newly proclaimed value. After any other event, send
-    /// [`leader`] again.
+    /// There is a leader. Watch its key: a PUT event contains the newly proclaimed value. After any
+    /// other event, send [`leader`] again.
     Leader {
         /// The leader's key, whose value is what it proclaimed.
         row: Row,
         /// The first revision to watch.
         from: i64,
     },
-    /// There is no leader. Watch all keys with this prefix, and send [`leader`] again after the first PUT event.
+    /// There is no leader. Watch all keys with this prefix, and send [`leader`] again after the
+    /// first PUT event.
     NoLeader {
         /// The prefix of the contenders' keys.
         prefix: Bytes,

@@ -1,16 +1,18 @@
 //! Coordination recipes on top of keys: a lock, an election, a semaphore.
 //!
-//! A recipe takes a [`TxnResponse`] and returns the next request. The caller sends this request over gRPC, directly
-//! to the store, or over a simulated network. So the server's Lock and Election services, `quoratectl`, the scheduler
-//! and `sim` share the same code.
+//! A recipe takes a [`TxnResponse`] and returns the next request. The caller sends this request
+//! over gRPC, directly to the store, or over a simulated network. So the server's Lock and Election
+//! services, `quoratectl`, the scheduler and `sim` share the same code.
 //!
-//! Locks and elections have etcd's key format, so etcd's clients and ours can contend for the same lock. Recipes do
-//! not connect, wait, read a clock, or keep a lease alive. The holder of a lock must keep its lease alive, and stop
-//! its work before the lease expires.
+//! Locks and elections have etcd's key format, so etcd's clients and ours can contend for the same
+//! lock. Recipes do not connect, wait, read a clock, or keep a lease alive. The holder of a lock
+//! must keep its lease alive, and stop its work before the lease expires.
 //!
 //! RECIPE-1: Of all contenders for a name, the one whose key was created first is the holder.
-//! RECIPE-2: A holder's create revision is its fencing token: greater than that of every earlier holder.
-//! RECIPE-3: A write with [`LockGrant::guard`] takes effect only while the lock is held, even if the client was paused before.
+//! RECIPE-2: A holder's create revision is its fencing token: greater than that of every earlier
+//! holder.
+//! RECIPE-3: A write with [`LockGrant::guard`] takes effect only while the lock is held, even if
+//! the client was paused before.
 //!
 //! Source: etcd's `client/v3/concurrency`; docs/spec/v3-api.md §2.9, docs/spec/v2-api.md §5.1.
 

@@ -1,10 +1,11 @@
 //! The reboot semaphore of CoreOS's locksmith: it limits how many machines reboot at the same time.
 //!
-//! It is a JSON document under one key, changed by compare-and-swap. The format is locksmith's, so its clients and
-//! ours can share a semaphore. There is no lease: a machine keeps its place while it reboots, and must release it.
+//! It is a JSON document under one key, changed by compare-and-swap. The format is locksmith's, so
+//! its clients and ours can share a semaphore. There is no lease: a machine keeps its place while
+//! it reboots, and must release it.
 //!
-//! The additional field `since` contains the time at which each holder took its place. Locksmith omits it when it
-//! writes the document, so a time may be missing, but is never wrong.
+//! The additional field `since` contains the time at which each holder took its place. Locksmith
+//! omits it when it writes the document, so a time may be missing, but is never wrong.
 //!
 //! Source: docs/spec/v2-api.md §5.1.
 
@@ -88,8 +89,8 @@ impl Semaphore {
         Txn::always(Op::Get(key.clone()))
     }
 
-    /// Parses the response to [`Self::get`], or to a [`Self::write`] that failed because the document had changed. If
-    /// there is no document, the semaphore has one place and no holders.
+    /// Parses the response to [`Self::get`], or to a [`Self::write`] that failed because the
+    /// document had changed. If there is no document, the semaphore has one place and no holders.
     ///
     /// # Errors
     /// [`InvalidSemaphore`]: the document must not be overwritten.
@@ -170,8 +171,8 @@ impl Semaphore {
         self.document.max = max;
     }
 
-    /// The request to write the document. If the document was changed after it was read, `succeeded` is false: pass
-    /// the response to [`Self::read`], and repeat the change.
+    /// The request to write the document. If the document was changed after it was read,
+    /// `succeeded` is false: pass the response to [`Self::read`], and repeat the change.
     ///
     /// # Panics
     /// Never: the document can always be encoded.

@@ -1,7 +1,8 @@
-//! Runs the scripts of `testdata`: contenders, their requests step by step, and who holds in the end.
+//! Runs the scripts of `testdata`: contenders, their requests step by step, and who holds in the
+//! end.
 //!
-//! A script is the rule that it shows, then blocks: commands, `---`, their output, an empty line. `UPDATE=1`
-//! accepts the output. The keys are a map that behaves like a store.
+//! A script is the rule that it shows, then blocks: commands, `---`, their output, an empty line.
+//! `UPDATE=1` accepts the output. The keys are a map that behaves like a store.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -1,14 +1,16 @@
 //! Determines the cluster and the member id of a member without data.
 //!
-//! [`plan`] evaluates the settings, and asks the other members, a discovery service or the DNS. If the data directory
-//! already has a member, these settings are ignored, as in etcd, but `data` finds data that cannot be meant.
+//! [`plan`] evaluates the settings, and asks the other members, a discovery service or the DNS. If
+//! the data directory already has a member, these settings are ignored, as in etcd, but `data`
+//! finds data that cannot be meant.
 //!
-//! Its only side effects are that it registers this member with a discovery service, or asks a full cluster to add it
-//! as a learner. Every request has a timeout, but the wait for other members to register or start has none.
+//! Its only side effects are that it registers this member with a discovery service, or asks a full
+//! cluster to add it as a learner. Every request has a timeout, but the wait for other members to
+//! register or start has none.
 //!
 //! BOOT-1: the members of a plan have different ids and URLs, and this member is one of them.
-//! BOOT-2: planning fails if the cluster knows this member as started: the member has then lost its data, including
-//!         votes and entries that it acknowledged.
+//! BOOT-2: planning fails if the cluster knows this member as started: the member has then lost its
+//!         data, including votes and entries that it acknowledged.
 //!
 //! Source: docs/spec/v2-api.md §3.1, §4; docs/spec/v3-api.md §2.11, §3.
 
@@ -41,8 +43,9 @@ pub use error::BootError;
 
 /// Plans the start of a member without data.
 ///
-/// With a discovery service, this waits until all members have registered; otherwise it takes up to about 30 s.
-/// `is_retry` means that an earlier start was interrupted after planning, so this member may be registered already.
+/// With a discovery service, this waits until all members have registered; otherwise it takes up to
+/// about 30 s. `is_retry` means that an earlier start was interrupted after planning, so this
+/// member may be registered already.
 ///
 /// # Errors
 /// [`BootError`].
@@ -127,8 +130,8 @@ pub fn plan_offline(config: &Config) -> Result<Plan, BootError> {
     rules::new_cluster(&config.member.name, members, &config.initial_cluster_token)
 }
 
-/// Flags for `quorate util import` that match these settings, each after a space. Empty if determining them would
-/// require network requests.
+/// Flags for `quorate util import` that match these settings, each after a space. Empty if
+/// determining them would require network requests.
 pub(crate) fn import_flags(config: &Config) -> String {
     let plan = plan_offline(config);
     plan.map(|plan| flags_of(&plan)).unwrap_or_default()

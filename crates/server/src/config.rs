@@ -1,12 +1,12 @@
 //! Reads etcd's flags, `ETCD_*` variables and config file into one [`Config`].
 //!
-//! [`parse`] has no side effects: the arguments, the environment and a function that reads the file are its parameters.
-//! A [`Config`] has been checked completely.
+//! [`parse`] has no side effects: the arguments, the environment and a function that reads the file
+//! are its parameters. A [`Config`] has been checked completely.
 //!
-//! Each flag is a row of a `table`. The command line, the variables and the file are first read as texts (`settings`),
-//! and `rules` converts the texts to a `Config`. `clap` is used only for commands such as
-//! `quorate util`. It supports neither Go's syntax (`-name x`, `--debug` without a value) nor YAML, and the code to
-//! translate them would be longer than the table.
+//! Each flag is a row of a `table`. The command line, the variables and the file are first read as
+//! texts (`settings`), and `rules` converts the texts to a `Config`. `clap` is used only for
+//! commands such as `quorate util`. It supports neither Go's syntax (`-name x`, `--debug` without a
+//! value) nor YAML, and the code to translate them would be longer than the table.
 //!
 //! CONFIG-1: every setting has an effect, causes a warning, or is refused.
 //! CONFIG-2: with a config file, flags and variables are ignored with a warning.

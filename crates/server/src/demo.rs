@@ -1,7 +1,7 @@
 //! `quorate demo`: a cluster of three on this machine, to try out and to break.
 //!
-//! The members are separate processes, so that killing one is a real crash. They end with this process, and their data is
-//! deleted.
+//! The members are separate processes, so that killing one is a real crash. They end with this
+//! process, and their data is deleted.
 
 use std::fs::{self, File};
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
@@ -177,7 +177,8 @@ impl Cluster {
         )
     }
 
-    /// Writes sample data, then a few keys again and again. Writes may fail while there is no leader.
+    /// Writes sample data, then a few keys again and again. Writes may fail while there is no
+    /// leader.
     fn write(&self, written: usize) {
         let member = &self.members[written % self.members.len()];
         let (key, value) = match SAMPLES.get(written) {

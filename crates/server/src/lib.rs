@@ -1,4 +1,5 @@
-//! The server program: reads the flags, finds the cluster of a new member, and runs a node and its APIs.
+//! The server program: reads the flags, finds the cluster of a new member, and runs a node and its
+//! APIs.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 

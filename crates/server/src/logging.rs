@@ -1,14 +1,16 @@
 //! The server's log: one line per message, in etcd's format.
 //!
 //! Code logs with `tracing`'s macros, with etcd's field names where etcd has one:
-//! `info!("data-dir" = %path, "opened")`. This module defines the format of lines, and writes them to the outputs.
+//! `info!("data-dir" = %path, "opened")`. This module defines the format of lines, and writes them
+//! to the outputs.
 //!
-//! Each output has a queue and a writer thread, since writing to an unread pipe blocks. `tracing-appender` has such
-//! queues too, but does not count the lines that a write error lost, and can only be flushed by closing it.
+//! Each output has a queue and a writer thread, since writing to an unread pipe blocks.
+//! `tracing-appender` has such queues too, but does not count the lines that a write error lost,
+//! and can only be flushed by closing it.
 //!
 //! LOGLINE-1: each line is written whole, with one write to each output.
-//! LOGLINE-2: an output that fails or blocks loses lines; it never blocks or stops the server. Once it accepts lines
-//!           again, a line there gives the number of lost ones.
+//! LOGLINE-2: an output that fails or blocks loses lines; it never blocks or stops the server. Once
+//!           it accepts lines again, a line there gives the number of lost ones.
 //! LOGLINE-3: no line has the user information or the query of a URL, whichever code logs it.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
@@ -452,7 +454,8 @@ mod tests {
         assert!(lines.contains("trouble"), "{lines}");
     }
 
-    /// Blocks until it may accept or must refuse a line. Accepts all lines once the sender is dropped.
+    /// Blocks until it may accept or must refuse a line. Accepts all lines once the sender is
+    /// dropped.
     struct Stuck(Receiver<bool>, Captured);
 
     impl Write for Stuck {

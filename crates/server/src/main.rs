@@ -1,4 +1,5 @@
-//! The program `quorate`: runs a server, with the same flags as etcd, a command of `quorate util`, or a demo.
+//! The program `quorate`: runs a server, with the same flags as etcd, a command of `quorate util`,
+//! or a demo.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 

@@ -1,4 +1,5 @@
-//! Keeps the memory of the process small: no huge pages while it needs little, and unused memory is returned.
+//! Keeps the memory of the process small: no huge pages while it needs little, and unused memory is
+//! returned.
 
 use std::time::Duration;
 
@@ -12,12 +13,13 @@ const LARGE_BYTES: u64 = 48 << 20;
 
 #[allow(unsafe_code)]
 unsafe extern "C" {
-    /// A function of mimalloc: frees the unused memory of this thread, and returns that of all threads to the system.
+    /// A function of mimalloc: frees the unused memory of this thread, and returns that of all
+    /// threads to the system.
     safe fn mi_collect(force: bool);
 }
 
-/// Returns the memory of large responses to the system, which the allocator itself does only when it allocates. Takes
-/// about 20 µs for each 100 MB in use.
+/// Returns the memory of large responses to the system, which the allocator itself does only when
+/// it allocates. Takes about 20 µs for each 100 MB in use.
 pub async fn return_unused() {
     loop {
         tokio::time::sleep(COLLECT_INTERVAL).await;
@@ -25,8 +27,8 @@ pub async fn return_unused() {
     }
 }
 
-/// Disables transparent huge pages until the process is large. They make a search in many keys faster, but a small member
-/// would need three times the memory.
+/// Disables transparent huge pages until the process is large. They make a search in many keys
+/// faster, but a small member would need three times the memory.
 pub fn delay_huge_pages() {
     if !set_huge_pages(false) {
         return;

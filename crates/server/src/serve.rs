@@ -86,7 +86,8 @@ pub async fn run(
 
 type Serving<'a> = Pin<Box<dyn Future<Output = Result<(), ServeError>> + Send + 'a>>;
 
-/// Replaces the generic types of [`run`] by trait objects, so that the server is compiled once, in this crate.
+/// Replaces the generic types of [`run`] by trait objects, so that the server is compiled once, in
+/// this crate.
 fn boxed<'a>(
     config: &'a Config,
     stop: Pin<&'a mut (dyn Future<Output = ()> + Send)>,
@@ -291,7 +292,8 @@ impl<'a> Ports<'a> {
         }
     }
 
-    /// Waits until the open connections have finished their requests and closed, for at most [`DRAIN_TIMEOUT`].
+    /// Waits until the open connections have finished their requests and closed, for at most
+    /// [`DRAIN_TIMEOUT`].
     async fn drain(mut self) {
         let drained = async { while self.listeners.join_next().await.is_some() {} };
         if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {

@@ -1,7 +1,8 @@
-//! Notifies systemd when the server is ready or stopping, for units with `Type=notify` such as Debian's for etcd.
+//! Notifies systemd when the server is ready or stopping, for units with `Type=notify` such as
+//! Debian's for etcd.
 //!
-//! Without systemd (no `NOTIFY_SOCKET`), these functions do nothing. If a notification fails, the server logs a warning
-//! and continues.
+//! Without systemd (no `NOTIFY_SOCKET`), these functions do nothing. If a notification fails, the
+//! server logs a warning and continues.
 
 use std::os::unix::net::UnixDatagram;
 

@@ -1,8 +1,8 @@
 //! Sends the traces of requests to an OpenTelemetry collector, by OTLP over gRPC.
 //!
-//! `quorate_node::trace` creates the spans. The SDK's own thread sends them every 5 s, or when there are 512. At most
-//! 2,048 wait; further ones are dropped, so a collector that is slow or down never delays a request. The SDK's variables
-//! `OTEL_BSP_*` change these figures.
+//! `quorate_node::trace` creates the spans. The SDK's own thread sends them every 5 s, or when
+//! there are 512. At most 2,048 wait; further ones are dropped, so a collector that is slow or down
+//! never delays a request. The SDK's variables `OTEL_BSP_*` change these figures.
 //!
 //! Source: etcd's `embed/config_tracing.go`.
 

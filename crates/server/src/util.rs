@@ -1,4 +1,5 @@
-//! `quorate util`: commands on snapshots and on the data directories of stopped members, and certificates for new ones.
+//! `quorate util`: commands on snapshots and on the data directories of stopped members, and
+//! certificates for new ones.
 
 mod certificates;
 mod output;

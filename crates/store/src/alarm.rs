@@ -1,4 +1,5 @@
-//! While an alarm is raised, the store refuses writes. Operators and members raise and clear alarms.
+//! While an alarm is raised, the store refuses writes. Operators and members raise and clear
+//! alarms.
 //!
 //! A member clears only alarms raised by members; an operator clears all. An alarm raised by both
 //! counts as the operator's.

@@ -1,11 +1,12 @@
 //! Users, roles and permissions, shared by both APIs.
 //!
-//! Contains users and roles ([`Auth`]), their changes ([`Change`], for v2 [`tree`]), and the permission checks of
-//! commands and reads ([`Rights`], [`crate::Store::permit`]). Passwords are hashed or checked before a change or
-//! login is proposed.
+//! Contains users and roles ([`Auth`]), their changes ([`Change`], for v2 [`tree`]), and the
+//! permission checks of commands and reads ([`Rights`], [`crate::Store::permit`]). Passwords are
+//! hashed or checked before a change or login is proposed.
 //!
-//! USER-1: every change of users, roles or permissions increases the auth revision. A login is valid until the user's
-//! password changes, the user is deleted, or auth is disabled. Its permissions are those of the user's current roles.
+//! USER-1: every change of users, roles or permissions increases the auth revision. A login is
+//! valid until the user's password changes, the user is deleted, or auth is disabled. Its
+//! permissions are those of the user's current roles.
 //! USER-2: the rights of a user are always the union of the permissions of all their roles.
 //! USER-3: a client without a user name has the role guest only in v2, and only if v2 has enabled
 //! auth.
@@ -196,8 +197,8 @@ impl Auth {
         self.revision
     }
 
-    /// A value that changes whenever a user's rights may have changed. The auth revision alone is not enough, because
-    /// enabling auth does not increase it.
+    /// A value that changes whenever a user's rights may have changed. The auth revision alone is
+    /// not enough, because enabling auth does not increase it.
     pub fn rights_version(&self) -> (bool, u64) {
         (self.enabled, self.revision)
     }

@@ -1,6 +1,7 @@
 //! The versions of one key or directory.
 //!
-//! CHAIN-1: revisions increase strictly along a chain: a key or directory has at most one version per revision.
+//! CHAIN-1: revisions increase strictly along a chain: a key or directory has at most one version
+//! per revision.
 
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
@@ -51,7 +52,8 @@ impl Action {
 pub struct V2Event {
     /// The event's action.
     pub action: Action,
-    /// There is no v2 event for this version: the event of another change at the same revision covers it.
+    /// There is no v2 event for this version: the event of another change at the same revision
+    /// covers it.
     pub covered: bool,
     /// A v2 refresh: v3 watchers receive a put, v2 watchers nothing.
     pub refresh: bool,
@@ -243,7 +245,8 @@ impl Versioned for DirVersion {
 #[derive(Clone, Debug)]
 pub(crate) struct Chain<V> {
     newest: V,
-    /// Older versions, oldest first. Boxed, so that a key with only one version needs no more than a pointer here.
+    /// Older versions, oldest first. Boxed, so that a key with only one version needs no more than
+    /// a pointer here.
     #[allow(clippy::box_collection)]
     older: Option<Box<VecDeque<V>>>,
 }
@@ -344,7 +347,8 @@ impl<V: Versioned> Chain<V> {
         }
     }
 
-    /// Removes the versions that no read at `compacted` or later can see, and passes each to `dropped`.
+    /// Removes the versions that no read at `compacted` or later can see, and passes each to
+    /// `dropped`.
     ///
     /// Returns whether nothing is left. Keeps a tombstone exactly at `compacted`, because a watch
     /// may still start there.

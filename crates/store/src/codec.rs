@@ -51,8 +51,8 @@ pub trait Write {
     fn bool(&mut self, value: bool);
     /// A byte string, at most `u32::MAX` long.
     fn bytes(&mut self, value: &[u8]);
-    /// A `u64` in as few bytes as possible: seven bits each, lowest first; the highest bit is set on
-    /// all but the last.
+    /// A `u64` in as few bytes as possible: seven bits each, lowest first; the highest bit is set
+    /// on all but the last.
     fn varint(&mut self, mut value: u64) {
         while value >= 0x80 {
             self.u8(value as u8 | 0x80);
@@ -244,8 +244,8 @@ impl Read {
         })
     }
 
-    /// The number of following items. Each has at least one byte, so a forged count cannot make the reader allocate
-    /// more memory than was sent.
+    /// The number of following items. Each has at least one byte, so a forged count cannot make the
+    /// reader allocate more memory than was sent.
     ///
     /// # Errors
     /// [`DecodeError::Truncated`].

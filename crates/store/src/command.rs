@@ -1,7 +1,8 @@
 //! Commands: the content of log entries.
 //!
-//! Every [`Command`] in the log is valid: [`Operation::check`] is called where requests enter. The layout of the envelope
-//! (format, request id, cluster time, wall clock) never changes: see docs/formats/command.md.
+//! Every [`Command`] in the log is valid: [`Operation::check`] is called where requests enter. The
+//! layout of the envelope (format, request id, cluster time, wall clock) never changes: see
+//! docs/formats/command.md.
 
 mod blob;
 mod check;
@@ -101,7 +102,8 @@ pub enum Operation {
     Tree(tree::Request),
     /// Expire the v2 nodes that are due at this entry's cluster time.
     Expire,
-    /// Changes nothing. While a deadline or lease exists, it is proposed regularly to log the cluster time.
+    /// Changes nothing. While a deadline or lease exists, it is proposed regularly to log the
+    /// cluster time.
     Tick,
     /// A membership change.
     Member {
@@ -146,7 +148,8 @@ pub struct DeleteRange {
     pub prev_kv: bool,
 }
 
-/// Evaluates comparisons, then runs one of two lists of operations. All its writes have the same revision.
+/// Evaluates comparisons, then runs one of two lists of operations. All its writes have the same
+/// revision.
 ///
 /// Source: etcd API v3, `TxnRequest`.
 #[derive(Clone, Debug, Default, PartialEq)]

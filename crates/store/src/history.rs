@@ -1,8 +1,8 @@
 //! All changes since the last compaction, in order.
 //!
 //! CHANGE-1: changes are ordered by (revision, sub).
-//! CHANGE-2: each version written since the last compaction has a change. [`crate::Store::purge`] removes older
-//!     changes later.
+//! CHANGE-2: each version written since the last compaction has a change. [`crate::Store::purge`]
+//!     removes older changes later.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -55,8 +55,8 @@ impl Position {
 /// The stored changes, in order.
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    /// Only the last piece may be partly filled, and none is empty. The first piece starts with `dropped` dropped
-    /// changes.
+    /// Only the last piece may be partly filled, and none is empty. The first piece starts with
+    /// `dropped` dropped changes.
     pieces: VecDeque<Vec<Change>>,
     /// Dropped changes in the first piece.
     dropped: usize,
@@ -98,7 +98,8 @@ impl History {
         if first.revision >= oldest {
             return None;
         }
-        // The dropped change stays in the piece, and keeps its key in memory, until the whole piece is freed.
+        // The dropped change stays in the piece, and keeps its key in memory, until the whole piece
+        // is freed.
         let change = first.clone();
         self.dropped += 1;
         self.len -= 1;

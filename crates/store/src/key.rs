@@ -9,8 +9,8 @@ use core::ops::Deref;
 use alloc::vec::Vec;
 use triomphe::ThinArc;
 
-/// An immutable, reference-counted key. As small as one pointer, because a store has millions of keys, and several
-/// references to each.
+/// An immutable, reference-counted key. As small as one pointer, because a store has millions of
+/// keys, and several references to each.
 #[derive(Clone)]
 pub struct Key(ThinArc<(), u8>);
 

@@ -1,4 +1,5 @@
-//! Sets of keys, stored as disjoint intervals: for example, the keys that a txn deletes or that a user may read.
+//! Sets of keys, stored as disjoint intervals: for example, the keys that a txn deletes or that a
+//! user may read.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -7,8 +8,8 @@ use core::ops::Bound;
 
 use crate::{Key, KeyEnd, KeyRange};
 
-/// Maps the start of each interval to its exclusive end, `None` for an interval without an end. Intervals are merged,
-/// so looking up a key or a range takes a single search.
+/// Maps the start of each interval to its exclusive end, `None` for an interval without an end.
+/// Intervals are merged, so looking up a key or a range takes a single search.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct KeySet(BTreeMap<Bytes, Option<Bytes>>);
 

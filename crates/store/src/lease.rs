@@ -1,8 +1,8 @@
 //! Leases and the keys attached to them.
 //!
-//! Only the leader knows how much time a lease has left, because renewals are usually not logged: see
-//! `member::consensus`. The store has the granted time to live, the attached keys, and the end if the leader has logged
-//! it for its successor.
+//! Only the leader knows how much time a lease has left, because renewals are usually not logged:
+//! see `member::consensus`. The store has the granted time to live, the attached keys, and the end
+//! if the leader has logged it for its successor.
 
 use alloc::collections::BTreeSet;
 

@@ -8,9 +8,9 @@
 //! # Commands
 //!
 //! A write begins as an [`Operation`], such as a put or a transaction. The member that received the
-//! request checks it ([`Operation::check`]) and encodes it as a [`Proposal`](command::Proposal). The leader
-//! stamps that with the cluster time, which makes it an entry of the log. Once the entry is
-//! committed, every member decodes it into a [`Command`] and passes it to [`Store::apply`].
+//! request checks it ([`Operation::check`]) and encodes it as a [`Proposal`](command::Proposal).
+//! The leader stamps that with the cluster time, which makes it an entry of the log. Once the entry
+//! is committed, every member decodes it into a [`Command`] and passes it to [`Store::apply`].
 //!
 //! Applying can fail in two ways. A [`Refusal`], such as an unknown lease, follows from the state.
 //! It is the same on every member, and is the client's response. A [`ValueError`] means that this

@@ -44,8 +44,8 @@ pub struct Loader {
 /// Changes that are read in the order of their keys, and sorted by revision.
 #[derive(Debug, Default)]
 struct Changes {
-    /// Changes by revision, in groups of [`PIECE`] revisions. The pieces of [`crate::history::History`] can reuse the
-    /// memory of these groups.
+    /// Changes by revision, in groups of [`PIECE`] revisions. The pieces of
+    /// [`crate::history::History`] can reuse the memory of these groups.
     groups: BTreeMap<u64, Vec<Change>>,
     /// Changes not yet in `groups`. Many are added at once, so that their cache misses overlap.
     newest: Vec<Change>,
@@ -249,8 +249,8 @@ impl Loader {
         Ok(())
     }
 
-    /// Checks a row of wall-clock times. The row stays encoded, because the decoded times would take as much memory
-    /// as the history.
+    /// Checks a row of wall-clock times. The row stays encoded, because the decoded times would
+    /// take as much memory as the history.
     fn clock_times(&mut self, read: Read) -> Result<(), DecodeError> {
         let row = read.rest();
         let mut times = ClockTimes::of(row.clone());
@@ -314,8 +314,8 @@ impl Iterator for ClockTimes {
     }
 }
 
-/// Reads a row of versions, which belong to the last key or to a new, greater one. Returns the last key when a new
-/// one begins, because its versions are then complete.
+/// Reads a row of versions, which belong to the last key or to a new, greater one. Returns the last
+/// key when a new one begins, because its versions are then complete.
 fn versions<V: Versioned>(
     head: &Store,
     last: &mut Option<(Key, Chain<V>)>,

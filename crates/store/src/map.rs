@@ -1,15 +1,16 @@
-//! The ordered map of keys, as a tree of three levels: groups, blocks and keys. The lower bound of the keys of a
-//! group or block is its fence.
+//! The ordered map of keys, as a tree of three levels: groups, blocks and keys. The lower bound of
+//! the keys of a group or block is its fence.
 //!
 //! A scan reads whole blocks in sequence. The overhead per key is small, even if keys are inserted
 //! in order, which leaves the nodes of a B-tree half empty. Measured with 1 M keys:
 //! docs/decisions/004-key-map.md.
 //!
-//! MAP-1: blocks and groups are never empty. Their keys are at or after their fence, and before the next fence.
-//! MAP-2: a block stores a revision that is not older than any version of its keys, so a search for newer versions
-//!     can skip it.
-//! MAP-3: a `SortedArray` stores the common prefix of its keys, and the next four bytes of each key in one array, so that a
-//!     search rarely loads the keys themselves.
+//! MAP-1: blocks and groups are never empty. Their keys are at or after their fence, and before the
+//! next fence.
+//! MAP-2: a block stores a revision that is not older than any version of its keys, so a search for
+//!     newer versions can skip it.
+//! MAP-3: a `SortedArray` stores the common prefix of its keys, and the next four bytes of each key
+//!     in one array, so that a search rarely loads the keys themselves.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -22,7 +23,8 @@ use crate::{Key, Revision};
 
 /// Maximum entries of a block or group.
 const MAX_ENTRIES: usize = 128;
-/// A block with fewer entries is merged with the next one if both together fill at most half a block.
+/// A block with fewer entries is merged with the next one if both together fill at most half a
+/// block.
 const SMALL: usize = 32;
 /// Minimum capacity of a row.
 const MIN_CAPACITY: usize = 16;
@@ -480,7 +482,8 @@ fn shared(one: &[u8], other: &[u8]) -> usize {
     both.take_while(|(one, other)| one == other).count()
 }
 
-/// The four bytes of a key after the first `prefix_len` bytes, as a number. A greater key never has a smaller number.
+/// The four bytes of a key after the first `prefix_len` bytes, as a number. A greater key never has
+/// a smaller number.
 fn next_four(key: &[u8], prefix_len: usize) -> u32 {
     let rest = &key[prefix_len..];
     // Big-endian and padded with zeros, so that numbers are ordered like the keys.
@@ -498,11 +501,12 @@ fn push<V>(block: &mut Vec<(Key, V)>, at: usize, entry: (Key, V)) {
     block.insert(at, entry);
 }
 
-/// Length of the `number`th block when all keys are loaded at once. Lengths vary as after inserts in
-/// random order: equal blocks would all outgrow their allocations at the same time, and leave the
-/// allocator with half-empty pages.
+/// Length of the `number`th block when all keys are loaded at once. Lengths vary as after inserts
+/// in random order: equal blocks would all outgrow their allocations at the same time, and leave
+/// the allocator with half-empty pages.
 fn mixed_length(number: usize) -> usize {
-    /// The fractional part of the golden ratio, times 2^32. Its multiples modulo 2^32 are spread evenly.
+    /// The fractional part of the golden ratio, times 2^32. Its multiples modulo 2^32 are spread
+    /// evenly.
     const GOLDEN: u32 = 2_654_435_769;
     let part = u64::from(GOLDEN.wrapping_mul(number as u32));
     // Between half full and full, with shorter blocks more frequent.
@@ -514,15 +518,16 @@ fn mixed_length(number: usize) -> usize {
     length
 }
 
-/// Moves a block to a smaller allocation. `shrink_to_fit` is not enough: allocators shrink in place, and free no
-/// memory, if the block fills half of its allocation.
+/// Moves a block to a smaller allocation. `shrink_to_fit` is not enough: allocators shrink in
+/// place, and free no memory, if the block fills half of its allocation.
 fn shrink<V>(block: &mut Vec<(Key, V)>) {
     let mut fitting = Vec::with_capacity(room::<V>(block.len()));
     fitting.append(block);
     *block = fitting;
 }
 
-/// Capacity for at least `len` entries that fills an allocator's size class. There are four per power of two.
+/// Capacity for at least `len` entries that fills an allocator's size class. There are four per
+/// power of two.
 fn room<V>(len: usize) -> usize {
     assert!(
         len <= MAX_ENTRIES,

@@ -1,7 +1,7 @@
 //! Cluster membership.
 //!
-//! The membership is part of the replicated state. Each change is one log entry with the same result on every member.
-//! The `member` crate passes the result to Raft.
+//! The membership is part of the replicated state. Each change is one log entry with the same
+//! result on every member. The `member` crate passes the result to Raft.
 //!
 //! MEMBERSHIP-1: the id of a removed member is never used again.
 //! MEMBERSHIP-2: no two members share a peer URL.
@@ -42,8 +42,8 @@ pub enum Role {
     Joining = 2,
 }
 
-/// A data directory and its number of starts. If a member returns with a lower number, its directory
-/// is a copy or was rolled back.
+/// A data directory and its number of starts. If a member returns with a lower number, its
+/// directory is a copy or was rolled back.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct StorageId {
     /// Random id of the directory; 0 until the member has started.

@@ -1,10 +1,14 @@
-//! A mirror: a cluster that repeats the writes of another one, its source, until clients move to it.
+//! A mirror: a cluster that repeats the writes of another one, its source, until clients move to
+//! it.
 //!
-//! `quorate migrate` reads the source and proposes its writes. First come all versions that the source has kept, then its
-//! new ones, both in the order of revisions. Meanwhile all other writes are refused, and neither leases nor v2 nodes expire.
+//! `quorate migrate` reads the source and proposes its writes. First come all versions that the
+//! source has kept, then its new ones, both in the order of revisions. Meanwhile all other writes
+//! are refused, and neither leases nor v2 nodes expire.
 //!
-//! MIRROR-1: a mirror's versions have the revisions, versions and leases of the source, in the same order.
-//! MIRROR-2: a batch of writes is applied only directly after the revision for which it was made, so never twice.
+//! MIRROR-1: a mirror's versions have the revisions, versions and leases of the source, in the same
+//! order.
+//! MIRROR-2: a batch of writes is applied only directly after the revision for which it was made,
+//! so never twice.
 //! MIRROR-3: the source may still renew a lease or a v2 TTL after the end. So its copy is paused:
 //!     it does not expire until it is renewed here, or [`Change::ResumeExpiry`] is applied.
 //! MIRROR-4: only the latest attempt ends a mirror, so a new attempt fences an `End` in flight.

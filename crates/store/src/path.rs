@@ -9,7 +9,8 @@ pub const MAX_BYTES: usize = 4096;
 
 /// A valid path: empty for the root, else elements that each follow a `/`.
 ///
-/// Except for the root, the bytes of a path are also the v3 key of a file at this path (one-store.md M3).
+/// Except for the root, the bytes of a path are also the v3 key of a file at this path
+/// (one-store.md M3).
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Path(Bytes);
 

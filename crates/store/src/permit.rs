@@ -1,7 +1,7 @@
 //! Checks whether a client may run a command.
 //!
-//! The check runs twice: before a member proposes a command, so that refused commands are not logged, and when the
-//! command is applied, because users may have changed in between.
+//! The check runs twice: before a member proposes a command, so that refused commands are not
+//! logged, and when the command is applied, because users may have changed in between.
 //!
 //! Source: docs/spec/v3-api.md §2.10 "who needs what", one-store.md M12.
 
@@ -104,8 +104,8 @@ impl Store {
         }
     }
 
-    /// A recursive delete and a directory's ttl can delete everything below the path, so they require
-    /// write access to it.
+    /// A recursive delete and a directory's ttl can delete everything below the path, so they
+    /// require write access to it.
     fn may_write_tree(&self, rights: &Rights, request: &tree::Request) -> bool {
         let path = request.path.as_bytes();
         let reaches_below = match &request.op {

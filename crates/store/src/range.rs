@@ -31,8 +31,8 @@ pub enum KeyEnd {
 }
 
 impl KeyRange {
-    /// Converts `key` and `range_end` of a request. An empty `range_end` means only `key`, a single zero byte all
-    /// keys from `key` on.
+    /// Converts `key` and `range_end` of a request. An empty `range_end` means only `key`, a single
+    /// zero byte all keys from `key` on.
     ///
     /// # Errors
     /// [`Refusal::EmptyKey`].

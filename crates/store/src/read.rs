@@ -72,7 +72,8 @@ impl Store {
 
     /// The keys of `range` at `revision`, in order.
     ///
-    /// `revision` must come from [`Self::resolve_revision`], and the store must not have changed since.
+    /// `revision` must come from [`Self::resolve_revision`], and the store must not have changed
+    /// since.
     pub fn scan<'a>(
         &'a self,
         range: &KeyRange,
@@ -87,8 +88,8 @@ impl Store {
         })
     }
 
-    /// As [`Self::scan`], but includes keys that did not exist at `revision`, so that callers can limit
-    /// the number of visited keys.
+    /// As [`Self::scan`], but includes keys that did not exist at `revision`, so that callers can
+    /// limit the number of visited keys.
     pub fn visit<'a>(
         &'a self,
         range: &KeyRange,
@@ -108,11 +109,12 @@ impl Store {
         chains.map(move |(key, chain)| (key, chain.live_at(revision)))
     }
 
-    /// Calls `out` for each version that a compaction at `oldest` would keep, up to revision `last`.
+    /// Calls `out` for each version that a compaction at `oldest` would keep, up to revision
+    /// `last`.
     ///
-    /// Resumes after `after` and updates it. Visits at most `max` versions and as many keys, and returns
-    /// whether more may be left. Omits compacted versions that are not purged yet. Includes a
-    /// tombstone exactly at `oldest`, because a watch may start there. The last argument of `out`
+    /// Resumes after `after` and updates it. Visits at most `max` versions and as many keys, and
+    /// returns whether more may be left. Omits compacted versions that are not purged yet. Includes
+    /// a tombstone exactly at `oldest`, because a watch may start there. The last argument of `out`
     /// is whether the version is the newest one at `last`.
     pub fn retained_versions(
         &self,
@@ -151,8 +153,8 @@ impl Store {
         false
     }
 
-    /// The versions of `key` that were written before revision `before` and are not compacted, newest first, with
-    /// deletions.
+    /// The versions of `key` that were written before revision `before` and are not compacted,
+    /// newest first, with deletions.
     pub fn versions(
         &self,
         key: &[u8],
@@ -173,8 +175,8 @@ impl Store {
 
     /// Calls `out` for each version whose value is in the log, with the position of the value.
     ///
-    /// Resumes after `after` and updates it. Stops after `max` versions, or when `out` returns false.
-    /// Returns whether more may be left.
+    /// Resumes after `after` and updates it. Stops after `max` versions, or when `out` returns
+    /// false. Returns whether more may be left.
     pub fn logged_versions(
         &self,
         after: &mut Option<(Key, Revision)>,

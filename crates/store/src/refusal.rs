@@ -19,7 +19,8 @@ pub enum Refusal {
     /// The request has no key.
     #[error("key is not provided")]
     EmptyKey,
-    /// `ignore_value` or `ignore_lease` for a key that does not exist, or an operation in a txn without a request.
+    /// `ignore_value` or `ignore_lease` for a key that does not exist, or an operation in a txn
+    /// without a request.
     #[error("key not found")]
     KeyNotFound,
     /// `ignore_value` together with a value.
@@ -74,7 +75,8 @@ pub enum Refusal {
         /// The requested time, in seconds.
         ttl_s: i64,
     },
-    /// The quota on live bytes is used up, or the NOSPACE alarm is raised. Deletes and compaction still work.
+    /// The quota on live bytes is used up, or the NOSPACE alarm is raised. Deletes and compaction
+    /// still work.
     #[error("database space exceeded")]
     NoSpace,
     /// The CORRUPT alarm is raised: writes to keys, compactions and new leases are refused.
@@ -110,7 +112,8 @@ pub enum Refusal {
     /// The member started with another data directory before.
     #[error("member is known by another data directory")]
     MemberOtherDirectory,
-    /// The cluster has recorded a later start of this data directory, so it is a copy or was rolled back.
+    /// The cluster has recorded a later start of this data directory, so it is a copy or was rolled
+    /// back.
     #[error("member's data directory is older than what is known of it")]
     MemberOutdated,
     /// The user lacks a permission, or a change of users and roles is invalid.

@@ -1,12 +1,13 @@
-//! Estimates the size of the response to a command. Each member builds the whole response when it applies the
-//! command, so a command whose response would be too large must not be logged.
+//! Estimates the size of the response to a command. Each member builds the whole response when it
+//! applies the command, so a command whose response would be too large must not be logged.
 
 use crate::command::{DeleteRange, Op, Operation, Range, Txn};
 use crate::work::{Puts, ROW_BYTES};
 use crate::{KeyRange, Revision, Store};
 
 impl Store {
-    /// Approximate size of the response to a command in the current state, in bytes. Counting stops above `max`.
+    /// Approximate size of the response to a command in the current state, in bytes. Counting stops
+    /// above `max`.
     pub fn response_bytes(&self, operation: &Operation, max: u64) -> u64 {
         match operation {
             Operation::Txn(txn) => self.txn_response_bytes(txn, max),

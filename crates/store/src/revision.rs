@@ -2,8 +2,9 @@
 
 /// A revision of the whole key space.
 ///
-/// Unit: transactions. A txn that writes three keys increases it by one; `sub` orders its writes. A new store is at
-/// 1; 0 is before everything. Range: 0 to `i64::MAX`, because the API has an `int64`.
+/// Unit: transactions. A txn that writes three keys increases it by one; `sub` orders its writes. A
+/// new store is at 1; 0 is before everything. Range: 0 to `i64::MAX`, because the API has an
+/// `int64`.
 ///
 /// Source: etcd API v3, `ResponseHeader.revision`; v2's `X-Etcd-Index` is the same number.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
@@ -40,8 +41,8 @@ impl Revision {
         self.0 as i64
     }
 
-    /// Converts the revision in a request. Returns `None`, which means the latest, for 0 and, as in etcd, for
-    /// negative numbers.
+    /// Converts the revision in a request. Returns `None`, which means the latest, for 0 and, as in
+    /// etcd, for negative numbers.
     pub fn from_wire(wire: i64) -> Option<Self> {
         u64::try_from(wire)
             .ok()

@@ -1,9 +1,11 @@
 //! Finds the changes of some keys since a revision, for watchers that resume.
 //!
-//! A short history is read change by change. In a long one, changes are found by key, and all blocks of the map
-//! without new versions are skipped. So a watcher that resumes reads little more than its own changes (P4).
+//! A short history is read change by change. In a long one, changes are found by key, and all
+//! blocks of the map without new versions are skipped. So a watcher that resumes reads little more
+//! than its own changes (P4).
 //!
-//! SINCE-1: a search finds the same changes as a walk of the history, in the same order, complete up to a revision.
+//! SINCE-1: a search finds the same changes as a walk of the history, in the same order, complete
+//! up to a revision.
 
 use alloc::vec::Vec;
 
@@ -16,12 +18,14 @@ use crate::{Change, KeyRange, Position, Revision, Store};
 pub(crate) const FEW: usize = 512;
 /// Approximate number of changes per search.
 const TARGET_CHANGES: usize = 1_000;
-/// Maximum number of blocks, keys and versions visited by a search. Beyond it, reading the whole history is as fast.
+/// Maximum number of blocks, keys and versions visited by a search. Beyond it, reading the whole
+/// history is as fast.
 const MAX_VISITED: usize = 16_384;
 
 impl Store {
-    /// Returns the changes of `range` from revision `from` on, in order, and the revision up to which they are
-    /// complete. May include changes of other keys. Adds the number of visited blocks, keys and versions to `visited`.
+    /// Returns the changes of `range` from revision `from` on, in order, and the revision up to
+    /// which they are complete. May include changes of other keys. Adds the number of visited
+    /// blocks, keys and versions to `visited`.
     pub fn changes_for<'a>(
         &'a self,
         range: &KeyRange,
@@ -83,7 +87,8 @@ impl Search {
         }
     }
 
-    /// Searches the keys within `bounds`. Returns `None` if more than [`MAX_VISITED`] steps are needed.
+    /// Searches the keys within `bounds`. Returns `None` if more than [`MAX_VISITED`] steps are
+    /// needed.
     pub(crate) fn visit<V: Versioned>(
         &mut self,
         map: &KeyMap<Chain<V>>,
@@ -164,8 +169,8 @@ mod tests {
     use crate::tree::{Path, Scan, Watch};
     use crate::{KeyKind, Operation};
 
-    /// The changes that a watcher of `range` receives from `from` on, in as many steps as needed, and
-    /// the cost: changes read and steps of the search.
+    /// The changes that a watcher of `range` receives from `from` on, in as many steps as needed,
+    /// and the cost: changes read and steps of the search.
     fn received(store: &Store, range: &KeyRange, mut from: Revision) -> (Vec<Position>, usize) {
         let (mut received, mut cost) = (Vec::new(), 0);
         while from <= store.revision() {

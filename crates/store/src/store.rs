@@ -1,7 +1,8 @@
 //! The replicated state, and the functions that change it.
 //!
 //! All writes of both APIs use [`Store::put_key`], [`Store::delete_key`], [`Store::put_dir`] or
-//! [`Store::delete_dir`], which keep versions, history, leases, deadlines and byte counts consistent.
+//! [`Store::delete_dir`], which keep versions, history, leases, deadlines and byte counts
+//! consistent.
 
 mod history_digest;
 mod leases;
@@ -72,8 +73,9 @@ pub struct Store {
     pub(crate) live_bytes: u64,
     /// Sum of the digests of all live keys, live directories and leases.
     pub(crate) digest: u64,
-    /// Sum of the digests of all versions ever written, tombstones included. It reveals a missed write even after the
-    /// key was overwritten. `None` in clusters that were created before this digest existed.
+    /// Sum of the digests of all versions ever written, tombstones included. It reveals a missed
+    /// write even after the key was overwritten. `None` in clusters that were created before this
+    /// digest existed.
     pub(crate) written: Option<u64>,
     /// Stored versions of keys, including compacted ones not yet purged.
     versions: u64,
@@ -210,8 +212,8 @@ impl Store {
         self.unpurged
     }
 
-    /// Bytes that count against the quota: 256 + key + value for each stored version of a key or directory,
-    /// 64 for each lease, and the size of users and roles.
+    /// Bytes that count against the quota: 256 + key + value for each stored version of a key or
+    /// directory, 64 for each lease, and the size of users and roles.
     pub fn live_bytes(&self) -> u64 {
         self.live_bytes + self.auth.bytes()
     }
@@ -458,8 +460,8 @@ impl Store {
         assert!(was_alive, "only what is alive is deleted");
     }
 
-    /// Adds a version; `inherit` copies fields from the live previous one. Returns whether the key existed. Searches
-    /// for the key only once, because a delete may cover a million keys.
+    /// Adds a version; `inherit` copies fields from the live previous one. Returns whether the key
+    /// existed. Searches for the key only once, because a delete may cover a million keys.
     pub(crate) fn write_key(
         &mut self,
         key: &Key,
@@ -589,16 +591,16 @@ impl Store {
                 self.purge_at(oldest);
                 return false;
             };
-            // Remove only the versions before this change. Its own version is removed with the key's next change.
-            // This spreads the work for a key with very many versions.
+            // Remove only the versions before this change. Its own version is removed with the
+            // key's next change. This spreads the work for a key with very many versions.
             let below = change.revision.next();
             self.compact_chain(change.kind, &change.key, below);
         }
         true
     }
 
-    /// Removes unreadable versions of the keys that changed at `oldest`. The changes themselves stay, because a watch
-    /// may start there.
+    /// Removes unreadable versions of the keys that changed at `oldest`. The changes themselves
+    /// stay, because a watch may start there.
     fn purge_at(&mut self, oldest: Revision) {
         if self.purged == oldest {
             return;

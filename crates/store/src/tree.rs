@@ -1,8 +1,9 @@
 //! The v2 tree on top of the key space: paths, directories and events.
 //!
-//! Contains v2's write requests ([`Request`]), paths ([`Path`]), and the data of all v2 responses and events. Events
-//! are always derived from versions and their v2 events (one-store.md M4), so that live watches, resumed watches and
-//! write responses agree. HTTP, error codes and JSON are handled by `api::v2`.
+//! Contains v2's write requests ([`Request`]), paths ([`Path`]), and the data of all v2 responses
+//! and events. Events are always derived from versions and their v2 events (one-store.md M4), so
+//! that live watches, resumed watches and write responses agree. HTTP, error codes and JSON are
+//! handled by `api::v2`.
 //!
 //! TREE-1: if a path has a directory entry, all its ancestors have one (one-store.md M1).
 //! TREE-2: a write that is not refused has exactly one event.

@@ -1,6 +1,7 @@
 //! Values and where they are stored.
 //!
-//! A value stays in its log entry, and the index in memory stores its position. Short values are in the index itself.
+//! A value stays in its log entry, and the index in memory stores its position. Short values are in
+//! the index itself.
 
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
@@ -136,7 +137,8 @@ pub struct CorruptValue {
     pub at: ValueAt,
 }
 
-/// Why this member cannot read a value. Never part of a reply, because other members may be able to read it.
+/// Why this member cannot read a value. Never part of a reply, because other members may be able to
+/// read it.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum ValueError {
     /// The bytes are missing or do not match their checksum.

@@ -1,7 +1,7 @@
 //! The state as rows, for checkpoints and snapshots.
 //!
-//! A walk emits the state at one revision, in steps. Commands may be applied between two steps, because versions
-//! never change. [`Store::purge`] must not be called before the walk has ended.
+//! A walk emits the state at one revision, in steps. Commands may be applied between two steps,
+//! because versions never change. [`Store::purge`] must not be called before the walk has ended.
 //!
 //! Format: docs/formats/state.md.
 
@@ -136,8 +136,8 @@ impl Store {
         !matches!(cursor.stage, Stage::Done)
     }
 
-    /// Emits a row of the wall-clock times of up to `max` revisions after `resume_after`. Returns the last
-    /// one if there may be more.
+    /// Emits a row of the wall-clock times of up to `max` revisions after `resume_after`. Returns
+    /// the last one if there may be more.
     fn clock_times(
         &self,
         resume_after: Revision,
@@ -172,9 +172,9 @@ impl Store {
     }
 }
 
-/// Emits rows of up to `max` versions after `after`. Returns the last one if there may be more. A key
-/// with many versions takes several rows. Omits compacted versions even if they are not purged, because
-/// other members may no longer have their values.
+/// Emits rows of up to `max` versions after `after`. Returns the last one if there may be more. A
+/// key with many versions takes several rows. Omits compacted versions even if they are not purged,
+/// because other members may no longer have their values.
 fn walk_map<V: Versioned>(
     map: &KeyMap<Chain<V>>,
     after: Option<(Key, Revision)>,
@@ -383,8 +383,8 @@ fn encode_deadline(deadline: &Deadline, row: &mut Vec<u8>) {
     row.varint(deadline.expiration.0);
 }
 
-/// Encodes the difference of two numbers as Protocol Buffers encode `sint64`: small differences in both directions
-/// become small numbers.
+/// Encodes the difference of two numbers as Protocol Buffers encode `sint64`: small differences in
+/// both directions become small numbers.
 pub(crate) fn zigzag(before: u64, now: u64) -> u64 {
     let step = now.wrapping_sub(before) as i64;
     (step << 1 ^ step >> 63) as u64

@@ -146,7 +146,8 @@ impl Generator {
     /// Sends all requests of a run, and waits for their responses and watch events.
     ///
     /// # Errors
-    /// If the server closes a connection or does not respond for a long time. Failed requests are only counted.
+    /// If the server closes a connection or does not respond for a long time. Failed requests are
+    /// only counted.
     pub fn run(&mut self, work: &Work) -> io::Result<Report> {
         let mut report = Report::default();
         let (cpu, start) = (cpu::of_this_thread()?, self.now());
@@ -160,7 +161,8 @@ impl Generator {
                 break;
             }
             self.turn(Some((work, &mut schedule)), &mut report)?;
-            // Reading the timer rearms it. Drop it at the end, because its wake-ups would hide an unresponsive server.
+            // Reading the timer rearms it. Drop it at the end, because its wake-ups would hide an
+            // unresponsive server.
             match &timer {
                 Some(_) if schedule.is_over(self.now()) => timer = None,
                 Some(timer) => drop(timer.wait()),
@@ -173,13 +175,15 @@ impl Generator {
         Ok(report)
     }
 
-    /// Edge-triggered: reads until the socket is empty, and is notified when it can be written again.
+    /// Edge-triggered: reads until the socket is empty, and is notified when it can be written
+    /// again.
     fn register(&self, connection: &Connection, token: u64) -> io::Result<()> {
         let flags = EpollFlags::EPOLLIN | EpollFlags::EPOLLOUT | EpollFlags::EPOLLET;
         Ok(self.epoll.add(connection, EpollEvent::new(flags, token))?)
     }
 
-    /// Wakes the loop when a request is due. Closed-loop clients do not need it: responses wake them.
+    /// Wakes the loop when a request is due. Closed-loop clients do not need it: responses wake
+    /// them.
     fn timer(&self, pace: Pace) -> io::Result<Option<TimerFd>> {
         let Pace::Open(per_second) = pace else {
             return Ok(None);

@@ -50,7 +50,8 @@ impl Histogram {
         self.max
     }
 
-    /// The quantile `share` (0 to 1), rounded up to the end of its bucket; 0 if the histogram is empty.
+    /// The quantile `share` (0 to 1), rounded up to the end of its bucket; 0 if the histogram is
+    /// empty.
     pub fn quantile(&self, share: f64) -> u64 {
         let rank = (self.total as f64 * share).ceil().max(1.0) as u64;
         let mut seen = 0;

@@ -1,7 +1,8 @@
 //! Header compression: encodes requests, and finds the status in responses.
 //!
-//! Requests use the dynamic table, as real clients do: the first request has all headers, later ones need seven
-//! bytes. For responses the client announces a table of size 0, so that each block can be decoded separately.
+//! Requests use the dynamic table, as real clients do: the first request has all headers, later
+//! ones need seven bytes. For responses the client announces a table of size 0, so that each block
+//! can be decoded separately.
 //!
 //! Source: RFC 7541.
 

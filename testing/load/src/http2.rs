@@ -1,7 +1,7 @@
 //! An HTTP/2 connection without I/O, for unary gRPC calls and streams.
 //!
-//! Responses are not stored: for a unary call, only the status and the message's length matter. Answers settings and
-//! pings, and respects the server's flow-control window.
+//! Responses are not stored: for a unary call, only the status and the message's length matter.
+//! Answers settings and pings, and respects the server's flow-control window.
 //!
 //! Source: RFC 9113; gRPC over HTTP/2.
 

@@ -26,7 +26,8 @@ pub struct Template {
 /// The protocol of requests.
 #[derive(Clone, Debug)]
 pub(crate) enum Dialect {
-    /// gRPC over HTTP/2, with the method's path and the client's token (empty without authentication).
+    /// gRPC over HTTP/2, with the method's path and the client's token (empty without
+    /// authentication).
     Grpc { path: String, token: String },
     /// HTTP/1.1; the template contains the complete request.
     Http,
@@ -72,7 +73,8 @@ impl Template {
         self
     }
 
-    /// An HTTP/1.1 request with a form as its body. It fails if the response's body has fewer than `min_response_bytes`.
+    /// An HTTP/1.1 request with a form as its body. It fails if the response's body has fewer than
+    /// `min_response_bytes`.
     pub fn http(method: &str, path: &str, form: &str, min_response_bytes: usize) -> Self {
         let mut text = format!("{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n");
         if !form.is_empty() {

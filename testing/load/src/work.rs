@@ -33,8 +33,8 @@ pub enum Keys {
 pub enum Pace {
     /// As soon as a client is idle.
     Closed,
-    /// This many per second, regardless of the responses. The latency of a request includes the time spent waiting
-    /// for an idle client.
+    /// This many per second, regardless of the responses. The latency of a request includes the
+    /// time spent waiting for an idle client.
     Open(u32),
 }
 

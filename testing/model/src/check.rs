@@ -1,16 +1,19 @@
 //! Finds violations in a history.
 //!
-//! The check is exact, because every response contains its revision. From the events that the members report after
-//! the run, the reference store computes the state at every revision, and thus the expected response to every call.
+//! The check is exact, because every response contains its revision. From the events that the
+//! members report after the run, the reference store computes the state at every revision, and thus
+//! the expected response to every call.
 //!
 //! HISTORY-1: all members report the same events, without gaps, up to the last write.
-//! HISTORY-2: each revision was created by one call, with exactly its changes. An acknowledged write occurs once, a
-//!     refused one never, one with an unknown outcome at most once.
-//! HISTORY-3: every response equals that of the reference store at its revision, on every member, at any time.
-//! HISTORY-4: a call sent after a client has seen a revision returns this revision or a newer one; if it writes, a
-//!     newer one. Local reads may be older, but not older than a previous response of the same process.
-//! HISTORY-5: a watcher receives each event from its start to the end, once, in order; in v3, all events of a
-//!     revision arrive in one message.
+//! HISTORY-2: each revision was created by one call, with exactly its changes. An acknowledged
+//!     write occurs once, a refused one never, one with an unknown outcome at most once.
+//! HISTORY-3: every response equals that of the reference store at its revision, on every member,
+//! at any time.
+//! HISTORY-4: a call sent after a client has seen a revision returns this revision or a newer one;
+//!     if it writes, a newer one. Local reads may be older, but not older than a previous response
+//!     of the same process.
+//! HISTORY-5: a watcher receives each event from its start to the end, once, in order; in v3, all
+//!     events of a revision arrive in one message.
 //! HISTORY-6: no lease expires early.
 //!
 //! Uses no clock and no I/O. The tests add each kind of violation to a correct history.

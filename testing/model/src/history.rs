@@ -1,7 +1,7 @@
 //! The history of a run: all requests and responses of the clients. It is the input of the checker.
 //!
-//! All times are from one monotonic clock, so "A returned before B was invoked" is exact. Contains no rules about
-//! correctness.
+//! All times are from one monotonic clock, so "A returned before B was invoked" is exact. Contains
+//! no rules about correctness.
 
 use std::collections::HashSet;
 use std::fmt;

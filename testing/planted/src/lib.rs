@@ -40,7 +40,8 @@ bugs! {
     // Log and disk thread.
     /// The disk reports a successful sync without doing it.
     LyingDisk,
-    /// The disk thread reports entries as durable before the sync: writes are acknowledged too early.
+    /// The disk thread reports entries as durable before the sync: writes are acknowledged too
+    /// early.
     ReportsBeforeSync,
     /// An incomplete last batch is treated as corruption.
     TornTreatedAsCorrupt,
@@ -53,7 +54,8 @@ bugs! {
     /// A checkpoint records the index after its last entry.
     CheckpointIndexTooHigh,
 
-    /// A member that lost log entries takes checkpoints, which free the log that it needs to restart.
+    /// A member that lost log entries takes checkpoints, which free the log that it needs to
+    /// restart.
     CheckpointsLostLog,
     /// A received snapshot is installed while a checkpoint of the old state is being written.
     InstallsOverCheckpoint,
@@ -101,7 +103,8 @@ bugs! {
     ConcurrentChanges,
     /// Removed members still count for the quorum.
     CountsRemoved,
-    /// A member starts with an old copy of its directory, which lacks entries that it has acknowledged.
+    /// A member starts with an old copy of its directory, which lacks entries that it has
+    /// acknowledged.
     AcceptsOldDirectory,
 
     // Time and leases.

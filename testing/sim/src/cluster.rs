@@ -1,8 +1,9 @@
-//! Deterministic simulation of a cluster on one thread: the production consensus layer, state machine, store and log of each
-//! member on its own simulated disk, plus an unreliable network, clients, clocks, power failures, and the checkers.
+//! Deterministic simulation of a cluster on one thread: the production consensus layer, state
+//! machine, store and log of each member on its own simulated disk, plus an unreliable network,
+//! clients, clocks, power failures, and the checkers.
 //!
-//! Owns virtual time and the order of all events. Every failed check panics; the message names the broken promise
-//! (`requests`, `ledger`).
+//! Owns virtual time and the order of all events. Every failed check panics; the message names the
+//! broken promise (`requests`, `ledger`).
 
 mod alarms;
 mod clients;
@@ -128,8 +129,9 @@ pub fn cluster(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     cluster.settle_and_end()
 }
 
-/// Restarts a follower from an old copy of its disk, without the entries that it has acknowledged since. It must stop
-/// with an error, unless the leader no longer knows that they were acknowledged.
+/// Restarts a follower from an old copy of its disk, without the entries that it has acknowledged
+/// since. It must stop with an error, unless the leader no longer knows that they were
+/// acknowledged.
 ///
 /// # Panics
 /// If a promise is broken.
@@ -350,7 +352,8 @@ impl Cluster {
         }
     }
 
-    /// Handles a member that stopped by itself. Only a disk fault, a rolled-back disk or its removal may cause this.
+    /// Handles a member that stopped by itself. Only a disk fault, a rolled-back disk or its
+    /// removal may cause this.
     fn stopped(&mut self, id: u64, reason: &StopReason) {
         let node = self.node(id);
         if node.is_old && matches!(reason, StopReason::Halt(Halt::LostEntries { .. })) {

@@ -94,7 +94,8 @@ pub(crate) fn check_revision(model: &Model, store: &Store, values: &dyn Values, 
     }
 }
 
-/// A directory in a v2 response: created index, modified index, deadline (in cluster time, and as displayed).
+/// A directory in a v2 response: created index, modified index, deadline (in cluster time, and as
+/// displayed).
 type Image = (u64, u64, Option<(u64, u64)>);
 
 fn image(

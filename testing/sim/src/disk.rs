@@ -1,15 +1,16 @@
 //! An in-memory disk that can lose power, tear writes, corrupt data and return errors.
 //!
-//! It keeps two images: the one that a running process sees, and the durable one. [`SimDisk::survivors`] returns the
-//! disk after a crash: the durable image plus, depending on the [`Crash`], none, all or some of the unsynced writes.
+//! It keeps two images: the one that a running process sees, and the durable one.
+//! [`SimDisk::survivors`] returns the disk after a crash: the durable image plus, depending on the
+//! [`Crash`], none, all or some of the unsynced writes.
 //!
 //! It does not know the format of the files. The only randomness is the seed in [`Crash::Torn`].
 //!
-//! DISK-1: after a crash, a sector has its content before or after some write, never a mixture. A later write to a
-//! sector never survives without the earlier ones.
+//! DISK-1: after a crash, a sector has its content before or after some write, never a mixture. A
+//! later write to a sector never survives without the earlier ones.
 //!
-//! DISK-2: `sync` makes a file's content and length durable, but not its name; only `sync_dir` does that. Each name
-//! created, renamed or removed since then survives independently.
+//! DISK-2: `sync` makes a file's content and length durable, but not its name; only `sync_dir` does
+//! that. Each name created, renamed or removed since then survives independently.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +24,8 @@ use crate::rng::Rng;
 /// Which unsynced writes survive a power failure.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Crash {
-    /// All of them, but they are still unsynced: the process was killed and the machine kept running.
+    /// All of them, but they are still unsynced: the process was killed and the machine kept
+    /// running.
     Clean,
     /// None of them.
     Lost,
@@ -97,7 +99,8 @@ impl SimDisk {
         self.0.borrow().effects
     }
 
-    /// Cuts the power during operation number `effect`, counted from 0. That call and all later ones fail.
+    /// Cuts the power during operation number `effect`, counted from 0. That call and all later
+    /// ones fail.
     pub fn crash_at(&self, effect: u64) {
         self.0.borrow_mut().crash_at = Some(effect);
     }
@@ -141,7 +144,8 @@ impl SimDisk {
         self.0.borrow().was_full
     }
 
-    /// Makes every sync report success without doing anything, to test that the data loss is detected.
+    /// Makes every sync report success without doing anything, to test that the data loss is
+    /// detected.
     pub fn lie_about_syncs(&self) {
         self.0.borrow_mut().lies = true;
     }
@@ -158,7 +162,8 @@ impl SimDisk {
 
     /// The disk as the next process finds it if this one crashes now.
     ///
-    /// After [`Crash::Clean`] the unsynced writes are visible, but a later power failure can still lose them.
+    /// After [`Crash::Clean`] the unsynced writes are visible, but a later power failure can still
+    /// lose them.
     pub fn survivors(&self, crash: Crash) -> Self {
         let state = self.0.borrow();
         let mut after = State {
@@ -208,8 +213,8 @@ impl SimDisk {
         state.durable_names.insert(name.to_owned(), file);
     }
 
-    /// Flips a bit of the newest of at least two checkpoints: a member must be able to start from an older one.
-    /// Returns the file's name and the position of the bit.
+    /// Flips a bit of the newest of at least two checkpoints: a member must be able to start from
+    /// an older one. Returns the file's name and the position of the bit.
     pub(crate) fn corrupt_newest_checkpoint(&self, rng: &mut Rng) -> Option<(String, usize)> {
         let mut names = self.list().unwrap_or_default();
         names.retain(|name| name.ends_with(".checkpoint"));
@@ -224,8 +229,8 @@ impl SimDisk {
         Some((newest.clone(), at))
     }
 
-    /// Counts an operation and runs `act`, unless an injected error replaces it. `act` must not make anything durable
-    /// if the power fails during it.
+    /// Counts an operation and runs `act`, unless an injected error replaces it. `act` must not
+    /// make anything durable if the power fails during it.
     fn effect<T>(
         &self,
         operation: &'static str,

@@ -1,10 +1,13 @@
-//! The committed log, as reported by the first member that applied each entry. Every member is checked against it.
+//! The committed log, as reported by the first member that applied each entry. Every member is
+//! checked against it.
 //!
 //! LEDGER-1: all members apply the same entry at an index, always with the same result (P1, P3).
 //!
-//! LEDGER-2: the result of a request is that of a simple model (P3), and nothing expires early (P5).
+//! LEDGER-2: the result of a request is that of a simple model (P3), and nothing expires early
+//! (P5).
 //!
-//! LEDGER-3: members at the same index have the same state, row by row, except for the positions of values (STORE-1).
+//! LEDGER-3: members at the same index have the same state, row by row, except for the positions of
+//! values (STORE-1).
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -89,7 +92,8 @@ impl Ledger {
         Some(outcome)
     }
 
-    /// Checks an applied entry. Returns its command if it is new; `sent_ms` returns the time of the request.
+    /// Checks an applied entry. Returns its command if it is new; `sent_ms` returns the time of the
+    /// request.
     pub(crate) fn applied(
         &mut self,
         member_id: u64,
@@ -187,7 +191,8 @@ impl Ledger {
         }
     }
 
-    /// Compares reads with the model: fully if the member has applied everything, otherwise at two revisions.
+    /// Compares reads with the model: fully if the member has applied everything, otherwise at two
+    /// revisions.
     pub(crate) fn check_reads(&self, member: &SimMember, rng: &mut Rng) {
         let store = member.state_machine.store();
         if member.state_machine.applied().0 == self.last_index() {

@@ -1,6 +1,6 @@
 //! Deterministic simulation of one member, or a [`cluster()`] of them, on one thread: the
-//! production consensus layer, state machine, store and log run over a simulated disk, with simulated
-//! clients, clocks and power failures.
+//! production consensus layer, state machine, store and log run over a simulated disk, with
+//! simulated clients, clocks and power failures.
 //!
 //! Checked while a run is in progress and after each start: every committed entry is still there
 //! and unchanged (P1), reads at every retained revision match a simple model (P3), watchers miss

@@ -1,4 +1,5 @@
-//! Runs seeds on all cores until one breaks a promise, then finds out which injected faults the failure needs.
+//! Runs seeds on all cores until one breaks a promise, then finds out which injected faults the
+//! failure needs.
 
 use std::cell::RefCell;
 use std::num::NonZero;
@@ -160,8 +161,8 @@ fn run(
     })
 }
 
-/// Runs seeds on all cores until all are done, the time is up, or one breaks a promise. Of several failures, returns
-/// the one with the lowest seed.
+/// Runs seeds on all cores until all are done, the time is up, or one breaks a promise. Of several
+/// failures, returns the one with the lowest seed.
 fn run_all(
     seeds: impl Iterator<Item = (Scenario, u64)> + Send,
     time: Option<Duration>,
@@ -266,7 +267,8 @@ impl Failure {
     }
 }
 
-/// Plants each bug in turn and runs seeds until one detects it, first the seeds whose kind of run suits the bug.
+/// Plants each bug in turn and runs seeds until one detects it, first the seeds whose kind of run
+/// suits the bug.
 fn find_bugs() -> ExitCode {
     let mut code = ExitCode::SUCCESS;
     println!("| bug | detected by seed | after | message |\n|---|---:|---:|---|");

@@ -1,5 +1,5 @@
-//! One member on one thread. Performs the effects of the production `Member` on a simulated disk, as `node::driver`
-//! does with threads and files.
+//! One member on one thread. Performs the effects of the production `Member` on a simulated disk,
+//! as `node::driver` does with threads and files.
 
 mod apply;
 mod faults;
@@ -187,8 +187,9 @@ impl SimMember {
         self.new_reads.push(id);
     }
 
-    /// Lets the threads that serve clients run: before each turn and each effect, because they run beside the thread that
-    /// performs the effects. Each may pause before it looks at `reads_at_once`, and before it reads the state.
+    /// Lets the threads that serve clients run: before each turn and each effect, because they run
+    /// beside the thread that performs the effects. Each may pause before it looks at
+    /// `reads_at_once`, and before it reads the state.
     fn run_clients(&mut self, out: &mut Vec<MemberEvent>) {
         if self.rng.one_in(2) {
             let reads = std::mem::take(&mut self.new_reads);

@@ -1,4 +1,5 @@
-//! The test oracle: every committed entry, and the requests and responses of clients. Members are checked against it.
+//! The test oracle: every committed entry, and the requests and responses of clients. Members are
+//! checked against it.
 //!
 //! It survives a member's death, and is copied for each possible outcome of a disk crash.
 
@@ -58,7 +59,8 @@ impl Oracle {
         self.ledger.applied(ALONE, entry, outcome, now_ms, sent_ms)
     }
 
-    /// Checks what a member recovered from its disk, and records entries that were committed unseen.
+    /// Checks what a member recovered from its disk, and records entries that were committed
+    /// unseen.
     pub(crate) fn reopened(&mut self, found: &RecoveredState, now_ms: u64) {
         let last = found
             .entries
@@ -75,8 +77,8 @@ impl Oracle {
         }
     }
 
-    /// Restarts the lease timers for a single member that has just started: with the remaining time if the log has
-    /// it, otherwise with the full TTL.
+    /// Restarts the lease timers for a single member that has just started: with the remaining time
+    /// if the log has it, otherwise with the full TTL.
     pub(crate) fn leads_from(&mut self, now_ms: u64, cluster_ms: u64) {
         for lease in self.ledger.model.leases.values_mut() {
             lease.ends = 0;

@@ -17,7 +17,8 @@ pub struct Plan {
     pub checkpoint_growth: u64,
     /// Maximum size of the applied entries kept in memory for other members, in bytes.
     pub recent_bytes: usize,
-    /// How long a leader may delay appends, in milliseconds. It sends them with its first step after that.
+    /// How long a leader may delay appends, in milliseconds. It sends them with its first step
+    /// after that.
     pub replication_delay_ms: u64,
     /// Keys per chunk of a checkpoint.
     pub chunk_keys: usize,
@@ -55,8 +56,8 @@ impl Plan {
         }
     }
 
-    /// A run with few but large values: more data is in flight than Raft sends at once (4 MiB), and more is applied
-    /// than the member keeps in memory for its peers (16 MiB).
+    /// A run with few but large values: more data is in flight than Raft sends at once (4 MiB), and
+    /// more is applied than the member keeps in memory for its peers (16 MiB).
     pub fn large(seed: u64) -> Self {
         Self {
             steps: 120,

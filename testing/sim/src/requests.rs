@@ -1,8 +1,10 @@
 //! The clients' requests and their results.
 //!
-//! REQUEST-1: a request is in the log at most once and unchanged; never if it was reported as not executed.
+//! REQUEST-1: a request is in the log at most once and unchanged; never if it was reported as not
+//! executed.
 //!
-//! REQUEST-2: a response reflects everything that was acknowledged before its request was sent (P2).
+//! REQUEST-2: a response reflects everything that was acknowledged before its request was sent
+//! (P2).
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

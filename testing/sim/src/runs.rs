@@ -1,4 +1,5 @@
-//! Complete simulation runs: randomized ones, and short scripts with a crash at every disk operation.
+//! Complete simulation runs: randomized ones, and short scripts with a crash at every disk
+//! operation.
 
 use crate::cluster::{
     ClusterPlan, Script, abandoned_lease, cluster, corrupt_disks, corrupt_leader, diverged_leader,
@@ -50,7 +51,8 @@ const SPECIAL: [Script; 10] = [
     stopped_leader,
 ];
 
-/// Runs a single member; some seeds use large values, a full disk, or a crash at each disk operation.
+/// Runs a single member; some seeds use large values, a full disk, or a crash at each disk
+/// operation.
 fn alone(seed: u64, trace: Trace) -> Tally {
     match seed / KINDS % 10 {
         0 => swarm(Plan::large(seed), trace).1.tally,
@@ -92,8 +94,8 @@ pub fn swarm(plan: Plan, trace: Trace) -> (Trace, MemberStats) {
     world.end()
 }
 
-/// Fills a member's disk, kills and restarts the member while the disk is full, then enlarges the disk. The member
-/// must start until its reserve is used up, lose nothing, and resume by itself.
+/// Fills a member's disk, kills and restarts the member while the disk is full, then enlarges the
+/// disk. The member must start until its reserve is used up, lose nothing, and resume by itself.
 ///
 /// # Panics
 /// If a promise is broken; the message names it.
@@ -127,8 +129,8 @@ pub fn full_disk(plan: Plan) -> MemberStats {
     world.stats
 }
 
-/// Repeatedly shrinks a running member's disk to the bytes in use. The member must stop only when its reserve is used
-/// up, report that, report it again when it is restarted, and lose nothing.
+/// Repeatedly shrinks a running member's disk to the bytes in use. The member must stop only when
+/// its reserve is used up, report that, report it again when it is restarted, and lose nothing.
 ///
 /// # Panics
 /// If a promise is broken; the message names it.
@@ -177,7 +179,8 @@ fn go_on_with_room(world: &mut World) {
 pub struct Budget {
     /// One in `every` disk operations of the script is a crash point.
     pub every: u64,
-    /// One in `every_of_recovery` disk operations of each recovery is a crash point as well; 0 for none.
+    /// One in `every_of_recovery` disk operations of each recovery is a crash point as well; 0 for
+    /// none.
     pub every_of_recovery: u64,
 }
 
@@ -194,9 +197,9 @@ pub struct CrashPointStats {
     pub stats: MemberStats,
 }
 
-/// Cuts the power at every disk operation of a script (as far as the budget allows) and keeps, loses or tears the
-/// unsynced writes. Then restarts the member, cuts the power during that start too, and checks everything after each
-/// recovery.
+/// Cuts the power at every disk operation of a script (as far as the budget allows) and keeps,
+/// loses or tears the unsynced writes. Then restarts the member, cuts the power during that start
+/// too, and checks everything after each recovery.
 ///
 /// # Panics
 /// If a promise is broken; the message names it.

@@ -1,7 +1,8 @@
 //! Requests of the simulated clients.
 //!
-//! v2 files, directories and v3 keys have separate names, few enough to cause conflicts. v3 also writes v2's files,
-//! and two keys always get the same value in one transaction, which reveals a partly applied one.
+//! v2 files, directories and v3 keys have separate names, few enough to cause conflicts. v3 also
+//! writes v2's files, and two keys always get the same value in one transaction, which reveals a
+//! partly applied one.
 
 mod extremes;
 

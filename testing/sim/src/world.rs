@@ -1,7 +1,7 @@
 //! One member with its clients, disk and clocks, advanced step by step.
 //!
-//! Owns virtual time and the order of all events, which the plan's seed determines. Every failed check panics; the
-//! message names the broken promise if there is one.
+//! Owns virtual time and the order of all events, which the plan's seed determines. Every failed
+//! check panics; the message names the broken promise if there is one.
 
 mod script;
 
@@ -133,7 +133,8 @@ impl World {
         })
     }
 
-    /// Completes all pending work, then runs all checks. Returns false if the disk failed meanwhile.
+    /// Completes all pending work, then runs all checks. Returns false if the disk failed
+    /// meanwhile.
     pub fn settle(&mut self) -> bool {
         let settled = self.try_settle();
         self.survived(settled)

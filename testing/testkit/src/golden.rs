@@ -10,9 +10,9 @@
 //! > .
 //! ```
 //!
-//! `$` starts a command, `>` continues it, `#` is a comment. Standard output and error are combined; a non-zero exit is
-//! the last line, as `[exit 1]`. Empty lines before the next command are ignored.
-//! Commands of one script share a scratch directory and these shell functions:
+//! `$` starts a command, `>` continues it, `#` is a comment. Standard output and error are
+//! combined; a non-zero exit is the last line, as `[exit 1]`. Empty lines before the next command
+//! are ignored. Commands of one script share a scratch directory and these shell functions:
 //! `later FILE COMMAND...` runs a command in the background, with its output in FILE;
 //! `lines FILE COUNT` waits until FILE has that many lines, ends the command and prints them.
 

@@ -20,8 +20,8 @@ use quorate_node::Node;
 /// Maximum body size of a request to change the log level, which needs only a few bytes.
 const MAX_BODY_BYTES: usize = 4 << 10;
 
-/// `/debug/vars`: the variables of Go's `expvar`, without the memory statistics. While authentication is enabled,
-/// only root sees the command line. Passwords in it are masked.
+/// `/debug/vars`: the variables of Go's `expvar`, without the memory statistics. While
+/// authentication is enabled, only root sees the command line. Passwords in it are masked.
 pub(super) async fn vars(node: &Node, request: &mut Request<Body>) -> Response<Body> {
     if request.method() != Method::GET {
         return method_not_allowed("GET");
@@ -82,8 +82,8 @@ pub(super) async fn log_level(
     StatusCode::NO_CONTENT.into_response()
 }
 
-/// Returns the field `Level` of the first JSON value in a body, ignoring the case of the name. If it is missing, the
-/// text is empty.
+/// Returns the field `Level` of the first JSON value in a body, ignoring the case of the name. If
+/// it is missing, the text is empty.
 fn level_name(body: &[u8]) -> Option<String> {
     let mut values = serde_json::Deserializer::from_slice(body).into_iter::<Value>();
     let Ok(Value::Object(fields)) = values.next()? else {

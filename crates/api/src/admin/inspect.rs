@@ -1,8 +1,8 @@
 //! The Inspect service: what operators see of a running member.
 //!
-//! Everything is read when it is requested; requests of clients only update counters of their own connection. Requires
-//! the user root, except for `Names`, `Usage`, `Writes` and `History`, which require read permission for their keys, and
-//! `Undo`, which requires write permission, too.
+//! Everything is read when it is requested; requests of clients only update counters of their own
+//! connection. Requires the user root, except for `Names`, `Usage`, `Writes` and `History`, which
+//! require read permission for their keys, and `Undo`, which requires write permission, too.
 //!
 //! Keys may be as long as a request, so work and responses are limited in bytes as well as in
 //! items.

@@ -52,7 +52,8 @@ impl Api {
         Ok(self.mirror_status(false).await)
     }
 
-    /// Several batches may be in flight, and arrive in any order. The store refuses one that still comes too early.
+    /// Several batches may be in flight, and arrive in any order. The store refuses one that still
+    /// comes too early.
     async fn await_turn(&self, batch: &Batch) {
         let mut proposed = self.mirror_proposed.subscribe();
         let is_next = |last: &Revision| *last == batch.after || self.revision() >= batch.after;

@@ -1,12 +1,13 @@
 //! Restores keys to an earlier state, in one transaction.
 //!
-//! The difference between two revisions becomes an ordinary transaction, so permissions, the quota and watches work as
-//! for any other write, and older members can apply it. Keys and values are read in pieces, between which other requests
-//! are served.
+//! The difference between two revisions becomes an ordinary transaction, so permissions, the quota
+//! and watches work as for any other write, and older members can apply it. Keys and values are
+//! read in pieces, between which other requests are served.
 //!
-//! UNDO-1: nothing is overwritten that was written after the difference was shown: the transaction requires that each
-//!     key still has the version that was shown.
-//! UNDO-2: a key that had a lease or a TTL is not restored without one, because it would never expire.
+//! UNDO-1: nothing is overwritten that was written after the difference was shown: the transaction
+//!     requires that each key still has the version that was shown.
+//! UNDO-2: a key that had a lease or a TTL is not restored without one, because it would never
+//! expire.
 
 mod scope;
 
@@ -33,7 +34,8 @@ const LIMIT: usize = 100;
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 /// Longest transaction, in bytes. Members also send each other batches of this length under load.
 const MAX_COMMAND_BYTES: usize = 16 << 20;
-/// Bytes of an operation and a comparison without keys and values, at most; also those of a command without them.
+/// Bytes of an operation and a comparison without keys and values, at most; also those of a command
+/// without them.
 const OP_BYTES: usize = 64;
 const HEADER_BYTES: usize = 1 << 10;
 
@@ -118,7 +120,8 @@ impl Api {
         Ok(found)
     }
 
-    /// Length in bytes of the longest command that every member can log now, at most [`MAX_COMMAND_BYTES`].
+    /// Length in bytes of the longest command that every member can log now, at most
+    /// [`MAX_COMMAND_BYTES`].
     async fn longest_command(&self) -> usize {
         let members = self.view(|store| Vec::from_iter(store.members().keys().copied()));
         let reports = join_all(members.await.into_iter().map(|id| self.status_of(id))).await;

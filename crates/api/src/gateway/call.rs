@@ -73,8 +73,8 @@ impl Replies {
         Ok(true)
     }
 
-    /// The next part of the single reply to a unary call, without its prefix; `None` after the last one, if the call
-    /// succeeded. A long reply has several parts, each with complete fields.
+    /// The next part of the single reply to a unary call, without its prefix; `None` after the last
+    /// one, if the call succeeded. A long reply has several parts, each with complete fields.
     pub(super) async fn part(&mut self) -> Result<Option<Bytes>, Status> {
         while self.received.is_empty() {
             let deadline = self.deadline;

@@ -1,8 +1,9 @@
-//! Converts JSON to messages by the rules of protojson: a field has two accepted names and may occur once, only one
-//! field of a oneof may be set, null means "not set", and unknown names are ignored except in writes.
+//! Converts JSON to messages by the rules of protojson: a field has two accepted names and may
+//! occur once, only one field of a oneof may be set, null means "not set", and unknown names are
+//! ignored except in writes.
 //!
-//! Errors must have protojson's texts and the position, so this module does not use `prost-reflect`'s deserializer. Its
-//! serializer encodes the replies.
+//! Errors must have protojson's texts and the position, so this module does not use
+//! `prost-reflect`'s deserializer. Its serializer encodes the replies.
 //!
 //! Source: docs/spec/v3-api.md §1.4; the ProtoJSON format of protobuf.dev.
 
@@ -224,8 +225,8 @@ fn invalid(reason: &str) -> Status {
     Status::invalid_argument(format!("proto:\u{a0}{reason}"))
 }
 
-/// Whether a message is part of a write or its conditions. Unknown fields in it are errors: ignoring a misspelled
-/// condition or value would change what is written.
+/// Whether a message is part of a write or its conditions. Unknown fields in it are errors:
+/// ignoring a misspelled condition or value would change what is written.
 fn is_write(message: &MessageDescriptor) -> bool {
     let writes = [
         "PutRequest",

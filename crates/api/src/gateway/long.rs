@@ -1,9 +1,10 @@
 //! Converts a long range reply to JSON while it arrives.
 //!
-//! Each part of a long reply has complete fields, so it is itself a message of the same type. It is converted like any
-//! reply, and appended so that the keys of all parts form one array.
+//! Each part of a long reply has complete fields, so it is itself a message of the same type. It is
+//! converted like any reply, and appended so that the keys of all parts form one array.
 //!
-//! The last bytes are written only after the call has succeeded, so a body that ends normally is complete.
+//! The last bytes are written only after the call has succeeded, so a body that ends normally is
+//! complete.
 
 use std::collections::VecDeque;
 

@@ -1,7 +1,7 @@
 //! Splits a request body into JSON values while it arrives.
 //!
-//! Finds the end of a value by its brackets and quotes, and examines every byte once. [`super::decode`] checks the
-//! syntax of the value.
+//! Finds the end of a value by its brackets and quotes, and examines every byte once.
+//! [`super::decode`] checks the syntax of the value.
 
 use bytes::{Buf, Bytes, BytesMut};
 

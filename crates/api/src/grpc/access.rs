@@ -45,7 +45,8 @@ impl Api {
         self.permit(requester, |_, rights| rights.is_root()).await
     }
 
-    /// Refuses a call unless the caller is a user. Decides from this member's state, without waiting.
+    /// Refuses a call unless the caller is a user. Decides from this member's state, without
+    /// waiting.
     pub(super) fn check_login(
         &self,
         context: &mut Context<'_>,

@@ -75,8 +75,8 @@ impl Api {
         } = self.members().await;
         let added = members.iter_mut().find(|member| member.id == id);
         let member = added.map(|added| {
-            // A new voter starts as a learner. It is reported as a voter, because scripts look for "added to cluster"
-            // in the output of etcdctl.
+            // A new voter starts as a learner. It is reported as a voter, because scripts look for
+            // "added to cluster" in the output of etcdctl.
             added.is_learner = request.is_learner;
             added.clone()
         });

@@ -35,8 +35,8 @@ pub(super) fn deleted(
     }
 }
 
-/// Encodes a txn response. The responses of its operations have headers with only a revision; those of nested txns have
-/// empty headers.
+/// Encodes a txn response. The responses of its operations have headers with only a revision; those
+/// of nested txns have empty headers.
 pub(super) fn txn(header: pb::ResponseHeader, reply: TxnReply) -> pb::TxnResponse {
     pb::TxnResponse {
         header: Some(header),

@@ -68,8 +68,8 @@ pub(super) async fn keys(
     Ok(found)
 }
 
-/// Computes the CRC32C of the replicated state except directories. The results of members that run different versions
-/// of Quorate can differ.
+/// Computes the CRC32C of the replicated state except directories. The results of members that run
+/// different versions of Quorate can differ.
 ///
 /// # Errors
 /// Those of a read.

@@ -79,8 +79,8 @@ impl Api {
         requester: &Requester,
         request: LeaseRevokeRequest,
     ) -> Result<LeaseRevokeResponse, Status> {
-        // The alarm is checked here, not by the store: expired leases are revoked by the same command, which must work
-        // while the alarm is raised.
+        // The alarm is checked here, not by the store: expired leases are revoked by the same
+        // command, which must work while the alarm is raised.
         if self.view(|store| store.is_raised(AlarmKind::Corrupt)).await {
             return Err(status::refused(Refusal::Corrupt));
         }
@@ -100,7 +100,8 @@ impl Api {
         self.refuse_in_mirror().await?;
         let LeaseTimeToLiveRequest { id, keys } = request;
         if keys {
-            // The leader knows the remaining time. This member knows the keys, but may not be up to date.
+            // The leader knows the remaining time. This member knows the keys, but may not be up to
+            // date.
             self.linearize().await?;
         }
         let left = self.node.leases().lease_left(id).await;
@@ -233,11 +234,13 @@ impl Api {
     }
 }
 
-/// Generates lease ids: the upper 16 bits of the member id, then a counter that starts at the current time.
+/// Generates lease ids: the upper 16 bits of the member id, then a counter that starts at the
+/// current time.
 pub(super) struct Ids(AtomicU64);
 
 impl Ids {
-    /// Creates the ids for one run of a member. They start at the time in milliseconds, so that runs do not share ids.
+    /// Creates the ids for one run of a member. They start at the time in milliseconds, so that
+    /// runs do not share ids.
     pub(super) fn new(member: u64) -> Self {
         let now = SystemTime::now()
             .duration_since(UNIX_EPOCH)

@@ -1,7 +1,7 @@
 //! Calls that send or receive a stream of messages.
 //!
-//! Requests are not read ahead: further ones wait in HTTP/2's flow-control window, which throttles a client that sends
-//! faster than they are handled.
+//! Requests are not read ahead: further ones wait in HTTP/2's flow-control window, which throttles
+//! a client that sends faster than they are handled.
 
 use std::convert::Infallible;
 use std::marker::PhantomData;

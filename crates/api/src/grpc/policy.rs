@@ -60,7 +60,8 @@ pub(super) enum Requires {
 pub struct Policy {
     /// Who may call it.
     pub permission: Permission,
-    /// Its paths in the JSON gateway, after `/v3/`. The gateway does not serve a method without one.
+    /// Its paths in the JSON gateway, after `/v3/`. The gateway does not serve a method without
+    /// one.
     pub paths: &'static [&'static str],
     pub(crate) effect: Effect,
     pub(super) requires: Requires,

@@ -178,8 +178,8 @@ impl Api {
         Ok(granted.map_err(unknown)?.id)
     }
 
-    /// Waits until a contender holds what it wants. Returns its lease, which is new if `lease` is zero. Only this call
-    /// knows and renews a new lease.
+    /// Waits until a contender holds what it wants. Returns its lease, which is new if `lease` is
+    /// zero. Only this call knows and renews a new lease.
     async fn hold(
         &self,
         caller: &Caller,
@@ -230,7 +230,8 @@ impl Api {
         }
     }
 
-    /// Revokes a lease that only this call knows, with the keys attached to it. If this fails, it expires.
+    /// Revokes a lease that only this call knows, with the keys attached to it. If this fails, it
+    /// expires.
     async fn end(&self, caller: &Caller, id: i64) {
         if let Ok(requester) = self.requester(caller).await {
             let _ = self.revoke(&requester, LeaseRevokeRequest { id }).await;
@@ -274,8 +275,9 @@ impl Api {
         }
     }
 
-    /// Returns the next response for an observer: a new value of the leader in `seen`, or the current leader. Also
-    /// returns that leader's key, and the revision from which its changes are new.
+    /// Returns the next response for an observer: a new value of the leader in `seen`, or the
+    /// current leader. Also returns that leader's key, and the revision from which its changes are
+    /// new.
     async fn next_leader(
         &self,
         caller: &Caller,

@@ -1,11 +1,12 @@
 //! Writes a range response directly from the store's rows to the message that is sent.
 //!
-//! The buffer is allocated once, and keys are copied from the index and values from the log, once each. The message
-//! consists of a head, the rows, and a tail, so that a long one can be written in pieces.
+//! The buffer is allocated once, and keys are copied from the index and values from the log, once
+//! each. The message consists of a head, the rows, and a tail, so that a long one can be written in
+//! pieces.
 //!
 //! The generated code copies each key and value once more, and takes up to twice as long
-//! (docs/decisions/003-runtime.md). Field numbers are those of `rpc.proto` and `kv.proto`; a test compares the result with
-//! the generated code.
+//! (docs/decisions/003-runtime.md). Field numbers are those of `rpc.proto` and `kv.proto`; a test
+//! compares the result with the generated code.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -31,8 +32,8 @@ const MOD: u32 = 3;
 const VERSION: u32 = 4;
 const VALUE: u32 = 5;
 const LEASE: u32 = 6;
-/// Maximum size of everything in a row except its key and value: four numbers and three lengths of at most 11 bytes each.
-/// Also that of [`Frame`].
+/// Maximum size of everything in a row except its key and value: four numbers and three lengths of
+/// at most 11 bytes each. Also that of [`Frame`].
 const MAX_FIELD_BYTES: usize = 77;
 
 /// Everything in a `RangeResponse` except its rows.
@@ -214,7 +215,8 @@ struct Fields {
 }
 
 impl Fields {
-    /// Maximum size between two byte strings of a row: three numbers and a length, at most 11 bytes each.
+    /// Maximum size between two byte strings of a row: three numbers and a length, at most 11 bytes
+    /// each.
     const ROOM: usize = 44;
 
     fn new() -> Self {

@@ -44,7 +44,8 @@ pub(crate) enum Payload<B> {
 }
 
 impl Api {
-    /// Creates the v3 API of a member. `progress_interval` is etcd's `watch-progress-notify-interval`.
+    /// Creates the v3 API of a member. `progress_interval` is etcd's
+    /// `watch-progress-notify-interval`.
     pub fn new(node: Node, progress_interval: Duration) -> Self {
         Self {
             receive_bytes: limits::receive_bytes(node.config()),

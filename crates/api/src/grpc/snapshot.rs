@@ -25,7 +25,8 @@ use crate::audit::{AuditEntry, Outcome};
 use crate::version;
 use quorate_node::{Node, Spool, Unavailable, Unlocked, spawn_blocking};
 
-/// Size of a blob, in bytes. Twice etcd's, so that the file of an empty store fits in one blob, as it does in etcd.
+/// Size of a blob, in bytes. Twice etcd's, so that the file of an empty store fits in one blob, as
+/// it does in etcd.
 const BLOB_BYTES: usize = 64 << 10;
 /// Number of blobs buffered for the client.
 const WAITING: usize = 4;
@@ -35,7 +36,8 @@ const STALL_LIMIT: Duration = Duration::from_secs(60);
 const MIN_TIME_LIMIT: Duration = Duration::from_secs(600);
 const MIN_BYTES_PER_SECOND: u64 = 4 << 20;
 
-/// Maximum number of concurrent snapshots: each uses a thread, and 32 bytes for each version of a key.
+/// Maximum number of concurrent snapshots: each uses a thread, and 32 bytes for each version of a
+/// key.
 pub(super) const MAX_SNAPSHOTS: usize = 16;
 
 /// Starts a snapshot and returns its responses. `entry` is logged when it ends.

@@ -1,7 +1,8 @@
 //! gRPC's message framing, and unary calls.
 //!
-//! Does not use tonic, which takes up to 1 µs more for each call (docs/decisions/003-runtime.md). A request is decoded
-//! from the received bytes, and a response is written once, to a buffer of its size.
+//! Does not use tonic, which takes up to 1 µs more for each call (docs/decisions/003-runtime.md). A
+//! request is decoded from the received bytes, and a response is written once, to a buffer of its
+//! size.
 
 use std::convert::Infallible;
 use std::future::ready;

@@ -32,7 +32,8 @@ use quorate_node::trace::RequestSpan;
 
 const MAX_HEADERS: usize = 32;
 
-/// Checks that a first request has the same path as in hyper, and that no prefix of it is a request.
+/// Checks that a first request has the same path as in hyper, and that no prefix of it is a
+/// request.
 #[cfg(fuzzing)]
 pub(crate) fn fuzz(input: &[u8]) {
     let config = Config::default();

@@ -1,7 +1,8 @@
 //! Adds a new member as a learner if its discovery token already had enough members.
 //!
-//! The new member must know the token. Any member can check it, since the ids of the first members were derived from it.
-//! If users are enabled, only root may add members, so such a request is refused.
+//! The new member must know the token. Any member can check it, since the ids of the first members
+//! were derived from it. If users are enabled, only root may add members, so such a request is
+//! refused.
 
 use axum_core::body::Body;
 use http::header::{HeaderMap, HeaderName};
@@ -15,7 +16,8 @@ use crate::v2::members::peer_members;
 use crate::web::text_response;
 use quorate_node::{Node, member_id};
 
-/// Path of the request on a peer port. The response is that of `GET /members`, or the reason for a refusal.
+/// Path of the request on a peer port. The response is that of `GET /members`, or the reason for a
+/// refusal.
 pub const PATH: &str = "/quorate/late";
 /// Header with the URL of the token.
 pub const TOKEN: HeaderName = HeaderName::from_static("x-quorate-token");
@@ -82,8 +84,8 @@ async fn propose(node: &Node, urls: &[Url]) -> Result<(), (StatusCode, String)> 
     }
 }
 
-/// Whether the cluster was created with this discovery token. Only a URL is accepted: ids can also be derived from a
-/// value of `--initial-cluster-token`, but that can be guessed.
+/// Whether the cluster was created with this discovery token. Only a URL is accepted: ids can also
+/// be derived from a value of `--initial-cluster-token`, but that can be guessed.
 fn is_token_of(store: &Store, token: &str) -> bool {
     let mut members = store.members().values();
     token.contains("://")

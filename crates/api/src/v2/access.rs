@@ -1,8 +1,9 @@
 //! Authenticates v2 requests and checks their permissions.
 //!
-//! HTTP Basic authentication names the user of a request, or else its client certificate. Without either, the client is
-//! a guest if v2 has enabled authentication, and otherwise has no rights. Permissions are checked
-//! for the path as the client sent it, and for everything below it if the request is recursive.
+//! HTTP Basic authentication names the user of a request, or else its client certificate. Without
+//! either, the client is a guest if v2 has enabled authentication, and otherwise has no rights.
+//! Permissions are checked for the path as the client sent it, and for everything below it if the
+//! request is recursive.
 //!
 //! Source: docs/spec/v2-api.md §3.4, one-store.md M12.
 
@@ -130,7 +131,8 @@ async fn identify(
     node.logins().authenticate(&name, &password).await
 }
 
-/// Returns the user that the client certificate names, if that user exists and `--client-cert-auth` is set.
+/// Returns the user that the client certificate names, if that user exists and `--client-cert-auth`
+/// is set.
 async fn of_certificate(node: &Node, credentials: &Credentials) -> Option<Requester> {
     let credentials = credentials.certificate.as_ref()?;
     let name = credentials.common_name.clone();
@@ -153,7 +155,8 @@ fn basic(header: &[u8]) -> Option<(String, String)> {
     Some((name.to_owned(), password.to_owned()))
 }
 
-/// Authenticates a request that only root may make. While authentication is disabled, every client is root.
+/// Authenticates a request that only root may make. While authentication is disabled, every client
+/// is root.
 ///
 /// # Errors
 /// The response for other users.
@@ -247,7 +250,8 @@ async fn check_root(
     Ok(requester)
 }
 
-/// Returns the caller's rights if they permit reading `path`, as the client sent it, including a slash at the end.
+/// Returns the caller's rights if they permit reading `path`, as the client sent it, including a
+/// slash at the end.
 ///
 /// # Errors
 /// See [`quorate_store::Auth::rights`]; [`Refusal::Denied`].

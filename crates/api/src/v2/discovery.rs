@@ -1,11 +1,12 @@
 //! The discovery service: the members of a new cluster find one another with a token.
 //!
-//! `/new` creates a token and returns its URL. A token is a directory of v2 keys. A request for `/TOKEN` is a request
-//! for that directory, with the same rules and permissions. Members that use a token send no credentials, so they are
-//! guests.
+//! `/new` creates a token and returns its URL. A token is a directory of v2 keys. A request for
+//! `/TOKEN` is a request for that directory, with the same rules and permissions. Members that use
+//! a token send no credentials, so they are guests.
 //!
 //! DISCOVERY-1: a token expires, with everything below it.
-//! DISCOVERY-2: there are at most [`MAX_TOKENS`] tokens, unless several are created at the same moment.
+//! DISCOVERY-2: there are at most [`MAX_TOKENS`] tokens, unless several are created at the same
+//! moment.
 //!
 //! Source: docs/spec/v2-api.md §4.3.
 
@@ -120,8 +121,8 @@ fn has_room(store: &Store) -> bool {
     false
 }
 
-/// Returns the URL at which other machines reach this member: that of the client's `Host` or, if that is a loopback
-/// address, an advertised one.
+/// Returns the URL at which other machines reach this member: that of the client's `Host` or, if
+/// that is a loopback address, an advertised one.
 fn address(advertised: &[Url], host: &str) -> String {
     let public = advertised
         .iter()
@@ -133,7 +134,8 @@ fn address(advertised: &[Url], host: &str) -> String {
     let Some(authority) = authority else {
         return url.to_string();
     };
-    // The advertised URL with the same port has the scheme. Any other port is probably forwarded to this member.
+    // The advertised URL with the same port has the scheme. Any other port is probably forwarded to
+    // this member.
     let ours = |url: &&Url| authority.port_u16() == Some(url.port);
     let is_secure = advertised
         .iter()

@@ -4,9 +4,9 @@
 //! meanwhile, or a value fails verification, the connection is reset: a body that ends cleanly is
 //! complete (one-store.md M13).
 //!
-//! Nodes are sorted by name. In a queue (a directory whose entries have numbers as names), the oldest entry usually
-//! comes last unless `sorted=true`. Some clients, such as kombu, take the last entry of a list, and others the first,
-//! so a fixed position could starve the oldest entry.
+//! Nodes are sorted by name. In a queue (a directory whose entries have numbers as names), the
+//! oldest entry usually comes last unless `sorted=true`. Some clients, such as kombu, take the last
+//! entry of a list, and others the first, so a fixed position could starve the oldest entry.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
@@ -27,7 +27,8 @@ const PIECE_BYTES: usize = 64 << 10;
 /// One in this many listings of a queue begins with the oldest entry.
 const FIRST_IN: u64 = 8;
 
-/// Returns the oldest entry of the queue at `path`, if the listing at this revision must have it last.
+/// Returns the oldest entry of the queue at `path`, if the listing at this revision must have it
+/// last.
 pub(super) fn oldest_last(store: &Store, path: &Path, at: Revision) -> Option<Path> {
     let mut lister = Lister::new(path.as_bytes(), at, true);
     let mut walk = lister.resume(store);
@@ -36,8 +37,8 @@ pub(super) fn oldest_last(store: &Store, path: &Path, at: Revision) -> Option<Pa
     };
     let name = oldest.rsplit(|byte| *byte == b'/').next()?;
     let is_entry = name.iter().all(u8::is_ascii_digit) && matches!(walk.step(), Step::Close);
-    // The revision is hashed, because a client that makes the same number of changes between two listings could
-    // otherwise always get the same order.
+    // The revision is hashed, because a client that makes the same number of changes between two
+    // listings could otherwise always get the same order.
     let drawn = BuildHasherDefault::<DefaultHasher>::default().hash_one(at.get());
     let comes_last = is_entry && drawn % FIRST_IN != 0;
     comes_last.then(|| Path::parse(oldest.into()).ok())?

@@ -127,7 +127,8 @@ async fn audited_change(node: &Node, name: &[u8], request: &mut Request<Body>) -
     }
 }
 
-/// Adds a member, or updates or removes the one with the id `name`. As in etcd, the errors have few details.
+/// Adds a member, or updates or removes the one with the id `name`. As in etcd, the errors have few
+/// details.
 async fn change(
     node: &Node,
     requester: &Requester,
@@ -204,7 +205,8 @@ async fn peer_urls(node: &Node, request: &mut Request<Body>) -> Result<Vec<Url>,
     Url::parse_all(&texts).map_err(V2Error::bad_request)
 }
 
-/// Returns the URLs in `{"peerURLs":[..]}`. The error texts are Go's, because clients may look for them.
+/// Returns the URLs in `{"peerURLs":[..]}`. The error texts are Go's, because clients may look for
+/// them.
 fn json_urls(body: &[u8]) -> Result<Vec<String>, String> {
     let value = serde_json::from_slice::<Value>(body).map_err(|error| match error.classify() {
         Category::Eof => "unexpected end of JSON input".to_owned(),

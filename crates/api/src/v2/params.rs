@@ -143,8 +143,8 @@ fn misspelt(name: &[u8]) -> Option<&'static str> {
     is_near.then_some(nearest)
 }
 
-/// Whether a body is meant as a form. `{"value":1}` and `value=AT&T` can be parsed as forms too, but are refused. As in
-/// etcd, unknown parameters with a value are ignored.
+/// Whether a body is meant as a form. `{"value":1}` and `value=AT&T` can be parsed as forms too,
+/// but are refused. As in etcd, unknown parameters with a value are ignored.
 pub(super) fn is_form(body: &Form) -> bool {
     let is_word = |name: &[u8]| {
         let in_word = |byte: &u8| byte.is_ascii_alphanumeric() || b"_-.".contains(byte);
@@ -213,7 +213,8 @@ mod tests {
             .map_err(|error| format!("{} {}", error.code as u16, error.cause.escape_ascii()))
     }
 
-    /// Each query also contains all later mistakes, so that the test fails if the order of the checks changes.
+    /// Each query also contains all later mistakes, so that the test fails if the order of the
+    /// checks changes.
     #[test]
     fn first_invalid_parameter_is_reported() {
         let mistakes = [

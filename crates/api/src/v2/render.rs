@@ -95,8 +95,8 @@ impl Nodes {
     }
 }
 
-/// Appends an event, without a newline. `siblings` is the number of further events with the same index that match the
-/// watch.
+/// Appends an event, without a newline. `siblings` is the number of further events with the same
+/// index that match the watch.
 pub(super) fn event(out: &mut Vec<u8>, event: &Event, siblings: usize) {
     out.extend_from_slice(b"{\"action\":");
     json::string(out, action_name(event.action).as_bytes());
@@ -105,7 +105,8 @@ pub(super) fn event(out: &mut Vec<u8>, event: &Event, siblings: usize) {
     event_node(out, &event.node, event.node.deadline.as_ref().map(left));
     if let Some(previous) = &event.previous {
         out.extend_from_slice(b",\"prevNode\":");
-        // The key expired by cluster time, so the remaining TTL is 0, even if the wall clocks differ.
+        // The key expired by cluster time, so the remaining TTL is 0, even if the wall clocks
+        // differ.
         let ended = event.action == Action::Expire;
         let timed = previous.deadline.as_ref().map(|deadline| match ended {
             true => (deadline.expiration, 0),

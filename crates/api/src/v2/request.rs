@@ -12,7 +12,8 @@ use crate::MAX_LIST_ITEMS;
 use crate::web::discard;
 use crate::web::form::{Form, FormError, media_type};
 
-/// Number of bytes discarded from a body that is too large: clients send the whole body before they read the error.
+/// Number of bytes discarded from a body that is too large: clients send the whole body before they
+/// read the error.
 const MAX_DISCARDED_BYTES: usize = 16 << 20;
 
 /// Reads the parameters of a request from its body, of at most `limit` bytes, and its query.

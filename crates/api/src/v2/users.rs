@@ -369,8 +369,8 @@ fn refused(refusal: Refusal) -> V2Error {
     V2Error(status, format!("auth: {text}"))
 }
 
-/// Reads the first JSON value of a request's body, whatever its content type. As in Go, the case of field names is
-/// ignored: they are converted to lower case.
+/// Reads the first JSON value of a request's body, whatever its content type. As in Go, the case of
+/// field names is ignored: they are converted to lower case.
 async fn body<T: DeserializeOwned>(node: &Node, request: &mut Request<Body>) -> Result<T, V2Error> {
     let body = read_body(node, request).await?;
     let mut values = serde_json::Deserializer::from_slice(&body).into_iter();

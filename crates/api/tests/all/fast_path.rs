@@ -104,7 +104,8 @@ async fn by_fast_path(node: &Node, pieces: &[&[u8]], is_closing: bool) -> String
     let serving = async {
         let (mut input, stage) = (BytesMut::from(pieces[0]), Stage::new());
         let mut unread = Unread::new(&Arc::default());
-        // If the rest of a request arrives late, `fast_path::serve` leaves it to hyper. Continue with it here instead.
+        // If the rest of a request arrives late, `fast_path::serve` leaves it to hyper. Continue
+        // with it here instead.
         while fast_path::serve(
             &mut server,
             &mut input,

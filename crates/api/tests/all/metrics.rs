@@ -1,5 +1,5 @@
-//! Tests what a member reports about itself and its cluster: `/metrics`, `/health`, `/livez`, `/readyz`,
-//! `/v2/stats/store`, `/debug/vars`, `/config/local/log` and the Inspect service.
+//! Tests what a member reports about itself and its cluster: `/metrics`, `/health`, `/livez`,
+//! `/readyz`, `/v2/stats/store`, `/debug/vars`, `/config/local/log` and the Inspect service.
 
 mod client;
 mod cluster;

@@ -1,15 +1,16 @@
 //! Runs the scripts of `testdata/golden/v2` and `testdata/golden/one-store`, each on a new member.
 //!
-//! A script consists of blocks: requests, `---`, their output, and an empty line. `UPDATE_GOLDEN=1` accepts the current
-//! output. The requests:
+//! A script consists of blocks: requests, `---`, their output, and an empty line. `UPDATE_GOLDEN=1`
+//! accepts the current output. The requests:
 //!
-//! - `v2 METHOD PATH [by=USER:PASSWORD] [json=BODY] [NAME=VALUE ...]`: the pairs are a form for PUT and POST, otherwise
-//!   a query;
-//! - `v2 watch NAME PATH [accept=KIND] [last-event-id=ID] [NAME=VALUE ...]` starts a watch, `v2 next NAME` waits for
-//!   its next line or event;
-//! - `v3 put KEY VALUE [lease=N] [prev] [ignore_value] [ignore_lease]`, `v3 get KEY [END] [rev=N]`, `v3 del KEY [END]`,
-//!   `v3 txn PUT-OR-DEL; ...`, `v3 grant ID TTL`, `v3 revoke ID`, `v3 compact REVISION`, `v3 revision`, and
-//!   `v3 events FROM`, which prints the events of a v3 watch on all keys.
+//! - `v2 METHOD PATH [by=USER:PASSWORD] [json=BODY] [NAME=VALUE ...]`: the pairs are a form for PUT
+//!   and POST, otherwise a query;
+//! - `v2 watch NAME PATH [accept=KIND] [last-event-id=ID] [NAME=VALUE ...]` starts a watch,
+//!   `v2 next NAME` waits for its next line or event;
+//! - `v3 put KEY VALUE [lease=N] [prev] [ignore_value] [ignore_lease]`, `v3 get KEY [END] [rev=N]`,
+//!   `v3 del KEY [END]`, `v3 txn PUT-OR-DEL; ...`, `v3 grant ID TTL`, `v3 revoke ID`,
+//!   `v3 compact REVISION`, `v3 revision`, and `v3 events FROM`, which prints the events of a v3
+//!   watch on all keys.
 //!
 //! `\xNN` is a byte in hex.
 
@@ -40,8 +41,8 @@ fn v2_alone() {
     run("v2");
 }
 
-/// A member caches passwords that were set or compared on it: with bcrypt, 10,000 requests would take eight minutes of
-/// CPU time.
+/// A member caches passwords that were set or compared on it: with bcrypt, 10,000 requests would
+/// take eight minutes of CPU time.
 #[test]
 fn ten_thousand_requests_of_a_user_cost_no_comparison() {
     block_on(async {
@@ -88,8 +89,8 @@ fn discovery_tokens_end_and_are_bounded() {
     });
 }
 
-/// Clients take a job from the end of an unsorted list, as kombu does, or from its start. No job may starve while
-/// others are added and taken.
+/// Clients take a job from the end of an unsorted list, as kombu does, or from its start. No job
+/// may starve while others are added and taken.
 #[test]
 fn no_job_of_a_queue_starves() {
     block_on(async {

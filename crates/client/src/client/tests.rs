@@ -69,8 +69,8 @@ impl Kv for FailsOnce {
     }
 }
 
-/// Returns how many requests a server that fails once with `status` receives for a read and for a write, and the
-/// write's result.
+/// Returns how many requests a server that fails once with `status` receives for a read and for a
+/// write, and the write's result.
 fn count_requests(status: Status) -> (usize, usize, Result<(), String>) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -21,7 +21,8 @@ pub(crate) enum Backup {
     Status,
     /// Print the full copies, and the periods that can be restored.
     List,
-    /// Check all objects, and restore the last revision as a trial. The member needs space for that in its $TMPDIR.
+    /// Check all objects, and restore the last revision as a trial. The member needs space for that
+    /// in its $TMPDIR.
     Verify,
 }
 
@@ -62,7 +63,8 @@ impl Backup {
     }
 }
 
-/// Prints the contents of the backup. Prefers the leader, which replaces a backup that it finds damaged.
+/// Prints the contents of the backup. Prefers the leader, which replaces a backup that it finds
+/// damaged.
 async fn list(
     context: &Context,
     leader: Option<&Member>,

@@ -29,10 +29,11 @@ const MAX_STDDEV_S: f64 = 0.1;
 /// Measure a cluster by writing to it, then delete the written keys.
 #[derive(clap::Subcommand)]
 pub(crate) enum Check {
-    /// Check that it sustains 150 (s), 1000 (m), 8000 (l) or 15000 (xl) writes per second, for a minute.
+    /// Check that it sustains 150 (s), 1000 (m), 8000 (l) or 15000 (xl) writes per second, for a
+    /// minute.
     Perf(Options),
-    /// Measure the memory that the first endpoint needs for 10 thousand (s), 100 thousand (m), 1 million (l) or
-    /// 3 million (xl) keys of 1 KiB.
+    /// Measure the memory that the first endpoint needs for 10 thousand (s), 100 thousand (m), 1
+    /// million (l) or 3 million (xl) keys of 1 KiB.
     Datascale(Options),
 }
 
@@ -255,7 +256,8 @@ impl Outcome {
         counts.try_for_each(|(error, count)| print.line(format!("FAIL: ERROR({error}) -> {count}")))
     }
 
-    /// Prints throughput and latencies, and whether they are sufficient for `rate` writes per second.
+    /// Prints throughput and latencies, and whether they are sufficient for `rate` writes per
+    /// second.
     fn check(&self, context: &Context, rate: usize) -> Result<(), Failure> {
         self.print_errors(context)?;
         let seconds = self.latencies.iter().map(Duration::as_secs_f64);

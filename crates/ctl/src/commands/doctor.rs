@@ -21,10 +21,11 @@ use crate::metrics::Metrics;
 use crate::print::{Format, Printer};
 use checks::{Cluster, Finding, Member, NEEDS_QUORATE};
 
-/// Check the cluster: members, disks, clocks, certificates, quota, alarms, backups, security and configuration.
+/// Check the cluster: members, disks, clocks, certificates, quota, alarms, backups, security and
+/// configuration.
 ///
-/// Prints each problem and what to do about it. The exit code is 1 if there is any. Also checks clusters of etcd, with
-/// fewer checks.
+/// Prints each problem and what to do about it. The exit code is 1 if there is any. Also checks
+/// clusters of etcd, with fewer checks.
 #[derive(clap::Args)]
 pub(crate) struct Doctor {
     /// Omit the problems of these checks, such as `backups`. Each problem starts with its check.

@@ -9,7 +9,8 @@ use crate::print::{key, size};
 
 /// Print the space that keys take, by prefix, the largest first.
 ///
-/// TOTAL is what counts against the quota. HISTORY is the part of older versions and deletions, which compaction frees.
+/// TOTAL is what counts against the quota. HISTORY is the part of older versions and deletions,
+/// which compaction frees.
 #[derive(clap::Args)]
 pub(crate) struct Du {
     /// Only keys with this prefix.

@@ -15,8 +15,9 @@ use crate::context::Context;
 
 /// Campaign in an election, or print the leader.
 ///
-/// The winner leads until it is interrupted, or while its command runs. As with `lock`, the command is killed before
-/// another can lead. Its key and fencing token are in ETCD_LOCK_KEY and ETCD_LOCK_REV.
+/// The winner leads until it is interrupted, or while its command runs. As with `lock`, the command
+/// is killed before another can lead. Its key and fencing token are in ETCD_LOCK_KEY and
+/// ETCD_LOCK_REV.
 #[derive(clap::Args)]
 pub(crate) struct Elect {
     /// The election's name.

@@ -158,8 +158,8 @@ async fn health(Context { client, print }: &Context, which: Targets) -> Result<(
     }
 }
 
-/// Describes endpoints of different clusters, which are given with the ids of these; `None` if there is only one. The
-/// id 0 is unknown.
+/// Describes endpoints of different clusters, which are given with the ids of these; `None` if
+/// there is only one. The id 0 is unknown.
 pub(super) fn different_clusters<'a>(
     endpoints: impl IntoIterator<Item = (&'a String, u64)>,
 ) -> Option<String> {
@@ -181,8 +181,8 @@ fn check_same_cluster<'a>(
     different_clusters(endpoints).map_or(Ok(()), |problem| Err(Failure::error(problem)))
 }
 
-/// Returns the id of the cluster. Fails if the member cannot read a key through a quorum, or if an alarm is active. A
-/// denied permission counts as success, because denying it also needs a quorum.
+/// Returns the id of the cluster. Fails if the member cannot read a key through a quorum, or if an
+/// alarm is active. A denied permission counts as success, because denying it also needs a quorum.
 async fn check(client: &Client, endpoint: &str) -> Result<u64, Failure> {
     let member = client.member(endpoint)?;
     let request = RangeRequest {
@@ -208,8 +208,8 @@ async fn check(client: &Client, endpoint: &str) -> Result<u64, Failure> {
     Err(Failure::error(text))
 }
 
-/// Sends a request to each endpoint, and prints the responses with `show`. Reports endpoints without a response,
-/// and returns the last of their errors.
+/// Sends a request to each endpoint, and prints the responses with `show`. Reports endpoints
+/// without a response, and returns the last of their errors.
 async fn each<R: Unary>(
     client: &Client,
     which: Targets,

@@ -14,7 +14,8 @@ const MAX_COMPARED: usize = 64 << 10;
 /// Maximum number of changed lines that are printed for a version.
 const MAX_LINES: usize = 40;
 
-/// Print the versions of a key that are not compacted, the newest first, with what each has changed.
+/// Print the versions of a key that are not compacted, the newest first, with what each has
+/// changed.
 #[derive(clap::Args)]
 pub(crate) struct History {
     // `key` is a global flag.

@@ -9,9 +9,9 @@ use crate::context::Context;
 
 /// Hold a lock, until interrupted or while a command runs.
 ///
-/// The command and its child processes are killed before anyone else can acquire the lock. ETCD_LOCK_KEY contains the
-/// lock's key, ETCD_LOCK_REV the fencing token. To reject writes after the lock is lost, compare both: txn with
-/// `create("$ETCD_LOCK_KEY") = "$ETCD_LOCK_REV"`.
+/// The command and its child processes are killed before anyone else can acquire the lock.
+/// ETCD_LOCK_KEY contains the lock's key, ETCD_LOCK_REV the fencing token. To reject writes after
+/// the lock is lost, compare both: txn with `create("$ETCD_LOCK_KEY") = "$ETCD_LOCK_REV"`.
 #[derive(clap::Args)]
 pub(crate) struct Lock {
     /// The lock's name.

@@ -29,8 +29,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Copy keys to another cluster, then replicate all changes.
 ///
-/// Changes of one revision are written together. Leases are not copied, and other keys of the destination are kept.
-/// Prints the number of written changes every 30 seconds.
+/// Changes of one revision are written together. Leases are not copied, and other keys of the
+/// destination are kept. Prints the number of written changes every 30 seconds.
 #[derive(clap::Args)]
 pub(crate) struct MakeMirror {
     /// Client URL of the destination cluster.

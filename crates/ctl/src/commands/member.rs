@@ -41,7 +41,8 @@ pub(crate) enum Member {
     },
     /// List the members.
     List {
-        /// Read from a quorum (l: linearizable) or from one member, which may lag (s: serializable).
+        /// Read from a quorum (l: linearizable) or from one member, which may lag (s:
+        /// serializable).
         #[arg(long, default_value = "l", value_name = "l|s")]
         consistency: String,
     },

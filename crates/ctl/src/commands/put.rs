@@ -11,7 +11,8 @@ use crate::print::Text;
 
 /// Write a key.
 ///
-/// A value that starts with `-` needs `--` before it: put KEY -- VALUE. Without a value, standard input is read.
+/// A value that starts with `-` needs `--` before it: put KEY -- VALUE. Without a value, standard
+/// input is read.
 #[derive(clap::Args)]
 pub(crate) struct Put {
     /// The key, and its value.

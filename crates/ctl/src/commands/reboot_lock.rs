@@ -18,8 +18,8 @@ use crate::context::Context;
 
 /// Limit how many machines reboot at once.
 ///
-/// A machine takes a place before it reboots, and releases it afterwards: run `reboot-lock unlock` at each start. The
-/// places are compatible with locksmith.
+/// A machine takes a place before it reboots, and releases it afterwards: run `reboot-lock unlock`
+/// at each start. The places are compatible with locksmith.
 #[derive(clap::Args)]
 pub(crate) struct RebootLock {
     /// The group of machines. Each group has its own places.
@@ -47,8 +47,8 @@ enum Action {
     Unlock,
     /// Wait for a place, and run a command that reboots the machine.
     ///
-    /// If the command fails, the place is released at once. If it succeeds, the machine is rebooting, and
-    /// `reboot-lock unlock` releases the place afterwards.
+    /// If the command fails, the place is released at once. If it succeeds, the machine is
+    /// rebooting, and `reboot-lock unlock` releases the place afterwards.
     Run {
         /// Release the place when the command ends, because it does not reboot the machine.
         #[arg(long)]
@@ -110,8 +110,8 @@ async fn status(Context { print, .. }: &Context, group: &Group<'_>) -> Result<()
     Ok(())
 }
 
-/// Runs a command with a place, and releases the place only if the machine certainly stays up. A place that the machine
-/// already had is kept, because its first user may be rebooting the machine.
+/// Runs a command with a place, and releases the place only if the machine certainly stays up. A
+/// place that the machine already had is kept, because its first user may be rebooting the machine.
 async fn run(
     group: &Group<'_>,
     machine: &str,
@@ -132,8 +132,8 @@ async fn run(
     done
 }
 
-/// Takes a lock on this machine, so that `reboot-lock unlock` fails while a command runs with the place. The command
-/// holds it too, because it may outlive this process.
+/// Takes a lock on this machine, so that `reboot-lock unlock` fails while a command runs with the
+/// place. The command holds it too, because it may outlive this process.
 fn lock_locally(machine: &str) -> Result<OwnedFd, Failure> {
     quorate_os::try_machine_lock(&format!("quorate-reboot-lock/{machine}"))?.ok_or_else(|| {
         let text = format!("a command still runs with the place of {machine}: wait, or stop it");

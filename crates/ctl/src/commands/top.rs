@@ -16,7 +16,8 @@ use crate::print::{Format, columns, key, size};
 /// Number of clients whose rates are calculated.
 const CLIENTS: i64 = 10_000;
 
-/// Print the requests of a member, its busiest clients and the prefixes with most writes, every two seconds.
+/// Print the requests of a member, its busiest clients and the prefixes with most writes, every two
+/// seconds.
 ///
 /// Shows the first endpoint.
 #[derive(clap::Args)]

@@ -10,11 +10,13 @@ use crate::print::{Format, Text, key};
 
 /// Put back what a mistaken delete or script has changed, in one transaction.
 ///
-/// Prints the difference first, and asks before it writes. If another client changes one of the keys meanwhile, nothing
-/// is written. Keys whose lease or TTL has ended are left out, because they would never expire.
+/// Prints the difference first, and asks before it writes. If another client changes one of the
+/// keys meanwhile, nothing is written. Keys whose lease or TTL has ended are left out, because they
+/// would never expire.
 ///
-/// `undo --revision 7` undoes revision 7, or only a part with KEY, --prefix or --from-key. `undo --prefix app/ --to 6`
-/// returns all keys below app/ to their state at revision 6. `history` prints the revisions of a key.
+/// `undo --revision 7` undoes revision 7, or only a part with KEY, --prefix or --from-key.
+/// `undo --prefix app/ --to 6` returns all keys below app/ to their state at revision 6. `history`
+/// prints the revisions of a key.
 #[derive(clap::Args)]
 #[command(group = clap::ArgGroup::new("state").required(true))]
 pub(crate) struct Undo {

@@ -1,6 +1,7 @@
 //! Checks whether a cluster can change to another version, one member at a time, and back.
 //!
-//! Versions can be mixed freely, but each reads only data up to its own command format (docs/formats/command.md).
+//! Versions can be mixed freely, but each reads only data up to its own command format
+//! (docs/formats/command.md).
 
 use quorate_client::failure::Failure;
 use serde_json::json;
@@ -29,7 +30,8 @@ const RELEASES: &[Release] = &[Release {
 /// Prepare a change of the servers' version.
 #[derive(clap::Subcommand)]
 pub(crate) enum Upgrade {
-    /// Check whether the members can change to a version one at a time, and back. Prints their order.
+    /// Check whether the members can change to a version one at a time, and back. Prints their
+    /// order.
     ///
     /// The exit code is 1 if no member should be restarted now. Run it again after each member.
     Check {

@@ -20,11 +20,12 @@ pub(super) const COMPACTED: &str = "etcdserver: mvcc: required revision has been
 
 /// Print changes of a key, a range or a prefix, from now or from a revision on.
 ///
-/// A command after `--` runs for each change. ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and
-/// ETCD_WATCH_VALUE contain the change, quoted.
+/// A command after `--` runs for each change. ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,
+/// ETCD_WATCH_KEY and ETCD_WATCH_VALUE contain the change, quoted.
 #[derive(clap::Args)]
 pub(crate) struct Watch {
-    /// The key, and optionally the end of a range (exclusive). Or set ETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END.
+    /// The key, and optionally the end of a range (exclusive). Or set ETCDCTL_WATCH_KEY and
+    /// ETCDCTL_WATCH_RANGE_END.
     #[arg(value_name = "KEY")]
     keys: Vec<OsString>,
     /// Match a key prefix.

@@ -1,4 +1,5 @@
-//! Splits the lines of `txn` and `watch -i` into words, which may be quoted: `'verbatim'` or `"with Go's escapes\n"`.
+//! Splits the lines of `txn` and `watch -i` into words, which may be quoted: `'verbatim'` or
+//! `"with Go's escapes\n"`.
 //!
 //! Lines are bytes, because keys and values need not be UTF-8.
 

@@ -1,7 +1,8 @@
 //! Runs a command that may run only while a lock or leadership is held, and stops it.
 //!
-//! The command is a separate job, so that it can be killed with all its child processes. On a terminal it is the
-//! foreground job, as in a shell: it reads the keyboard, receives Ctrl-C, and Ctrl-Z stops both.
+//! The command is a separate job, so that it can be killed with all its child processes. On a
+//! terminal it is the foreground job, as in a shell: it reads the keyboard, receives Ctrl-C, and
+//! Ctrl-Z stops both.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{IsTerminal as _, stdin};
@@ -24,8 +25,8 @@ const LOST: &str = "the lock is lost: its key was deleted or its lease expired";
 
 /// Waits for a lock or leadership, then holds it until a signal arrives, or while the command runs.
 ///
-/// `ETCD_LOCK_KEY` contains the held key and `ETCD_LOCK_REV` its create revision, the fencing token. Returns the
-/// command's exit code.
+/// `ETCD_LOCK_KEY` contains the held key and `ETCD_LOCK_REV` its create revision, the fencing
+/// token. Returns the command's exit code.
 pub(crate) async fn hold(
     context: &Context,
     ttl_s: i64,

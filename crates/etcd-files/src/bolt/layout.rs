@@ -1,4 +1,5 @@
-//! The pages of a file, computed before its first byte is written: the meta pages refer to later ones.
+//! The pages of a file, computed before its first byte is written: the meta pages refer to later
+//! ones.
 
 use super::page::{BUCKET_BYTES, ELEMENT_BYTES, HEADER_BYTES, PAGE_BYTES};
 

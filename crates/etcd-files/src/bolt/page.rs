@@ -6,7 +6,8 @@ pub(super) const PAGE_BYTES: usize = 4096;
 pub(super) const HEADER_BYTES: usize = 16;
 /// Bytes of an element of a branch or a leaf, without its key and value.
 pub(super) const ELEMENT_BYTES: usize = 16;
-/// Bytes of a bucket as a value: root page and sequence. If the root page is 0, the only page follows inline.
+/// Bytes of a bucket as a value: root page and sequence. If the root page is 0, the only page
+/// follows inline.
 pub(super) const BUCKET_BYTES: usize = 16;
 
 pub(super) const BRANCH: u16 = 0x01;

@@ -98,7 +98,8 @@ pub struct Database<S> {
 pub enum Bucket {
     /// The root page of its tree.
     Root(u64),
-    /// A small bucket: its only page is its value in the parent. The number is that of the parent's page.
+    /// A small bucket: its only page is its value in the parent. The number is that of the parent's
+    /// page.
     Inline(u64, Vec<u8>),
 }
 
@@ -344,8 +345,8 @@ impl Page {
     }
 }
 
-/// The meta page of the last transaction. Transactions write the first two pages in turn, so one of them is always
-/// intact.
+/// The meta page of the last transaction. Transactions write the first two pages in turn, so one of
+/// them is always intact.
 fn newest_meta<S: ReadAt>(source: &S, bytes: u64) -> Result<Meta, ReadError> {
     let read = |at: u64, page_bytes: Option<u32>| -> Result<Option<Meta>, ReadError> {
         let mut page = [0; HEADER_BYTES + META_BYTES];

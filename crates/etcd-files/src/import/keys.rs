@@ -1,4 +1,5 @@
-//! The versions of all keys while a data directory is written: long values in the journal, the rest in memory.
+//! The versions of all keys while a data directory is written: long values in the journal, the rest
+//! in memory.
 
 use std::collections::BTreeMap;
 

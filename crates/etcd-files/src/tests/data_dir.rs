@@ -1,5 +1,5 @@
-//! Imports of data directories of a killed etcd, recorded by `testdata/etcd/record.sh`. All writes but the first are only in
-//! their logs.
+//! Imports of data directories of a killed etcd, recorded by `testdata/etcd/record.sh`. All writes
+//! but the first are only in their logs.
 
 use std::path::{Path, PathBuf};
 

@@ -1,7 +1,7 @@
 //! Sends responses, as far as the client's flow-control windows allow.
 //!
-//! A response is a header block, data, and possibly trailers. A caller that streams data asks for room before each
-//! piece, so that at most one piece per stream is buffered.
+//! A response is a header block, data, and possibly trailers. A caller that streams data asks for
+//! room before each piece, so that at most one piece per stream is buffered.
 //!
 //! SENDING-1: data is sent only within the client's windows.
 //! SENDING-2: streams with data take turns, so that a long response does not delay the others.
@@ -115,8 +115,8 @@ impl Connection {
         }
     }
 
-    /// Whether [`Self::data`] may be called for a stream. If not, [`Self::next_with_room`] returns the stream as soon
-    /// as it may.
+    /// Whether [`Self::data`] may be called for a stream. If not, [`Self::next_with_room`] returns
+    /// the stream as soon as it may.
     pub fn has_room(&mut self, stream: u32) -> bool {
         let Some(found) = self.streams.get_mut(&stream) else {
             return false;
@@ -149,8 +149,8 @@ impl Connection {
         None
     }
 
-    /// Moves buffered data to the output, as far as there is room. Call it before writing the output to the socket.
-    /// Returns whether there is any output.
+    /// Moves buffered data to the output, as far as there is room. Call it before writing the
+    /// output to the socket. Returns whether there is any output.
     pub fn send(&mut self) -> bool {
         self.turn += 1;
         while self.sending.window > 0

@@ -1,11 +1,13 @@
 //! Huffman coding of strings, with 5 to 30 bits per character.
 //!
-//! The code is canonical: the codes of one length are consecutive, in the order of their characters, and each length
-//! continues where the previous one ended. So the lengths alone define the code.
+//! The code is canonical: the codes of one length are consecutive, in the order of their
+//! characters, and each length continues where the previous one ended. So the lengths alone define
+//! the code.
 //!
 //! Source: RFC 7541 §5.2, appendix B.
 
-/// The length of each character's code in bits. The last one is the end-of-string code, which must not occur.
+/// The length of each character's code in bits. The last one is the end-of-string code, which must
+/// not occur.
 const BITS: [u8; 257] = [
     13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28, 28, 28, 28, 28, //
     28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 28, 6, 10, 10, 12, 13, 6, 8, 11, //
@@ -40,7 +42,8 @@ struct Code {
     rows: [Row; LONGEST + 1],
     /// All characters, ordered by code.
     characters: [u16; BITS.len()],
-    /// Indexed by the next [`LOOKUP_BITS`] bits: a character and its length; length 0 for longer codes.
+    /// Indexed by the next [`LOOKUP_BITS`] bits: a character and its length; length 0 for longer
+    /// codes.
     lookup: [(u8, u8); 1 << LOOKUP_BITS],
 }
 

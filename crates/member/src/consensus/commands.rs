@@ -32,8 +32,8 @@ impl Consensus {
         });
     }
 
-    /// Called when this member no longer leads. Drops the commands that it created itself (FORWARD-2), and refuses
-    /// those that other members forwarded (FORWARD-1).
+    /// Called when this member no longer leads. Drops the commands that it created itself
+    /// (FORWARD-2), and refuses those that other members forwarded (FORWARD-1).
     pub(super) fn drop_on_step_down(&mut self, out: &mut Vec<Effect>) {
         let member = self.member;
         for proposal in std::mem::take(&mut self.pending) {
@@ -58,11 +58,11 @@ impl Consensus {
         }
     }
 
-    /// Whether every member can apply a command: the log already has commands of its format, or all members
-    /// are connected and have announced that they read it.
+    /// Whether every member can apply a command: the log already has commands of its format, or all
+    /// members are connected and have announced that they read it.
     ///
-    /// Commands that end or renew a lease never introduce a new format: until another command needs it, an
-    /// older version can still use the data directory.
+    /// Commands that end or renew a lease never introduce a new format: until another command needs
+    /// it, an older version can still use the data directory.
     fn is_understood(&self, proposal: &Proposal) -> bool {
         let format = proposal.format();
         let reads = |id: &u64| self.formats.get(id).is_some_and(|newest| *newest >= format);
@@ -176,8 +176,8 @@ impl Consensus {
             "LEASECLOCK-2: the indexes of these entries were computed above"
         );
         for (id, index) in leases {
-            // The lease must not expire while this entry is in flight: its revocation would also end a lease
-            // that this entry renews, or a new one with the same id (promise P5).
+            // The lease must not expire while this entry is in flight: its revocation would also
+            // end a lease that this entry renews, or a new one with the same id (promise P5).
             if !planted!(ExpiresDuringRenewal) {
                 self.leases.note_in_flight(id, index);
             }
@@ -193,8 +193,8 @@ impl Consensus {
         Ok(true)
     }
 
-    /// Chooses the followers that receive the entry at `index` without delay: `origin`, whose client waits for it anyway, and
-    /// for the rest of a quorum those that have acknowledged most.
+    /// Chooses the followers that receive the entry at `index` without delay: `origin`, whose
+    /// client waits for it anyway, and for the rest of a quorum those that have acknowledged most.
     fn choose_quorum(&mut self, origin: u64, index: u64) {
         let mut voters = self.raft.progress();
         voters.retain(|peer| self.voters().any(|id| id == peer.member));

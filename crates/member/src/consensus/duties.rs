@@ -11,12 +11,13 @@ impl Consensus {
     pub(super) fn tick(&mut self, now: Now, out: &mut Vec<Effect>) -> Result<(), Halt> {
         let slept = now.monotonic.0.saturating_sub(self.last_tick);
         self.last_tick = now.monotonic.0;
-        // After a suspension another member may lead: confirm leadership before this member expires leases and
-        // TTLs.
+        // After a suspension another member may lead: confirm leadership before this member expires
+        // leases and TTLs.
         if slept > self.election_ms && self.raft.is_leader() && !self.raft.is_lone_voter() {
             self.unconfirmed = Some(self.reads.last + 1);
         }
-        // Missed ticks count as one: a suspended process must not start an election when it resumes.
+        // Missed ticks count as one: a suspended process must not start an election when it
+        // resumes.
         if now.monotonic.0 >= self.next_tick {
             self.next_tick = now.monotonic.0 + self.tick_ms;
             self.raft.tick()?;

@@ -17,8 +17,8 @@ pub(super) struct HandOver {
 }
 
 impl Consensus {
-    /// Asks the next successor. One that is stopping too does not answer, so all are asked within one
-    /// election timeout.
+    /// Asks the next successor. One that is stopping too does not answer, so all are asked within
+    /// one election timeout.
     pub(super) fn advance_hand_over(&mut self, now: Now) {
         let successors = self.successors(now);
         let share_ms = self.election_ms / successors.len().max(1) as u64;

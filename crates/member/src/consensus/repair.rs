@@ -1,16 +1,16 @@
 //! A member whose state or log cannot be trusted: what it must not do, and how it gets a new state.
 //!
-//! REPAIR-1: Its state is not shown to clients, and it leads only until another member has its log. The owner enforces
-//!     the first part, with [`Consensus::quarantine`].
-//! REPAIR-2: If its log can be applied, it still votes and acknowledges. If not, it does neither until it has installed
-//!     a state at least as new as its last entry, by term and index: such a state has every entry that it may have
-//!     helped to commit.
-//! REPAIR-3: A leader sends its state to such a member only if a majority of voters had the same state at the last
-//!     comparison in its term: a wrong state must not spread.
-//! REPAIR-4: A leader does not send its state to members that are only behind while at least as many voters share
-//!     another state as have its own. If more do, it transfers leadership to one of them. Before the first comparison
-//!     of its term, it does send its state: otherwise, with one of three members wrong and one behind, there would
-//!     never be a majority.
+//! REPAIR-1: Its state is not shown to clients, and it leads only until another member has its log.
+//!     The owner enforces the first part, with [`Consensus::quarantine`].
+//! REPAIR-2: If its log can be applied, it still votes and acknowledges. If not, it does neither
+//!     until it has installed a state at least as new as its last entry, by term and index: such a
+//!     state has every entry that it may have helped to commit.
+//! REPAIR-3: A leader sends its state to such a member only if a majority of voters had the same
+//!     state at the last comparison in its term: a wrong state must not spread.
+//! REPAIR-4: A leader does not send its state to members that are only behind while at least as
+//!     many voters share another state as have its own. If more do, it transfers leadership to one
+//!     of them. Before the first comparison of its term, it does send its state: otherwise, with
+//!     one of three members wrong and one behind, there would never be a majority.
 
 use quorate_planted::planted;
 
@@ -99,7 +99,8 @@ impl Consensus {
         );
     }
 
-    /// Handles an entry that could not be applied. After this step, Raft messages are ignored (REPAIR-2).
+    /// Handles an entry that could not be applied. After this step, Raft messages are ignored
+    /// (REPAIR-2).
     pub(super) fn apply_failed(&mut self) {
         let index = self.raft.last_index();
         let term = self.raft.term_of(index);
@@ -113,8 +114,8 @@ impl Consensus {
             .take_if(|reason| matches!(reason, Quarantine::Rebuilt { until } if *until <= applied));
     }
 
-    /// A step of a member whose log cannot be applied (REPAIR-2). It ignores Raft messages: the state is received
-    /// separately.
+    /// A step of a member whose log cannot be applied (REPAIR-2). It ignores Raft messages: the
+    /// state is received separately.
     pub(super) fn step_lost(&mut self, now: Now, input: &Input, out: &mut Vec<Effect>) {
         match input {
             Input::Tick => self.request_state(now, out),
@@ -158,7 +159,8 @@ impl Consensus {
         }
     }
 
-    /// Whether this leader must not send its state to members that are only behind (REPAIR-1, REPAIR-4).
+    /// Whether this leader must not send its state to members that are only behind (REPAIR-1,
+    /// REPAIR-4).
     pub(super) fn withholds_state(&self) -> bool {
         (self.is_contested || self.quarantine.is_some()) && !planted!(SendsDivergedState)
     }
@@ -227,7 +229,8 @@ impl Consensus {
         }
     }
 
-    /// The leader reports that this member's state is wrong. It may have been replaced since the comparison.
+    /// The leader reports that this member's state is wrong. It may have been replaced since the
+    /// comparison.
     pub(super) fn accept_difference(&mut self, index: u64, majority: u64) {
         if self.quarantine.is_none() && self.agreement.differs(index, majority) {
             self.enter_quarantine(Quarantine::Differs { index }, &[]);

@@ -1,8 +1,10 @@
-//! A leader whose disk has stalled transfers leadership: its clients would otherwise wait for the disk.
+//! A leader whose disk has stalled transfers leadership: its clients would otherwise wait for the
+//! disk.
 //!
-//! STALL-1: It does so only if a majority without it has made entries durable during the stall. One of these members
-//!     takes over.
-//! STALL-2: Two such transfers in a cluster are at least [`HAND_OVERS_APART`] election timeouts apart.
+//! STALL-1: It does so only if a majority without it has made entries durable during the stall. One
+//!     of these members takes over.
+//! STALL-2: Two such transfers in a cluster are at least [`HAND_OVERS_APART`] election timeouts
+//! apart.
 
 use quorate_store::command::Operation;
 
@@ -16,8 +18,8 @@ const HAND_OVERS_APART: u64 = 10;
 /// Progress of a leader's disk.
 #[derive(Debug, Default)]
 pub(super) struct Stall {
-    /// Ticks since the disk last finished a write, while one is in flight. Time in which the process was
-    /// suspended does not count.
+    /// Ticks since the disk last finished a write, while one is in flight. Time in which the
+    /// process was suspended does not count.
     ticks: u64,
     /// Entries from this index on were logged during the stall.
     first: u64,
@@ -69,7 +71,8 @@ impl Consensus {
         }
     }
 
-    /// The member that should lead instead, if a transfer is allowed and would help (STALL-1, STALL-2).
+    /// The member that should lead instead, if a transfer is allowed and would help (STALL-1,
+    /// STALL-2).
     fn with_better_disk(&self, now: Now) -> Option<u64> {
         assert!(
             self.stall.first > 0,

@@ -1,4 +1,5 @@
-//! How the leader expires leases and v2 TTLs on time, and logs the times that the next leader needs.
+//! How the leader expires leases and v2 TTLs on time, and logs the times that the next leader
+//! needs.
 
 use quorate_planted::planted;
 use quorate_store::ClusterTime;
@@ -24,8 +25,8 @@ const STAMP_APART_MS: u64 = 1000;
 impl Consensus {
     pub(super) fn expire_leases_and_keys(&mut self, now: Now) {
         let time = self.clock.at(now.monotonic);
-        // Queue these before all waiting commands. If a client revokes a lease and grants a new one with the
-        // same id, they would otherwise apply to the new lease (promise P5).
+        // Queue these before all waiting commands. If a client revokes a lease and grants a new one
+        // with the same id, they would otherwise apply to the new lease (promise P5).
         let format = Operation::LeaseEnds { leases: vec![] }.format();
         // These entries must not introduce a new format: see `is_understood`.
         let is_loggable = self.format >= format;
@@ -86,16 +87,16 @@ impl Consensus {
         }
     }
 
-    /// After a restart of all members, time continues from the last logged stamp. So a v2 TTL expires late by
-    /// at most half of the time that it had left then.
+    /// After a restart of all members, time continues from the last logged stamp. So a v2 TTL
+    /// expires late by at most half of the time that it had left then.
     fn stamp_apart_ms(&self) -> u64 {
         let left_ms = |due: ClusterTime| due.0.saturating_sub(self.last_stamp.0);
         let half_ms = self.next_deadline.map_or(u64::MAX, |due| left_ms(due) / 2);
         half_ms.clamp(STAMP_APART_MS, STAMP_EVERY_MS)
     }
 
-    /// Starts the lease clocks, because this member now leads. A lone voter needs no grace period: no other
-    /// member led before.
+    /// Starts the lease clocks, because this member now leads. A lone voter needs no grace period:
+    /// no other member led before.
     pub(super) fn take_leases_over(&mut self, time: ClusterTime) {
         let needs_grace_period = !planted!(NoGracePeriod) && !self.raft.is_lone_voter();
         // The previous leader may renew leases for two more election timeouts: see `leads_at`.

@@ -1,8 +1,8 @@
 //! Replaces this member's state with one received from another member, step by step.
 //!
-//! The state's values are in the log already. The log is made to continue after the new state, a checkpoint of it is
-//! written, and consensus layer and state machine restart from it. Until that checkpoint is durable, a crash brings back the old
-//! state.
+//! The state's values are in the log already. The log is made to continue after the new state, a
+//! checkpoint of it is written, and consensus layer and state machine restart from it. Until that
+//! checkpoint is durable, a crash brings back the old state.
 
 use quorate_planted::planted;
 

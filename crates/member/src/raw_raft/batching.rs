@@ -1,8 +1,11 @@
-//! A leader delays the appends that no request waits for, so that a follower receives and syncs several at once.
+//! A leader delays the appends that no request waits for, so that a follower receives and syncs
+//! several at once.
 //!
-//! A request waits for a quorum, and for the member that received it. To Raft, the delay looks like a slow network.
+//! A request waits for a quorum, and for the member that received it. To Raft, the delay looks like
+//! a slow network.
 //!
-//! BATCHING-1: an append is delayed by at most the configured time, if the owner sends [`crate::Input::Flush`] when it is due.
+//! BATCHING-1: an append is delayed by at most the configured time, if the owner sends
+//! [`crate::Input::Flush`] when it is due.
 //! BATCHING-2: the entries for a follower stay in order.
 //!
 //! Source: docs/decisions/009-cluster.md.
@@ -13,7 +16,8 @@ use raft::eraftpb::{Message, MessageType};
 
 use crate::clocks::Monotonic;
 
-/// Appends with entries that are merged into one: half of the number in flight at which the library pauses a follower.
+/// Appends with entries that are merged into one: half of the number in flight at which the library
+/// pauses a follower.
 const MAX_MERGED: usize = 16;
 /// Size of the entries from which on an append gains nothing from a delay, in bytes.
 const MAX_BYTES: usize = 64 << 10;

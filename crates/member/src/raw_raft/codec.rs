@@ -1,8 +1,9 @@
-//! Encodes Raft messages. The library's own codec would accept messages that the library cannot handle.
+//! Encodes Raft messages. The library's own codec would accept messages that the library cannot
+//! handle.
 //!
-//! CODEC-1: A decoded message is of a kind that members send each other, and comes from the sender of the frame.
-//!     Its entries are contiguous, with ascending terms. Proposals, reads and transfers are refused: the
-//!     library would trust them, or panic.
+//! CODEC-1: A decoded message is of a kind that members send each other, and comes from the sender
+//!     of the frame. Its entries are contiguous, with ascending terms. Proposals, reads and
+//!     transfers are refused: the library would trust them, or panic.
 
 use bytes::Bytes;
 use quorate_log::MAX_NUMBER;

@@ -1,4 +1,5 @@
-//! Processes the library's Readys: what must be written, sent and applied, and in which order (RAFT-1 to RAFT-3).
+//! Processes the library's Readys: what must be written, sent and applied, and in which order
+//! (RAFT-1 to RAFT-3).
 
 use quorate_log::EntryAt;
 use quorate_planted::planted;
@@ -88,8 +89,8 @@ impl RawRaft {
         // RAFT-2: the next call drops the library's own copy of the entries.
         self.store_entries(&entries);
         self.node.advance_append_async(ready);
-        // Written even if it has not changed: after corruption in the middle of the log, only the end shows
-        // term and vote.
+        // Written even if it has not changed: after corruption in the middle of the log, only the
+        // end shows term and vote.
         let has_hard = hard.is_some() || !self.is_alone();
         // A new commit index alone is not written: it is stored with the next batch.
         let persist = must_sync.then(|| Persist {
@@ -114,7 +115,8 @@ impl RawRaft {
                 out,
             });
         } else if self.outstanding.is_empty() {
-            // RAFT-1: nothing is being written, and the library keeps a record of each Ready until this call.
+            // RAFT-1: nothing is being written, and the library keeps a record of each Ready until
+            // this call.
             self.node.on_persist_ready(number);
         }
         let committed = committed

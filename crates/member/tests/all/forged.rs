@@ -1,4 +1,5 @@
-//! Forged messages: anyone who reaches an open peer port can send them, and the Raft library trusts every number.
+//! Forged messages: anyone who reaches an open peer port can send them, and the Raft library trusts
+//! every number.
 
 use bytes::Bytes;
 use quorate_log::EntryAt;

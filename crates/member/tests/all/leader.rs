@@ -1,4 +1,5 @@
-//! When a member may lead, to which members it may transfer leadership when it stops, and which appends it delays.
+//! When a member may lead, to which members it may transfer leadership when it stops, and which
+//! appends it delays.
 
 use bytes::Bytes;
 use quorate_log::EntryAt;
@@ -113,7 +114,8 @@ fn a_member_whose_connection_is_closed_does_not_take_over() {
     assert_eq!(consensus.successors(now), [2]);
 }
 
-/// A leader that has committed its first entry, 2, and told all followers. They delay appends by 10 ms.
+/// A leader that has committed its first entry, 2, and told all followers. They delay appends by 10
+/// ms.
 fn leading(voters: u64) -> (Consensus, Now) {
     let (mut consensus, now) = campaigning(voters);
     for (kind, index) in [

@@ -1,7 +1,9 @@
-//! The body of a request that is read while it arrives: a channel from the connection to the handler.
+//! The body of a request that is read while it arrives: a channel from the connection to the
+//! handler.
 //!
-//! The stream's flow-control window grows only as the handler reads, so it limits how many bytes are buffered here.
-//! They count as arriving bytes (ARRIVING-1), since the number of connections is not small.
+//! The stream's flow-control window grows only as the handler reads, so it limits how many bytes
+//! are buffered here. They count as arriving bytes (ARRIVING-1), since the number of connections is
+//! not small.
 
 use std::collections::VecDeque;
 use std::pin::Pin;

@@ -1,7 +1,7 @@
 //! Backpressure: how many bytes of responses a client may leave unread before its other calls wait.
 //!
-//! The response to a write is created when the write is applied. So a write begins only when there is room for a
-//! response of the expected length, which is estimated from the previous ones.
+//! The response to a write is created when the write is applied. So a write begins only when there
+//! is room for a response of the expected length, which is estimated from the previous ones.
 
 use std::future::poll_fn;
 use std::pin::pin;

@@ -22,13 +22,15 @@ const PIECES: usize = 16;
 const GRPC_HEAD: &[u8] = b"\x88\x0f\x10\x10application/grpc";
 const GRPC_OK: &[u8] = b"\x00\x0bgrpc-status\x010";
 
-/// Response extension: if there is more data after a piece of the body was taken, the body has already woken its task.
-/// So the connection need not poll the body again at once, which for a watch costs as much as an event.
+/// Response extension: if there is more data after a piece of the body was taken, the body has
+/// already woken its task. So the connection need not poll the body again at once, which for a
+/// watch costs as much as an event.
 #[derive(Clone, Copy, Debug)]
 pub struct WakesItself;
 
-/// Response extension: the body has small pieces, and continues even while the client does not read other responses.
-/// Watches and lease keepalives use this, because they must not wait behind a large response.
+/// Response extension: the body has small pieces, and continues even while the client does not read
+/// other responses. Watches and lease keepalives use this, because they must not wait behind a
+/// large response.
 #[derive(Clone, Copy, Debug)]
 pub struct Continuous;
 

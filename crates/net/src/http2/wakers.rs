@@ -1,7 +1,8 @@
 //! Wakers for the calls of one connection, which share its task.
 //!
-//! The waker of a call notes the call's stream and wakes the task, which then polls only the calls that were noted.
-//! Wakers are reused for later calls: a late wake-up only causes an unnecessary poll.
+//! The waker of a call notes the call's stream and wakes the task, which then polls only the calls
+//! that were noted. Wakers are reused for later calls: a late wake-up only causes an unnecessary
+//! poll.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -51,7 +52,8 @@ impl Wakers {
         }
     }
 
-    /// Moves the streams of woken calls to `to`. The next call to be woken wakes the task of `context`.
+    /// Moves the streams of woken calls to `to`. The next call to be woken wakes the task of
+    /// `context`.
     pub(super) fn take_woken(&self, context: &Context<'_>, to: &mut Vec<u32>) {
         let mut woken = self.woken.lock();
         to.append(&mut woken.0);

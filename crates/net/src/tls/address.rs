@@ -1,7 +1,7 @@
 //! Checks that a member's certificate is valid for the address from which the member connects.
 //!
-//! A certificate without alternative names is accepted from any address. Any other certificate must contain the
-//! address, or a host name that resolves to it.
+//! A certificate without alternative names is accepted from any address. Any other certificate must
+//! contain the address, or a host name that resolves to it.
 //!
 //! Source: etcd's `checkCertSAN`.
 
@@ -91,7 +91,8 @@ async fn host_names(address: IpAddr) -> Vec<String> {
     found.iter().map(|name| name.to_string()).collect()
 }
 
-/// Whether a host is one of these names, ignoring case. As in etcd, a wildcard matches any number of labels.
+/// Whether a host is one of these names, ignoring case. As in etcd, a wildcard matches any number
+/// of labels.
 fn names_host(names: &[String], host: &str) -> bool {
     let host = host.trim_end_matches('.').to_ascii_lowercase();
     let mut names = names.iter().map(|name| name.to_ascii_lowercase());

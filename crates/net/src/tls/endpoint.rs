@@ -2,8 +2,8 @@
 //!
 //! Each is rebuilt when a file has changed. Open connections are not affected.
 //!
-//! TLS-2: where clients present certificates, no session is resumed, so that each handshake uses the newest authorities
-//!     and revocations.
+//! TLS-2: where clients present certificates, no session is resumed, so that each handshake uses
+//!     the newest authorities and revocations.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -43,8 +43,8 @@ struct State {
 }
 
 impl Endpoint {
-    /// Reads all files. The names of their flags begin with `prefix`. `generated` is the self-signed certificate, if there
-    /// is one.
+    /// Reads all files. The names of their flags begin with `prefix`. `generated` is the
+    /// self-signed certificate, if there is one.
     ///
     /// # Errors
     /// [`TlsError`].
@@ -134,7 +134,8 @@ impl Endpoint {
         identities.chain(authorities).flatten().collect()
     }
 
-    /// Warns if the certificate is not valid for the hosts of these URLs, under which others connect to this member.
+    /// Warns if the certificate is not valid for the hosts of these URLs, under which others
+    /// connect to this member.
     pub(super) fn wrong_hosts(&self, urls: &[Url]) -> Option<String> {
         let state = self.state();
         let identity = state.identity.as_ref()?;

@@ -1,10 +1,11 @@
-//! Files of certificates, keys and revoked serial numbers: read at start and again when they change.
+//! Files of certificates, keys and revoked serial numbers: read at start and again when they
+//! change.
 //!
-//! A change is noticed before the next handshake, by the file's inode, size and times. This module verifies no
-//! certificate.
+//! A change is noticed before the next handshake, by the file's inode, size and times. This module
+//! verifies no certificate.
 //!
-//! CERTFILE-1: if a file becomes invalid, its last valid content stays in use, and one log line says which file is
-//!     invalid and why.
+//! CERTFILE-1: if a file becomes invalid, its last valid content stays in use, and one log line
+//!     says which file is invalid and why.
 //! CERTFILE-2: a file that changed within the clock tick in which it was read is read again.
 
 use std::fs;
@@ -165,8 +166,8 @@ struct Stamp {
 /// Longer than the resolution of any file system's timestamps.
 const SETTLED: Duration = Duration::from_secs(2);
 
-/// Returns `None` if a file is missing, or changed so recently that another change could leave its stamp the same
-/// (CERTFILE-2).
+/// Returns `None` if a file is missing, or changed so recently that another change could leave its
+/// stamp the same (CERTFILE-2).
 fn stamps(files: &[FlagFile]) -> Option<Vec<Stamp>> {
     let now = SystemTime::now();
     files

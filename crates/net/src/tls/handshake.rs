@@ -154,7 +154,8 @@ pub(super) async fn accept(
             }
             Ok(_) => {}
         }
-        // Members do not wait behind clients. Connections to the peer port are limited by `limits::Unauthenticated`.
+        // Members do not wait behind clients. Connections to the peer port are limited by
+        // `limits::Unauthenticated`.
         let permit = match role {
             Role::Client | Role::Metrics => Some(permits.acquire().await),
             Role::Peer => None,
@@ -173,8 +174,8 @@ pub(super) async fn accept(
     in_time.unwrap_or(Err(HandshakeError::TimedOut))
 }
 
-/// Ready once a handshake has taken [`CROWDED_TIMEOUT`] and others wait to start. Otherwise clients that never finish
-/// would block all others.
+/// Ready once a handshake has taken [`CROWDED_TIMEOUT`] and others wait to start. Otherwise clients
+/// that never finish would block all others.
 async fn others_wait(room: &Semaphore) {
     loop {
         tokio::time::sleep(CROWDED_TIMEOUT).await;

@@ -1,7 +1,7 @@
 //! Self-signed certificates for `--auto-tls` and `--peer-auto-tls`.
 //!
-//! As in etcd they are in `fixtures/client` and `fixtures/peer` of the data directory, and are reused at the next
-//! start. Certificates that etcd created are reused too.
+//! As in etcd they are in `fixtures/client` and `fixtures/peer` of the data directory, and are
+//! reused at the next start. Certificates that etcd created are reused too.
 
 use std::fs;
 use std::io::{self, Write as _};

@@ -1,7 +1,7 @@
 //! A connection with or without TLS, whole or in two halves.
 //!
-//! The thread that performs the handshake and the thread that serves the connection have separate Tokio reactors.
-//! [`Socket`] moves the TCP connection from one to the other, underneath TLS.
+//! The thread that performs the handshake and the thread that serves the connection have separate
+//! Tokio reactors. [`Socket`] moves the TCP connection from one to the other, underneath TLS.
 
 use std::io;
 use std::pin::Pin;

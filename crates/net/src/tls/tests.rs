@@ -118,8 +118,8 @@ fn member(peers: Transport) -> Arc<Tls> {
 
 /// Connects two members, and sends a few bytes in each direction.
 ///
-/// Returns the common name that the server found in the client's certificate, and whether the client received its bytes
-/// back.
+/// Returns the common name that the server found in the client's certificate, and whether the
+/// client received its bytes back.
 async fn handshake(
     server: &Arc<Tls>,
     client: &Arc<Tls>,
@@ -318,7 +318,8 @@ async fn changed_files_are_reloaded_unless_they_are_invalid() {
     assert_eq!(handshake(&server, &old).await.0, Ok("m2".to_owned()));
     assert_refused(&server, &new, "UnknownIssuer").await;
 
-    // The file of authorities is first invalid, then missing, then has both authorities, then only the new one.
+    // The file of authorities is first invalid, then missing, then has both authorities, then only
+    // the new one.
     let ca = ours.path("ca.pem");
     std::fs::write(&ca, "nonsense").unwrap();
     assert_eq!(handshake(&server, &old).await.0, Ok("m2".to_owned()));

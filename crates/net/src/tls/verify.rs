@@ -1,8 +1,9 @@
 //! Verification of the other side's certificate.
 //!
-//! webpki checks the chain and the host name. The other rules are etcd's: a certificate that is itself in the file of
-//! authorities is trusted; a revoked serial number anywhere in the presented chain is refused, regardless of its
-//! issuer; and the certificate can be required to have one of several common names or host names.
+//! webpki checks the chain and the host name. The other rules are etcd's: a certificate that is
+//! itself in the file of authorities is trusted; a revoked serial number anywhere in the presented
+//! chain is refused, regardless of its issuer; and the certificate can be required to have one of
+//! several common names or host names.
 //!
 //! TLS-3: an authority is trusted only during its own validity period, as in Go.
 
@@ -197,7 +198,8 @@ impl ClientCertVerifier for ClientVerifier {
 /// Verifies the certificate of a member that this one connects to.
 #[derive(Debug)]
 pub(super) struct ServerVerifier {
-    /// `None` accepts any certificate: each member has a self-signed one, or verification is disabled.
+    /// `None` accepts any certificate: each member has a self-signed one, or verification is
+    /// disabled.
     rules: Option<Rules>,
     provider: Arc<CryptoProvider>,
 }

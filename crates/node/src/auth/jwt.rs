@@ -116,7 +116,8 @@ fn private_key(method: Algorithm, text: &[u8]) -> Read<EncodingKey> {
     })
 }
 
-/// Reads a PKCS #8 key, or a SEC 1 key after an `EC PARAMETERS` block, as `openssl ecparam -genkey` writes it.
+/// Reads a PKCS #8 key, or a SEC 1 key after an `EC PARAMETERS` block, as `openssl ecparam -genkey`
+/// writes it.
 fn ec_key(curve: &'static EcdsaSigningAlgorithm, text: &[u8]) -> Read<EncodingKey> {
     let key = PrivateKeyDer::from_pem_slice(text)?;
     let pair = EcdsaKeyPair::from_private_key_der(curve, key.secret_der())

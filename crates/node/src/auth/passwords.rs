@@ -1,7 +1,7 @@
 //! Hashes and compares passwords with bcrypt.
 //!
-//! Results are cached under a keyed hash of the password and the stored hash, so a changed password needs no
-//! invalidation.
+//! Results are cached under a keyed hash of the password and the stored hash, so a changed password
+//! needs no invalidation.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -59,8 +59,8 @@ impl Passwords {
         Ok(hash)
     }
 
-    /// Whether a password matches `hash`, the user's stored hash. `hash` is `None` if the user is unknown or has no
-    /// password. `compared` counts the runs of bcrypt.
+    /// Whether a password matches `hash`, the user's stored hash. `hash` is `None` if the user is
+    /// unknown or has no password. `compared` counts the runs of bcrypt.
     ///
     /// # Errors
     /// [`TooMany`]; the password was not compared.
@@ -99,7 +99,8 @@ impl Passwords {
         Ok(is_user && *is_right.map_err(|_| TooMany)? == Some(true))
     }
 
-    /// Unambiguous, because the length of the name is included and all stored hashes have the same length.
+    /// Unambiguous, because the length of the name is included and all stored hashes have the same
+    /// length.
     fn fingerprint(&self, user: &str, hash: &str, password: &str) -> Fingerprint {
         let parts = Sha256::new()
             .chain_update(self.key)
@@ -111,7 +112,8 @@ impl Passwords {
     }
 }
 
-/// The client's address; for IPv6 its /64 network, because one machine may use all addresses of its network.
+/// The client's address; for IPv6 its /64 network, because one machine may use all addresses of its
+/// network.
 fn client_address() -> IpAddr {
     match CONNECTION.try_with(|connection| connection.address.ip().to_canonical()) {
         Ok(IpAddr::V6(address)) => IpAddr::from((address.to_bits() >> 64 << 64).to_be_bytes()),

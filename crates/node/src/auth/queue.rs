@@ -1,8 +1,9 @@
 //! Login attempts that wait for bcrypt, which takes about 50 ms of CPU time for each.
 //!
-//! A client that sends many wrong passwords delays only itself: the next attempt is one from the address with the
-//! fewest waiting attempts. Ties go to the user with the fewest waiting attempts, then to the newest attempt. Results
-//! are cached, so a client that repeats a password, right or wrong, costs no CPU.
+//! A client that sends many wrong passwords delays only itself: the next attempt is one from the
+//! address with the fewest waiting attempts. Ties go to the user with the fewest waiting attempts,
+//! then to the newest attempt. Results are cached, so a client that repeats a password, right or
+//! wrong, costs no CPU.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -10,8 +11,8 @@ use std::net::IpAddr;
 
 use tokio::sync::watch::{Receiver, Sender};
 
-/// Maximum number of waiting attempts: about a minute of bcrypt on one core. The queue is this long because a refused
-/// client may retry at once and displace others.
+/// Maximum number of waiting attempts: about a minute of bcrypt on one core. The queue is this long
+/// because a refused client may retry at once and displace others.
 const MAX_WAITING: usize = 1_000;
 /// Maximum number of cached results. A full cache is cleared.
 const MAX_RESULTS: usize = 100_000;
@@ -92,8 +93,8 @@ impl Queue {
         }
     }
 
-    /// Refuses the half of the attempts that would be compared last. Refusing one at a time would rank the whole queue
-    /// for each attempt of a flood.
+    /// Refuses the half of the attempts that would be compared last. Refusing one at a time would
+    /// rank the whole queue for each attempt of a flood.
     fn refuse_half(&mut self) {
         let ranks: Vec<_> = self.ranks().collect();
         let mut sorted = ranks.clone();
@@ -103,7 +104,8 @@ impl Queue {
         self.waiting.retain(|_| ranks.next() < Some(median));
     }
 
-    /// The rank of each waiting attempt; the lowest is next. The last element is the attempt's index in the queue.
+    /// The rank of each waiting attempt; the lowest is next. The last element is the attempt's
+    /// index in the queue.
     fn ranks(&self) -> impl Iterator<Item = (usize, usize, Reverse<usize>)> {
         let (mut of_address, mut of_user) = (HashMap::new(), HashMap::new());
         for Pending { attempt, .. } in &self.waiting {

@@ -1,7 +1,8 @@
 //! Simple tokens: random letters that identify a login.
 //!
-//! Every member receives each token through the log, and measures by itself how long the token has been unused. As in
-//! etcd, a member loses its tokens when it restarts, and its clients must log in again.
+//! Every member receives each token through the log, and measures by itself how long the token has
+//! been unused. As in etcd, a member loses its tokens when it restarts, and its clients must log in
+//! again.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};

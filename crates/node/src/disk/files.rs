@@ -1,5 +1,5 @@
-//! A thread that prepares, recycles and removes segment files, and refills the disk reserve ([`Reserve`]), so that the
-//! log thread does not have to.
+//! A thread that prepares, recycles and removes segment files, and refills the disk reserve
+//! ([`Reserve`]), so that the log thread does not have to.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -15,7 +15,8 @@ use super::{FsDisk, Segments};
 /// How often a disk that is short of space is checked.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Settings of the disk reserve, from which segments and a checkpoint can be written when the disk is full.
+/// Settings of the disk reserve, from which segments and a checkpoint can be written when the disk
+/// is full.
 #[derive(Debug)]
 pub struct ReserveOptions {
     /// Size of the longest checkpoint that the reserve must hold, in bytes.
@@ -84,7 +85,8 @@ impl Files {
         files
     }
 
-    /// While the disk is short of space, retries to fill the reserve. Returns when to call this again.
+    /// While the disk is short of space, retries to fill the reserve. Returns when to call this
+    /// again.
     pub(super) fn retry_if_low_on_space(&mut self) -> Duration {
         if !self
             .reserve_state

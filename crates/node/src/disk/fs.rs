@@ -1,9 +1,9 @@
 //! [`Disk`] implemented with system calls.
 //!
-//! Files are opened relative to the directory's descriptor, so the member keeps using a directory that is moved. A few
-//! descriptors stay open, shared by all clones, so that the log, the thread that prepares segments and a checkpoint can
-//! write at the same time. Interrupted calls are retried, failed ones never: the journal decides whether the disk can
-//! still be trusted.
+//! Files are opened relative to the directory's descriptor, so the member keeps using a directory
+//! that is moved. A few descriptors stay open, shared by all clones, so that the log, the thread
+//! that prepares segments and a checkpoint can write at the same time. Interrupted calls are
+//! retried, failed ones never: the journal decides whether the disk can still be trusted.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -19,7 +19,8 @@ use rustix::io::Errno;
 
 use super::WriteStats;
 
-/// Number of files that stay open. Files with unsynced writes are never closed, so there may be more.
+/// Number of files that stay open. Files with unsynced writes are never closed, so there may be
+/// more.
 const MAX_OPEN_FILES: usize = 8;
 
 /// A data directory. Clones share its descriptors.

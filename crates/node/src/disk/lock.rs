@@ -48,8 +48,8 @@ impl DirLock {
         Self::taken(disk, file, locked)
     }
 
-    /// Locks a directory for reading, so that no server can use it meanwhile. Works on a read-only file system. Returns
-    /// `None` if no server has ever used the directory.
+    /// Locks a directory for reading, so that no server can use it meanwhile. Works on a read-only
+    /// file system. Returns `None` if no server has ever used the directory.
     ///
     /// # Errors
     /// [`LockError::InUse`] while a server runs.

@@ -12,8 +12,8 @@ use quorate_member::{LogRequest, LogWriter, Persisted};
 use super::files::{Files, ReserveOptions};
 use super::{FsDisk, Segments};
 
-/// Time without requests after which the idle mark is written at the end of the log. An invalid batch before the mark
-/// is corruption, not a torn write.
+/// Time without requests after which the idle mark is written at the end of the log. An invalid
+/// batch before the mark is corruption, not a torn write.
 const IDLE: Duration = Duration::from_millis(100);
 /// Size in bytes at which a batch is written even if more requests wait.
 const BATCH_BYTES: usize = 1 << 20;
@@ -21,7 +21,8 @@ const BATCH_BYTES: usize = 1 << 20;
 /// Requests for the log. `None` ends the thread.
 type Message = Option<LogRequest>;
 
-/// Sends requests to the thread. After the thread has ended, requests are dropped without an answer.
+/// Sends requests to the thread. After the thread has ended, requests are dropped without an
+/// answer.
 #[derive(Clone, Debug)]
 pub struct LogQueue(Sender<Message>);
 
@@ -37,7 +38,8 @@ impl LogQueue {
         let _ = self.0.send(Some(request));
     }
 
-    /// Appends copies of values to the log, and waits until they are durable; `None` if the thread has ended.
+    /// Appends copies of values to the log, and waits until they are durable; `None` if the thread
+    /// has ended.
     pub fn copy(&self, moved: Vec<CopiedValue>) -> Option<Vec<EntryAt>> {
         let (sender, receiver) = channel();
         self.request(LogRequest::Copy(moved, sender));
@@ -55,8 +57,8 @@ pub struct LogThread {
 impl LogThread {
     /// Starts the thread that owns `journal`, and one that prepares segment files for it.
     ///
-    /// `on_done` is called on the thread: after each sync with what became durable, and once with the error that ended
-    /// the thread. It must not block.
+    /// `on_done` is called on the thread: after each sync with what became durable, and once with
+    /// the error that ended the thread. It must not block.
     ///
     /// # Panics
     /// If the system cannot start a thread.

@@ -1,21 +1,24 @@
 //! Memory-mapped segment files, for readers on any thread.
 //!
-//! A segment is mapped read-only when [`Segments`] is opened or when its file is prepared, and stays mapped until it is
-//! freed. Values are read through a [`Reader`], which locks the table of mappings for one request or one chunk of work.
-//! The log thread changes the table between readers.
+//! A segment is mapped read-only when [`Segments`] is opened or when its file is prepared, and
+//! stays mapped until it is freed. Values are read through a [`Reader`], which locks the table of
+//! mappings for one request or one chunk of work. The log thread changes the table between readers.
 //!
-//! Reading a page that is not in memory blocks the thread. A blocking reader accepts that. A non-blocking reader
-//! reports the missing bytes instead, so that another thread can load them. This check costs a system call per value,
-//! so it is skipped for the newest segments, up to a total size that is expected to stay in memory.
+//! Reading a page that is not in memory blocks the thread. A blocking reader accepts that. A
+//! non-blocking reader reports the missing bytes instead, so that another thread can load them.
+//! This check costs a system call per value, so it is skipped for the newest segments, up to a
+//! total size that is expected to stay in memory.
 //!
-//! `unsafe` is used here and in [`sigbus`]: readers hold slices of files that the log thread still writes to.
+//! `unsafe` is used here and in [`sigbus`]: readers hold slices of files that the log thread still
+//! writes to.
 //!
-//! SEGMENTS-1: a place (segment, offset and length) that the log thread has reported lies in a mapped segment, until
-//!     that segment is freed.
+//! SEGMENTS-1: a place (segment, offset and length) that the log thread has reported lies in a
+//!     mapped segment, until that segment is freed.
 //! SEGMENTS-2: while a reader exists, nothing is mapped or unmapped, so its slices stay valid.
 //!
-//! The state machine is locked before a reader is created (LOCKS-1). A value must be read under the same lock of the
-//! state machine under which its place was found, because its segment may be freed afterwards.
+//! The state machine is locked before a reader is created (LOCKS-1). A value must be read under the
+//! same lock of the state machine under which its place was found, because its segment may be freed
+//! afterwards.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -63,7 +66,8 @@ struct Mapping {
 pub type Fetched = BTreeMap<ValueAt, Vec<u8>>;
 
 impl Segments {
-    /// Maps the segments of a data directory. The newest `resident_bytes` of the log count as resident.
+    /// Maps the segments of a data directory. The newest `resident_bytes` of the log count as
+    /// resident.
     ///
     /// # Errors
     /// If a system call fails.
@@ -95,7 +99,8 @@ impl Segments {
         }
     }
 
-    /// A non-blocking reader: of bytes that may have been evicted, it reads only `fetched` spans and pages in memory.
+    /// A non-blocking reader: of bytes that may have been evicted, it reads only `fetched` spans
+    /// and pages in memory.
     pub fn nonblocking_reader<'a>(
         &'a self,
         unlocked: &'a mut Unlocked,
@@ -107,8 +112,9 @@ impl Segments {
         }
     }
 
-    /// Reads a span that a non-blocking reader needs from the disk, and loads the bytes after it into memory.
-    /// Unreadable bytes are missing from the result, which therefore fails its checksum.
+    /// Reads a span that a non-blocking reader needs from the disk, and loads the bytes after it
+    /// into memory. Unreadable bytes are missing from the result, which therefore fails its
+    /// checksum.
     pub fn fetch(&self, cold: ValueAt) -> Vec<u8> {
         let name = segment_name(cold.segment);
         let mut bytes = vec![0; FETCH_BYTES.max(cold.len as usize)];
@@ -151,8 +157,8 @@ impl Segments {
         table.warm(self.resident_bytes);
     }
 
-    /// Maps a segment unless this very file is mapped. The journal creates segments, and replaces those of an earlier
-    /// run that are incomplete or have another length.
+    /// Maps a segment unless this very file is mapped. The journal creates segments, and replaces
+    /// those of an earlier run that are incomplete or have another length.
     pub(super) fn ensure_mapped(&self, number: u32) {
         let file = self.disk.open_file(&segment_name(number), OFlags::RDONLY);
         let inode = file.and_then(|file| Ok(file.metadata()?.ino())).ok();
@@ -217,8 +223,8 @@ pub struct Reader<'a> {
 impl Reader<'_> {
     /// The bytes of a span, without checking a checksum.
     ///
-    /// Only for places that the journal has returned and reported as durable: their bytes are not written again while
-    /// anything can refer to them.
+    /// Only for places that the journal has returned and reported as durable: their bytes are not
+    /// written again while anything can refer to them.
     ///
     /// # Errors
     /// [`BytesError`]; a blocking reader returns only [`BytesError::Missing`].
@@ -242,14 +248,16 @@ impl Reader<'_> {
             }
         }
         #[allow(unsafe_code)]
-        // SAFETY: The range lies within the mapping, which lives as long as `self` locks the table: `map` and `unmap`
-        // change it only under the write lock. A segment is freed only when two checkpoints no longer need it, so the
-        // store refers to no place in it any more. A task that found a place earlier has read it under the same lock of
-        // the state machine, and its slice ended with its reader. The file never shrinks (it is filled before its first
-        // use), and is reused under another number only after it was unmapped here. The log thread writes other bytes
-        // of the same file, but never these: nothing is rewritten (LOG-2 of `quorate_log`), and callers ask only for
-        // durable places. `Journal::open` repairs a torn tail and rewrites the last batch (with the same bytes) before
-        // there is a reader. The directory's lock keeps other processes out.
+        // SAFETY: The range lies within the mapping, which lives as long as `self` locks the table:
+        // `map` and `unmap` change it only under the write lock. A segment is freed only when two
+        // checkpoints no longer need it, so the store refers to no place in it any more. A task
+        // that found a place earlier has read it under the same lock of the state machine, and its
+        // slice ended with its reader. The file never shrinks (it is filled before its first use),
+        // and is reused under another number only after it was unmapped here. The log thread writes
+        // other bytes of the same file, but never these: nothing is rewritten (LOG-2 of
+        // `quorate_log`), and callers ask only for durable places. `Journal::open` repairs a torn
+        // tail and rewrites the last batch (with the same bytes) before there is a reader. The
+        // directory's lock keeps other processes out.
         Ok(unsafe { std::slice::from_raw_parts(map.as_ptr().add(offset), len) })
     }
 
@@ -269,8 +277,8 @@ impl Reader<'_> {
     }
 }
 
-/// Whether all pages of a range of a mapping are in memory. If the system does not know, they count as resident, and
-/// reading them may block.
+/// Whether all pages of a range of a mapping are in memory. If the system does not know, they count
+/// as resident, and reading them may block.
 fn is_resident(map: &MmapRaw, offset: usize, len: usize) -> bool {
     let (page, end) = (page_bytes(), offset + len);
     let mut start = offset / page * page;
@@ -278,8 +286,8 @@ fn is_resident(map: &MmapRaw, offset: usize, len: usize) -> bool {
         let mut pages = [0_u8; 64];
         let length = (end - start).min(pages.len() * page);
         #[allow(unsafe_code)]
-        // SAFETY: The range lies within the mapping and begins on a page; `pages` has a byte for each page of it. Only
-        // `pages` is written.
+        // SAFETY: The range lies within the mapping and begins on a page; `pages` has a byte for
+        // each page of it. Only `pages` is written.
         let answered = unsafe {
             let address = map.as_mut_ptr().add(start);
             libc::mincore(address.cast(), length, pages.as_mut_ptr().cast())

@@ -1,8 +1,8 @@
 //! Reports which segment could not be read when the disk fails under a mapping.
 //!
-//! The kernel then sends SIGBUS to the reading thread, which ends the process: the member must not answer with a value
-//! that it cannot read. The handler only writes the segment and the offset. It allocates nothing, takes no lock, and
-//! calls only `poll`, `write` and `raise`.
+//! The kernel then sends SIGBUS to the reading thread, which ends the process: the member must not
+//! answer with a value that it cannot read. The handler only writes the segment and the offset. It
+//! allocates nothing, takes no lock, and calls only `poll`, `write` and `raise`.
 
 use std::io::{Cursor, Write as _};
 use std::sync::Once;
@@ -61,8 +61,9 @@ pub(super) fn install() {
         let handler: extern "C" fn(libc::c_int, *mut libc::siginfo_t, *mut libc::c_void) =
             report_fault;
         #[allow(unsafe_code)]
-        // SAFETY: All zeroes are a `sigaction` without flags and with an empty mask; the handler has the signature that
-        // SA_SIGINFO requires, and may run at any point (see the module comment).
+        // SAFETY: All zeroes are a `sigaction` without flags and with an empty mask; the handler
+        // has the signature that SA_SIGINFO requires, and may run at any point (see the module
+        // comment).
         let refused = unsafe {
             let mut action: libc::sigaction = std::mem::zeroed();
             action.sa_sigaction = handler as libc::sighandler_t;
@@ -80,7 +81,8 @@ pub(super) fn install() {
 
 extern "C" fn report_fault(_: libc::c_int, info: *mut libc::siginfo_t, _: *mut libc::c_void) {
     #[allow(unsafe_code)]
-    // SAFETY: With SA_SIGINFO, the kernel passes a valid `siginfo_t`; for SIGBUS it contains an address.
+    // SAFETY: With SA_SIGINFO, the kernel passes a valid `siginfo_t`; for SIGBUS it contains an
+    // address.
     let address = unsafe { (*info).si_addr().addr() };
     let (text, len) = message(address);
     let mut stderr = libc::pollfd {

@@ -59,7 +59,8 @@ impl Driver {
         }
     }
 
-    /// Whether a change is the expiry of a v2 node's TTL. Keys that expire with their lease have no TTL.
+    /// Whether a change is the expiry of a v2 node's TTL. Keys that expire with their lease have no
+    /// TTL.
     fn is_end_of_ttl(&self, store: &Store, values: &dyn Values, change: &Change) -> bool {
         let Change {
             kind,

@@ -62,8 +62,8 @@ pub(super) fn disk_stalled(process: &Process, to: Option<u64>) {
     }
 }
 
-/// Reports that members have different states. `members` are those in the minority; their state is rebuilt. If no
-/// majority agrees, `members` is empty, and the CORRUPT alarm stops all writes.
+/// Reports that members have different states. `members` are those in the minority; their state is
+/// rebuilt. If no majority agrees, `members` is empty, and the CORRUPT alarm stops all writes.
 pub(super) fn diverged(proposer: &Arc<Proposer>, members: &[u64], index: u64) {
     let named: Vec<String> = members.iter().map(|id| format!("{id:x}")).collect();
     tracing::error!(

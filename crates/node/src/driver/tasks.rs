@@ -1,6 +1,7 @@
 //! Runs the `Member`'s tasks on separate threads.
 //!
-//! A task reads the state in chunks under the state machine's read lock, and waits for the disk without that lock.
+//! A task reads the state in chunks under the state machine's read lock, and waits for the disk
+//! without that lock.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -31,8 +32,8 @@ const CHUNK_KEYS: usize = 512;
 const CHUNK_VERSIONS: usize = 2_000;
 /// Bytes of values copied per chunk (approximate).
 const CHUNK_BYTES: u64 = 128 << 10;
-/// After each chunk of values the thread sleeps twice as long as the chunk took, up to this limit, so that a stopping
-/// member does not wait long for it.
+/// After each chunk of values the thread sleeps twice as long as the chunk took, up to this limit,
+/// so that a stopping member does not wait long for it.
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 
 /// What tasks use on their threads.
@@ -219,7 +220,8 @@ impl Save {
         // The log thread answers after the sync in flight, or not at all if it has ended.
         let mut position = self.position.recv().map_err(|_| LogError::Poisoned)?;
         {
-            // Copies that were durable before the position are in the state now; later ones follow it in the log.
+            // Copies that were durable before the position are in the state now; later ones follow
+            // it in the log.
             let _copies = context.state.copies();
             // Nothing is purged during the checkpoint, so the values that it needs stay the same.
             match received {
@@ -284,7 +286,8 @@ fn reclaim(
     Reclaimed::Emptied
 }
 
-/// Replaces a corrupt value with another member's copy, at a new place. Returns whether that succeeded.
+/// Replaces a corrupt value with another member's copy, at a new place. Returns whether that
+/// succeeded.
 fn repair(context: &TaskContext, live: &LiveValue, cancelled: &AtomicBool) -> bool {
     let LiveValue { key, revision, at } = live.clone();
     let (repairer, corrupt) = (context.repairer.clone(), CorruptValue { key, revision, at });

@@ -1,5 +1,6 @@
-//! Requests to other members outside the log. Only the leader knows the remaining time of a lease and can renew it; any
-//! member may have an intact copy of a value that is corrupt here; and each reports its status to operators.
+//! Requests to other members outside the log. Only the leader knows the remaining time of a lease
+//! and can renew it; any member may have an intact copy of a value that is corrupt here; and each
+//! reports its status to operators.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

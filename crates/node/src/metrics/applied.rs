@@ -8,8 +8,8 @@ use quorate_store::{Outcome, Reply};
 
 use super::{LastLong, StepBounds, StepTimes};
 
-/// API version and name of each kind of command, by its number in docs/formats/command.md. The names are those of
-/// etcd's `etcd_server_apply_duration_seconds`, where it has such a command.
+/// API version and name of each kind of command, by its number in docs/formats/command.md. The
+/// names are those of etcd's `etcd_server_apply_duration_seconds`, where it has such a command.
 const KINDS: [(&str, &str); 18] = [
     ("", ""),
     ("v3", "Put"),
@@ -44,7 +44,8 @@ pub struct Applied {
     /// Batches of entries that took long to apply.
     pub slow: Counter,
     pub long: LastLong,
-    /// For each kind of command, the durations of those that were refused and of those that succeeded.
+    /// For each kind of command, the durations of those that were refused and of those that
+    /// succeeded.
     times: [[StepTimes; 2]; KINDS.len()],
 }
 

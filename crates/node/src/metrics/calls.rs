@@ -12,7 +12,8 @@ use tonic::Code;
 /// The number of gRPC's status codes.
 const CODES: usize = 17;
 
-/// The bounds of `grpc_server_handling_seconds`, which are the default of Prometheus' library for Go.
+/// The bounds of `grpc_server_handling_seconds`, which are the default of Prometheus' library for
+/// Go.
 const HANDLING_US: [u64; 11] = [
     5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000, 5_000_000,
     10_000_000,

@@ -2,8 +2,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Buckets of round trips: the first bound is 0.1 ms, each next one is twice as long. Source: etcd's
-/// `etcd_network_peer_round_trip_time_seconds`.
+/// Buckets of round trips: the first bound is 0.1 ms, each next one is twice as long. Source:
+/// etcd's `etcd_network_peer_round_trip_time_seconds`.
 const BUCKETS: usize = 16;
 const FIRST_BOUND_S: f64 = 0.0001;
 

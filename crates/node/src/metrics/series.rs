@@ -19,6 +19,7 @@ impl Outcomes {
     }
 }
 
-/// Durations of one step of a request, in the buckets of etcd's `etcd_server_apply_duration_seconds`: 0.1 ms to 52 s.
+/// Durations of one step of a request, in the buckets of etcd's
+/// `etcd_server_apply_duration_seconds`: 0.1 ms to 52 s.
 pub type StepTimes = Histogram<StepBounds>;
 pub type StepBounds = Doubling<100, 20>;

@@ -15,8 +15,8 @@ use crate::random;
 
 /// If the disk has room for fewer segments than this, segments are shorter.
 const SEGMENTS_ON_DISK: u64 = 16;
-/// Segments that a new member needs room for: two being written, one preallocated, the reserve, and two that the next
-/// checkpoints will free.
+/// Segments that a new member needs room for: two being written, one preallocated, the reserve, and
+/// two that the next checkpoints will free.
 const SEGMENTS_NEEDED: u64 = 6;
 const MIN_SEGMENT_BYTES: u64 = 4 << 20;
 
@@ -27,15 +27,17 @@ pub struct Plan {
     pub cluster_id: u64,
     /// This member's id.
     pub member_id: u64,
-    /// All members with their peer URLs, sorted by id. Other members found through DNS have a number as their name.
+    /// All members with their peer URLs, sorted by id. Other members found through DNS have a
+    /// number as their name.
     pub members: Vec<MemberInfo>,
     /// Whether the cluster already exists and has this member.
     pub joining: bool,
 }
 
 impl Plan {
-    /// The members of the initial state, without their names. The initial state must be equal on all members, but their
-    /// settings may give one member different names. Each member publishes its own name once it runs.
+    /// The members of the initial state, without their names. The initial state must be equal on
+    /// all members, but their settings may give one member different names. Each member publishes
+    /// its own name once it runs.
     pub fn first_members(&self) -> impl Iterator<Item = MemberInfo> + '_ {
         self.members.iter().map(|member| MemberInfo {
             name: String::new(),
@@ -149,18 +151,21 @@ impl MemberDir {
     }
 }
 
-/// Length in bytes of the segments of a member with a small disk. The longest request must fit into one.
+/// Length in bytes of the segments of a member with a small disk. The longest request must fit into
+/// one.
 fn min_segment_bytes(config: &Config) -> u64 {
     MIN_SEGMENT_BYTES.max((2 * config.max_request_bytes).next_power_of_two())
 }
 
-/// Length in bytes of the longest command that fits into the log of every member, also on a small disk.
+/// Length in bytes of the longest command that fits into the log of every member, also on a small
+/// disk.
 pub fn common_command_bytes(config: &Config) -> usize {
     let segment_bytes = u32::try_from(min_segment_bytes(config)).unwrap_or(u32::MAX);
     JournalConfig { segment_bytes }.longest_entry()
 }
 
-/// Length of new segments in bytes: the default, or less if a small disk would have room for only a few.
+/// Length of new segments in bytes: the default, or less if a small disk would have room for only a
+/// few.
 fn journal_config(disk: &FsDisk, config: &Config) -> Result<JournalConfig, LogError> {
     let usual = JournalConfig::default().segment_bytes;
     let min = min_segment_bytes(config);

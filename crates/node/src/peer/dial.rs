@@ -145,7 +145,8 @@ impl Dialer {
                 tokio::select! {
                     () = outbox.wake.notified() => continue,
                     () = tokio::time::sleep_until(ping_at.into()) => continue,
-                    // The peer sends nothing on this connection, so a read returns only when the connection has ended.
+                    // The peer sends nothing on this connection, so a read returns only when the
+                    // connection has ended.
                     end = read.read(&mut nothing) => {
                         return end.err().unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into());
                     }

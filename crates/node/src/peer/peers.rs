@@ -207,8 +207,8 @@ impl Drop for ReceivingTurn<'_> {
     }
 }
 
-/// By how many milliseconds another member's clock is ahead, if it differs by more than [`MAX_DRIFT`]. That clock was
-/// read at some point of the round trip that just ended.
+/// By how many milliseconds another member's clock is ahead, if it differs by more than
+/// [`MAX_DRIFT`]. That clock was read at some point of the round trip that just ended.
 fn clock_drift(theirs: UnixMs, ours: UnixMs, took: Duration) -> Option<i64> {
     let took_ms = i64::try_from(took.as_millis()).ok()?;
     let ahead_ms = theirs.0.wrapping_sub(ours.0) as i64;

@@ -1,8 +1,10 @@
-//! Sends the state to a member that lags too far or whose own state is wrong, on a separate connection.
+//! Sends the state to a member that lags too far or whose own state is wrong, on a separate
+//! connection.
 //!
-//! The sender reads its state a few versions at a time, and continues to serve requests. The receiver appends values to
-//! its log as they arrive, and builds the new state next to the old one. Both keep only one chunk in memory; the
-//! receiver also keeps the new index. The driver then installs the received state.
+//! The sender reads its state a few versions at a time, and continues to serve requests. The
+//! receiver appends values to its log as they arrive, and builds the new state next to the old one.
+//! Both keep only one chunk in memory; the receiver also keeps the new index. The driver then
+//! installs the received state.
 
 use std::io;
 use std::sync::Arc;
@@ -208,8 +210,8 @@ pub(super) async fn receive(peers: &Arc<Peers>, member: u64, connected: Connecte
     let _ = write.shutdown().await;
 }
 
-/// Reads the state from the connection. Returns `None` if this member cannot use it, for example because its log
-/// contains it.
+/// Reads the state from the connection. Returns `None` if this member cannot use it, for example
+/// because its log contains it.
 fn take(
     peers: &Arc<Peers>,
     peer: &str,

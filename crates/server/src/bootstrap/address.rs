@@ -22,8 +22,8 @@ pub(super) enum Difference {
     Invalid(#[from] UrlError),
 }
 
-/// Compares two sorted lists of URLs, first as text and then by their addresses. Retries failed lookups until
-/// `deadline`. Does not resolve `localhost`.
+/// Compares two sorted lists of URLs, first as text and then by their addresses. Retries failed
+/// lookups until `deadline`. Does not resolve `localhost`.
 pub(super) async fn compare(
     one: &[String],
     other: &[String],

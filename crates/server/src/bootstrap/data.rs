@@ -1,17 +1,21 @@
 //! Compares the data of a member with `--initial-cluster`, which has an effect only without data.
 //!
-//! Members may have been added, removed or moved since the first start, and as in etcd, nobody has to update the setting
-//! then. So a difference alone means nothing, and only data that cannot be what the user wants prevents a start:
+//! Members may have been added, removed or moved since the first start, and as in etcd, nobody has
+//! to update the setting then. So a difference alone means nothing, and only data that cannot be
+//! what the user wants prevents a start:
 //!
-//! - **Never compared**: a setting that names one member, or the cluster that the data was created for (it has the same
-//!   id); a start with `--force-new-cluster`; and data of a cluster that has had several members and a leader. This
-//!   covers restarts, restored snapshots and all clusters whose members have changed.
-//! - **Refused**: the setting names several members, but the data is that of a cluster that never had a second one, and
-//!   nothing was ever written to it. Its server ran before it was configured. Otherwise, each machine would serve a
-//!   cluster of its own. With `--initial-cluster-state=existing`, the cluster may be about to grow, so the start is only
+//! - **Never compared**: a setting that names one member, or the cluster that the data was created
+//!   for (it has the same id); a start with `--force-new-cluster`; and data of a cluster that has
+//!   had several members and a leader. This covers restarts, restored snapshots and all clusters
+//!   whose members have changed.
+//! - **Refused**: the setting names several members, but the data is that of a cluster that never
+//!   had a second one, and nothing was ever written to it. Its server ran before it was configured.
+//!   Otherwise, each machine would serve a cluster of its own. With
+//!   `--initial-cluster-state=existing`, the cluster may be about to grow, so the start is only
 //!   refused if the setting does not contain the member of the data.
-//! - **Warned about**: the same with data, since the cluster may be about to grow. Also data of a cluster of several that
-//!   never had a leader: its first settings may have been wrong, but other members may also have changed since.
+//! - **Warned about**: the same with data, since the cluster may be about to grow. Also data of a
+//!   cluster of several that never had a leader: its first settings may have been wrong, but other
+//!   members may also have changed since.
 
 use quorate_node::Node;
 use quorate_store::{MemberInfo, Store};
@@ -19,8 +23,8 @@ use quorate_store::{MemberInfo, Store};
 use super::{BootError, rules};
 use crate::config::{ClusterState, Config, InitialCluster, PeerUrls, peer_urls_text};
 
-/// Checks the data of a cluster of one. The member must have published its name: before, its state lacks what is only in
-/// its log. Returns a warning if the data may be that of another cluster.
+/// Checks the data of a cluster of one. The member must have published its name: before, its state
+/// lacks what is only in its log. Returns a warning if the data may be that of another cluster.
 ///
 /// # Errors
 /// [`BootError::OtherData`].
@@ -59,7 +63,8 @@ fn check_only_member(
     )))
 }
 
-/// Returns a warning if a cluster of several members has not had a leader yet, and was created with other settings.
+/// Returns a warning if a cluster of several members has not had a leader yet, and was created with
+/// other settings.
 pub async fn check_first_settings(config: &Config, node: &Node) -> Option<String> {
     let named = compared_setting(config, node.cluster_id())?;
     let has_never_had_leader = node.cluster().has_never_had_leader();

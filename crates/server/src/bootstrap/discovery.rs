@@ -1,11 +1,13 @@
 //! Discovery: the members of a new cluster find each other by registering under a shared token.
 //!
-//! 1. Read the size and the list of members. Fail if this member is in the list, or if the list is full.
+//! 1. Read the size and the list of members. Fail if this member is in the list, or if the list is
+//!    full.
 //! 2. Register.
 //! 3. Wait until the list has enough members. The first ones to register form the cluster.
 //!
-//! Each step is retried until the service responds, with a delay that doubles from 2 s to 256 s. A token names a
-//! directory of v2 keys (`tree`) or a prefix of v3 keys (`keys`); both implement [`Registry`].
+//! Each step is retried until the service responds, with a delay that doubles from 2 s to 256 s. A
+//! token names a directory of v2 keys (`tree`) or a prefix of v3 keys (`keys`); both implement
+//! [`Registry`].
 //!
 //! Source: docs/spec/v2-api.md §4.1; etcd 3.6's `--discovery-token`.
 
@@ -117,7 +119,8 @@ struct Session<R> {
     retry_delay: Duration,
 }
 
-/// Registers the only member of `own`, and waits for the others. If `is_retry`, it may be registered already.
+/// Registers the only member of `own`, and waits for the others. If `is_retry`, it may be
+/// registered already.
 pub(super) async fn join(
     registry: impl Registry,
     own: &Plan,
@@ -177,8 +180,8 @@ impl<R: Registry> Session<R> {
     }
 
     async fn register(&self) -> Result<(), DiscoveryError> {
-        // If an earlier attempt got no response, an existing id is this member's own registration, because the list did
-        // not contain the id before.
+        // If an earlier attempt got no response, an existing id is this member's own registration,
+        // because the list did not contain the id before.
         let may_be_registered = AtomicBool::new(false);
         let is_new = self.retry("register", || async {
             let registered = self.registry.register(&self.own_id, &self.own_pairs).await;
@@ -243,8 +246,8 @@ mod tests {
 
     const ENTRY: &str = r#""value":"a=http://a:1","createdIndex":4"#;
 
-    /// Joins a cluster of one as the member `a`. The service fails for the first `failing` requests, and if
-    /// `loses_put`, does not respond to the first PUT.
+    /// Joins a cluster of one as the member `a`. The service fails for the first `failing`
+    /// requests, and if `loses_put`, does not respond to the first PUT.
     fn join(failing: usize, loses_put: bool) -> Result<PeerUrls, DiscoveryError> {
         block_on(async {
             let mut requests = 0;

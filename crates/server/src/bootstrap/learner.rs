@@ -12,12 +12,13 @@ use super::peers::{ClusterInfo, InfoError, is_started, read};
 use super::{BootError, Plan};
 use crate::config::PeerUrls;
 
-/// Timeout of a request. The other member responds only after it has added the learner through the log.
+/// Timeout of a request. The other member responds only after it has added the learner through the
+/// log.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Plans to join the cluster of the members `first`. Retries until one of them adds this member, since they may not
-/// have started yet.
+/// Plans to join the cluster of the members `first`. Retries until one of them adds this member,
+/// since they may not have started yet.
 pub(super) async fn join(
     client: &Client,
     first: &PeerUrls,

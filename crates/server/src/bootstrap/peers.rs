@@ -49,7 +49,8 @@ pub(super) fn is_started(member: &MemberInfo) -> bool {
     !member.client_urls.is_empty()
 }
 
-/// Fails if a cluster is already running at the URLs of the members, unless that cluster is waiting for this member.
+/// Fails if a cluster is already running at the URLs of the members, unless that cluster is waiting
+/// for this member.
 ///
 /// Returns that cluster's id if it was restored for the same members, and so has another id than
 /// the settings give.
@@ -71,7 +72,8 @@ pub(super) async fn refuse_running(client: &Client, new: &Plan) -> Result<Option
     Ok(restored_id)
 }
 
-/// Fails for etcd, which answers `GET /members` like Quorate, but uses another protocol between members.
+/// Fails for etcd, which answers `GET /members` like Quorate, but uses another protocol between
+/// members.
 fn refuse_etcd(plan: &Plan, info: &ClusterInfo) -> Result<(), BootError> {
     match info.is_etcd {
         false => Ok(()),
@@ -218,7 +220,8 @@ async fn listed_as<'a>(
     })
 }
 
-/// Requests the cluster information from all other members of a plan. Each result comes with the URL that was asked.
+/// Requests the cluster information from all other members of a plan. Each result comes with the
+/// URL that was asked.
 fn request_info(
     client: &Client,
     plan: &Plan,

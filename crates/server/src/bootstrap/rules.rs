@@ -10,8 +10,8 @@ use super::{BootError, Plan, address};
 use crate::config::{Config, PeerUrls, peer_urls_text};
 use quorate_node::{cluster_id, member_id};
 
-/// How long to retry lookups, as in etcd: in some networks, a member's own name resolves only after the member has
-/// started.
+/// How long to retry lookups, as in etcd: in some networks, a member's own name resolves only after
+/// the member has started.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Plans the member `name` of a new cluster.

@@ -1,7 +1,7 @@
 //! The initial cluster from DNS SRV records.
 //!
-//! `_etcd-server-ssl._tcp` has the members with TLS, `_etcd-server._tcp` those without. This member recognises its own
-//! record by an address that it advertises.
+//! `_etcd-server-ssl._tcp` has the members with TLS, `_etcd-server._tcp` those without. This member
+//! recognises its own record by an address that it advertises.
 //!
 //! Source: docs/spec/v2-api.md §4.4.
 

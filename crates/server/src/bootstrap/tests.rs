@@ -34,7 +34,8 @@ fn with_other(other: &str) -> String {
     )
 }
 
-/// Starts another member, whose cluster has these members: id, peer URL (`SELF` for its own), whether it has started.
+/// Starts another member, whose cluster has these members: id, peer URL (`SELF` for its own),
+/// whether it has started.
 async fn other(cluster_id: u64, members: &'static [(u64, &'static str, bool)]) -> String {
     serve(move |own, line| {
         if line == "GET /raft/probing HTTP/1.1" {
@@ -184,7 +185,8 @@ fn a_member_does_not_create_a_second_cluster() {
     let error = beside(5, &[(7, "SELF", true)], "").expect_err("another cluster runs there");
     assert!(error.contains("cluster 5 is already running"), "{error}");
     block_on(async {
-        // The cluster id depends on the other member's URL, which is known only after that member listens.
+        // The cluster id depends on the other member's URL, which is known only after that member
+        // listens.
         let url = serve(|own, _| {
             let begun = plan_offline(&settings(&with_other(own))).expect("a plan");
             let body = format!(r#"[{{"id":7,"peerURLs":["{own}"],"clientURLs":["http://c:1"]}}]"#);

@@ -17,8 +17,8 @@ use super::util::Restore;
 
 /// Make a data directory from a continuous backup (--backup-to), at any of its revisions or times.
 ///
-/// For a cluster, run this for each member, with the same --at and --initial-cluster. The new cluster needs an empty location
-/// for its own backups.
+/// For a cluster, run this for each member, with the same --at and --initial-cluster. The new
+/// cluster needs an empty location for its own backups.
 #[derive(Clone, Debug, Eq, Parser, PartialEq)]
 #[command(
     name = "quorate restore",
@@ -26,7 +26,8 @@ use super::util::Restore;
     disable_version_flag = true
 )]
 pub struct RestoreBackup {
-    /// The location of the backup, as given to --backup-to. Credentials are read from the same variables.
+    /// The location of the backup, as given to --backup-to. Credentials are read from the same
+    /// variables.
     #[arg(long, value_name = "URL")]
     from: String,
     /// The key, if the backup is encrypted.

@@ -9,7 +9,8 @@ use quorate_net::tls::Transport;
 use super::error::{SettingError, invalid};
 use super::syntax::list;
 
-/// Names of members with their peer URLs, sorted as text. Duplicate URLs are kept, so that they can be refused.
+/// Names of members with their peer URLs, sorted as text. Duplicate URLs are kept, so that they can
+/// be refused.
 pub type PeerUrls = BTreeMap<String, Vec<Url>>;
 
 /// Where a member without data finds the members of its cluster.

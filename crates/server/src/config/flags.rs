@@ -1,7 +1,7 @@
 //! The type of a flag, and the types of values.
 //!
-//! The command line, the environment, the YAML file, the help text and the tests all use the rows of the
-//! [`table`](super::table).
+//! The command line, the environment, the YAML file, the help text and the tests all use the rows
+//! of the [`table`](super::table).
 
 use quorate_net::Url;
 use quorate_proto::duration;
@@ -47,7 +47,8 @@ pub enum Kind {
     Uint32,
     /// An integer.
     Int,
-    /// A duration in Go's syntax (`1h30m`, `100ms`); in YAML also a number of nanoseconds, as in etcd.
+    /// A duration in Go's syntax (`1h30m`, `100ms`); in YAML also a number of nanoseconds, as in
+    /// etcd.
     Duration,
     /// One of these words.
     Choice(&'static [&'static str]),

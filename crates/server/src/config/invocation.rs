@@ -5,7 +5,8 @@ use super::{Config, Migrate, RestoreBackup, UtilCommand};
 /// What to do, according to the command line.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Invocation {
-    /// Run a server. The warnings are about settings without the expected effect. Log them once the log is open.
+    /// Run a server. The warnings are about settings without the expected effect. Log them once the
+    /// log is open.
     Serve(Box<Config>, Vec<String>),
     /// Print [`version::text`](super::version::text).
     Version,

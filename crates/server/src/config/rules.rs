@@ -1,4 +1,5 @@
-//! Converts the settings to a [`Config`], and checks that they are consistent. Error texts are etcd's if etcd has one.
+//! Converts the settings to a [`Config`], and checks that they are consistent. Error texts are
+//! etcd's if etcd has one.
 
 use std::time::Duration;
 
@@ -189,8 +190,8 @@ fn replication_delay(settings: &Settings, heartbeat: Duration) -> Result<Duratio
     Ok(delay)
 }
 
-/// The source of the initial members: one of four flags, or only this member. `bootstrap` checks later whether they can
-/// form a cluster, because this setting is ignored if there is data.
+/// The source of the initial members: one of four flags, or only this member. `bootstrap` checks
+/// later whether they can form a cluster, because this setting is ignored if there is data.
 fn initial_cluster(settings: &Settings) -> Result<InitialCluster, SettingError> {
     let srv = settings.optional("discovery-srv");
     let service_suffix = settings.text("discovery-srv-name").to_owned();

@@ -1,5 +1,5 @@
-//! Reads the TLS settings, and checks that they are consistent. `quorate_net::tls` reads the files when the server
-//! starts.
+//! Reads the TLS settings, and checks that they are consistent. `quorate_net::tls` reads the files
+//! when the server starts.
 //!
 //! Source: etcd's `transport.TLSInfo` and `embed` (texts included); docs/spec/v3-api.md §3.2, §3.3.
 
@@ -135,7 +135,8 @@ fn check_transport(prefix: &str, transport: &Transport) -> Result<(), SettingErr
     Ok(())
 }
 
-/// Checks the versions and the cipher suites, and keeps only the suites of TLS 1.2 that Quorate supports.
+/// Checks the versions and the cipher suites, and keeps only the suites of TLS 1.2 that Quorate
+/// supports.
 fn check_suites(config: &mut Config, settings: &mut Settings) -> Result<(), SettingError> {
     let choice = &mut config.tls;
     let (min, max) = (choice.min_version, choice.max_version);

@@ -77,7 +77,8 @@ impl Settings {
         self.values.get(name).map_or_else(default, String::as_str)
     }
 
-    /// The parsed value of a flag. `T` must accept all values that [`Kind::canonical`] returns for it.
+    /// The parsed value of a flag. `T` must accept all values that [`Kind::canonical`] returns for
+    /// it.
     pub(super) fn get<T: FromStr>(&self, name: &str) -> T {
         let value = self.text(name).parse().ok();
         value.expect("its kind has checked it")
@@ -100,8 +101,9 @@ impl Settings {
 
     /// Reads the command line. Returns `None` if the command is to be run.
     ///
-    /// A flag starts with one dash or two. Its value follows after `=` or, except for a boolean, as the next argument. The
-    /// flags end at `--` or at the first argument without a dash. Error texts are those of Go and etcd.
+    /// A flag starts with one dash or two. Its value follows after `=` or, except for a boolean, as
+    /// the next argument. The flags end at `--` or at the first argument without a dash. Error
+    /// texts are those of Go and etcd.
     pub(super) fn read_command_line(
         &mut self,
         args: Vec<String>,
@@ -199,11 +201,12 @@ impl Settings {
     }
 }
 
-/// Settings that only servers of etcd and Quorate have, so that their names without `ETCD_` are a mistake. Other programs
-/// use variables such as `NAME` and `LOG_LEVEL`.
+/// Settings that only servers of etcd and Quorate have, so that their names without `ETCD_` are a
+/// mistake. Other programs use variables such as `NAME` and `LOG_LEVEL`.
 const DISTINCT: [&str; 4] = ["CONSOLE", "ADVERTISE_", "INITIAL_", "LISTEN_"];
 
-/// Warns about a variable that is the name of a setting without `ETCD_`, or with a misspelt `ETCD_`.
+/// Warns about a variable that is the name of a setting without `ETCD_`, or with a misspelt
+/// `ETCD_`.
 pub(super) fn misspelt_prefix(variable: &OsString, value: &OsString) -> Option<String> {
     let name = variable.to_str()?;
     let (prefix, rest) = name.split_once('_').unwrap_or_default();
@@ -223,7 +226,8 @@ pub(super) fn misspelt_prefix(variable: &OsString, value: &OsString) -> Option<S
         .then(|| format!("the environment variable {name} is ignored; did you mean {meant}?"))
 }
 
-/// The variables that begin with `ETCD_` and are not empty, sorted by name. Fails if one is not UTF-8.
+/// The variables that begin with `ETCD_` and are not empty, sorted by name. Fails if one is not
+/// UTF-8.
 pub(super) fn etcd_variables(
     env: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<Vec<(String, String)>, UsageError> {

@@ -27,8 +27,8 @@ pub(super) fn boolean(value: &str) -> Result<bool, SettingError> {
     }
 }
 
-/// Reads an integer in the syntax of Go and YAML: `8_000`, `0x1f40`, `0o17500`, `017500`, `0b11`, or `8e+03`, as Helm
-/// writes large numbers.
+/// Reads an integer in the syntax of Go and YAML: `8_000`, `0x1f40`, `0o17500`, `017500`, `0b11`,
+/// or `8e+03`, as Helm writes large numbers.
 pub(super) fn integer<T: TryFrom<i128>>(text: &str) -> Result<T, SettingError> {
     let text = text.replace('_', "");
     let (sign, digits) = match text.strip_prefix('-') {
@@ -44,7 +44,8 @@ pub(super) fn integer<T: TryFrom<i128>>(text: &str) -> Result<T, SettingError> {
     };
     let magnitude = match u64::from_str_radix(unsigned, radix) {
         Ok(unsigned) => Some(i128::from(unsigned)),
-        // Rust prints a float without an exponent, so the text parses as an integer only if the float is integral.
+        // Rust prints a float without an exponent, so the text parses as an integer only if the
+        // float is integral.
         Err(_) => digits
             .parse::<f64>()
             .ok()

@@ -68,8 +68,8 @@ pub(super) fn find(name: &str) -> Option<&'static Flag> {
     flags().find(|flag| flag.name == name || flag.older_name == Some(name))
 }
 
-/// Returns `; did you mean --FLAG?` if a flag has a name similar to this unknown one, else an empty text. `written`
-/// formats the flag.
+/// Returns `; did you mean --FLAG?` if a flag has a name similar to this unknown one, else an empty
+/// text. `written` formats the flag.
 pub(super) fn suggestion(name: &str, written: impl Fn(&str) -> String) -> String {
     let distance = |flag: &&str| strsim::osa_distance(name, flag);
     let closest = flags().map(|flag| flag.name).min_by_key(distance);
@@ -290,10 +290,12 @@ const DEFRAG: &str = "it needs no defragmentation";
 const COMPACTION: &str = "compaction never blocks";
 const ANCIENT: &str = "it is a flag of etcd 0.4, which etcd ignores too";
 
-/// The flags of etcd 3.4 to 3.7 without an effect, each with the reason, in the order of etcd's help.
+/// The flags of etcd 3.4 to 3.7 without an effect, each with the reason, in the order of etcd's
+/// help.
 ///
-/// They are accepted so that unit files and scripts for etcd start Quorate unchanged. Each one that is set causes the
-/// warning "--FLAG does nothing in Quorate: REASON". To give a flag an effect, move its row to [`GROUPS`].
+/// They are accepted so that unit files and scripts for etcd start Quorate unchanged. Each one that
+/// is set causes the warning "--FLAG does nothing in Quorate: REASON". To give a flag an effect,
+/// move its row to [`GROUPS`].
 #[rustfmt::skip]
 pub(super) const INERT: &[Flag] = &[
     inert("wal-dir", Text, "", "the log is the database, and is in the data directory"),

@@ -33,9 +33,9 @@ pub enum UtilCommand {
     Snapshot(SnapshotCommand),
     /// Make a data directory from that of a stopped etcd 3, or from a snapshot.
     ///
-    /// FILE is etcd's --data-dir, or a snapshot. Keys keep their revisions, history and leases. From a data directory,
-    /// the write-ahead log is replayed, so no acknowledged write is missing, even after a crash; and v2 keys (--enable-v2,
-    /// up to etcd 3.5) are imported.
+    /// FILE is etcd's --data-dir, or a snapshot. Keys keep their revisions, history and leases.
+    /// From a data directory, the write-ahead log is replayed, so no acknowledged write is missing,
+    /// even after a crash; and v2 keys (--enable-v2, up to etcd 3.5) are imported.
     Import(Import),
     /// Write a data directory as a snapshot that etcdutl and etcdctl can restore.
     Export {
@@ -46,13 +46,13 @@ pub enum UtilCommand {
     },
     /// Create certificates for members and clients, and the settings of the members.
     ///
-    /// The first call creates a certificate authority in DIRECTORY, and later calls use it. To use another one, put its
-    /// certificate and key there, as ca.crt and ca.key.
+    /// The first call creates a certificate authority in DIRECTORY, and later calls use it. To use
+    /// another one, put its certificate and key there, as ca.crt and ca.key.
     Certificates {
         /// The directory for the files.
         directory: PathBuf,
-        /// NAME=HOST for a member, with its address or host name, and further ones after commas. NAME for a client, with
-        /// the name of its user.
+        /// NAME=HOST for a member, with its address or host name, and further ones after commas.
+        /// NAME for a client, with the name of its user.
         #[arg(required = true, value_name = "NAME[=HOST]")]
         subjects: Vec<Subject>,
     },
@@ -144,8 +144,8 @@ pub struct Import {
     /// The --wal-dir of etcd, if it was set.
     #[arg(long)]
     pub wal_dir: Option<PathBuf>,
-    /// Put etcd's v2 keys below this path, such as /v2. By default they keep their names, and the import fails if a key
-    /// also exists in the v3 store.
+    /// Put etcd's v2 keys below this path, such as /v2. By default they keep their names, and the
+    /// import fails if a key also exists in the v3 store.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub v2_prefix: String,
     /// Leave out etcd's v2 keys.
@@ -168,7 +168,8 @@ pub struct Restore {
         hide_env_values = true
     )]
     pub name: String,
-    /// All members of the new cluster as NAME=PEER-URL. Make all their data directories from the same source.
+    /// All members of the new cluster as NAME=PEER-URL. Make all their data directories from the
+    /// same source.
     #[arg(long, env = "ETCD_INITIAL_CLUSTER", hide_env_values = true)]
     pub initial_cluster: Option<String>,
     /// The --initial-cluster-token of the new cluster.

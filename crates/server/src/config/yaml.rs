@@ -1,8 +1,9 @@
 //! The configuration file: YAML (which includes JSON), with the structure of etcd's file.
 //!
-//! Keys are names of flags, ignoring case. Some are in sections such as `client-transport-security:`. A comma-separated
-//! list can be a YAML list. A plain number for a duration is in nanoseconds, as in etcd. Scalars are read as text: the
-//! flag decides whether `y` is a name or a boolean.
+//! Keys are names of flags, ignoring case. Some are in sections such as
+//! `client-transport-security:`. A comma-separated list can be a YAML list. A plain number for a
+//! duration is in nanoseconds, as in etcd. Scalars are read as text: the flag decides whether `y`
+//! is a name or a boolean.
 
 use std::collections::BTreeSet;
 
@@ -26,8 +27,8 @@ const SECTIONS: [&str; 7] = [
     "discovery-config.client.auth",
 ];
 
-/// Reads the text of a file into `settings`. As in etcd, an unknown key only causes a warning. A known key in the wrong
-/// section is an error.
+/// Reads the text of a file into `settings`. As in etcd, an unknown key only causes a warning. A
+/// known key in the wrong section is an error.
 pub(super) fn read(text: &str, settings: &mut Settings) -> Result<(), SettingError> {
     match load(text)? {
         Some(document) if !is_null(&document) => read_section("", &document, settings),
@@ -126,7 +127,8 @@ fn load(text: &str) -> Result<Option<Yaml<'_>>, SettingError> {
 
 /// The flag that a key of a section sets.
 fn find(section: &str, key: &str) -> Option<&'static Flag> {
-    // `allowed-cn` is the flag `peer-cert-allowed-cn`, and the other keys have the names of their flags.
+    // `allowed-cn` is the flag `peer-cert-allowed-cn`, and the other keys have the names of their
+    // flags.
     let tls_name = match key.starts_with("allowed-") {
         true => format!("cert-{key}"),
         false => key.to_owned(),

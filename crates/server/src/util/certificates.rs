@@ -1,5 +1,5 @@
-//! `quorate util certificates`: a certificate authority, certificates of members and clients, and the settings of the
-//! members.
+//! `quorate util certificates`: a certificate authority, certificates of members and clients, and
+//! the settings of the members.
 //!
 //! CERTIFICATES-1: no file is overwritten.
 //! CERTIFICATES-2: the members refuse a client that connects as a member.

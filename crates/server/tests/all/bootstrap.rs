@@ -1,5 +1,5 @@
-//! Members without data get their cluster from a real server, which runs in this process: as the cluster to join, and
-//! as the discovery service.
+//! Members without data get their cluster from a real server, which runs in this process: as the
+//! cluster to join, and as the discovery service.
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -345,8 +345,8 @@ fn a_running_member_reports_its_cluster() {
     });
 }
 
-/// Restarts the only member of a cluster with these settings, and executes the commands. Returns the warning about its
-/// data, or why it must not start.
+/// Restarts the only member of a cluster with these settings, and executes the commands. Returns
+/// the warning about its data, or why it must not start.
 async fn restart(line: &str, commands: &[Operation]) -> Result<String, String> {
     let settings = settings(line);
     let warning = with_node(&settings, async |running| {

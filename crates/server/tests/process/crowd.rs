@@ -1,5 +1,5 @@
-//! Very many watchers, some of which do not read: the others get their events, memory stays limited, and no event is
-//! lost.
+//! Very many watchers, some of which do not read: the others get their events, memory stays
+//! limited, and no event is lost.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

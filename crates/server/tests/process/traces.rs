@@ -30,7 +30,8 @@ const QUEUE: usize = 50;
 
 type Attributes = BTreeMap<String, Value>;
 
-/// A collector that passes on what it receives. It stops listening and closes its connections when this is dropped.
+/// A collector that passes on what it receives. It stops listening and closes its connections when
+/// this is dropped.
 struct Collector {
     _stop: oneshot::Sender<()>,
     received: UnboundedReceiver<(Attributes, Span)>,
@@ -89,7 +90,8 @@ impl Collector {
         }
     }
 
-    /// The next request: its server span, and its steps in order. The SDK sends steps first, since they end first.
+    /// The next request: its server span, and its steps in order. The SDK sends steps first, since
+    /// they end first.
     async fn request(&mut self) -> (Span, Vec<Span>) {
         let mut steps = Vec::new();
         loop {

@@ -1,7 +1,9 @@
 //! Transactions.
 //!
-//! TXN-1: all comparisons, nested ones too, are evaluated on the state before the txn's first write.
-//! TXN-2: all operations that will be performed are checked before the first write, so a refused txn changes nothing.
+//! TXN-1: all comparisons, nested ones too, are evaluated on the state before the txn's first
+//! write.
+//! TXN-2: all operations that will be performed are checked before the first write, so a refused
+//! txn changes nothing.
 //!
 //! Source: docs/spec/v3-api.md §2.5.
 

@@ -79,7 +79,8 @@ pub enum Change {
 }
 
 impl Auth {
-    /// Applies a change. Returns how many revisions of the store it uses: 0 for v3. A login changes nothing.
+    /// Applies a change. Returns how many revisions of the store it uses: 0 for v3. A login changes
+    /// nothing.
     pub(crate) fn change(&mut self, change: Change) -> Result<(Reply, u64), Refusal> {
         let before = self.digest;
         let changed = match change {
@@ -203,8 +204,8 @@ impl Auth {
         if self.roles.contains_key(&name) {
             return Err(Refusal::RoleExists(name));
         }
-        // v2 keeps the names of deleted roles in their users, and v3 does not show them. These users must
-        // not get the new role.
+        // v2 keeps the names of deleted roles in their users, and v3 does not show them. These
+        // users must not get the new role.
         if name != ROOT {
             self.strip_role(&name);
         }

@@ -1,7 +1,7 @@
 //! Users and roles in v2.
 //!
-//! Pattern `x*` means all keys with the prefix `x`, `x` the key itself, and `*` everything. Ranges that no pattern
-//! can express also apply to v2 requests, but v2 does not show them.
+//! Pattern `x*` means all keys with the prefix `x`, `x` the key itself, and `*` everything. Ranges
+//! that no pattern can express also apply to v2 requests, but v2 does not show them.
 //!
 //! Source: docs/spec/v2-api.md §3.4, one-store.md M12.
 

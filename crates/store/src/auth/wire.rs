@@ -12,8 +12,9 @@ use crate::codec::row::{AUTH, ROLE, USER};
 use crate::codec::{DecodeError, Read, Write};
 
 impl Requester {
-    /// Encodes the user's name and auth revision. If there is no user, the name is empty and the revision is 0 for
-    /// [`Self::Anonymous`], 1 for [`Self::Guest`], and the maximum for [`Self::Member`].
+    /// Encodes the user's name and auth revision. If there is no user, the name is empty and the
+    /// revision is 0 for [`Self::Anonymous`], 1 for [`Self::Guest`], and the maximum for
+    /// [`Self::Member`].
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let (name, revision) = match self {
             Self::Anonymous => ("", 0),
@@ -248,7 +249,8 @@ impl Access {
 }
 
 impl Auth {
-    /// Emits one row for the general fields, then one for each role and each user. The default value has no rows.
+    /// Emits one row for the general fields, then one for each role and each user. The default
+    /// value has no rows.
     pub(crate) fn rows(&self, out: &mut dyn FnMut(&[u8])) {
         if *self == Self::default() {
             return;

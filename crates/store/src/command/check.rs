@@ -10,7 +10,8 @@ use crate::Refusal;
 ///
 /// Source: etcd, `MaxLeaseTTL`.
 const MAX_TTL_S: i64 = 9_000_000_000;
-/// Maximum depth of nested txns, so that recursion cannot overflow the stack. [`Operation::check`] refuses deeper ones.
+/// Maximum depth of nested txns, so that recursion cannot overflow the stack. [`Operation::check`]
+/// refuses deeper ones.
 pub(super) const MAX_DEPTH: usize = 128;
 
 /// Configured limits on a request.

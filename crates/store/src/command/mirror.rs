@@ -30,20 +30,21 @@ pub enum Change {
     },
     /// Repeats writes of the source.
     Write(Batch),
-    /// Makes the leases, as ids and TTLs in seconds, equal to those of the source. A lease with keys always stays,
-    /// because the source reports their deletion first.
+    /// Makes the leases, as ids and TTLs in seconds, equal to those of the source. A lease with
+    /// keys always stays, because the source reports their deletion first.
     Leases(Vec<(i64, i64)>),
     /// Accepts writes of clients from now on, if this is the latest revision.
     End {
         /// The revision at which both clusters were compared.
         revision: Revision,
-        /// Written first. The source counts them apart from its revisions, so they cannot be written earlier.
+        /// Written first. The source counts them apart from its revisions, so they cannot be
+        /// written earlier.
         v2: V2Tree,
         /// Must be the mirror's attempt. Attempt 0 pauses nothing, like the entries of older logs.
         attempt: u64,
     },
-    /// Refuses writes of clients again after the end. Then `Begin` completes their return to the source, or `End`
-    /// cancels it.
+    /// Refuses writes of clients again after the end. Then `Begin` completes their return to the
+    /// source, or `End` cancels it.
     Freeze,
     /// Replaces all users and roles by those of the source, and ends all logins.
     Users(Box<Auth>),
@@ -53,7 +54,8 @@ pub enum Change {
     ResumeExpiry,
 }
 
-/// The difference between two states of the source's v2 store. The events in between are unknown, so they count as compacted.
+/// The difference between two states of the source's v2 store. The events in between are unknown,
+/// so they count as compacted.
 #[derive(Clone, Debug, PartialEq)]
 pub struct V2Batch {
     /// The latest revision before the batch.
@@ -78,7 +80,8 @@ pub struct V2Write {
 /// The v2 store of the source.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct V2Tree {
-    /// Its last index. The nodes get higher ones, so that the names of in-order keys keep increasing.
+    /// Its last index. The nodes get higher ones, so that the names of in-order keys keep
+    /// increasing.
     pub index: u64,
     /// Each is written at its own revision, in this order.
     pub nodes: Vec<V2Node>,
@@ -104,7 +107,8 @@ pub struct Batch {
     pub after: Revision,
     /// The latest revision after it. Not lower than that of the last write.
     pub revision: Revision,
-    /// The last compaction of the source; -1 if there was none. Repeated once this revision is reached.
+    /// The last compaction of the source; -1 if there was none. Repeated once this revision is
+    /// reached.
     pub compacted: i64,
     /// Leases that the writes need, as ids and TTLs in seconds. They may exist already.
     pub leases: Vec<(i64, i64)>,

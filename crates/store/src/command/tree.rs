@@ -67,8 +67,8 @@ pub enum Op {
 pub struct Write {
     /// The value; ignored for directories.
     pub value: Blob,
-    /// Time to live in seconds; `None` for no limit. As in etcd, an expiration after the year 2262 also means no
-    /// limit, because nanoseconds since 1970 overflow.
+    /// Time to live in seconds; `None` for no limit. As in etcd, an expiration after the year 2262
+    /// also means no limit, because nanoseconds since 1970 overflow.
     pub ttl_s: Option<u64>,
     /// Keep the value and notify no v2 watcher.
     pub refresh: bool,

@@ -1,7 +1,9 @@
 //! Encoding of commands: docs/formats/command.md.
 //!
-//! COMMAND-1: the time is at a fixed offset, so that the leader can stamp an encoded command in place.
-//! COMMAND-2: the bytes of a value are contiguous, after their length and CRC: the index refers to them in the log.
+//! COMMAND-1: the time is at a fixed offset, so that the leader can stamp an encoded command in
+//! place.
+//! COMMAND-2: the bytes of a value are contiguous, after their length and CRC: the index refers to
+//! them in the log.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -17,8 +19,9 @@ use super::{
     RequestId, Sort, SortTarget, Txn, mirror, tree,
 };
 
-/// The newest format that this program reads. A command is written in the oldest format that supports it, and a newer
-/// format is used only after all members have announced that they can read it.
+/// The newest format that this program reads. A command is written in the oldest format that
+/// supports it, and a newer format is used only after all members have announced that they can read
+/// it.
 pub const FORMAT: u8 = 3;
 /// Offset of the request id, after the format, the kind and the required cluster version.
 const ID_AT: usize = 1 + 1 + 2;

@@ -1,7 +1,7 @@
 //! Detects keys that a txn writes twice.
 //!
-//! A request may have 250,000 operations, too many to compare each with every other. So deletes are kept as disjoint
-//! intervals, and the keys of the smaller set are looked up in the larger one.
+//! A request may have 250,000 operations, too many to compare each with every other. So deletes are
+//! kept as disjoint intervals, and the keys of the smaller set are looked up in the larger one.
 //!
 //! Only one branch of a nested txn runs, so both may write the same key, but neither may write a
 //! key of the parent. Two deletes may overlap.

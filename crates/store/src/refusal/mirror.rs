@@ -22,7 +22,8 @@ pub enum MirrorRefusal {
     /// The cluster is not a mirror, or no longer.
     #[error("this cluster is not a copy of another one")]
     NotMirror,
-    /// The command was made for another revision than the latest, for example because it was sent twice.
+    /// The command was made for another revision than the latest, for example because it was sent
+    /// twice.
     #[error("the copy is at revision {0}, not at the one before this change")]
     OtherRevision(Revision),
     /// It cannot be read, and cannot end yet.

@@ -11,7 +11,8 @@ pub enum TreeRefusal {
     /// The node does not exist. Names the first missing path element.
     #[error("key not found")]
     NotFound(Key),
-    /// The file does not meet the condition. Fields that differ have the expected and the actual value.
+    /// The file does not meet the condition. Fields that differ have the expected and the actual
+    /// value.
     #[error("compare failed")]
     CompareFailed {
         /// The value.

@@ -43,7 +43,8 @@ impl Store {
         Some(lease)
     }
 
-    /// Sets or clears the logged end of a lease. Returns its time to live; `None` if it does not exist.
+    /// Sets or clears the logged end of a lease. Returns its time to live; `None` if it does not
+    /// exist.
     pub(crate) fn set_lease_end(&mut self, id: i64, ends: Option<ClusterTime>) -> Option<i64> {
         let lease = self.leases.get_mut(&id)?;
         let ttl_s = lease.ttl_s;

@@ -102,10 +102,12 @@ pub(crate) fn expire(store: &mut Store, batch: &mut WriteBatch) {
     }
 }
 
-/// Adds the nodes of another store, each at its own revision. `first` has the times and the position of the command.
+/// Adds the nodes of another store, each at its own revision. `first` has the times and the
+/// position of the command.
 ///
 /// # Errors
-/// The path of a node that would replace a key, or delete keys when it expires. Nothing is written then.
+/// The path of a node that would replace a key, or delete keys when it expires. Nothing is written
+/// then.
 pub(crate) fn import(store: &mut Store, v2: V2Tree, first: &WriteBatch) -> Result<(), Path> {
     let view = View::new(store, store.revision);
     // Check all nodes before the first write (STORE-5).
@@ -134,7 +136,8 @@ pub(crate) fn import(store: &mut Store, v2: V2Tree, first: &WriteBatch) -> Resul
     Ok(())
 }
 
-/// Writes nodes of another store at their revisions. `first` has the times and the position of the command.
+/// Writes nodes of another store at their revisions. `first` has the times and the position of the
+/// command.
 pub(crate) fn repeat(store: &mut Store, writes: &[V2Write], first: &WriteBatch) {
     for writes in writes.chunk_by(|one, next| one.revision == next.revision) {
         // Skip to just before the source's index, so that the batch gets exactly that one.

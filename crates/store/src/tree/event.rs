@@ -51,7 +51,8 @@ impl Event {
     pub fn left_ms(&self, deadline: &Deadline) -> i128 {
         let between = |end: u64, start: u64| i128::from(end) - i128::from(start);
         match &self.node.deadline {
-            // Deadlines are compared by cluster time, because the wall clocks of members may differ.
+            // Deadlines are compared by cluster time, because the wall clocks of members may
+            // differ.
             Some(own) => between(own.expiration.0, self.wall.0) + between(deadline.at.0, own.at.0),
             None => between(deadline.expiration.0, self.wall.0),
         }
@@ -190,14 +191,16 @@ fn v2_event(store: &Store, change: &Change) -> Option<V2Event> {
 
 /// A v2 watch.
 ///
-/// Whether an event matches depends on its index, not on whether it is delivered live or later (one-store.md M10).
+/// Whether an event matches depends on its index, not on whether it is delivered live or later
+/// (one-store.md M10).
 #[derive(Clone, Debug)]
 pub struct Watch {
     /// The watched path.
     pub path: Path,
     /// Also watch everything below it.
     pub recursive: bool,
-    /// The latest index when the watch was accepted. The rules for past events apply up to this index.
+    /// The latest index when the watch was accepted. The rules for past events apply up to this
+    /// index.
     pub accepted: Revision,
 }
 

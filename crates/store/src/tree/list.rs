@@ -1,12 +1,13 @@
 //! Lists a part of the tree in order.
 //!
-//! A walk stores names, not positions in a map, so the store may change while the walk is suspended. This bounds
-//! memory and lock times for listings of any size. One search skips everything below a child.
+//! A walk stores names, not positions in a map, so the store may change while the walk is
+//! suspended. This bounds memory and lock times for listings of any size. One search skips
+//! everything below a child.
 //!
-//! Children are listed in the byte order of their names, which is not the order of the keys: key `/a-b` is before
-//! `/a/c`, but name `a` is before `a-b`. A directory without an entry exists only through the keys below it, so a
-//! search by key can find `a-b` before `a`. The walk therefore also looks for directories whose name is a prefix of
-//! the name that it found.
+//! Children are listed in the byte order of their names, which is not the order of the keys: key
+//! `/a-b` is before `/a/c`, but name `a` is before `a-b`. A directory without an entry exists only
+//! through the keys below it, so a search by key can find `a-b` before `a`. The walk therefore also
+//! looks for directories whose name is a prefix of the name that it found.
 
 use alloc::vec::Vec;
 use core::iter::Peekable;
@@ -181,8 +182,8 @@ impl<'a> Walk<'_, 'a> {
             // A file takes precedence over a directory of the same name.
             (Some(file), _) if name.len() == relative.len() => FileOrDir::File(file),
             (_, Some(dir)) if name.len() == relative.len() => FileOrDir::Dir(DirImage::of(dir)),
-            // A directory without an entry. A key was found below it, because the parent of a directory entry always
-            // has an entry.
+            // A directory without an entry. A key was found below it, because the parent of a
+            // directory entry always has an entry.
             (file, _) => FileOrDir::Dir(DirImage::implied(
                 file.expect("TREE-1: without a key below, its entry would have been found"),
             )),
@@ -231,7 +232,8 @@ fn starting_at(from: &[u8]) -> (Bound<&[u8]>, Bound<&[u8]>) {
     (Bound::Included(from), Bound::Unbounded)
 }
 
-/// An iterator over an ordered map. It is reused, because the next search usually starts a few entries later.
+/// An iterator over an ordered map. It is reused, because the next search usually starts a few
+/// entries later.
 struct Near<'a, V> {
     /// The start of the last search; `None` before the first.
     from: Option<Vec<u8>>,

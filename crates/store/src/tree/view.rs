@@ -107,8 +107,8 @@ impl<'a> View<'a> {
     /// The node at a path, or why there is none.
     ///
     /// # Errors
-    /// [`Refusal::NotDirectory`] names the topmost file among the ancestors, [`Refusal::NotFound`] the
-    /// first missing element, whichever comes first.
+    /// [`Refusal::NotDirectory`] names the topmost file among the ancestors, [`Refusal::NotFound`]
+    /// the first missing element, whichever comes first.
     pub fn find(&self, path: &Path) -> Result<FileOrDir<'a>, Refusal> {
         let path = path.as_bytes();
         // The common case needs one lookup. The ancestors are examined only to name the error.

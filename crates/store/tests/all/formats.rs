@@ -1,9 +1,9 @@
 //! The bytes of commands and rows stay what docs/formats/command.md and state.md say.
 //!
-//! `testdata/golden_v1` holds bytes of format 1, one named line each, `golden_v2` and `golden_v3` what came with formats 2
-//! and 3.
-//! A member of any later version must read them, so a line there is never changed; `UPDATE=1` adds those
-//! that are missing.
+//! `testdata/golden_v1` holds bytes of format 1, one named line each, `golden_v2` and `golden_v3`
+//! what came with formats 2 and 3.
+//! A member of any later version must read them, so a line there is never changed; `UPDATE=1` adds
+//! those that are missing.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -1,5 +1,5 @@
-//! A mirror of any store answers like it, also if it was interrupted for so long that the source has compacted changes
-//! which it does not have.
+//! A mirror of any store answers like it, also if it was interrupted for so long that the source
+//! has compacted changes which it does not have.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -128,7 +128,8 @@ fn change(source: &mut World, rng: &mut Rng) {
     }
 }
 
-/// Does what `quorate migrate` does. Returns whether the source had compacted changes that were not copied.
+/// Does what `quorate migrate` does. Returns whether the source had compacted changes that were not
+/// copied.
 fn catch_up(source: &World, copy: &mut World, rng: &mut Rng) -> bool {
     let (store, after) = (&source.store, copy.store.revision());
     let compacted = store.compacted();

@@ -1,8 +1,9 @@
 //! Random commands, applied to the store and to the reference store of `quorate-model`.
 //!
-//! Every answer is compared, and from time to time also everything that can be read, history, leases, live bytes and
-//! needed segments. Purges happen at random times. So do walks, with commands between their chunks: the loaded store
-//! must have the state from the start of the walk, and reach the present state by the commands since. Replay one seed:
+//! Every answer is compared, and from time to time also everything that can be read, history,
+//! leases, live bytes and needed segments. Purges happen at random times. So do walks, with
+//! commands between their chunks: the loaded store must have the state from the start of the walk,
+//! and reach the present state by the commands since. Replay one seed:
 //! `SEED=n cargo test -p quorate-store model`.
 
 mod check;

@@ -9,6 +9,7 @@ mod citations;
 mod invariants;
 mod modules;
 mod syntax;
+mod width;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -127,6 +128,11 @@ fn the_packages_have_no_crate_with_a_low_opt_level() -> Result<()> {
 #[test]
 fn cited_files_and_sections_exist() -> Result<()> {
     expect_none(citations::broken(root())?)
+}
+
+#[test]
+fn comments_and_markdown_wrap_at_100_columns() -> Result<()> {
+    expect_none(width::too_wide(root())?)
 }
 
 #[test]

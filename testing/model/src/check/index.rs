@@ -12,7 +12,8 @@ use crate::history::{Call, History, Nanos, Request};
 pub(super) struct Index<'a> {
     /// Calls by the revision in their response.
     pub(super) acknowledged: BTreeMap<u64, Vec<usize>>,
-    /// Reads that requested a revision, by this revision: the call, the range, and its position in the results.
+    /// Reads that requested a revision, by this revision: the call, the range, and its position in
+    /// the results.
     pub(super) past: HashMap<u64, Vec<(usize, &'a Range, usize)>>,
     /// Writes by their values.
     pub(super) values: HashMap<&'a [u8], Vec<usize>>,

@@ -13,7 +13,8 @@ struct Span<'a> {
     returned: Option<Nanos>,
     revision: u64,
     is_write: bool,
-    /// The call itself may return an older state, but later calls must not return an older one than this.
+    /// The call itself may return an older state, but later calls must not return an older one than
+    /// this.
     may_be_old: bool,
     call: Option<&'a Call>,
 }

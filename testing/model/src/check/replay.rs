@@ -1,8 +1,10 @@
-//! Replays the log on the reference store and compares it with the calls (HISTORY-2, HISTORY-3, HISTORY-6).
+//! Replays the log on the reference store and compares it with the calls (HISTORY-2, HISTORY-3,
+//! HISTORY-6).
 //!
-//! Checks for each revision which call created it, whether the changes are those that the call requested, and whether
-//! reads at this revision return the state. Writes without a response are identified by their values, which are
-//! unique, or else by their key: then the earliest match is used, because it restricts the others least.
+//! Checks for each revision which call created it, whether the changes are those that the call
+//! requested, and whether reads at this revision return the state. Writes without a response are
+//! identified by their values, which are unique, or else by their key: then the earliest match is
+//! used, because it restricts the others least.
 
 use std::collections::{HashMap, HashSet};
 
@@ -123,11 +125,13 @@ impl<'a> Replay<'a, '_> {
             .copied()
     }
 
-    /// Applies a command as if it created `revision`. Returns the new state, with its changes, and the response.
+    /// Applies a command as if it created `revision`. Returns the new state, with its changes, and
+    /// the response.
     fn apply(&self, operation: &Operation, revision: u64) -> (Model, Observation) {
         let mut next = self.model.clone();
         next.revision = revision - 1;
-        // The checker does not know when leases are granted, so it creates every lease that is used.
+        // The checker does not know when leases are granted, so it creates every lease that is
+        // used.
         for lease in leases(operation) {
             next.leases.entry(lease).or_insert(Lease::new(1));
         }
@@ -155,7 +159,8 @@ impl<'a> Replay<'a, '_> {
         None
     }
 
-    /// Finds the cause of a revision that no response names: an expired lease, or a call with an unknown outcome.
+    /// Finds the cause of a revision that no response names: an expired lease, or a call with an
+    /// unknown outcome.
     fn unacknowledged_write(&mut self, revision: u64, events: Events<'_, '_>) -> Option<Model> {
         let fits = |operation: &Operation| {
             Some(self.apply(operation, revision).0).filter(|next| are(events, next))
@@ -251,7 +256,8 @@ impl<'a> Replay<'a, '_> {
         }
     }
 
-    /// Returns the state according to events without a known cause, so that the checks can continue.
+    /// Returns the state according to events without a known cause, so that the checks can
+    /// continue.
     fn model_from_events(&self, revision: u64, (v3, v2): Events<'_, '_>) -> Model {
         let mut next = self.model.clone();
         next.revision = revision;

@@ -84,8 +84,8 @@ impl Apply<'_> {
         })
     }
 
-    /// Under an alarm, only commands that free space, expire something or clear the alarm are allowed. If members
-    /// have diverged, not even deletes are allowed.
+    /// Under an alarm, only commands that free space, expire something or clear the alarm are
+    /// allowed. If members have diverged, not even deletes are allowed.
     fn check_alarms(&self, operation: &Operation) -> Result<(), Refusal> {
         let raised = |kind| self.model.alarms.keys().any(|alarm| alarm.kind == kind);
         let only_frees = match operation {

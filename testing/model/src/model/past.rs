@@ -16,7 +16,8 @@ const SNAPSHOT_EVERY: usize = 100;
 #[derive(Clone, Debug)]
 pub struct Log<T> {
     changes: Vec<Change<T>>,
-    /// The existing names after every `SNAPSHOT_EVERY` changes, each with the index of its last change.
+    /// The existing names after every `SNAPSHOT_EVERY` changes, each with the index of its last
+    /// change.
     snapshots: Vec<Arc<BTreeMap<Name, usize>>>,
 }
 

@@ -43,7 +43,8 @@ pub struct Due {
     pub at: u64,
     /// The wall-clock time that clients see, in milliseconds.
     pub expiration_ms: u64,
-    /// Earliest correct time, in milliseconds of the test's clock: when the request was sent, plus the TTL.
+    /// Earliest correct time, in milliseconds of the test's clock: when the request was sent, plus
+    /// the TTL.
     pub not_before: u64,
 }
 

@@ -5,7 +5,8 @@ use quorate_store::command::{Limits, Op, Operation, Txn};
 
 use super::records::contains;
 
-/// Returns the expected result of [`Operation::check`] if only a transaction's structure can be invalid.
+/// Returns the expected result of [`Operation::check`] if only a transaction's structure can be
+/// invalid.
 ///
 /// # Errors
 /// If a transaction has too many operations, or writes a key twice.

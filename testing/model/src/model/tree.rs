@@ -12,7 +12,8 @@ enum FileOrDir {
 }
 
 impl Model {
-    /// Returns the node at a path. The error names the first part of the path that is missing or a file.
+    /// Returns the node at a path. The error names the first part of the path that is missing or a
+    /// file.
     fn find(&self, path: &[u8]) -> Result<FileOrDir, Refusal> {
         let found = |path: &[u8]| {
             let file = self.files.get(path).cloned().map(FileOrDir::File);
@@ -239,7 +240,8 @@ impl Apply<'_> {
         })
     }
 
-    /// Returns the event for writing a file, or for deleting it if `new` is `None`; no event if the key is not a path.
+    /// Returns the event for writing a file, or for deleting it if `new` is `None`; no event if the
+    /// key is not a path.
     pub(super) fn file_event(
         &self,
         action: Action,

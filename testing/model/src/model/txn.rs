@@ -33,7 +33,8 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Performs a transaction. Its comparisons, also those of nested transactions, use the keys `before` it.
+    /// Performs a transaction. Its comparisons, also those of nested transactions, use the keys
+    /// `before` it.
     pub(super) fn txn(&mut self, txn: &Txn, before: &BTreeMap<Name, File>) -> TxnReply {
         let succeeded = txn.compare.iter().all(|compare| holds(compare, before));
         let mut responses = Vec::new();
@@ -125,7 +126,8 @@ impl Model {
     }
 }
 
-/// Whether a comparison is true for every key in its range, or for a missing key if the range is empty.
+/// Whether a comparison is true for every key in its range, or for a missing key if the range is
+/// empty.
 fn holds(compare: &Compare, files: &BTreeMap<Name, File>) -> bool {
     let found = files
         .iter()

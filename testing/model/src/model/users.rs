@@ -132,7 +132,8 @@ impl Users {
 }
 
 impl Rights<'_> {
-    /// Whether permissions cover a range completely. A gap can only start where the range starts or a permission ends.
+    /// Whether permissions cover a range completely. A gap can only start where the range starts or
+    /// a permission ends.
     fn cover(&self, range: &KeyRange, allows: fn(&Access) -> bool) -> bool {
         let granted = self.permissions.iter().filter(|(_, access)| allows(access));
         let granted: Vec<&KeyRange> = granted.map(|(range, _)| range).collect();

@@ -26,7 +26,8 @@ impl Cluster {
         }
     }
 
-    /// Sends a request to a random running member. Returns its id and the time at which the client gives up.
+    /// Sends a request to a random running member. Returns its id and the time at which the client
+    /// gives up.
     pub(super) fn propose_anywhere(&mut self, operation: &Operation) -> Option<(RequestId, u64)> {
         let awake = self.awake();
         if awake.is_empty() {
@@ -107,7 +108,8 @@ impl Cluster {
         }
     }
 
-    /// Sends lease renewals to members whose pause has just ended, before they receive anything else.
+    /// Sends lease renewals to members whose pause has just ended, before they receive anything
+    /// else.
     fn renew_at_resumed(&mut self) {
         for id in self.awake() {
             let was_paused = std::mem::take(&mut self.node(id).paused_ms) > 0;
@@ -151,7 +153,8 @@ impl Cluster {
         let id = *self.rng.pick(&leaders);
         let (lease, sent_ms) = (1 + self.rng.below(5) as i64, self.now_ms);
         let renewal = RenewalRequest { lease, sent_ms };
-        // The server sends renewals only to the leader. A linearizable read also confirms the leadership.
+        // The server sends renewals only to the leader. A linearizable read also confirms the
+        // leadership.
         if self.plan.hunts_leader || self.rng.one_in(2) {
             self.renew_now(id, renewal);
             return;

@@ -30,8 +30,8 @@ pub fn last_of_two(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     cluster.settle_and_end()
 }
 
-/// A third member is promoted. Then the power fails everywhere before the next write, and one of the first two
-/// members does not restart.
+/// A third member is promoted. Then the power fails everywhere before the next write, and one of
+/// the first two members does not restart.
 ///
 /// # Panics
 /// If the other two do not elect a leader.
@@ -199,8 +199,8 @@ impl Cluster {
         }
     }
 
-    /// Keeps a removed member running until all voters know of the removal, because they may need its vote. Some time
-    /// later, it stops permanently.
+    /// Keeps a removed member running until all voters know of the removal, because they may need
+    /// its vote. Some time later, it stops permanently.
     pub(super) fn stop_removed(&mut self) {
         let voters: Vec<u64> = self.ledger.store().voters().collect();
         // A member with a stalled disk may forget the removal in a crash.

@@ -9,13 +9,14 @@ use crate::trace::Trace;
 /// A lease that is never renewed. Clients use other ids.
 const ABANDONED: i64 = 99;
 const ABANDONED_S: i64 = 20;
-/// How much a leader change may extend it, in milliseconds: half its TTL, and two election timeouts during which the
-/// new leader waits for the old one.
+/// How much a leader change may extend it, in milliseconds: half its TTL, and two election timeouts
+/// during which the new leader waits for the old one.
 const CHANGE_MS: u64 = 10_000 + 2000;
 /// Allowance for a tick, a log entry, and clocks that are 1 % slow, in milliseconds.
 const LATE_MS: u64 = 1500;
 
-/// Grants a lease that is never renewed, and crashes the leader or all members. It must expire in time.
+/// Grants a lease that is never renewed, and crashes the leader or all members. It must expire in
+/// time.
 ///
 /// # Panics
 /// If the lease expires too late.
@@ -81,8 +82,8 @@ impl Cluster {
         true
     }
 
-    /// Checks that the newest leader would not expire any lease early. This runs on every turn, because the next
-    /// renewal would hide a renewal that the leader has missed.
+    /// Checks that the newest leader would not expire any lease early. This runs on every turn,
+    /// because the next renewal would hide a renewal that the leader has missed.
     pub(super) fn check_leases(&mut self, id: u64) {
         let node = &self.nodes[&id];
         let Some(member) = node.member.as_ref().filter(|member| member.leads()) else {

@@ -1,7 +1,8 @@
 //! Workers that share a lock. Only the lock holder may write to one particular key.
 //!
-//! They are paused at any time, preferably between checking their lease and writing, for longer than the lease lasts,
-//! while leaders change. When a worker resumes, it first does what it was about to do.
+//! They are paused at any time, preferably between checking their lease and writing, for longer
+//! than the lease lasts, while leaders change. When a worker resumes, it first does what it was
+//! about to do.
 //!
 //! MUTEX-1: of the workers that are awake and respect their leases, at most one holds the lock.
 //!

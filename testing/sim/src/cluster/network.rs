@@ -1,8 +1,8 @@
 //! The network: one link for each ordered pair of members, with one connection at a time.
 //!
-//! A connection delivers frames in order. When it breaks, frames in flight are lost or delivered late, perhaps after
-//! those of the next connection. No connection survives a restart of either process: a restarted member never
-//! receives frames sent to its previous process.
+//! A connection delivers frames in order. When it breaks, frames in flight are lost or delivered
+//! late, perhaps after those of the next connection. No connection survives a restart of either
+//! process: a restarted member never receives frames sent to its previous process.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

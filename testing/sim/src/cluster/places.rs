@@ -1,6 +1,7 @@
 //! Machines that take turns to reboot with locksmith's semaphore, while faults are injected.
 //!
-//! PLACES-1: the semaphore's limit on rebooting machines holds, even with paused machines and repeated requests.
+//! PLACES-1: the semaphore's limit on rebooting machines holds, even with paused machines and
+//! repeated requests.
 
 use quorate_recipes::{Semaphore, SemaphoreError, Txn, TxnResponse};
 use quorate_store::command::RequestId;
@@ -16,8 +17,9 @@ const PERMITS: u32 = 2;
 #[derive(Default)]
 struct Machine {
     name: String,
-    /// Whether it wants a place; if not, it returns the one that it may have. This changes only after a response has
-    /// confirmed the current state: otherwise, a delayed request could undo a later one.
+    /// Whether it wants a place; if not, it returns the one that it may have. This changes only
+    /// after a response has confirmed the current state: otherwise, a delayed request could undo a
+    /// later one.
     wants: bool,
     is_down: bool,
     asleep_ms: u64,

@@ -23,7 +23,8 @@ pub struct ClusterPlan {
     pub calm: u64,
     /// When a client may change the membership, it does so with probability 1/`change_every`.
     pub change_every: u64,
-    /// When a client may transfer the leadership, it does so with probability 1/`transfer_every`; 0 for never.
+    /// When a client may transfer the leadership, it does so with probability 1/`transfer_every`; 0
+    /// for never.
     pub transfer_every: u64,
     /// Whether new members stay learners and no member is removed.
     pub learners_only: bool,

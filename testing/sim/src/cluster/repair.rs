@@ -23,7 +23,8 @@ pub fn missed_put(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     let until = cluster.plan.faults_ms;
     let mut next_ms = 2_000;
     while cluster.now_ms < until {
-        // If one of three members has diverged and another one needs a snapshot, there is no majority to trust.
+        // If one of three members has diverged and another one needs a snapshot, there is no
+        // majority to trust.
         if cluster.plan.members > 3 || !cluster.nodes.values().any(SimNode::is_diverging) {
             cluster.inject_faults();
         }
@@ -40,8 +41,8 @@ pub fn missed_put(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     cluster.settle_and_end()
 }
 
-/// Corrupts values on members' disks and thus the log records that contain them. A restarted member may find many
-/// corrupt records.
+/// Corrupts values on members' disks and thus the log records that contain them. A restarted member
+/// may find many corrupt records.
 ///
 /// # Panics
 /// If a promise is broken or a member is not repaired.
@@ -61,8 +62,8 @@ pub fn corrupt_disks(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     cluster.settle_and_end()
 }
 
-/// A partitioned leader logs entries that no other member has, and then its log is corrupted. The others are idle
-/// meanwhile, so that their log stays far shorter.
+/// A partitioned leader logs entries that no other member has, and then its log is corrupted. The
+/// others are idle meanwhile, so that their log stays far shorter.
 ///
 /// # Panics
 /// If the leader is not repaired.
@@ -128,8 +129,8 @@ pub fn quarantined_successor(plan: ClusterPlan, trace: Trace) -> (Trace, Cluster
     cluster.settle_and_end()
 }
 
-/// A leader has skipped a put. As many members agree with it as disagree, and another one that needs a snapshot
-/// reconnects.
+/// A leader has skipped a put. As many members agree with it as disagree, and another one that
+/// needs a snapshot reconnects.
 ///
 /// # Panics
 /// If the leader sends its diverged state.
@@ -216,7 +217,8 @@ impl Cluster {
         })
     }
 
-    /// Finds a value that is corrupt on this member and intact on another, and returns it with the correct data.
+    /// Finds a value that is corrupt on this member and intact on another, and returns it with the
+    /// correct data.
     pub(super) fn find_corrupt_value(&self, id: u64) -> Option<(LiveValue, Bytes)> {
         let node = &self.nodes[&id];
         let member = node.member.as_ref().filter(|_| node.is_corrupt)?;
@@ -241,8 +243,8 @@ impl Cluster {
         }
     }
 
-    /// Whether no member has a diverged state, or might after a restart. Two diverged members of three would be a
-    /// majority.
+    /// Whether no member has a diverged state, or might after a restart. Two diverged members of
+    /// three would be a majority.
     fn all_are_right(&mut self) -> bool {
         for node in self.nodes.values_mut().filter(|node| node.is_diverging()) {
             // One checkpoint may be in progress, and two are kept.
@@ -255,7 +257,8 @@ impl Cluster {
         self.nodes.iter().all(is_right)
     }
 
-    /// Checks whether a member that skipped a put has really diverged: the other members may have refused that put.
+    /// Checks whether a member that skipped a put has really diverged: the other members may have
+    /// refused that put.
     pub(super) fn check_divergence(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).expect("a member");
         if let Some(member) = node.member.as_mut().filter(|member| member.has_diverged) {

@@ -1,4 +1,5 @@
-//! The end of a run: all faults are repaired, and the cluster must become idle, complete and writable.
+//! The end of a run: all faults are repaired, and the cluster must become idle, complete and
+//! writable.
 
 use quorate_store::AlarmBy;
 use quorate_store::command::Operation;
@@ -152,7 +153,8 @@ impl Cluster {
         }
     }
 
-    /// Makes a member skip a put. Clears alarms first, because the others would refuse the put as well.
+    /// Makes a member skip a put. Clears alarms first, because the others would refuse the put as
+    /// well.
     pub(super) fn miss_put_at(&mut self, id: u64, leader: u64) {
         let put = Operation::Put(workload::simple_put());
         // The skipped put may be another client's that the others refuse.

@@ -98,7 +98,8 @@ impl Cluster {
         self.node(id).stalled_ms = until_ms;
     }
 
-    /// Handles the report of a leader that its disk has stalled, with its successor if there is one.
+    /// Handles the report of a leader that its disk has stalled, with its successor if there is
+    /// one.
     pub(super) fn see_stall(&mut self, id: u64, to: Option<u64>) {
         self.note(format_args!(
             "the disk of {id} has stalled, {to:?} is to lead"

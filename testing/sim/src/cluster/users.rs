@@ -12,7 +12,8 @@ const ROLES: [&str; 3] = ["root", "r", "s"];
 const EDGES: [&str; 6] = ["/", "0", "k0", "k1", "k3", "p"];
 
 impl Cluster {
-    /// Chooses who sends a request: sometimes a user, otherwise a member, which has all permissions.
+    /// Chooses who sends a request: sometimes a user, otherwise a member, which has all
+    /// permissions.
     pub(super) fn requester_of(&mut self, operation: &Operation) -> Requester {
         if !self.plan.has_users {
             return Requester::Anonymous;

@@ -1,5 +1,5 @@
-//! Clients that watch a cluster. If their member fails, they resume at another one. A lagging member delays events
-//! but never changes them (P4).
+//! Clients that watch a cluster. If their member fails, they resume at another one. A lagging
+//! member delays events but never changes them (P4).
 
 use quorate_planted::planted;
 use quorate_store::KeyRange;

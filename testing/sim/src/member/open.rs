@@ -142,7 +142,8 @@ impl SimMember {
         let sizes = Sizes {
             segment_bytes: plan.segment_bytes,
             checkpoint_growth: plan.checkpoint_growth,
-            // Segments are so short that entries written for checkpoints fill them. A round must free more than that.
+            // Segments are so short that entries written for checkpoints fill them. A round must
+            // free more than that.
             reclaim_bytes: 4 * u64::from(plan.segment_bytes),
             purge_changes: plan.purge_chunk,
         };

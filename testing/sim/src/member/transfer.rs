@@ -88,7 +88,8 @@ impl SimMember {
         }
     }
 
-    /// Starts receiving a snapshot. Returns whether it is needed, or `None` if another one is being received.
+    /// Starts receiving a snapshot. Returns whether it is needed, or `None` if another one is being
+    /// received.
     pub(crate) fn begin_receiving(&mut self, head: Bytes) -> Option<bool> {
         if !self.incoming.is_none() {
             return None;

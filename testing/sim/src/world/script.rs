@@ -46,7 +46,8 @@ impl World {
         assert!(self.survived(turned), "the member halted");
     }
 
-    /// Runs one iteration of the disk thread. The event loop does not learn yet what became durable.
+    /// Runs one iteration of the disk thread. The event loop does not learn yet what became
+    /// durable.
     ///
     /// # Panics
     /// If the member goes down.

@@ -186,8 +186,9 @@ fn one_seed_gives_one_trace() {
     assert_ne!(first, trace(12));
 }
 
-/// Counts the snapshots installed while members are killed repeatedly. `recent_bytes` limits the applied entries that
-/// a member keeps in memory, and how far before its checkpoint a restarted member reads its log.
+/// Counts the snapshots installed while members are killed repeatedly. `recent_bytes` limits the
+/// applied entries that a member keeps in memory, and how far before its checkpoint a restarted
+/// member reads its log.
 fn states_sent(recent_bytes: usize) -> u64 {
     let run = |seed| {
         let mut plan = ClusterPlan::draw(seed);

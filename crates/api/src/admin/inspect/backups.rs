@@ -1,4 +1,5 @@
-//! Lists and verifies the backups for clients, which need neither the credentials of the repository nor its key.
+//! Lists and verifies the backups for clients, which need neither the credentials of the repository
+//! nor its key.
 
 use quorate_backup::{BackupError, Point};
 use quorate_backup_io::Location;

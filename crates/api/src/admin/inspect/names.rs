@@ -1,7 +1,7 @@
 //! The names directly below a prefix, like the entries of a directory.
 //!
-//! After a prefix, reading continues behind its keys: to list a million keys in a hundred directories, a hundred keys
-//! are read. A range would count all of them.
+//! After a prefix, reading continues behind its keys: to list a million keys in a hundred
+//! directories, a hundred keys are read. A range would count all of them.
 
 use bytes::Bytes;
 use quorate_node::{Pace, Unavailable};

@@ -1,7 +1,8 @@
 //! Space and recent changes of keys, grouped by prefix.
 //!
-//! Keys and changes are read in pieces, between which other requests are served. Meanwhile, the state may change: the
-//! sums are approximate. Keys are searched for delimiters between these steps.
+//! Keys and changes are read in pieces, between which other requests are served. Meanwhile, the
+//! state may change: the sums are approximate. Keys are searched for delimiters between these
+//! steps.
 
 use std::collections::HashMap;
 
@@ -74,7 +75,8 @@ impl Groups {
         KeyRange::from_parts(start, prefix_end(&self.prefix))
     }
 
-    /// The group of a key: all of the key if it has too few segments. Returns `None` for a key without the prefix.
+    /// The group of a key: all of the key if it has too few segments. Returns `None` for a key
+    /// without the prefix.
     pub(super) fn name<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
         let delimiter = self.delimiter.as_bytes();
         let mut rest = key.strip_prefix(&self.prefix[..])?;

@@ -497,7 +497,8 @@ fn a_follower_catches_up_before_it_answers_a_progress_request() {
         let cluster = Cluster::with_delay(3, Duration::from_secs(3_600)).await;
         let (leader, _) = cluster.leader_and_follower().await;
         let mut kv = KvClient::new(cluster.members[leader].channel().await);
-        // A slow member answers without waiting, so try again. Without the wait, the follower outside the quorum is always behind.
+        // A slow member answers without waiting, so try again. Without the wait, the follower
+        // outside the quorum is always behind.
         for attempt in 0.. {
             assert!(attempt < 100, "the answers were never up to date");
             for member in &cluster.members {

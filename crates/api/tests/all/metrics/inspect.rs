@@ -352,7 +352,8 @@ fn the_history_of_a_key_ends_at_the_compaction() {
     });
 }
 
-/// Creates root, and a user `ann` who has this permission for the keys below `a/`; then enables authentication.
+/// Creates root, and a user `ann` who has this permission for the keys below `a/`; then enables
+/// authentication.
 pub(crate) async fn add_users(channel: Channel, permission: Type) {
     let mut auth = AuthClient::new(channel);
     let role = || "reader".to_owned();

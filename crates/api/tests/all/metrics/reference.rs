@@ -1,4 +1,5 @@
-//! `docs/metrics.md`: its help texts are the source of those in `/metrics`; the types and labels come from there.
+//! `docs/metrics.md`: its help texts are the source of those in `/metrics`; the types and labels
+//! come from there.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,10 +1,11 @@
 //! Runs the scripts of `testdata/golden/v3`, each on a new member.
 //!
-//! A script consists of blocks: requests, `---`, their output, and an empty line. A request is `Service/Method` and its
-//! message in protobuf's text format. Optional prefixes are `[name=value]`, which adds metadata, and `name:`, which
-//! uses a stream: the first request opens it, and each request prints all responses since the last one. `name` alone
-//! only prints. `ZEROS(n)` is a value of n zero bytes, `TIMES(n field)` repeats a field n times. `UPDATE_GOLDEN=1`
-//! accepts the current output.
+//! A script consists of blocks: requests, `---`, their output, and an empty line. A request is
+//! `Service/Method` and its message in protobuf's text format. Optional prefixes are
+//! `[name=value]`, which adds metadata, and `name:`, which uses a stream: the first request opens
+//! it, and each request prints all responses since the last one. `name` alone only prints.
+//! `ZEROS(n)` is a value of n zero bytes, `TIMES(n field)` repeats a field n times.
+//! `UPDATE_GOLDEN=1` accepts the current output.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! Tests the Lock and Election services with several clients and with timeouts. `testdata/conformance/v3.locks.json`
-//! covers single clients.
+//! Tests the Lock and Election services with several clients and with timeouts.
+//! `testdata/conformance/v3.locks.json` covers single clients.
 
 use std::time::Duration;
 

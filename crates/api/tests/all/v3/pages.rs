@@ -1,4 +1,5 @@
-//! Requests as browsers send them: web pages must change nothing, on any port, unless `--cors` allows it.
+//! Requests as browsers send them: web pages must change nothing, on any port, unless `--cors`
+//! allows it.
 
 use quorate::config::AllowList;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

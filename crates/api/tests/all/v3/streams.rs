@@ -1,5 +1,5 @@
-//! Watch streams without a socket: the server only creates a response when the test reads it, so the test controls the
-//! client's pace.
+//! Watch streams without a socket: the server only creates a response when the test reads it, so
+//! the test controls the client's pace.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -181,7 +181,8 @@ fn a_progress_request_is_answered_after_the_history() {
     });
 }
 
-/// A request is not polled while its client does not read. Later ones rely on it to wake the member.
+/// A request is not polled while its client does not read. Later ones rely on it to wake the
+/// member.
 #[test]
 fn a_request_that_is_not_polled_again_delays_no_other() {
     block_on(async {

@@ -1,4 +1,5 @@
-//! Calls methods by name, with messages from text or JSON, so that scripts can send any valid message.
+//! Calls methods by name, with messages from text or JSON, so that scripts can send any valid
+//! message.
 
 use std::sync::LazyLock;
 

@@ -24,13 +24,15 @@ pub(crate) const NEEDS_QUORATE: &[&str] = &[
     "open peer ports",
 ];
 
-/// 99 % of the syncs should be faster. etcd recommends 10 ms; this is the next bound of the metric's buckets.
+/// 99 % of the syncs should be faster. etcd recommends 10 ms; this is the next bound of the
+/// metric's buckets.
 const MAX_SYNC_S: f64 = 0.016;
 /// With fewer syncs, a few slow ones say nothing.
 const MIN_SYNCS: f64 = 1_000.0;
 /// As in the server, which logs a warning.
 const MAX_CLOCK_MS: u64 = 1_000;
-/// A member that is further behind is catching up. Less is normal under load, since members are not asked at once.
+/// A member that is further behind is catching up. Less is normal under load, since members are not
+/// asked at once.
 const MAX_ENTRIES_BEHIND: u64 = 10_000;
 const MIN_CERTIFICATE_DAYS: i64 = 30;
 const MIN_FREE_BYTES: u64 = 1 << 30;
@@ -139,7 +141,8 @@ impl Cluster {
         })
     }
 
-    /// A member publishes its name only once there is a leader, so one without a name may be running.
+    /// A member publishes its name only once there is a leader, so one without a name may be
+    /// running.
     fn never_started(&self, member: &Member) -> Option<Finding> {
         let id = member.member.id;
         if !member.member.name.is_empty() || self.is_running(member) {

@@ -1,5 +1,5 @@
-//! A token as v3 keys, as in etcd 3.6: below `/_etcd/registry/TOKEN` are `_config/size`, and `members/ID` for each
-//! member.
+//! A token as v3 keys, as in etcd 3.6: below `/_etcd/registry/TOKEN` are `_config/size`, and
+//! `members/ID` for each member.
 //!
 //! The requests are JSON to `/v3/`, which etcd serves unless `--enable-grpc-gateway=false`.
 

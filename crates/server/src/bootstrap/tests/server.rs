@@ -11,8 +11,8 @@ pub(crate) fn block_on<T>(test: impl Future<Output = T>) -> T {
     runtime.expect("a runtime").block_on(test)
 }
 
-/// Starts a server and returns its URL. `respond` gets that URL and a request line, and returns a status, a header line
-/// and a body, or `None` to close the connection.
+/// Starts a server and returns its URL. `respond` gets that URL and a request line, and returns a
+/// status, a header line and a body, or `None` to close the connection.
 pub(crate) async fn serve(
     mut respond: impl FnMut(&str, &str) -> Option<(u16, String, String)> + Send + 'static,
 ) -> String {

@@ -45,7 +45,8 @@ pub(crate) fn everything(world: &World, model: &Model, segments: &Segments, purg
         at(world, model, revision as i64);
     }
     history(world, model);
-    // The store has at least what must be kept, and at most what is not purged. After a purge they are equal.
+    // The store has at least what must be kept, and at most what is not purged. After a purge they
+    // are equal.
     let min = retained(model, segments, model.compacted);
     let max = retained(model, segments, purged_to);
     let store = &world.store;

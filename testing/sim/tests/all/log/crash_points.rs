@@ -1,12 +1,13 @@
-//! Crashes at every disk operation of scripted runs, with each kind of crash, and again at every disk operation of
-//! the recovery.
+//! Crashes at every disk operation of scripted runs, with each kind of crash, and again at every
+//! disk operation of the recovery.
 
 use quorate_log::{Config, DiskErrorKind, HardState, LogError, verify};
 use quorate_sim::disk::{Crash, SimDisk};
 
 use super::member::{Member, Model, RecoveredState, Step, check, entry, script};
 
-/// Runs `steps` until they are complete or the power fails. Returns the possible states after recovery.
+/// Runs `steps` until they are complete or the power fails. Returns the possible states after
+/// recovery.
 fn run(disk: &SimDisk, config: Config, steps: &[Step]) -> Model {
     let mut model = Model::default();
     let result = (|| {
@@ -39,8 +40,8 @@ fn crashes(seed: u64) -> [Crash; 5] {
     ]
 }
 
-/// Opens and checks the disk after a crash, then continues. Also crashes the recovery at each of its disk operations
-/// and checks the second recovery.
+/// Opens and checks the disk after a crash, then continues. Also crashes the recovery at each of
+/// its disk operations and checks the second recovery.
 fn recover(disk: &SimDisk, config: Config, crash: Crash, model: &Model, seed: u64) {
     let once = disk.survivors(crash);
     let undisturbed = once.survivors(Crash::Clean);
@@ -66,8 +67,8 @@ fn recover(disk: &SimDisk, config: Config, crash: Crash, model: &Model, seed: u6
     }
 }
 
-/// Checks that everything the recovered member reported as durable is durable. Then writes more, checks that too, and
-/// verifies the directory.
+/// Checks that everything the recovered member reported as durable is durable. Then writes more,
+/// checks that too, and verifies the directory.
 fn advance(mut member: Member, found: &RecoveredState, config: Config, model: &Model) {
     let disk = member.disk.clone();
     let mut model = Model {
@@ -124,7 +125,8 @@ fn cut_power_everywhere(script: &Script) {
     }
 }
 
-/// A run that overwrites, starts new segments, takes checkpoints and frees, as the last test here checks.
+/// A run that overwrites, starts new segments, takes checkpoints and frees, as the last test here
+/// checks.
 struct Script {
     seed: u64,
     steps: usize,
@@ -179,14 +181,16 @@ fn recovery_works_at_every_crash_point_when_one_batch_fills_a_segment() {
     cut_power_everywhere(&FULL_SEGMENTS);
 }
 
-/// After a failed disk operation, the journal is closed permanently, and everything it had acknowledged is still there.
+/// After a failed disk operation, the journal is closed permanently, and everything it had
+/// acknowledged is still there.
 #[test]
 fn a_failed_effect_closes_the_journal_and_breaks_no_promise() {
     let (_, closed) = refuse_everywhere(DiskErrorKind::Other);
     assert!(closed > 50, "most effects are the journal's: {closed}");
 }
 
-/// RESERVE-2: on a full disk, operations that need space use the reserve or continue without the space.
+/// RESERVE-2: on a full disk, operations that need space use the reserve or continue without the
+/// space.
 #[test]
 fn a_disk_that_is_full_for_a_moment_breaks_no_promise() {
     let (survived, closed) = refuse_everywhere(DiskErrorKind::Full);
@@ -194,8 +198,8 @@ fn a_disk_that_is_full_for_a_moment_breaks_no_promise() {
     assert!(closed > 50, "room in a segment is never refused: {closed}");
 }
 
-/// Repeats a run with an error at each disk operation. Returns how many runs continued, and in how many the journal
-/// was closed.
+/// Repeats a run with an error at each disk operation. Returns how many runs continued, and in how
+/// many the journal was closed.
 fn refuse_everywhere(kind: DiskErrorKind) -> (u64, u64) {
     let config = Config {
         segment_bytes: 2048,

@@ -18,8 +18,8 @@ const CONFIG: Config = Config {
     segment_bytes: 2048,
 };
 
-/// Writes every kind of file and record: a full segment, an overwritten entry, both kinds of entries, hard states, a
-/// moved value, a checkpoint, an idle mark, and an incomplete last batch.
+/// Writes every kind of file and record: a full segment, an overwritten entry, both kinds of
+/// entries, hard states, a moved value, a checkpoint, an idle mark, and an incomplete last batch.
 fn write_present_version() -> SimDisk {
     let disk = SimDisk::new();
     let mut model = Model::default();

@@ -1,7 +1,7 @@
 //! A member's use of the log, and a model of the states that it may recover.
 //!
-//! The model knows nothing about the file format. It keeps all possible states after a crash: the last durable state,
-//! and the state after each record appended since then.
+//! The model knows nothing about the file format. It keeps all possible states after a crash: the
+//! last durable state, and the state after each record appended since then.
 
 use std::collections::BTreeMap;
 
@@ -164,7 +164,8 @@ impl Member {
         ))
     }
 
-    /// Performs a step. Updates the model before (it may have happened) and after (it has happened).
+    /// Performs a step. Updates the model before (it may have happened) and after (it has
+    /// happened).
     pub(crate) fn step(&mut self, step: &Step, model: &mut Model) -> Result<(), LogError> {
         match step {
             Step::Append {
@@ -333,8 +334,8 @@ fn value(disk: &SimDisk, at: EntryAt, length: usize) -> Option<Vec<u8>> {
     (read == length).then_some(bytes)
 }
 
-/// A random run of `length` steps: appends of several sizes, new terms that overwrite uncommitted entries, commits,
-/// idle marks, checkpoints and frees.
+/// A random run of `length` steps: appends of several sizes, new terms that overwrite uncommitted
+/// entries, commits, idle marks, checkpoints and frees.
 pub(crate) fn script(seed: u64, length: usize, longest_value: u64) -> Vec<Step> {
     let mut rng = Rng(seed);
     let (mut term, mut last, mut commit) = (1, 0, 0);

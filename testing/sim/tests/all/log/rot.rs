@@ -1,4 +1,5 @@
-//! Corruption: damage to synced data is detected, with file and offset, if a valid batch follows it.
+//! Corruption: damage to synced data is detected, with file and offset, if a valid batch follows
+//! it.
 
 use std::collections::BTreeSet;
 
@@ -156,7 +157,8 @@ fn salvage_recovers_the_correct_vote_and_last_entry_or_nothing() {
             salvaged.push(found[0].is_some());
         }
     }
-    // Damage to the final idle mark loses nothing; damage to batches from the last hard state on does.
+    // Damage to the final idle mark loses nothing; damage to batches from the last hard state on
+    // does.
     assert_eq!(salvaged.pop(), Some(true));
     let known = salvaged.partition_point(|salvaged| *salvaged);
     assert!(
@@ -333,8 +335,8 @@ fn journal_bytes_inside_a_value_are_not_parsed_as_a_batch() {
     let (mut member, found) = Member::open(&disk, CONFIG).expect("it starts");
     let last = found.recovered.last_index;
     let mut value = entry(last + 1, 30, 0);
-    // One extra byte aligns the copy to a multiple of 8, as batches are: it follows 32 bytes of the batch's header
-    // and 23 of the record's.
+    // One extra byte aligns the copy to a multiple of 8, as batches are: it follows 32 bytes of the
+    // batch's header and 23 of the record's.
     value.data = [&[0], &content[SEGMENT_HEAD..SEGMENT_HEAD + 400]]
         .concat()
         .into();

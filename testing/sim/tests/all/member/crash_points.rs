@@ -1,4 +1,5 @@
-//! Power failures at every disk operation of short scripts, and at every disk operation of the following starts.
+//! Power failures at every disk operation of short scripts, and at every disk operation of the
+//! following starts.
 
 use quorate_sim::{Budget, Plan, crash_points};
 

@@ -26,8 +26,8 @@ fn no_seed_of_large_values_breaks_a_promise() {
     }
 }
 
-/// The bugs: a walk in steps of one version never ended, and two checkpoints of the same index counted as the two
-/// that are kept.
+/// The bugs: a walk in steps of one version never ended, and two checkpoints of the same index
+/// counted as the two that are kept.
 #[test]
 fn single_member_regression_seeds_break_no_promise() {
     for seed in [35, 6] {

@@ -1,5 +1,5 @@
-//! Leases and TTLs in virtual time (P5). The world checks on every turn that nothing expires early or late. These
-//! tests cover cases that random runs rarely reach.
+//! Leases and TTLs in virtual time (P5). The world checks on every turn that nothing expires early
+//! or late. These tests cover cases that random runs rarely reach.
 
 use bytes::Bytes;
 use quorate_sim::disk::Crash;
@@ -131,7 +131,8 @@ fn cluster_time_resumes_after_the_timestamp_of_an_unapplied_entry() {
     let mut world = started();
     world.request(&set(30));
     world.pass(10_000);
-    // The entry is durable, but this was not reported, so it is neither applied nor known to be committed.
+    // The entry is durable, but this was not reported, so it is neither applied nor known to be
+    // committed.
     world.request(&put("other", 0));
     world.turn_only();
     world.disk_only();
@@ -147,13 +148,15 @@ fn cluster_time_resumes_after_the_timestamp_of_an_unapplied_entry() {
     assert!(world.settle() && world.put_something());
 }
 
-/// When a lease is revoked and granted again with the same id, the expiration of the old one must not end the new one.
+/// When a lease is revoked and granted again with the same id, the expiration of the old one must
+/// not end the new one.
 #[test]
 fn a_regranted_lease_outlives_the_deadline_of_its_predecessor() {
     let mut world = started();
     world.request(&grant(1, 1));
     world.pass(900);
-    // The old lease is revoked when it is due to expire, in the same turn in which the new one is granted.
+    // The old lease is revoked when it is due to expire, in the same turn in which the new one is
+    // granted.
     world.pause(300);
     world.request(&Operation::LeaseRevoke { id: 1 });
     world.request(&grant(1, 60));
