@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_may_be_right_is_not_ahead() {
+    fn clock_within_the_round_trip_has_no_offset() {
         for (theirs, ahead) in [(0, 0), (100, 0), (110, 0), (99, -6), (5_105, 5_000)] {
             assert_eq!(clock_ahead(theirs, 100, 110), ahead, "{theirs}");
         }

@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_asked_shortly_before_a_leader_came_blames_the_one_before() {
+    fn only_requests_just_before_an_election_blame_the_lost_leader() {
         let (leadership, start) = (Leadership::default(), Instant::now());
         let found = start + Duration::from_secs(10);
         leadership.note(Some(1), start, ELECTION);

@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rest_grows_with_the_requests_up_to_its_bound() {
+    fn pause_grows_with_the_requests_up_to_its_limit() {
         assert_eq!(pause_after(0), Duration::ZERO);
         assert_eq!(pause_after(2), 2 * PAUSE_PER_REQUEST);
         assert_eq!(pause_after(u64::MAX), LONGEST_PAUSE);

@@ -344,7 +344,7 @@ mod tests {
 
     /// SEGMENTS-1
     #[test]
-    fn bytes_written_after_the_mapping_are_seen_and_no_others_exist() {
+    fn mapping_shows_later_writes_and_ends_with_the_file() {
         let (_directory, path, segments) = directory_with(1025);
         assert_eq!(
             segments
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_that_is_made_anew_is_mapped_anew() {
+    fn recreated_segment_is_mapped_again() {
         let (_directory, path, segments) = directory_with(3);
         std::fs::remove_file(&path).unwrap();
         std::fs::write(&path, [7; 16_384]).unwrap();
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prompt_reader_names_what_it_would_wait_for_and_has_what_was_fetched() {
+    fn nonblocking_reader_reports_missing_spans_and_reads_fetched_ones() {
         let (directory, segments) = cold(0);
         let page = page_bytes() as u32;
         // Half a page, 65 whole pages, and half a page.
@@ -457,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_the_bound_leaves_out_is_asked_for() {
+    fn residency_is_checked_only_beyond_the_resident_limit() {
         let (directory, segments) = cold(2 * segment_bytes());
         let fetched = Fetched::new();
         let cold_ones = |segments: &Segments| {

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_ends_once_with_its_code_or_as_given_up() {
+    fn call_is_counted_once_with_its_code_or_as_cancelled() {
         let metrics = Metrics::default();
         let put = Method::find("/etcdserverpb.KV/Put").expect("a method");
         Call::begin(&metrics, put, None).end(Code::Ok);

@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clocks_that_differ_by_more_than_a_second_are_noticed_whatever_the_way_took() {
+    fn drift_is_reported_only_if_the_round_trip_cannot_explain_it() {
         let drift = |theirs, took_ms| {
             clock_drift(
                 UnixMs(theirs),

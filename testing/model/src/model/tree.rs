@@ -235,7 +235,7 @@ impl Apply<'_> {
         i64::try_from(expiration_ms.checked_mul(1_000_000)?).ok()?;
         Some(Due {
             at: self.command.time.0 + ttl_ms,
-            expiration_ms: self.command.wall.0 + ttl_ms,
+            expiration_ms,
             not_before: self.times.sent + ttl_ms,
         })
     }

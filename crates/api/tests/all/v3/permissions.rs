@@ -67,10 +67,16 @@ async fn call_grpc(connection: &mut SendRequest<Bytes>, method: Method, token: &
     let (head, mut body) = response.await.expect("a response").into_parts();
     let status = match body.data().await.map(|data| data.expect("not reset")) {
         Some(data) if method == Method::Stream(StreamMethod::Watch) => {
-            return WatchResponse::decode(&data[5..]).unwrap().cancel_reason;
+            return WatchResponse::decode(&data[5..])
+                .expect("a watch response")
+                .cancel_reason;
         }
         Some(data) if !data.is_empty() => return String::new(),
-        _ => body.trailers().await.unwrap().unwrap_or(head.headers),
+        _ => body
+            .trailers()
+            .await
+            .expect("not reset")
+            .unwrap_or(head.headers),
     };
     let status = Status::from_header_map(&status).expect("a status");
     status.message().to_owned()
@@ -85,7 +91,8 @@ async fn call_gateway(member: &Member, path: &str, method: Method, token: &str) 
     let request = head.body(Body::from(request(method).to_string()));
     let response = respond(&member.node, request.expect("a request")).await;
     let first = response.into_body().into_data_stream().next().await;
-    let first: Value = serde_json::from_slice(&first.expect("a body").unwrap()).expect("JSON");
+    let first: Value =
+        serde_json::from_slice(&first.expect("a body").expect("not reset")).expect("JSON");
     let pointers = ["/message", "/error/message", "/result/cancel_reason"];
     let text = pointers.iter().find_map(|at| first.pointer(at)?.as_str());
     text.unwrap_or_default().to_owned()
