@@ -242,13 +242,6 @@ impl Api {
         let metrics = self.node.metrics().clone();
         let call = Call::begin(metrics, Method::Stream(method), admitted.span);
         let (caller, over) = (admitted.caller, self.over(admitted.needs_leader));
-        // A stream that needs rights for keys reports a refusal in its responses, as in etcd.
-        if Policy::of(call.method).permission != Permission::Keys
-            && let Err(status) = self.authorize(call.method, &caller).await
-        {
-            self.audit_unread(call.method, &caller, &status).await;
-            return refuse(call, status);
-        }
         let responses = match method {
             StreamMethod::Watch => {
                 let requests = self.messages(&caller, body, &call);
@@ -293,7 +286,7 @@ impl Api {
         Messages::new(body, self.max_request_bytes(call.method), call, admit_long)
     }
 
-    /// Returns the request of a streaming call that has only one.
+    /// Returns the request of a streaming call that has only one, and checks the permission.
     async fn request<Q: prost::Message + Default>(
         &self,
         caller: &Caller,
@@ -303,6 +296,14 @@ impl Api {
         let message = self.receive(call.method, caller, Payload::Arriving(body));
         let message = message.await?;
         call.metrics.received(call.method, message.len());
+        // Not earlier: a client can delay its request until it has lost the permission. A stream
+        // that needs rights for keys reports a refusal in its responses, as in etcd.
+        if Policy::of(call.method).permission != Permission::Keys
+            && let Err(status) = self.authorize(call.method, caller).await
+        {
+            self.audit_unread(call.method, caller, &status).await;
+            return Err(status);
+        }
         decode(message)
     }
 }

@@ -156,6 +156,26 @@ fn every_method_enforces_its_declared_permission() {
     });
 }
 
+#[test]
+fn permission_for_a_snapshot_is_checked_when_its_request_has_arrived() {
+    block_on(async {
+        let member = Member::start_with(|config| config.member.logins.bcrypt_cost = 4).await;
+        let (mut connection, _ended) = connect(&member).await;
+        let head = grpc("/etcdserverpb.Maintenance/Snapshot");
+        let (response, mut body) = connection.send_request(head, false).expect("open");
+        // Once a later call on the connection has ended, the server has begun this one.
+        let status = Method::find("/etcdserverpb.Maintenance/Status").expect("a method");
+        assert_eq!(call_grpc(&mut connection, status, "").await, "");
+        enable(&mut AuthClient::new(member.channel().await)).await;
+        body.send_data(framed(&()), true).expect("open");
+        let response = response.await.expect("a response");
+        let status = Status::from_header_map(response.headers()).expect("a refusal");
+        assert!(status.message().contains(ANONYMOUS), "{status}");
+        drop((connection, body, response));
+        member.stop().await;
+    });
+}
+
 /// The table of docs/spec/v3-api.md §2.10. Every other method requires root or rights for keys.
 #[test]
 fn only_the_specified_methods_are_open_to_all_clients_or_all_users() {
