@@ -14,7 +14,8 @@
 //!
 //! The `Member`'s lock is the last one, and needs no proof: see `member`.
 //!
-//! To get around this, code must poll a future by hand or block on it while it holds a lock.
+//! To get around this, code must make up a `Context`, poll a future by hand, or block on it while
+//! it holds a lock.
 
 use std::marker::PhantomData;
 use std::task::Context;
