@@ -68,11 +68,20 @@ impl Location {
         })))
     }
 
-    /// As [`Self::open`], but first creates missing directories, which only their owner can read.
+    /// As [`Self::open`], after [`Self::create_directories`].
     ///
     /// # Errors
     /// As [`Self::open`].
     pub fn create(&self) -> Result<Repository, BackupError> {
+        self.create_directories()?;
+        self.open()
+    }
+
+    /// Creates the missing directories of a local backup, which only their owner can read.
+    ///
+    /// # Errors
+    /// [`BackupError::File`], [`BackupError::Url`].
+    pub fn create_directories(&self) -> Result<(), BackupError> {
         if let (None, _, directory) = self.parse()? {
             for name in FOLDERS {
                 let path = PathBuf::from(directory).join(name);
@@ -80,7 +89,7 @@ impl Location {
                 created.map_err(|error| BackupError::File(path, error))?;
             }
         }
-        self.open()
+        Ok(())
     }
 
     /// Returns the kind of object store, the bucket and the path.

@@ -1,6 +1,7 @@
 //! A member backs up to a directory.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
@@ -57,6 +58,17 @@ fn a_backup_restores_the_state_at_any_revision() -> Result<()> {
         let found = grpc::runtime()?.block_on(State::read(restored.client.number))?;
         ensure!(found == *state, "restored {found:?}\nrecorded {state:?}");
     }
+    Ok(())
+}
+
+#[test]
+fn a_backup_directory_that_is_created_again_is_private() -> Result<()> {
+    let (member, backup) = start();
+    wait_for_output(&member, "status", "verified by a trial restore");
+    fs::rename(&backup, member.path("moved"))?;
+    member.ctl(&["put", "secret", "value"]).success();
+    wait_until("a new directory", || backup.join("log").exists());
+    ensure!(fs::metadata(&backup)?.permissions().mode() & 0o077 == 0);
     Ok(())
 }
 
