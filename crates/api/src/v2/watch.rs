@@ -1,6 +1,7 @@
 //! v2 watches: connects a [`TreeWatch`] to the store and to the body of its response.
 
 use std::future::poll_fn;
+use std::time::Duration;
 
 use axum_core::body::Body;
 use bytes::Bytes;
@@ -116,7 +117,16 @@ impl WatchBody {
                     return Err(DENIED.into());
                 }
             }
-            let next = self.step().await?;
+            let next = match self.keepalive_interval() {
+                // A step waits for the end of a quarantine, which proxies would not.
+                Some(interval) if self.node.state().admit().is_err() => {
+                    match timeout(interval, self.step()).await {
+                        Ok(next) => next?,
+                        Err(_) => return Ok(Some(self.keepalive())),
+                    }
+                }
+                Some(_) | None => self.step().await?,
+            };
             if !self.lines.buffer.is_empty() {
                 return Ok(Some(std::mem::take(&mut self.lines.buffer).into()));
             } else if next != Next::Wait {
@@ -150,13 +160,17 @@ impl WatchBody {
     /// Waits for a change. Returns `false` if a client of server-sent events needs a keepalive.
     async fn wait(&self) -> bool {
         let change = poll_fn(|context| self.watch.poll_change(context.waker()));
-        if self.lines.mode != TreeMode::Resumable {
+        let Some(interval) = self.keepalive_interval() else {
             change.await;
             return true;
-        }
-        let interval = self.node.config().watch_progress_interval;
-        let interval = interval.min(events::KEEPALIVE_INTERVAL);
+        };
         timeout(interval, change).await.is_ok()
+    }
+
+    /// `None` if the client gets no keepalives.
+    fn keepalive_interval(&self) -> Option<Duration> {
+        let interval = self.node.config().watch_progress_interval;
+        (self.lines.mode == TreeMode::Resumable).then(|| interval.min(events::KEEPALIVE_INTERVAL))
     }
 
     /// A keepalive with the position from which a reconnecting client resumes.
