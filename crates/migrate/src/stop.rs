@@ -2,11 +2,13 @@
 
 use quorate_store::mirror::Refusal;
 
+/// The error of a member whose queue of writes is full.
+pub(crate) const QUEUE_FULL: &str = "etcdserver: too many requests";
 /// Beginnings of temporary errors that may have the code Unknown.
 const TEMPORARY: [&str; 7] = [
     "etcdserver: request timed out",
     "etcdserver: server stopped",
-    "etcdserver: too many requests",
+    QUEUE_FULL,
     "raft proposal dropped",
     "context deadline exceeded",
     "context canceled",

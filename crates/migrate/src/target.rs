@@ -15,7 +15,7 @@ use crate::env::Env;
 use crate::limits::write_bytes;
 use crate::request::Call;
 use crate::source::Source;
-use crate::stop::Stop;
+use crate::stop::{QUEUE_FULL, Stop};
 
 /// Separates nothing, so that the names below the empty prefix are all keys.
 const NO_DELIMITER: &str = "\u{10ffff}\u{10ffff}";
@@ -29,6 +29,8 @@ pub(crate) struct Target {
     /// The attempt that this process has begun last.
     attempt: Cell<u64>,
     has_sent_end: Cell<bool>,
+    /// Size of the batches that may be in flight, in bytes.
+    pub(crate) window_bytes: Cell<usize>,
     pub(crate) env: Env,
 }
 
@@ -40,6 +42,7 @@ impl Target {
             compacted: Cell::new(-1),
             attempt: Cell::new(0),
             has_sent_end: Cell::new(false),
+            window_bytes: Cell::new(env.limits.in_flight_bytes),
             env: env.clone(),
         }
     }
@@ -134,7 +137,12 @@ impl Target {
             leases: source.leases_of_keys(Vec::from_iter(leases)).await?,
             writes,
         };
-        self.send(request, false).await?;
+        let result = self.send(request, false).await;
+        if matches!(&result, Err(Stop::Retry(text)) if text.starts_with(QUEUE_FULL)) {
+            // A member with a small disk has a short queue, so every retry would fail alike.
+            self.window_bytes.set(self.window_bytes.get() / 2);
+        }
+        result?;
         self.env.watchdog.copied(revision);
         Ok(())
     }
