@@ -46,7 +46,7 @@
 //!
 //! ```
 //! # use std::{borrow::Cow, sync::Arc, task::Waker};
-//! # use quorate_store::command::{Blob, Body, Proposal, Put, RequestId};
+//! # use quorate_store::command::{Blob, Operation, Proposal, Put, RequestId};
 //! # use quorate_store::*;
 //! use quorate_stream::*;
 //!
@@ -80,7 +80,7 @@
 //! #     let (prev_kv, ignore_value, ignore_lease) = (false, false, false);
 //! #     let put = Put { key, value, lease: 0, prev_kv, ignore_value, ignore_lease };
 //! #     let id = RequestId { member: 1, incarnation: 1, counter: 1 };
-//! #     let entry = Proposal::new(id, UnixMs(0), &Body::Put(put)).stamp(ClusterTime(0));
+//! #     let entry = Proposal::new(id, UnixMs(0), &Operation::Put(put)).stamp(ClusterTime(0));
 //! #     store.apply(Command::decode(&entry).unwrap(), LogPosition::default(), &NoLog).unwrap();
 //! # }
 //!
