@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use quorate_log::EntryAt;
-use quorate_member::{Consensus, Effect, Input, Monotonic, NotDone, Now, Persisted};
+use quorate_member::{Consensus, Effect, Input, Monotonic, NotDone, Notice, Now, Persisted};
 use quorate_store::codec::{Read, Write as _};
 use quorate_store::command::{Blob, Operation, Proposal, Put, RequestId};
 use quorate_store::{MemberChange, Requester, Role};
@@ -331,6 +331,14 @@ fn a_repaired_member_forwards_to_a_leader_that_reconnected_during_the_repair() {
 #[test]
 fn refused_membership_changes_do_not_fill_the_queue_of_forwarded_commands() {
     let (mut consensus, now) = leading(3);
+    // A new leader changes no members before it has applied its first entry.
+    let notice = Notice {
+        index: 2,
+        term: 2,
+        digests: vec![0],
+        ..Notice::default()
+    };
+    step(&mut consensus, now, Input::Applied(notice));
     for member in [2, 3] {
         step(&mut consensus, now, Input::Unreachable { member });
     }
