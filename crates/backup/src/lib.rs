@@ -2,7 +2,7 @@
 //! directory or an object store.
 //!
 //! [`BackupWriter`] is the state machine that writes a backup; start reading at `writer.rs`.
-//! [`restore`] and [`verify`] read one through the trait [`ObjectStore`], and block. This crate has
+//! [`restore()`] and [`verify()`] read one through the trait [`ObjectStore`], and block. This crate has
 //! no clocks, files, sockets or threads: `quorate_backup_io` has the real object stores,
 //! `quorate_node::backup` performs the writer's effects, and the simulator replaces both.
 //!
