@@ -32,6 +32,9 @@ use network::Network;
 use process::Process;
 use world::{Action, World};
 
+/// Longer than the TTL of every v2 key, in milliseconds.
+const V2_TTL_WAIT_MS: u64 = 30_000;
+
 /// Time after which the operator stops a command that should end by itself, in milliseconds.
 const COMMAND_TIMEOUT_MS: u64 = 60_000;
 /// Time in which a command must end after a signal, in milliseconds.
@@ -166,6 +169,10 @@ impl Operator {
             clients::delete_v2_as_root(world);
             world.now + world.draw_ms(&[10, 500, 2_000, 8_000])
         };
+        self.run_until(end);
+    }
+
+    fn run_until(&mut self, end: u64) {
         while self.network.borrow().world.now < end {
             self.network.borrow_mut().wake_at(end);
             self.step();
@@ -193,9 +200,23 @@ impl Operator {
         if can_succeed {
             self.clients.move_all(Side::Source);
             assert!(
-                self.execute(Action::CutOver),
+                self.execute(Action::CutOver) || self.succeeds_after_v2_ttls(),
                 "a cut-over without faults fails"
             );
         }
+    }
+
+    /// A late `End` extends the TTLs of v2 keys by its delay. Until such a key has expired in the
+    /// new cluster too, a repeated cut-over rightly reports a difference.
+    fn succeeds_after_v2_ttls(&mut self) -> bool {
+        let end = {
+            let world = &self.network.borrow().world;
+            if !(world.plan.has_v2() && world.new.is_writable()) {
+                return false;
+            }
+            world.now + V2_TTL_WAIT_MS
+        };
+        self.run_until(end);
+        self.execute(Action::CutOver)
     }
 }
