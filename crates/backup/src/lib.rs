@@ -2,8 +2,8 @@
 //! directory or an object store.
 //!
 //! [`BackupWriter`] is the state machine that writes a backup; start reading at `writer.rs`.
-//! [`restore()`] and [`verify()`] read one through the trait [`ObjectStore`], and block. This crate has
-//! no clocks, files, sockets or threads: `quorate_backup_io` has the real object stores,
+//! [`restore()`] and [`verify()`] read one through the trait [`ObjectStore`], and block. This crate
+//! has no clocks, files, sockets or threads: `quorate_backup_io` has the real object stores,
 //! `quorate_node::backup` performs the writer's effects, and the simulator replaces both.
 //!
 //! BACKUP-1: an object that is incomplete, modified or renamed is refused.

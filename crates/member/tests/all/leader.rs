@@ -335,6 +335,7 @@ fn refused_membership_changes_do_not_fill_the_queue_of_forwarded_commands() {
     let notice = Notice {
         index: 2,
         term: 2,
+        format: quorate_store::command::FORMAT,
         digests: vec![0],
         ..Notice::default()
     };
@@ -359,13 +360,8 @@ fn refused_membership_changes_do_not_fill_the_queue_of_forwarded_commands() {
         frame.u64(2);
         frame.u32(1);
         frame.bytes(&Proposal::new(id, now.wall, &operation).into_bytes());
-        let (input, mut effects) = (
-            Input::Peer {
-                from: 2,
-                frame: frame.into(),
-            },
-            Vec::new(),
-        );
+        let (frame, mut effects) = (frame.into(), Vec::new());
+        let input = Input::Peer { from: 2, frame };
         consensus.step(now, input, &mut effects).expect("no halt");
         let reason = effects.iter().find_map(|effect| match effect {
             Effect::Send { frame, .. } if frame[0] == NOT_DONE_FRAME => frame.last().copied(),
