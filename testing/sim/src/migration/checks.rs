@@ -5,7 +5,7 @@
 use quorate_migrate::Side;
 
 use super::plan::Data;
-use super::world::World;
+use super::world::{Action, World};
 
 /// Messages that show that a rare path was taken, with the names of their events.
 const EVENTS: [(&str, &str); 12] = [
@@ -48,7 +48,8 @@ impl Before {
 /// Checks both clusters after a request of the command.
 pub(super) fn after_request(world: &mut World, before: Before) {
     if before.was_following && world.new.is_writable() {
-        world.is_back_open = false;
+        // The last request of a killed cut-over may arrive when `--back` has already started.
+        world.is_back_open &= matches!(world.command.action, Action::Back | Action::Return);
         cut_over(world);
     } else if before.was_frozen && world.new.is_following() {
         world.new.has_client_writes = false;
