@@ -331,7 +331,7 @@ impl Consensus {
             // `process_ready` below sends the appends that are due.
             Input::Flush => {}
             Input::Propose(proposals) => self.enqueue(proposals, out),
-            // Read ids ascend, so the last one stands for all reads that wait.
+            // Read ids ascend, so the last one covers all reads that wait.
             Input::Read(id) => self.reads.own = Some(id),
             Input::Persisted(Persisted { ready, at }) => {
                 self.reset_stall();

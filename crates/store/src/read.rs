@@ -225,7 +225,7 @@ impl Store {
         values: &dyn Values,
     ) -> Result<RangeRows<'a>, ReadError> {
         let rows = self.range_within(request, values, usize::MAX, usize::MAX)?;
-        Ok(rows.expect("no range has so many keys"))
+        Ok(rows.expect("no range reaches the limit"))
     }
 
     /// As [`Self::range`], but returns `None` if the range has more than `max_keys` keys, including

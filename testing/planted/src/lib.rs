@@ -162,7 +162,7 @@ bugs! {
     RefusesNewLeader,
     /// `--force-new-cluster` acts although the other members have a leader.
     ForcesDespiteLeader,
-    /// `--force-new-cluster` keeps the cluster's id, so the others are told that they were removed.
+    /// `--force-new-cluster` keeps the cluster's id, so the others are refused as removed.
     ForceKeepsClusterId,
     /// `--force-new-cluster` acts at every start while it is set.
     ForcesAtEveryStart,

@@ -1,4 +1,4 @@
-//! The decisions of the handshake that need a peer which the simulator lacks: etcd, or a stranger.
+//! The decisions of the handshake for peers that the simulator lacks: etcd, or an unknown peer.
 
 use quorate_log::{DirectoryId, Identity};
 use quorate_member::handshake::{Handshake, Hello, MemberView, PeerRefusal, Reaction};
@@ -52,18 +52,18 @@ fn newest_unknown_peers_replace_the_oldest() {
 
 /// HANDSHAKE-2
 #[test]
-fn stranger_neither_learns_the_directory_nor_stops_the_member() {
+fn unknown_peer_neither_learns_the_directory_nor_stops_the_member() {
     with_new_member(|handshake, view| {
-        let (member, stranger) = (handshake.dial(view, 2), handshake.dial(view, 4));
+        let (member, unknown) = (handshake.dial(view, 2), handshake.dial(view, 4));
         assert_ne!(member.hello.storage.directory, 0);
-        assert_eq!(stranger.hello.storage.directory, 0);
+        assert_eq!(unknown.hello.storage.directory, 0);
         let status = PeerRefusal::OtherDirectory.status();
         assert_eq!(
             handshake.refused(view, &member, status, None),
             Reaction::Stop
         );
         assert_eq!(
-            handshake.refused(view, &stranger, status, None),
+            handshake.refused(view, &unknown, status, None),
             Reaction::Retry
         );
     });

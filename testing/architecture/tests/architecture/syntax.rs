@@ -55,7 +55,7 @@ pub(super) struct Item {
     pub name: String,
 }
 
-/// What a name stands for. One name can be both a module and a function.
+/// The item that a name refers to. One name can be both a module and a function.
 enum Target {
     Module(Segments),
     Item(Item),

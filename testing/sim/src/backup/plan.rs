@@ -31,7 +31,7 @@ pub(super) enum BackupFault {
     DeletedObjects,
 }
 
-/// One in so many requests has each fault; 0: none has.
+/// A value of n injects the fault into one request in n; 0 disables it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct StoreFaults {
     pub(super) slow: u64,

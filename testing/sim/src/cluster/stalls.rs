@@ -38,7 +38,7 @@ pub fn slow_disk(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     cluster.run_until(cluster.now_ms + 1000);
     let put = put.expect("it leads");
     // STALL-1.
-    assert!(cluster.outcome_of(&put).is_some(), "writes go on");
+    assert!(cluster.outcome_of(&put).is_some(), "writes continue");
     cluster.stall(next, until);
     cluster.run_until(cluster.now_ms + HANDED_OVER_MS / 2);
     assert_eq!(cluster.leader(), Some(next), "two hand-overs in a row");

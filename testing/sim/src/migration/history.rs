@@ -63,7 +63,7 @@ impl History {
         versions.map(write).collect()
     }
 
-    /// Stands in for HashKV, and depends on the same.
+    /// Replaces HashKV, and depends on the same data.
     pub(super) fn hash(&self, compacted: i64, revision: i64) -> u32 {
         let hasher = BuildHasherDefault::<DefaultHasher>::default();
         hasher.hash_one(self.versions(compacted, revision)) as u32

@@ -225,7 +225,7 @@ fn a_corrupt_last_batch_is_discarded_and_reported_with_the_last_index() {
     for offset in start..end {
         let torn = flipped(&disk, &file, offset, offset as u64 % 8);
         let report = verify(&torn).expect("the disk works");
-        let tail = report.torn.clone().expect("it is told");
+        let tail = report.torn.clone().expect("a torn tail is reported");
         assert!(
             report.is_sound() && report.last_index == last_index,
             "{report}"

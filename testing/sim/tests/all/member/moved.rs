@@ -133,8 +133,8 @@ fn segments_with_live_values_are_known_at_startup() {
     } = open().expect("it opens");
     let ((index, term), (meta, mut cursor)) = (state_machine.applied(), state_machine.begin_walk());
     let position = journal.position_for(index, 0);
-    let held: Vec<u32> = position.value_segments().collect();
-    assert!(!held.is_empty());
+    let live_segments: Vec<u32> = position.value_segments().collect();
+    assert!(!live_segments.is_empty());
     let writer = CheckpointWriter::begin(disk.clone(), directory, index, term, &position, &meta);
     let mut writer = writer.expect("it is begun");
     let mut row = |row: &[u8]| writer.row(row).expect("it is written");
@@ -144,5 +144,5 @@ fn segments_with_live_values_are_known_at_startup() {
     {}
     writer.finish().expect("it is written");
     let schedule = open().expect("it opens").schedule(1);
-    assert!(schedule.value_segments().eq(held));
+    assert!(schedule.value_segments().eq(live_segments));
 }
