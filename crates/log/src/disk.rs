@@ -92,6 +92,27 @@ pub fn replace_file<D: Disk>(disk: &D, name: &str, bytes: &[u8]) -> Result<(), D
     disk.sync_dir()
 }
 
+/// Whether there is a file of this name.
+///
+/// # Errors
+/// Those of the disk.
+pub fn file_exists<D: Disk>(disk: &D, name: &str) -> Result<bool, DiskError> {
+    match disk.len(name) {
+        Err(error) if error.kind == DiskErrorKind::NotFound => Ok(false),
+        length => length.map(|_| true),
+    }
+}
+
+/// Creates an empty file durably.
+///
+/// # Errors
+/// Those of the disk.
+pub fn create_marker<D: Disk>(disk: &D, name: &str) -> Result<(), DiskError> {
+    disk.create(name)?;
+    disk.sync(name)?;
+    disk.sync_dir()
+}
+
 /// The suffix of unfinished files. They are ignored after a restart.
 pub(crate) const TEMPORARY: &str = ".tmp";
 

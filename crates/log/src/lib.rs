@@ -140,7 +140,9 @@ mod window;
 
 pub use checkpoint::{CheckpointHead, CheckpointWriter};
 pub use directory_id::DirectoryId;
-pub use disk::{Disk, DiskError, DiskErrorKind, read_file, replace_file};
+pub use disk::{
+    Disk, DiskError, DiskErrorKind, create_marker, file_exists, read_file, replace_file,
+};
 pub use error::{Corrupt, FORMAT_VERSION, LogError};
 pub use identity::Identity;
 pub use journal::{Config, Journal};

@@ -9,7 +9,7 @@
 //!     forgotten flag would remove the members that were added since.
 //! FORCE-2: a member does not leave a cluster that reports a leader, unless the operator insists.
 
-use quorate_log::{Disk, DiskErrorKind, Identity, LogError};
+use quorate_log::{Disk, Identity, LogError, create_marker, file_exists};
 use quorate_planted::planted;
 
 use crate::open::Opened;
@@ -63,11 +63,7 @@ impl ForceFlag {
     /// # Errors
     /// Those of the disk.
     pub fn check(disk: &impl Disk, is_set: bool, has_state: bool) -> Result<Self, LogError> {
-        let has_marker = match disk.len(FORCE_MARKER) {
-            Ok(_) => !planted!(ForcesAtEveryStart),
-            Err(error) if error.kind == DiskErrorKind::NotFound => false,
-            Err(error) => return Err(error.into()),
-        };
+        let has_marker = file_exists(disk, FORCE_MARKER)? && !planted!(ForcesAtEveryStart);
         match (is_set, has_marker) {
             (true, false) if has_state => Ok(Self::Acts),
             (true, false) => mark_done(disk).map(|()| Self::NewDirectory),
@@ -84,9 +80,7 @@ impl ForceFlag {
 
 /// Makes the next starts ignore the flag, until one runs without it.
 pub(super) fn mark_done(disk: &impl Disk) -> Result<(), LogError> {
-    disk.create(FORCE_MARKER)?;
-    disk.sync(FORCE_MARKER)?;
-    Ok(disk.sync_dir()?)
+    Ok(create_marker(disk, FORCE_MARKER)?)
 }
 
 /// A member that is about to leave its cluster.

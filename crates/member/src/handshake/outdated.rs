@@ -3,7 +3,7 @@
 //! Each start counts. So a supervisor that restarts a refused copy would make it catch up with the
 //! recorded number of starts, and it could then form a quorum without the entries that it lacks.
 
-use quorate_log::{Disk, DiskErrorKind, Identity, LogError};
+use quorate_log::{Disk, Identity, LogError, create_marker, file_exists};
 use quorate_planted::planted;
 use quorate_store::Store;
 
@@ -25,9 +25,7 @@ pub fn mark_outdated(disk: &impl Disk, store: &Store) -> Result<(), LogError> {
         own.is_some_and(|own| own.storage.directory == storage_id(&identity).directory)
     });
     if is_recorded && !is_outdated(disk)? && !planted!(ForgetsRefusal) {
-        disk.create(OUTDATED_MARKER)?;
-        disk.sync(OUTDATED_MARKER)?;
-        disk.sync_dir()?;
+        create_marker(disk, OUTDATED_MARKER)?;
     }
     Ok(())
 }
@@ -37,9 +35,5 @@ pub fn mark_outdated(disk: &impl Disk, store: &Store) -> Result<(), LogError> {
 /// # Errors
 /// Those of the disk.
 pub fn is_outdated(disk: &impl Disk) -> Result<bool, LogError> {
-    match disk.len(OUTDATED_MARKER) {
-        Ok(_) => Ok(true),
-        Err(error) if error.kind == DiskErrorKind::NotFound => Ok(false),
-        Err(error) => Err(error.into()),
-    }
+    Ok(file_exists(disk, OUTDATED_MARKER)?)
 }

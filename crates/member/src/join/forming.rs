@@ -1,7 +1,7 @@
 //! The cluster that founders agree to form, and the file that records the agreement.
 
 use bytes::Bytes;
-use quorate_log::{Corrupt, Disk, DiskErrorKind, LogError, read_file, replace_file};
+use quorate_log::{Corrupt, Disk, LogError, file_exists, read_file, replace_file};
 use quorate_store::MemberInfo;
 use quorate_store::codec::{DecodeError, Read, Write as _};
 use sha2::{Digest as _, Sha256};
@@ -91,7 +91,7 @@ impl Agreement {
     /// # Errors
     /// Those of the disk; [`LogError::Corrupt`].
     pub fn load(disk: &impl Disk) -> Result<Option<Self>, LogError> {
-        if !exists(disk)? {
+        if !file_exists(disk, AGREEMENT_FILE)? {
             return Ok(None);
         }
         let decoded = Self::decode(&mut Read::new(Bytes::from(read_file(
@@ -111,7 +111,7 @@ impl Agreement {
     /// # Errors
     /// Those of the disk.
     pub fn remove(disk: &impl Disk) -> Result<(), LogError> {
-        if exists(disk)? {
+        if file_exists(disk, AGREEMENT_FILE)? {
             disk.remove(AGREEMENT_FILE)?;
             disk.sync_dir()?;
         }
@@ -127,14 +127,6 @@ impl Agreement {
             true => Ok(Self { token, forming }),
             false => Err(DecodeError::Bad("checksum")),
         }
-    }
-}
-
-fn exists(disk: &impl Disk) -> Result<bool, LogError> {
-    match disk.len(AGREEMENT_FILE) {
-        Ok(_) => Ok(true),
-        Err(error) if error.kind == DiskErrorKind::NotFound => Ok(false),
-        Err(error) => Err(error.into()),
     }
 }
 
