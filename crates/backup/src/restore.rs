@@ -16,7 +16,7 @@ use crate::BackupError::{Corrupt, NotCovered};
 use crate::copy::check_digest;
 use crate::log::LogEntries;
 use crate::search::{self, Boundary};
-use crate::timeline::{TOLERANCE_MS, majority_cut};
+use crate::timeline::{Reading, Repetition, TOLERANCE_MS, majority_cut};
 use crate::{BackupError, Catalog, FullCopy, LogChunk, RecoveryTarget, Repository};
 
 /// TTL of a lease that is known only from the keys that were attached to it, in seconds.
@@ -70,6 +70,10 @@ pub fn restore<D: Disk>(
         catalog,
         target,
         boundary,
+        repetition: match target {
+            RecoveryTarget::Time(time) => Some(Repetition::new(time)),
+            RecoveryTarget::Latest | RecoveryTarget::Revision(_) => None,
+        },
         journal,
     };
     let mut errors = Vec::new();
@@ -86,7 +90,8 @@ pub fn restore<D: Disk>(
             for error in errors.iter().filter(|error| matches!(error, Corrupt(..))) {
                 notes.push(format!("used another full copy, because {error}"));
             }
-            let jump = recovery.boundary.jump;
+            let repeated = recovery.repetition.and_then(|repetition| repetition.jump());
+            let jump = recovery.boundary.jump.or(repeated);
             notes.extend(jump.map(|jump| clock_warning(jump, revision)));
             Ok(restored)
         }
@@ -123,6 +128,8 @@ struct Recovery<'a, D> {
     catalog: &'a Catalog,
     target: RecoveryTarget,
     boundary: Boundary,
+    /// For a time: the search may have missed the chunks in which a clock first showed it.
+    repetition: Option<Repetition>,
     journal: &'a mut Journal<D>,
 }
 
@@ -192,9 +199,17 @@ impl<D: Disk> Recovery<'_, D> {
                 return Ok(Some(state_machine.store().revision()));
             }
             // An empty entry has no command, and `apply` reports an invalid one.
-            if Command::decode(&entry.data).is_ok_and(|command| command.time < state_machine.time())
-            {
-                return Err(BackupError::corrupt(&name, "its cluster time decreases"));
+            if let Ok(Command { wall, time, .. }) = Command::decode(&entry.data) {
+                if time < state_machine.time() {
+                    return Err(BackupError::corrupt(&name, "its cluster time decreases"));
+                }
+                if let Some(repetition) = &mut self.repetition {
+                    repetition.add(Reading {
+                        index: entry.index,
+                        wall,
+                        time,
+                    });
+                }
             }
             let applied = state_machine.apply(&[entry], &values);
             applied.map_err(|error| BackupError::corrupt(&name, error))?;

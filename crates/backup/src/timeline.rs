@@ -41,6 +41,39 @@ struct Run<'a> {
     level: usize,
 }
 
+/// Notices that a clock has shown the target time twice, in constant memory. It takes the readings
+/// before a cut, of which a search has seen only some.
+#[derive(Debug)]
+pub(crate) struct Repetition {
+    target: UnixMs,
+    last: Option<Reading>,
+    /// The highest offset of a clock that had passed the target by the next entry.
+    passed: Option<i128>,
+}
+
+impl Repetition {
+    pub(crate) fn new(target: UnixMs) -> Self {
+        Self {
+            target,
+            last: None,
+            passed: None,
+        }
+    }
+
+    /// Takes the next reading in the order of the log.
+    pub(crate) fn add(&mut self, reading: Reading) {
+        let offset = self.last.replace(reading).map(|previous| previous.offset());
+        let has_passed = |offset: &i128| i128::from(reading.time.0) + offset > self.target.0.into();
+        self.passed = self.passed.max(offset.filter(has_passed));
+    }
+
+    /// How far that clock was ahead of the one at the cut.
+    pub(crate) fn jump(&self) -> Option<Duration> {
+        let jump_ms = self.passed? - self.last?.offset();
+        Cut::new(0, u64::try_from(jump_ms).ok()?).jump
+    }
+}
+
 impl Reading {
     fn offset(&self) -> i128 {
         i128::from(self.wall.0) - i128::from(self.time.0)
@@ -265,6 +298,18 @@ mod tests {
     fn a_time_after_a_correction_is_found_although_the_wrong_clock_ran_longer() {
         let cut = cut(&readings("++++++..."), before(8));
         assert_eq!((cut.position, cut.jump.is_some()), (8, true));
+    }
+
+    #[test]
+    fn a_time_that_a_clock_has_shown_before_it_was_set_back_is_noticed() {
+        for (clocks, is_repeated) in [("......", false), ("--....", false), (".++...", true)] {
+            let mut repetition = Repetition::new(before(6));
+            readings(clocks)
+                .into_iter()
+                .for_each(|reading| repetition.add(reading));
+            let hour = Duration::from_secs(3_600);
+            assert_eq!(repetition.jump(), is_repeated.then_some(hour), "{clocks}");
+        }
     }
 
     #[test]
