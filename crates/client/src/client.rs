@@ -329,8 +329,17 @@ impl Client {
                         return Ok(connection);
                     }
                     Err(error) => {
-                        is_running |= error.kind() == io::ErrorKind::InvalidData;
-                        errors.push(format!("{endpoint} ({error})"));
+                        let reason = match error.kind() {
+                            io::ErrorKind::ConnectionRefused | io::ErrorKind::TimedOut => None,
+                            _ => timeout_at(dial_deadline, self.wait_reason(endpoint))
+                                .await
+                                .ok()
+                                .flatten(),
+                        };
+                        is_running |=
+                            reason.is_some() || error.kind() == io::ErrorKind::InvalidData;
+                        let reason = reason.unwrap_or_else(|| error.to_string());
+                        errors.push(format!("{endpoint} ({reason})"));
                     }
                 }
                 self.disconnect();
@@ -347,6 +356,15 @@ impl Client {
             }
             sleep(RETRY_PAUSE).await;
         }
+    }
+
+    /// Why a server with `--join` is not a member yet. Until it is, it refuses gRPC.
+    async fn wait_reason(&self, endpoint: &str) -> Option<String> {
+        let request = hyper::Request::get("/readyz").body(String::new()).ok()?;
+        let response = self.http(endpoint, request).await.ok()?;
+        let text = str::from_utf8(response.body()).ok()?.trim_end();
+        text.starts_with("this server is not a member yet")
+            .then(|| text.to_owned())
     }
 
     /// Returns the body at a path of the first endpoint.
