@@ -61,7 +61,14 @@ impl Cluster {
 }
 
 async fn status(context: &Context) -> Result<(), Failure> {
-    let status = context.inspect(MembersRequest {}).await?;
+    let status = context.inspect(MembersRequest {}).await;
+    let status = status.map_err(|mut failure| {
+        if failure.text.contains("log in at") || failure.text.contains("no leader") {
+            failure.text +=
+                ". Nobody can log in without a quorum: the member's log says what to do";
+        }
+        failure
+    })?;
     context
         .print
         .response(&status, |out| out.line(describe(&status)))?;
@@ -74,16 +81,25 @@ async fn status(context: &Context) -> Result<(), Failure> {
 
 /// Sets the size. With a timeout, also waits until the cluster has it.
 async fn resize(context: &Context, size: u32, timeout: Option<Duration>) -> Result<(), Failure> {
+    let before = context.inspect(MembersRequest {}).await?;
     let response = context.inspect(ResizeRequest { size }).await?;
     let Some(timeout) = timeout else {
         return context
             .print
             .response(&response, |out| out.line(format!("The size is now {size}")));
     };
-    let began = Instant::now();
+    // The members at the endpoints may be among those that are removed.
+    let urls = before.members.iter().flat_map(|member| &member.client_urls);
+    let others = Vec::from_iter(urls.filter_map(|url| context.client.member(url).ok()));
+    let (began, mut fallbacks) = (Instant::now(), others.iter().cycle());
     loop {
-        // The member that responds may be one that is being removed.
-        match context.inspect(MembersRequest {}).await {
+        let mut status = context.inspect(MembersRequest {}).await;
+        if status.is_err()
+            && let Some(other) = fallbacks.next()
+        {
+            status = other.read(MembersRequest {}).await.or(status);
+        }
+        match status {
             Ok(status) if status.size == size && voters(&status) == size as usize => {
                 return context
                     .print
