@@ -1,6 +1,6 @@
 //! The state of all members, their alarms, and the cluster's size.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 use quorate_member::join::{MAX_CLUSTER_SIZE, RECOVERY_ADVICE};
@@ -103,8 +103,16 @@ fn advice(size: u32, members: &[Member]) -> String {
         ),
         size if count > size => "The members with the highest names are removed, as soon as the others have a live quorum.".to_owned(),
         _ if reachable < count => "Start the missing members. If one has lost its data, an empty server of its name replaces it.".to_owned(),
-        _ => String::new(),
+        _ => duplicate_name(members).map_or_else(String::new, |name| {
+            format!("Two members have the name {name}, so an empty server cannot replace the right one. Restart one with another --name.")
+        }),
     }
+}
+
+fn duplicate_name(members: &[Member]) -> Option<&String> {
+    let mut seen = BTreeSet::new();
+    let mut names = members.iter().map(|member| &member.name);
+    names.find(|name| !name.is_empty() && !seen.insert(*name))
 }
 
 fn alarms(raised: &BTreeMap<quorate_store::Alarm, AlarmBy>, members: &[Member]) -> Vec<Alarm> {
