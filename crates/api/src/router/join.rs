@@ -132,3 +132,16 @@ impl Handler for WaitingRouter {
         match request {}
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_body_beyond_the_limit_is_discarded() {
+        for (sent, expected) in [(1, MAX_BODY_BYTES), (100, 0)] {
+            let request = Request::new(Body::from(vec![0; sent * MAX_BODY_BYTES]));
+            assert_eq!(read(request).await.len(), expected);
+        }
+    }
+}
