@@ -62,6 +62,12 @@ impl Owner {
     }
 }
 
+/// Whether an owner in the repository has this cluster id, or none.
+pub(crate) fn may_be_cluster(stored: &[u8], cluster_id: u64) -> bool {
+    let id = stored.strip_prefix(CLUSTER_TAG);
+    id.is_none_or(|id| id.starts_with(&cluster_id.to_le_bytes()))
+}
+
 /// Finds out whether conditional writes work, by creating the same object twice.
 #[derive(Clone, Copy)]
 pub(crate) enum Probe {

@@ -140,16 +140,32 @@ impl Repository {
         }
     }
 
-    /// Registers a cluster whose id no other cluster has had. A repeated call changes nothing.
+    /// Registers a cluster that was recovered from the cluster `old_id`, and whose id no other one
+    /// has had. A repeated call changes nothing.
     ///
     /// # Errors
-    /// As [`Self::register`].
-    pub fn register_recovered(&self, cluster_id: u64) -> Result<Generation, BackupError> {
+    /// [`BackupError::OtherCluster`] if the old cluster was not the last one of this location: a
+    /// restore would otherwise take the data of an unrelated cluster. As [`Self::register`].
+    pub fn register_recovered(
+        &self,
+        old_id: u64,
+        cluster_id: u64,
+    ) -> Result<Generation, BackupError> {
         let (registrations, next) = self.registrations()?;
-        match registrations.iter().rfind(|it| it.cluster_id == cluster_id) {
-            Some(own) => Ok(own.founding.generation),
+        if let Some(own) = registrations.iter().rfind(|it| it.cluster_id == cluster_id) {
+            return Ok(own.founding.generation);
+        }
+        let is_successor = match registrations.last() {
+            Some(last) => last.cluster_id == old_id,
+            None => {
+                let stored = self.0.execute(Request::Get(owner::NAME.into()))?.object();
+                stored.is_none_or(|stored| owner::may_be_cluster(&stored, old_id))
+            }
+        };
+        match is_successor {
             // It continues the revisions of a cluster that the location already knows.
-            None => self.register_as(next, cluster_id, 0),
+            true => self.register_as(next, cluster_id, 0),
+            false => Err(BackupError::OtherCluster),
         }
     }
 

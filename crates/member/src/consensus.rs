@@ -297,6 +297,14 @@ impl Consensus {
         }
     }
 
+    /// Term and index of the last log entry; zeros if the state cannot be trusted.
+    pub(crate) fn log_end(&self) -> (u64, u64) {
+        match self.quarantine {
+            Some(_) => (0, 0),
+            None => (self.raft.last_term(), self.raft.last_index()),
+        }
+    }
+
     /// Term, vote and commit index, for a log that continues after a received state.
     pub fn hard(&self) -> quorate_log::HardState {
         self.raft.hard()

@@ -25,7 +25,8 @@
 //!     history, and so is a copy that is at least two starts behind the recorded one.
 //! HANDSHAKE-2: a refusal by a stale member or another cluster never stops a legitimate member.
 //!     Nor does a copy of its directory, while the member is connected to all others.
-//! HANDSHAKE-3: a removed, wiped or outdated member stops once it reaches its cluster.
+//! HANDSHAKE-3: a removed, wiped or outdated member stops once it reaches its cluster, and so does
+//!     a copy beside its connected original.
 //! HANDSHAKE-4: a legitimate member is admitted eventually, also by one that missed its addition.
 //!
 //! Limits: a record protects only once the recipient has applied it. And each start of a copy
@@ -100,19 +101,40 @@ pub enum Reaction {
     ProbeEtcd,
 }
 
+/// One start of a peer.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+struct PeerProcess {
+    storage: StorageId,
+    /// See [`Hello::process`].
+    id: u64,
+}
+
+/// A process that has called while another one of its member was connected.
+#[derive(Clone, Copy, Debug)]
+struct Duplicate {
+    process: PeerProcess,
+    first_call: Monotonic,
+    /// The connected process has run after that call. A directory is locked, so there are two.
+    is_copy: bool,
+}
+
 /// Decides about the connections of one process of a member.
 #[derive(Debug)]
 pub struct Handshake {
     cluster: u64,
     member: u64,
     storage: StorageId,
+    /// See [`Hello::process`].
+    process: u64,
     /// The other members according to the flags, for a member without a state.
     initial_peers: PeerUrls,
     /// Admitted peers that the state does not contain, oldest first.
     unknown_peers: PeerUrls,
     max_unknown_peers: usize,
-    /// The directory and incarnation in each peer's last hello. They may be newer than the state's.
-    last_seen: BTreeMap<u64, StorageId>,
+    /// The sender of each peer's last admitted hello. It may be newer than the state's record.
+    last_seen: BTreeMap<u64, PeerProcess>,
+    /// The last process of each peer that was refused for another one.
+    duplicates: BTreeMap<u64, Duplicate>,
     /// When each connected peer was last heard from.
     alive: BTreeMap<u64, Monotonic>,
     /// A peer has reported that the cluster has removed this member.
@@ -124,16 +146,24 @@ pub struct Handshake {
 }
 
 impl Handshake {
-    /// Beyond `max_unknown_peers` peers that the state does not contain, the oldest is dropped.
-    pub fn new(identity: &Identity, initial_peers: PeerUrls, max_unknown_peers: usize) -> Self {
+    /// `process` must be random. Beyond `max_unknown_peers` peers that the state does not contain,
+    /// the oldest is dropped.
+    pub fn new(
+        identity: &Identity,
+        process: u64,
+        initial_peers: PeerUrls,
+        max_unknown_peers: usize,
+    ) -> Self {
         Self {
             cluster: identity.cluster,
             member: identity.member,
             storage: hello::storage_id(identity),
+            process,
             initial_peers,
             unknown_peers: Vec::new(),
             max_unknown_peers,
             last_seen: BTreeMap::new(),
+            duplicates: BTreeMap::new(),
             alive: BTreeMap::new(),
             is_removed: false,
             is_duplex: false,
@@ -157,6 +187,13 @@ impl Handshake {
             Some(at) => self.alive.insert(peer, at),
             None => self.alive.remove(&peer),
         };
+    }
+
+    /// Notes that an admitted peer has responded to a ping that was `sent` at this time.
+    pub fn note_pong(&mut self, peer: u64, sent: Monotonic) {
+        if let Some(duplicate) = self.duplicates.get_mut(&peer) {
+            duplicate.is_copy |= duplicate.first_call < sent && !planted!(CopyKeepsCalling);
+        }
     }
 
     /// The ids of the cluster and of this member.
@@ -192,6 +229,7 @@ impl Handshake {
             }
         }
         self.last_seen.retain(|id, _| contains(&peers, *id));
+        self.duplicates.retain(|id, _| contains(&peers, *id));
         self.alive.retain(|id, _| contains(&peers, *id));
         self.addresses.retain(|id, _| contains(&peers, *id));
         for (id, urls) in &mut peers {
@@ -304,33 +342,61 @@ impl Handshake {
         theirs: &Hello,
         storage: StorageId,
     ) -> Result<(), PeerRefusal> {
-        let peer = theirs.member;
+        let (peer, id) = (theirs.member, theirs.process);
+        let process = PeerProcess { storage, id };
         // While its hello is in flight, a known process may acknowledge entries on the other
         // connection.
         let is_known =
-            (self.is_duplex || theirs.is_duplex) && self.last_seen.get(&peer) == Some(&storage);
+            (self.is_duplex || theirs.is_duplex) && self.last_seen.get(&peer) == Some(&process);
         if !is_known || planted!(ChecksLogOfKnownProcess) {
             let progress = view.consensus.progress();
             let progress = progress.iter().find(|progress| progress.member == peer);
             let acknowledged = progress.map_or(0, |progress| progress.matched);
             theirs.check_log(view.consensus.status().term, acknowledged)?;
         }
-        let last_seen = self.last_seen.entry(peer).or_insert(storage);
-        // HANDSHAKE-2: a copy looks like the next start. Once admitted, it would make this member
-        // refuse the original.
+        let last_seen = *self.last_seen.entry(peer).or_insert(process);
+        check_storage(&last_seen.storage, &storage)?;
+        if last_seen != process {
+            self.check_duplicate(view.now.monotonic, peer, process)?;
+            // A response of this process says nothing about those that called before it.
+            self.duplicates.retain(|id, it| *id != peer || it.is_copy);
+        }
+        self.last_seen.insert(peer, process);
+        Ok(())
+    }
+
+    /// HANDSHAKE-2: a copy looks like the next start. Once admitted, it would make this member
+    /// refuse the original. HANDSHAKE-3: if it kept calling, it would get in at the original's next
+    /// restart.
+    fn check_duplicate(
+        &mut self,
+        now: Monotonic,
+        peer: u64,
+        process: PeerProcess,
+    ) -> Result<(), PeerRefusal> {
+        let known = self
+            .duplicates
+            .get(&peer)
+            .filter(|it| it.process == process);
+        if known.is_some_and(|known| known.is_copy) {
+            return Err(PeerRefusal::RunningCopy);
+        }
         let is_alive = self
             .alive
             .get(&peer)
-            .is_some_and(|at| view.now.monotonic.0 < at.0 + ALIVE_MS);
-        if is_alive
-            && last_seen.incarnation < storage.incarnation
-            && !planted!(CopyDisplacesOriginal)
-        {
-            return Err(PeerRefusal::Duplicate);
+            .is_some_and(|at| now.0 < at.0 + ALIVE_MS);
+        if !is_alive || planted!(CopyDisplacesOriginal) {
+            return Ok(());
         }
-        check_storage(last_seen, &storage)?;
-        *last_seen = storage;
-        Ok(())
+        if known.is_none() {
+            let duplicate = Duplicate {
+                process,
+                first_call: now,
+                is_copy: false,
+            };
+            self.duplicates.insert(peer, duplicate);
+        }
+        Err(PeerRefusal::Duplicate)
     }
 
     /// Decides what to do after a response with this HTTP status. `probe` is the result of the
@@ -363,7 +429,7 @@ impl Handshake {
         let members = view.store().members();
         let recorded = members.get(&peer).map(|member| member.storage);
         let recorded = recorded.filter(|storage| storage.directory != 0);
-        let verifier = recorded.or(self.last_seen.get(&peer).copied());
+        let verifier = recorded.or(self.last_seen.get(&peer).map(|seen| seen.storage));
         // The directory's id is the secret that authenticates this member, so a peer that may not
         // be a member gets only a proof of it.
         let mut storage = self.storage;
@@ -374,6 +440,7 @@ impl Handshake {
             cluster: self.cluster,
             member: self.member,
             storage,
+            process: self.process,
             proof: proof(self.storage, verifier.unwrap_or_default()),
             last_index: view.consensus.last_index(),
             term: view.consensus.status().term,
@@ -444,6 +511,13 @@ impl MemberView<'_> {
             && self.state_machine.applied() != StateMachine::genesis([]).applied()
     }
 
+    /// The leader, if it is `own` or was heard from recently. A learner remembers its last leader
+    /// until another one contacts it.
+    pub(crate) fn active_leader(&self, own: u64) -> Option<u64> {
+        let is_active = |id: &u64| *id == own || self.consensus.heard_from(self.now, *id);
+        self.consensus.status().leader.filter(is_active)
+    }
+
     fn has_started_quorum(&self) -> bool {
         let members = self.store().members().values();
         let voters = members.filter(|member| member.role == Role::Voter);
@@ -455,9 +529,7 @@ impl MemberView<'_> {
     /// leader can update an old state, and the leader may be that peer.
     fn may_be_new(&self, own: u64, peer: u64) -> bool {
         let is_behind = self.store().members().is_empty() || self.consensus.quarantine().is_some();
-        // A learner remembers its last leader until another leader contacts it.
-        let is_active = |id: &u64| *id == own || self.consensus.heard_from(self.now, *id);
-        let leader = self.consensus.status().leader.filter(is_active);
+        let leader = self.active_leader(own);
         is_behind || (leader.is_none_or(|leader| leader == peer) && !planted!(RefusesNewLeader))
     }
 }

@@ -32,6 +32,8 @@
 //! JOIN-3: a server replaces only a member of its name that has long been silent.
 //! JOIN-6: founders restore a backup only if that was allowed, and no cluster writes to it.
 //! JOIN-7: while a quorum of disks survives, the cluster returns to its size without an operator.
+//! JOIN-8: of the survivors that respond, only one with the newest log is recovered, and none
+//!     beside a leader.
 //!
 //! `consensus::membership` shrinks a cluster, and `consensus::stop` delays a stop. Source:
 //! docs/decisions/016-join.md.
@@ -41,12 +43,14 @@ mod joiner;
 mod member;
 mod messages;
 mod reason;
+mod recovery;
 
 pub use self::forming::{AGREEMENT_FILE, Agreement, Forming, RestorePoint};
 pub use self::joiner::{Backup, BackupPolicy, Directory, JoinSettings, Joiner, Probe, Step};
 pub use self::member::{consider, is_searching, member_status, note_status};
 pub use self::messages::{Application, ServerStatus, Standing, Verdict};
-pub use self::reason::{RECOVERY_ADVICE, WaitReason};
+pub use self::reason::WaitReason;
+pub use self::recovery::{RECOVERY_ADVICE, RecoveryRefusal, check_recovery};
 
 /// The largest size of a cluster. Each further voter slows down writes.
 pub const MAX_CLUSTER_SIZE: u32 = 15;

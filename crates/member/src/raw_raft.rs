@@ -136,6 +136,10 @@ impl RawRaft {
         self.node.raft.raft_log.last_index()
     }
 
+    pub(crate) fn last_term(&self) -> u64 {
+        self.node.raft.raft_log.last_term()
+    }
+
     /// Newest stamp of the entries in memory, which include all unapplied ones.
     pub(crate) fn last_stamp(&self) -> Option<ClusterTime> {
         let entries = self.node.store().newest_first();

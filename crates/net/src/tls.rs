@@ -41,6 +41,7 @@ pub use error::TlsError;
 pub use files::CertificateFile;
 pub use handshake::MAX_HANDSHAKES;
 pub(crate) use handshake::{HandshakeError, TLS_TO_HTTP_PORT, detect_scheme};
+pub use secret::SECRETS_DIFFER;
 pub(crate) use secret::SecretError;
 pub use stream::{Socket, Stream};
 pub(crate) use stream::{has_proved_secret, split};

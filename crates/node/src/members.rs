@@ -55,6 +55,14 @@ impl Members {
             .await
     }
 
+    /// The URLs at which the other members were last seen or recorded.
+    pub async fn peer_urls(&self) -> Vec<String> {
+        let peers = self
+            .admission
+            .decide(|handshake, view| handshake.peers(view));
+        peers.await.into_iter().flat_map(|(_, urls)| urls).collect()
+    }
+
     /// Takes the status of a server that has called, or has responded at `url`.
     pub async fn note_status(&self, theirs: &ServerStatus, url: Option<&str>) {
         let admission = &self.admission;

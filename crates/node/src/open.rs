@@ -134,7 +134,8 @@ impl Running {
             let force = Force::new(&opened, identity.member, config.force_despite_leader)?;
             force::leave_cluster(&config, &tls, force, &disk, &mut identity).await?;
         }
-        let mut handshake = Handshake::new(&identity, others, MAX_UNKNOWN_PEERS);
+        let process_id = u64::from_le_bytes(random());
+        let mut handshake = Handshake::new(&identity, process_id, others, MAX_UNKNOWN_PEERS);
         let urls = config.advertise_client_urls.iter().map(ToString::to_string);
         let mut startup = Startup::new(&identity, config.name.clone(), urls.collect(), is_forced);
         if !config.join_urls.is_empty() {

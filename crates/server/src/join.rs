@@ -11,7 +11,7 @@ mod wait;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
-use quorate_member::join::RECOVERY_ADVICE;
+use quorate_member::join::{RECOVERY_ADVICE, Standing};
 use quorate_node::Node;
 
 pub(crate) use address::fill_defaults;
@@ -39,13 +39,23 @@ pub(crate) async fn search(node: &Node) -> Infallible {
         } else {
             pause = FIRST_PAUSE;
         }
-        if node.cluster().status().leader.is_some() {
+        let own = members.server_status(None).await;
+        if matches!(
+            own.standing,
+            Standing::Member {
+                has_leader: true,
+                ..
+            }
+        ) {
             (had_leader, has_advised) = (Instant::now(), false);
         } else if !has_advised
             && had_leader.elapsed() > ADVICE_AFTER_ELECTIONS * config.election_timeout
         {
             has_advised = true;
-            tracing::error!("the cluster has no quorum. {RECOVERY_ADVICE}");
+            match recovery::check(node).await {
+                Ok(()) => tracing::error!("the cluster has no quorum. {RECOVERY_ADVICE}"),
+                Err(refusal) => tracing::error!("this member has no leader: {refusal}"),
+            }
         }
         tokio::time::sleep(pause).await;
     }

@@ -8,18 +8,20 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use quorate_log::Identity;
 use quorate_node::data_dir;
 use quorate_node::disk::{DirLock, FsDisk};
 
+/// Contains the id of the cluster, in hex.
 pub(crate) const REQUEST: &str = "recover";
 /// The request, after a server has taken it. It stays until there is a result, also across a crash.
 pub(crate) const ACCEPTED: &str = "recover.accepted";
 pub(crate) const RESULT: &str = "recover.result";
 /// Begins the result of a recovery that has succeeded.
 pub(crate) const DONE: &str = "recovered";
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout for a server to take the request.
-const ACCEPT_TIMEOUT: Duration = Duration::from_secs(10);
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for it to restart.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -35,7 +37,13 @@ pub(crate) fn request(path: &Path) -> Result<String, String> {
         ));
     }
     let _ = fs::remove_file(path.join(RESULT));
-    fs::write(path.join(REQUEST), "").map_err(|error| format!("{}: {error}", path.display()))?;
+    let identity = Identity::load(&disk).map_err(|error| error.to_string())?;
+    let cluster_id = format!("{:x}", identity.map_or(0, |identity| identity.cluster));
+    // Not `replace_file`: the server may run as another user, and must be able to read it.
+    let unfinished = path.join(REQUEST).with_extension("tmp");
+    fs::write(&unfinished, cluster_id)
+        .and_then(|()| fs::rename(unfinished, path.join(REQUEST)))
+        .map_err(|error| format!("{}: {error}", path.display()))?;
     let began = Instant::now();
     while began.elapsed() < RESTART_TIMEOUT {
         std::thread::sleep(POLL_INTERVAL);

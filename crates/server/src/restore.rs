@@ -134,10 +134,14 @@ pub(crate) fn restore_founder(
     ))
 }
 
-/// Gives the next generation to a cluster that was recovered from the one that wrote to the
-/// location, and returns its number. A repeated call returns the same number.
-pub(crate) fn begin_generation(location: &Location, cluster_id: u64) -> Result<u64, RestoreError> {
-    Ok(location.create()?.register_recovered(cluster_id)?.0)
+/// Gives the next generation to a cluster that was recovered from `old_id`, if that one wrote to
+/// the location, and returns its number. A repeated call returns the same number.
+pub(crate) fn begin_generation(
+    location: &Location,
+    old_id: u64,
+    cluster_id: u64,
+) -> Result<u64, RestoreError> {
+    Ok(location.create()?.register_recovered(old_id, cluster_id)?.0)
 }
 
 impl NewCluster {

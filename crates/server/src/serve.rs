@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api::grpc;
-use quorate_member::join::{Agreement, Directory};
+use quorate_member::join::{Agreement, Directory, RecoveryRefusal};
 use quorate_net::limits::Role;
 use quorate_net::tls::{Tls, TlsError};
 use quorate_net::{ClientThreads, ListenError, Listener, Scheme};
@@ -188,15 +188,10 @@ impl Server<'_> {
         let running = match start_in(&self.config, settings, dir, tls).await {
             Err(ServeError::Open(OpenError::Force(error))) if is_recovery => {
                 let reason = match error {
-                    ForceError::HasLeader(url) => {
-                        format!("the member at {url} has a leader, so the cluster works")
-                    }
+                    ForceError::HasLeader(url) => RecoveryRefusal::HasLeader(url).to_string(),
                     other => other.to_string(),
                 };
-                recovery::finish(
-                    &self.config,
-                    &format!("refused, and nothing was changed: {reason}"),
-                );
+                recovery::refuse(&self.config, &reason);
                 return Ok(End::Restart);
             }
             started => started?,

@@ -166,6 +166,8 @@ bugs! {
     AdmitsOldCopy,
     /// A copy of a directory is admitted beside its original, which is then refused.
     CopyDisplacesOriginal,
+    /// A copy beside its original is refused, but not stopped.
+    CopyKeepsCalling,
     /// A refused copy starts again and again, until it has the recorded number of starts.
     ForgetsRefusal,
     /// A member refuses a leader that was added while it was down.
@@ -200,6 +202,10 @@ bugs! {
     ReadmitsRemovedName,
     /// A removed member moves its data aside to join another cluster.
     MovesForeignData,
+    /// Founders do not wait for the calls of members that `--join` does not list.
+    FormsWithoutListening,
+    /// A survivor is recovered although another one has a newer log.
+    RecoversOlderLog,
     /// A resize removes live members while those that stay are down.
     ShrinksBelowQuorum,
     /// Two stopping members each count on the other to stay.

@@ -24,7 +24,11 @@ fn only_a_registered_cluster_gets_a_later_generation() {
     let mut source = Source::filled();
     assert!(source.claims(7, &[1]));
     for (cluster_id, generation) in [(8, 2), (9, 3), (8, 2)] {
-        let registered = source.repository.register_recovered(cluster_id);
+        let unrelated = source.repository.register_recovered(5, 6);
+        assert!(matches!(unrelated, Err(BackupError::OtherCluster)));
+        let registered = source
+            .repository
+            .register_recovered(cluster_id - 1, cluster_id);
         assert_eq!(registered.unwrap(), Generation(generation));
     }
     let found = [7, 8, 9, 10].map(|id| look_up(&source, id).unwrap());

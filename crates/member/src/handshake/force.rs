@@ -68,13 +68,20 @@ impl ForceFlag {
             (true, false) if has_state => Ok(Self::Acts),
             (true, false) => mark_done(disk).map(|()| Self::NewDirectory),
             (true, true) => Ok(Self::Repeated),
-            (false, true) => {
-                disk.remove(FORCE_MARKER)?;
-                disk.sync_dir()?;
-                Ok(Self::Unset)
-            }
-            (false, false) => Ok(Self::Unset),
+            (false, _) => Self::rearm(disk).map(|()| Self::Unset),
         }
+    }
+
+    /// Lets the flag act at the next start, also after an earlier one has acted.
+    ///
+    /// # Errors
+    /// Those of the disk.
+    pub fn rearm(disk: &impl Disk) -> Result<(), LogError> {
+        if file_exists(disk, FORCE_MARKER)? {
+            disk.remove(FORCE_MARKER)?;
+            disk.sync_dir()?;
+        }
+        Ok(())
     }
 }
 

@@ -21,6 +21,8 @@ pub struct Hello {
     pub member: u64,
     /// `storage.directory` is 0 if the receiver may not be a member.
     pub storage: StorageId,
+    /// Random for each start; 0 from older versions. Two copies may have the same incarnation.
+    pub process: u64,
     /// Proves the directory to the receiver. Invalid if the sender does not know the receiver's.
     pub proof: u128,
     /// The index of the last entry in its log.
@@ -83,11 +85,14 @@ pub enum PeerRefusal {
     )]
     Outdated,
     /// It is a copy, or the connection of its previous process has not timed out yet.
-    #[error(
-        "another process of this member is connected: if this data directory is a copy, stop its \
-         server"
-    )]
+    #[error("another process of this member is still connected")]
     Duplicate,
+    /// The connected process has responded after this one had called.
+    #[error(
+        "another process of this member runs, so this data directory is a copy: add a new member \
+         with an empty directory instead"
+    )]
+    RunningCopy,
     /// Its log ends before an entry that it has acknowledged.
     #[error(
         "the data directory has lost acknowledged entries: this member has acknowledged \
@@ -113,7 +118,10 @@ impl PeerRefusal {
             Self::Duplicate => 423,
             Self::Unknown { .. } => Self::UNKNOWN,
             Self::Removed { .. } => Self::REMOVED,
-            Self::OtherDirectory | Self::Outdated | Self::LogTruncated { .. } => Self::OUTDATED,
+            Self::OtherDirectory
+            | Self::Outdated
+            | Self::RunningCopy
+            | Self::LogTruncated { .. } => Self::OUTDATED,
         }
     }
 }

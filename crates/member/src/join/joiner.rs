@@ -263,7 +263,7 @@ impl Joiner {
             Ok(founders) => founders,
             Err(reason) => return Step::Wait(reason),
         };
-        if is_listening {
+        if is_listening && !planted!(FormsWithoutListening) {
             return Step::Wait(WaitReason::Starting);
         }
         if self.settings.backup == BackupPolicy::Unused {

@@ -22,7 +22,8 @@ pub fn member_status(
             cluster,
             member,
             members: store.members().keys().copied().collect(),
-            has_leader: view.consensus.status().leader.is_some(),
+            has_leader: view.active_leader(member).is_some(),
+            log_end: view.consensus.log_end(),
             has_removed_caller: caller.is_some_and(|id| store.removed().contains(&id)),
         },
     }

@@ -41,10 +41,12 @@ pub enum Standing {
         member: u64,
         /// The ids of all members, according to its state.
         members: Vec<u64>,
-        /// Whether it knows a leader.
+        /// Whether it leads, or hears a leader.
         has_leader: bool,
         /// In a response: the caller is a member that its cluster has removed.
         has_removed_caller: bool,
+        /// Term and index of its last log entry; zeros if it is in quarantine.
+        log_end: (u64, u64),
     },
 }
 
@@ -102,6 +104,7 @@ impl ServerStatus {
                 members,
                 has_leader,
                 has_removed_caller,
+                log_end,
             } => {
                 out.u8(2);
                 out.u64(*cluster);
@@ -110,6 +113,8 @@ impl ServerStatus {
                 members.iter().for_each(|id| out.u64(*id));
                 out.bool(*has_leader);
                 out.bool(*has_removed_caller);
+                out.u64(log_end.0);
+                out.u64(log_end.1);
             }
         }
         out
@@ -140,6 +145,7 @@ impl ServerStatus {
                         .collect::<Result<_, _>>()?,
                     has_leader: read.bool()?,
                     has_removed_caller: read.bool()?,
+                    log_end: (read.u64()?, read.u64()?),
                 },
                 _ => return Err(DecodeError::Bad("standing of a server")),
             },

@@ -1,9 +1,6 @@
 //! Why a server waits, in words for its operator.
 
-/// What to do about a cluster that has lost its quorum for good.
-pub const RECOVERY_ADVICE: &str = "Start the missing members. If their data is lost, run `quorate \
-    util recover` beside the surviving member with the highest Raft index: it continues alone, \
-    without the writes that only the lost members had, and empty servers join it";
+use super::recovery::RECOVERY_ADVICE;
 
 /// Why a server is not a member yet.
 #[allow(missing_docs, reason = "the texts say it")]
@@ -51,6 +48,8 @@ pub enum WaitReason {
     OtherCluster { ours: u64, theirs: u64 },
     #[error("the cluster does not admit this server yet: {0}")]
     Refused(String),
+    #[error("{0}")]
+    NoRoom(String),
     #[error("all servers are empty, but the backup location cannot be read: {0}")]
     BackupUnreadable(String),
     #[error(

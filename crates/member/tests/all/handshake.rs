@@ -27,7 +27,7 @@ fn with_new_member(test: impl FnOnce(&mut Handshake, MemberView<'_>)) {
         now: Now::default(),
     };
     test(
-        &mut Handshake::new(&identity, Vec::new(), MAX_UNKNOWN_PEERS as usize),
+        &mut Handshake::new(&identity, 1, Vec::new(), MAX_UNKNOWN_PEERS as usize),
         view,
     );
 }

@@ -145,6 +145,24 @@ impl MemberDir {
         self.identity.is_some() && !self.has_state
     }
 
+    /// Checks that the disk has room for a new member.
+    ///
+    /// # Errors
+    /// [`OpenError::NoRoom`], and those of the disk.
+    pub fn check_room(&self, config: &Config) -> Result<(), OpenError> {
+        let needed = u64::from(self.journal.segment_bytes) * SEGMENTS_NEEDED;
+        let free = self.disk.room_bytes().map_err(LogError::from)?;
+        if free < needed {
+            let (needed, free) = (needed >> 20, free >> 20);
+            let reason = format!("{needed} MiB are needed, and {free} are free");
+            return Err(OpenError::NoRoom(
+                config.data_dir.display().to_string(),
+                reason,
+            ));
+        }
+        Ok(())
+    }
+
     /// Creates the identity of the planned member and, for a new cluster, its initial state.
     ///
     /// # Errors
@@ -157,13 +175,7 @@ impl MemberDir {
             }
             other => other.into(),
         };
-        let needed = u64::from(self.journal.segment_bytes) * SEGMENTS_NEEDED;
-        let free = self.disk.room_bytes().map_err(LogError::from)?;
-        if free < needed {
-            let (needed, free) = (needed >> 20, free >> 20);
-            let reason = format!("{needed} MiB are needed, and {free} are free");
-            return Err(OpenError::NoRoom(path(), reason));
-        }
+        self.check_room(config)?;
         let (cluster, member) = (plan.cluster_id, plan.member_id);
         let identity = match self.identity.take() {
             Some(identity) if (identity.cluster, identity.member) != (cluster, member) => {

@@ -94,7 +94,7 @@ impl Admission {
         let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
         if logged.is_new((peer, refusal.clone()), REFUSAL_INTERVAL, Instant::now()) {
             let peer = peer.map(|peer| format!("{peer:x}"));
-            tracing::warn!(why = %refusal, peer, "refused the connection of a peer");
+            tracing::warn!(reason = %refusal, peer, "refused the connection of a peer");
         }
     }
 

@@ -31,6 +31,7 @@ const LAST_INDEX: HeaderName = HeaderName::from_static("x-quorate-last-index");
 /// Older versions do not send these.
 const TERM: HeaderName = HeaderName::from_static("x-quorate-term");
 const LINEAGE: HeaderName = HeaderName::from_static("x-quorate-lineage");
+const PROCESS: HeaderName = HeaderName::from_static("x-quorate-process");
 const DUPLEX: HeaderName = HeaderName::from_static("x-quorate-duplex");
 
 /// Writes a hello to the headers of a request or a response.
@@ -40,6 +41,7 @@ pub(super) fn write(hello: &Hello, headers: &mut HeaderMap) {
         (MEMBER, u128::from(hello.member)),
         (RECIPIENT, u128::from(hello.recipient)),
         (DIRECTORY, hello.storage.directory),
+        (PROCESS, u128::from(hello.process)),
         (PROOF, hello.proof),
         (INCARNATION, u128::from(hello.storage.incarnation)),
         (LAST_INDEX, u128::from(hello.last_index)),
@@ -69,6 +71,7 @@ pub(super) fn read(headers: &HeaderMap) -> Option<Hello> {
             directory: number(DIRECTORY)?,
             incarnation: number_64(INCARNATION)?,
         },
+        process: number_64(PROCESS).unwrap_or_default(),
         proof: number(PROOF).unwrap_or_default(),
         last_index: number_64(LAST_INDEX)?,
         term: number_64(TERM).unwrap_or_default(),
@@ -107,6 +110,7 @@ mod tests {
                 directory: u128::MAX,
                 incarnation: 7,
             },
+            process: 6,
             proof: 5,
             last_index: 10,
             term: 4,

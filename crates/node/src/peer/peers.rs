@@ -150,6 +150,8 @@ impl Peers {
         else {
             return;
         };
+        let sent = quorate_member::Monotonic(sent / 1_000_000);
+        self.admission.handshake().note_pong(member, sent);
         self.process.metrics().peers.round_trip(member, took);
         // The first versions did not send their time.
         if let Ok(theirs) = read.u64() {

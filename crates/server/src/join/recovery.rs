@@ -1,64 +1,75 @@
 //! The server's side of `quorate util recover` ([`crate::recover`]).
 
+use std::error::Error;
 use std::fs;
+use std::time::Duration;
 
-use quorate_member::handshake::FORCE_MARKER;
-use quorate_member::join::Standing;
+use quorate_member::handshake::ForceFlag;
+use quorate_member::join::{RecoveryRefusal, check_recovery};
+use quorate_net::tls::SECRETS_DIFFER;
 use quorate_node::Node;
+use quorate_node::disk::FsDisk;
 
 use super::probe::Round;
 use super::wait::blocking;
 use crate::config::Config;
-use crate::recover::{ACCEPTED, DONE, POLL_INTERVAL, REQUEST, RESULT};
+use crate::recover::{ACCEPTED, DONE, REQUEST, RESULT};
 use crate::restore;
 
-/// Waits for a request, and takes it.
+/// How often a member looks for a request.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Waits for a request that may act, and accepts it.
 pub(crate) async fn requested(config: &Config, node: &Node) {
     let path = &config.member.data_dir;
     // The request of a command that was interrupted while no member ran must not act much later.
     let _ = fs::remove_file(path.join(REQUEST));
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let (request, accepted) = (path.join(REQUEST), path.join(ACCEPTED));
         // Not on this thread, which runs Raft: the disk may stall.
-        let taken = tokio::task::spawn_blocking(|| {
-            request.exists() && fs::rename(request, accepted).is_ok()
-        });
-        if taken.await.unwrap_or(false) {
-            let Some(name) = find_other_cluster(node).await else {
-                return;
-            };
-            let text = format!(
-                "refused, and nothing was changed: {name} belongs to another cluster, which has a \
-                 leader. To join it, stop this server, and empty its data directory"
-            );
-            finish(config, &text);
+        let request = path.join(REQUEST);
+        if !tokio::task::spawn_blocking(move || request.exists())
+            .await
+            .unwrap_or(false)
+        {
+            continue;
         }
+        let reason = match check(node).await {
+            Ok(()) if config.member.force_new_cluster => {
+                "restart this server without --force-new-cluster first".to_owned()
+            }
+            Ok(()) => match accept(config) {
+                Ok(()) => return,
+                Err(error) => format!("cannot take the request: {error}"),
+            },
+            Err(refusal) => refusal.to_string(),
+        };
+        let config = config.clone();
+        blocking(move || refuse(&config, &reason)).await;
     }
 }
 
-/// The name of a server at `--join` whose cluster works, and is not this member's. Another survivor
-/// may have been recovered already, and have an address that this member's state lacks.
-async fn find_other_cluster(node: &Node) -> Option<String> {
-    let own = node.members().server_status(None).await;
-    let mut round = Round::begin(
-        node.peers().tls(),
-        &node.config().join_urls,
-        Vec::new(),
-        &own,
-    );
+/// Asks the other servers whether this member may be recovered. Another survivor may have been
+/// recovered already, and have an address that only `--join` leads to.
+pub(super) async fn check(node: &Node) -> Result<(), RecoveryRefusal> {
+    let (members, join_urls) = (node.members(), &node.config().join_urls);
+    let (own, recorded) = (members.server_status(None).await, members.peer_urls().await);
+    let mut round = Round::begin(node.peers().tls(), join_urls, recorded, &own);
+    let mut others = Vec::new();
     while let Some(probe) = round.next().await {
-        if let Standing::Member {
-            cluster,
-            has_leader: true,
-            ..
-        } = probe.status.standing
-            && cluster != node.cluster_id()
-        {
-            return Some(probe.status.name);
-        }
+        // Its own response may be newer than `own`.
+        others.extend(Some(probe.status).filter(|status| status.peer_urls != own.peer_urls));
     }
-    None
+    let mut failures = round.failures.iter();
+    let other_secret = failures.find(|(_, reason)| reason.contains(SECRETS_DIFFER));
+    check_recovery(&own, &others, other_secret.map(|(url, _)| &url[..]))
+}
+
+/// Fails if the command has withdrawn its request.
+fn accept(config: &Config) -> Result<(), Box<dyn Error>> {
+    let path = &config.member.data_dir;
+    ForceFlag::rearm(&FsDisk::open(path)?)?;
+    Ok(fs::rename(path.join(REQUEST), path.join(ACCEPTED))?)
 }
 
 /// Whether the next start must force a new cluster.
@@ -69,10 +80,14 @@ pub(crate) fn is_accepted(config: &Config) -> bool {
 /// Lets the new cluster continue the backup, and informs the command.
 pub(crate) async fn succeed(config: &Config, cluster_id: u64) {
     let mut text = format!(
-        "{DONE}: this member now is the cluster {cluster_id:x}, and empty servers join it. A server with data of the old cluster must be emptied first"
+        "{DONE}: this member now is the cluster {cluster_id:x}, and empty servers join it. A \
+         server with data of the old cluster must be emptied first"
     );
     if let Some(backup) = config.member.backup.clone() {
-        let begun = blocking(move || restore::begin_generation(&backup.location, cluster_id)).await;
+        let request = fs::read_to_string(config.member.data_dir.join(ACCEPTED));
+        let old_id = u64::from_str_radix(&request.unwrap_or_default(), 16).unwrap_or_default();
+        let begin = move || restore::begin_generation(&backup.location, old_id, cluster_id);
+        let begun = blocking(begin).await;
         if let Err(error) = begun {
             text += &format!(
                 ". The backup cannot continue in its location ({error}): choose an empty one"
@@ -82,15 +97,19 @@ pub(crate) async fn succeed(config: &Config, cluster_id: u64) {
     finish(config, &text);
 }
 
-/// Informs the command of the result.
-pub(crate) fn finish(config: &Config, text: &str) {
+/// Informs the command that its request has no effect.
+pub(crate) fn refuse(config: &Config, reason: &str) {
+    finish(
+        config,
+        &format!("refused, and nothing was changed: {reason}"),
+    );
+}
+
+fn finish(config: &Config, text: &str) {
     let path = &config.member.data_dir;
     tracing::warn!("quorate util recover: {text}");
-    let removed = fs::remove_file(path.join(ACCEPTED));
-    // With the marker, the next request would be ignored as a flag that was left set.
-    if !config.member.force_new_cluster {
-        let _ = fs::remove_file(path.join(FORCE_MARKER));
-    }
+    let removed =
+        fs::remove_file(path.join(ACCEPTED)).or_else(|_| fs::remove_file(path.join(REQUEST)));
     let synced = removed.and_then(|()| fs::File::open(path)?.sync_all());
     if let Err(error) = synced.and_then(|()| fs::write(path.join(RESULT), format!("{text}\n"))) {
         tracing::error!(%error, "could not write the result of the recovery");

@@ -188,6 +188,12 @@ pub(crate) async fn wait(
     let mut logged: Vec<(String, Instant)> = Vec::new();
     loop {
         let (mut step, failures) = server.round(config, tls).await;
+        // The cluster must not count on a server that cannot create its files.
+        if matches!(step, Step::Apply(..) | Step::Survey | Step::Record(Some(_)))
+            && let Err(error) = dir.check_room(&config.member)
+        {
+            step = Step::Wait(WaitReason::NoRoom(error.to_string()));
+        }
         let reason = loop {
             step = match step {
                 Step::Wait(reason) => break reason,

@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use quorate_testkit::{Member, Port, Signal, cluster, http, program, run, server, wait_until};
+use quorate_testkit::damage::copy_data;
+use quorate_testkit::{
+    Member, Output, Port, Signal, cluster, http, program, run, server, wait_until,
+};
 use serde_json::json;
 
 const SECRET: &str = "this secret is only for tests, and long enough";
@@ -74,6 +77,12 @@ fn wipe(server: &mut Member) {
     fs::remove_dir_all(server.data_dir()).expect("a data directory");
 }
 
+fn recover(server: &Member) -> Output {
+    run(program("quorate")
+        .args(["util", "recover"])
+        .env("ETCD_DATA_DIR", server.data_dir()))
+}
+
 fn header(server: &Member, field: &str) -> u64 {
     let status = server.call("maintenance/status", json!({}));
     status["header"][field]
@@ -138,11 +147,6 @@ fn a_wiped_server_replaces_its_member_and_no_write_is_lost() {
 fn two_empty_servers_form_no_cluster_and_one_command_recovers_the_third() {
     let mut servers = form::<3>(&["--election-timeout=500"]);
     let old_id = header(&servers[0], "cluster_id");
-    let recover = |server: &Member| {
-        run(program("quorate")
-            .args(["util", "recover"])
-            .env("ETCD_DATA_DIR", server.data_dir()))
-    };
     let refusal = recover(&servers[0]).failure();
     assert!(refusal.contains("has a leader"), "{refusal}");
     wait_complete(&mut servers);
@@ -157,6 +161,13 @@ fn two_empty_servers_form_no_cluster_and_one_command_recovers_the_third() {
     );
     servers[2].restart();
     wait_for_reason(&servers[1], "the cluster of q-2 has no quorum");
+    let error = servers[1]
+        .ctl(&["--command-timeout=1s", "get", "key"])
+        .failure();
+    assert!(
+        error.contains("the cluster of q-2 has no quorum"),
+        "{error}"
+    );
     let command = "quorate util recover";
     wait_until("advice in the status", || {
         servers[2]
@@ -182,6 +193,48 @@ fn two_empty_servers_form_no_cluster_and_one_command_recovers_the_third() {
     assert_eq!(servers[0].get("key").as_deref(), Some("value"));
 }
 
+/// JOIN-8.
+#[test]
+fn a_recovery_is_refused_beside_a_newer_log_or_another_secret() {
+    let mut servers = form::<5>(&["--election-timeout=500"]);
+    servers[3..].iter_mut().for_each(Member::restart);
+    servers[0].ctl(&["cluster", "resize", "5"]).success();
+    wait_complete(&mut servers);
+    servers[0].stop();
+    servers[1].put("key", "newer");
+    servers[1..].iter_mut().for_each(Member::kill);
+    servers[2..]
+        .iter_mut()
+        .for_each(|server| fs::remove_dir_all(server.data_dir()).unwrap());
+    fs::write(servers[1].path("secret"), SECRET.to_uppercase()).unwrap();
+    for server in &mut servers[..2] {
+        server.restart();
+    }
+    servers[0].process().wait_for_log("has another join secret");
+    let refusal = recover(&servers[0]).failure();
+    assert!(refusal.contains("has another join secret"), "{refusal}");
+    fs::write(servers[1].path("secret"), SECRET).unwrap();
+    let refusal = recover(&servers[0]).failure();
+    assert!(refusal.contains("q-1 has a newer log"), "{refusal}");
+    recover(&servers[1]).success();
+    assert_eq!(servers[1].get("key").as_deref(), Some("newer"));
+}
+
+/// HANDSHAKE-3.
+#[test]
+fn a_clone_stops_being_a_member_beside_its_original() {
+    let mut servers = form::<4>(&[]);
+    let id = header(&servers[2], "member_id");
+    // The copy has all entries, so no leader can notice that it lacks some.
+    wait_until("a write on all members", || servers[2].get("key").is_some());
+    copy_data(&servers[2].data_dir(), &servers[3].data_dir()).unwrap();
+    servers[3].restart();
+    wait_for_reason(&servers[3], "quoratectl cluster resize 4");
+    servers[2].restart();
+    wait_complete(&mut servers[..3]);
+    assert_eq!(header(&servers[2], "member_id"), id);
+}
+
 /// JOIN-2, JOIN-4, MEMBERSHIP-4.
 #[test]
 fn removed_servers_wait_until_the_size_grows_and_then_keep_their_old_data() {
@@ -191,13 +244,13 @@ fn removed_servers_wait_until_the_size_grows_and_then_keep_their_old_data() {
     servers[0].ctl(&["cluster", "resize", "4"]).success();
     wait_complete(&mut servers);
 
-    // The leader is the one to be removed.
+    // The one to be removed leads, and gets the command.
     let last = format!("{:x}", header(&servers[3], "member_id"));
     wait_until("another leader", || {
         let leader = servers.iter().find(|server| server.is_leader());
         leader.is_some_and(|leader| leader.ctl(&["move-leader", &last]).code == Some(0))
     });
-    servers[0].ctl(&["cluster", "resize", "3"]).success();
+    servers[3].ctl(&["cluster", "resize", "3"]).success();
     wait_for_reason(&servers[3], "has removed the member of this name");
     servers[3].restart();
     wait_for_reason(&servers[3], "has removed the member of this name");

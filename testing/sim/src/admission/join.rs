@@ -6,6 +6,8 @@
 
 use quorate_log::Identity;
 use quorate_member::Input;
+use quorate_member::handshake::ForceFlag;
+use quorate_member::join::check_recovery;
 use quorate_store::{MemberChange, Operation, Role};
 
 use super::clients::put;
@@ -25,10 +27,12 @@ const HEALING_MS: u64 = 60_000;
 /// Time in which a server would have joined, if it were allowed to, in milliseconds.
 const JOINING_MS: u64 = 8_000;
 
-const INCIDENTS: [fn(&mut Site); 11] = [
+const INCIDENTS: [fn(&mut Site); 13] = [
     Site::churn,
     Site::churn,
     Site::duplicate_live_member,
+    Site::clone_live_member,
+    Site::wipe_founders_beside_later_members,
     Site::wipe_beside_silent_founder,
     Site::move_all,
     Site::rename,
@@ -304,6 +308,12 @@ impl Site {
                 "JOIN-7: a quorum of disks has survived, but there is no leader\n{}",
                 self.describe()
             );
+            let applied = self.hosts[survivor].member().state_machine.applied().0;
+            let survivor = self.first_recoverable(history);
+            assert!(
+                self.hosts[survivor].member().consensus().last_index() >= applied,
+                "JOIN-8: host {survivor} is recovered without the writes of another survivor"
+            );
             self.force(survivor);
         }
         // The data of an abandoned cluster stays until the operator deletes it.
@@ -318,12 +328,25 @@ impl Site {
         self.resize(self.size);
     }
 
+    /// The operator tries the members of a cluster in any order, until one does not refuse.
+    fn first_recoverable(&mut self, history: u64) -> usize {
+        let mut running = self.shuffled_servers();
+        running.retain(|index| self.hosts[*index].process.is_some());
+        let statuses = Vec::from_iter(running.iter().map(|index| self.status(*index, None)));
+        let mut candidates = running.into_iter().zip(&statuses);
+        let found = candidates.find(|(index, own)| {
+            self.hosts[*index].history == history && check_recovery(own, &statuses, None).is_ok()
+        });
+        found.expect("JOIN-8: all survivors refuse a recovery").0
+    }
+
     /// `quorate util recover`.
     fn force(&mut self, index: usize) {
         self.count("recovers");
         self.deployment.abandoned.insert(self.hosts[index].history);
         self.deployment.cluster = None;
         self.kill(index, self.now_ms);
+        ForceFlag::rearm(&self.hosts[index].node.disk).expect("an intact disk");
         self.hosts[index].node.force = Some(ForceRequest {
             despite_leader: false,
             leader_urls: Vec::new(),
@@ -350,6 +373,67 @@ impl Site {
         );
         let deleted = *self.rng.pick(&[original, twin]);
         self.delete(deleted);
+        self.heal();
+    }
+
+    /// A second server starts with a copy of a member's disk. Then the original restarts.
+    fn clone_live_member(&mut self) {
+        let original = self.shuffled_servers()[0];
+        let disk = self.hosts[original].node.disk.survivors(Crash::Clean);
+        if self.rng.one_in(2) {
+            // Both then have the same incarnation.
+            self.kill(original, self.now_ms);
+            self.step();
+            self.heal();
+        }
+        self.wait("HANDSHAKE-4: all members connect", |site| {
+            site.is_connected(site.cluster())
+        });
+        let seat = self.server(original).seat;
+        let clone = self.deploy(seat);
+        self.stats.tally.add(Fault::Clone, 1);
+        (self.hosts[clone].node.disk, self.hosts[clone].fate) = (disk, Fate::MayStop);
+        self.run_for(JOINING_MS);
+        assert!(
+            self.hosts[clone].process.is_none(),
+            "HANDSHAKE-3: a copy runs beside its original"
+        );
+        // After a long pause, the copy's server replaces it with a new id.
+        let starts_ms = self.now_ms + self.rng.below(6_000);
+        self.kill(original, starts_ms);
+        self.run_for(JOINING_MS);
+        let deleted = *self.rng.pick(&[original, clone]);
+        self.delete(deleted);
+        self.heal();
+    }
+
+    /// The three servers that `--join` lists lose their disks. The two others do not have the same
+    /// writes.
+    fn wipe_founders_beside_later_members(&mut self) {
+        self.resize(SEATS);
+        self.heal();
+        let (hosts, deployment) = (self.servers(), &mut self.deployment);
+        let founders = std::mem::replace(&mut deployment.founders, 3);
+        let has_dns_name = std::mem::take(&mut deployment.has_dns_name);
+        deployment.lists_only_founders = true;
+        let lagging = *self.rng.pick(&hosts[3..]);
+        self.kill(lagging, NEVER);
+        self.execute(self.cluster(), &put(2, 8));
+        self.run_for(500);
+        hosts[..3]
+            .iter()
+            .for_each(|index| _ = self.wipe_server(*index));
+        self.hosts[lagging].node.starts_ms = self.now_ms;
+        self.run_for(2 * JOINING_MS);
+        let running = self.hosts.iter().filter(|host| host.process.is_some());
+        assert!(
+            running.count() == 2,
+            "JOIN-1: founders have formed a cluster beside its members"
+        );
+        let deployment = &mut self.deployment;
+        (deployment.founders, deployment.has_dns_name) = (founders, has_dns_name);
+        deployment.lists_only_founders = false;
+        self.recover();
         self.heal();
     }
 

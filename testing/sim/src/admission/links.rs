@@ -290,6 +290,7 @@ impl Site {
         );
         let (handshake, view) = self.hosts[to.host].handshake(self.now_ms);
         handshake.note_alive(from, Some(view.now.monotonic));
+        handshake.note_pong(from, view.now.monotonic);
         while let Some((_, frame)) = frames.pop_front_if(|(at_ms, _)| *at_ms <= self.now_ms) {
             self.hosts[to.host]
                 .member_mut()
@@ -361,6 +362,7 @@ fn name(refusal: &PeerRefusal) -> &'static str {
         PeerRefusal::Removed { .. } => "refuses a removed member",
         PeerRefusal::OtherDirectory => "refuses another directory",
         PeerRefusal::Duplicate => "refuses a second process",
+        PeerRefusal::RunningCopy => "refuses a copy beside its original",
         PeerRefusal::Outdated => "refuses an old copy",
         PeerRefusal::LogTruncated { .. } => "refuses a truncated log",
     }

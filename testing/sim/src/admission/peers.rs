@@ -94,7 +94,7 @@ impl Site {
         (0..self.hosts.len()).filter(is_member).collect()
     }
 
-    fn is_connected(&self, history: u64) -> bool {
+    pub(super) fn is_connected(&self, history: u64) -> bool {
         let members = self.members(history);
         members.iter().all(|index| {
             let host = &self.hosts[*index];
@@ -248,6 +248,12 @@ impl Site {
     fn start_fresh_copy(&mut self, history: u64) -> u64 {
         let (index, spare) = (self.shuffled()[0], self.size);
         let copy = self.hosts[index].node.disk.survivors(Crash::Clean);
+        if self.rng.one_in(2) {
+            // Both then have the same incarnation.
+            self.kill(index, self.now_ms);
+            self.step();
+            self.settle(history);
+        }
         let copy_history = self.next_number();
         self.install(spare, copy, copy_history);
         self.hosts[spare].fate = Fate::MayStop;

@@ -100,12 +100,16 @@ impl Site {
                 (Some(_), false) => BackupPolicy::Wait,
                 (Some(_), true) => BackupPolicy::RestoreAfter(QUIET_MS),
             },
+            // Otherwise no member has to call first, and more faults hit the agreement.
+            listen_ms: if deployment.lists_only_founders {
+                3 * ROUND_MS
+            } else {
+                0
+            },
             name: self.server(index).name.clone(),
             peer_urls: vec![url(index)],
             addresses,
             round_ms: ROUND_MS,
-            // `--join` lists all seats, so no member has to call first.
-            listen_ms: 0,
         };
         self.note(format_args!(
             "host {index} waits as {}: {directory:?}",
@@ -114,7 +118,7 @@ impl Site {
         self.server(index).joiner = Some(Joiner::new(settings, directory, self.rng.next()));
     }
 
-    fn status(&mut self, index: usize, caller: Option<&ServerStatus>) -> ServerStatus {
+    pub(super) fn status(&mut self, index: usize, caller: Option<&ServerStatus>) -> ServerStatus {
         if let Some(joiner) = &self.server(index).joiner {
             return joiner.status();
         }
@@ -128,6 +132,9 @@ impl Site {
         let hosts = self.hosts.iter().enumerate();
         let hosts = hosts.filter_map(|(index, host)| Some((host.server.as_ref()?.seat, index)));
         let mut hosts = Vec::from_iter(hosts);
+        if self.deployment.lists_only_founders {
+            hosts.retain(|(seat, _)| *seat < self.deployment.founders);
+        }
         if self.deployment.is_dns_faulty {
             hosts.retain(|_| !self.rng.one_in(6));
         }

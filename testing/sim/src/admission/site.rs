@@ -43,6 +43,8 @@ pub(super) struct Deployment {
     pub(super) founders: usize,
     /// Whether `--join` is one DNS name instead of a list.
     pub(super) has_dns_name: bool,
+    /// Whether that list lacks the servers that were added later.
+    pub(super) lists_only_founders: bool,
     /// Whether DNS responses may be stale or incomplete.
     pub(super) is_dns_faulty: bool,
     /// The state in the backup location, and until when a cluster writes there.
@@ -319,6 +321,7 @@ impl Site {
     }
 
     pub(super) fn start(&mut self, index: usize) {
+        let process = self.now_ms << 8 | index as u64;
         let host = &mut self.hosts[index];
         let is_new = has_no_state(&host.node.disk).expect("an intact disk");
         host.node.counter = 0;
@@ -335,7 +338,7 @@ impl Site {
             Vec::new()
         };
         let max_unknown_peers = 1 + self.rng.below(3) as usize;
-        let mut handshake = Handshake::new(&identity, initial_peers, max_unknown_peers);
+        let mut handshake = Handshake::new(&identity, process, initial_peers, max_unknown_peers);
         let name = host
             .server
             .as_ref()

@@ -1,0 +1,83 @@
+//! Decides whether a member may continue alone after its cluster has lost the quorum.
+
+use quorate_planted::planted;
+
+use super::messages::{ServerStatus, Standing};
+
+/// What to do about a cluster that has lost its quorum for good.
+pub const RECOVERY_ADVICE: &str = "Start the missing members. If their data is lost, run `quorate \
+    util recover` beside a surviving member: it continues alone, without the writes that only the \
+    lost members had, and empty servers join it";
+
+/// Why `quorate util recover` must not act on a member.
+#[allow(missing_docs, reason = "the texts say it")]
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+pub enum RecoveryRefusal {
+    #[error("{0} has a leader, so the cluster works")]
+    HasLeader(String),
+    #[error(
+        "{0} belongs to another cluster, which has a leader. To join it, stop this server, and \
+         empty its data directory"
+    )]
+    OtherCluster(String),
+    #[error(
+        "the server at {0} has another join secret, so its cluster may work. Give both the same \
+         --join-secret-file, or stop that server"
+    )]
+    OtherSecret(String),
+    #[error(
+        "{0} has a newer log than this member. If the missing members are lost, run `quorate util \
+         recover` beside {0}"
+    )]
+    NewerLog(String),
+}
+
+/// JOIN-8. `others` are the responses of one round, and `other_secret` is the URL of a server that
+/// did not respond because the secrets differ.
+///
+/// # Errors
+/// [`RecoveryRefusal`].
+///
+/// # Panics
+/// If `own` is not the status of a member.
+pub fn check_recovery(
+    own: &ServerStatus,
+    others: &[ServerStatus],
+    other_secret: Option<&str>,
+) -> Result<(), RecoveryRefusal> {
+    let Standing::Member {
+        cluster: own_cluster,
+        log_end: own_end,
+        ..
+    } = own.standing
+    else {
+        panic!("only a member is recovered");
+    };
+    let mut newest = (own_end, None);
+    for ServerStatus { name, standing, .. } in [own].into_iter().chain(others) {
+        let Standing::Member {
+            cluster,
+            has_leader,
+            log_end,
+            ..
+        } = *standing
+        else {
+            continue;
+        };
+        match (cluster == own_cluster, has_leader) {
+            (true, true) => return Err(RecoveryRefusal::HasLeader(name.clone())),
+            (false, true) => return Err(RecoveryRefusal::OtherCluster(name.clone())),
+            // As in an election: the newer log has every committed entry of the older one.
+            (true, false) if log_end > newest.0 => newest = (log_end, Some(name)),
+            (_, false) => {}
+        }
+    }
+    match (
+        other_secret,
+        newest.1.filter(|_| !planted!(RecoversOlderLog)),
+    ) {
+        (Some(url), _) => Err(RecoveryRefusal::OtherSecret(url.to_owned())),
+        (None, Some(name)) => Err(RecoveryRefusal::NewerLog(name.clone())),
+        (None, None) => Ok(()),
+    }
+}
