@@ -134,8 +134,11 @@ impl BackupWorld {
         let revision = |index| history.entry(index).revision;
         let oldest = revision(history.index_at(self.oldest_ms()));
         let periods = self.promises.iter();
-        let periods =
-            periods.map(|(first, (last, _))| revision(*first).max(oldest)..=revision(*last));
+        // The revision of a copy is restored from the log before it, which a clone may have written
+        // (decision 014).
+        let skipped = u64::from(self.bucket.borrow().has_clone);
+        let periods = periods
+            .map(|(first, (last, _))| (revision(*first) + skipped).max(oldest)..=revision(*last));
         let mut revisions = Vec::from_iter(periods.flatten());
         revisions.sort_unstable();
         revisions.dedup();
