@@ -92,6 +92,23 @@ fn invalid_values_are_refused_with_their_name() {
             "migration.from=a,migration.existingSecret=b,migration.copyUsers=true",
             "auth.rbac",
         ),
+        (
+            "migration.from=a,migration.copyUsers=true",
+            "needs migration.existingSecret",
+        ),
+        (
+            "fullnameOverride=a-name-of-47-characters-leaves-no-room-for-pods",
+            "too long",
+        ),
+        (
+            "auth.rbac.enabled=false,auth.rbac.rootPassword=a",
+            "but a password is set",
+        ),
+        ("auth.tls.clientCertAuth=true", "would not be checked"),
+        (
+            "auth.tls.enabled=true,auth.client.enableAuthentication=true",
+            "would not be checked",
+        ),
     ] {
         assert_contains(
             &helm(&["template", CHART, "--set", values]).failure(),
