@@ -45,7 +45,7 @@ groups:
           summary: "{{ $labels.job }}: round trips from {{ $labels.instance }} to member {{ $labels.To }} take {{ $value }} s"
           action: Check the network between these members.
       - alert: QuorateClocksDiffer
-        expr: abs(quorate_clock_drift_seconds) > 1
+        expr: abs(quorate_clock_drift_seconds{job=~".*(etcd|quorate).*"}) > 1
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -141,14 +141,14 @@ groups:
           summary: "{{ $labels.job }}: {{ $labels.instance }} will reach its quota within four hours"
           action: Find the prefix that grows, and the client that writes it.
       - alert: QuorateDiskFull
-        expr: quorate_disk_short == 1
+        expr: quorate_disk_short{job=~".*(etcd|quorate).*"} == 1
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }}: the disk of {{ $labels.instance }} is full"
           action: Writes are refused until there is space. Free some, and the member resumes by itself.
       - alert: QuorateDiskStalls
-        expr: increase(quorate_disk_stalls_total[30m]) > 0
+        expr: increase(quorate_disk_stalls_total{job=~".*(etcd|quorate).*"}[30m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: the disk of {{ $labels.instance }} completed no write for an election timeout"
@@ -157,34 +157,40 @@ groups:
   - name: quorate-state
     rules:
       - alert: QuorateMemberQuarantined
-        expr: quorate_quarantined == 1
+        expr: quorate_quarantined{job=~".*(etcd|quorate).*"} == 1
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }}: the state of {{ $labels.instance }} is not trusted, so it serves no clients"
           action: It takes over the state of another member by itself. If that does not happen, its log says what is missing.
       - alert: QuorateCorruptionRepaired
-        expr: increase(quorate_values_repaired_total[1h]) + increase(quorate_states_rebuilt_total[1h]) > 0
+        expr: |
+          increase(quorate_values_repaired_total{job=~".*(etcd|quorate).*"}[1h])
+            + increase(quorate_states_rebuilt_total{job=~".*(etcd|quorate).*"}[1h]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: {{ $labels.instance }} found corrupt data and repaired it from another member"
           action: Nothing is lost, but its disk or memory is probably faulty. Replace them soon.
       - alert: QuorateCertificateExpires
-        expr: quorate_certificate_expiry_timestamp_seconds - time() < 30 * 24 * 3600
+        expr: |
+          quorate_certificate_expiry_timestamp_seconds{job=~".*(etcd|quorate).*"} - time()
+            < 30 * 24 * 3600
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: the certificate --{{ $labels.flag }} of {{ $labels.instance }} expires within 30 days"
           action: Replace the file; from a file of authorities, remove those that are no longer used. The member reads it again by itself.
       - alert: QuorateBackupOld
-        expr: time() - max by (job) (quorate_backup_timestamp_seconds and quorate_backup_enabled == 1) > 5 * 60
+        expr: |
+          time() - max by (job) (quorate_backup_timestamp_seconds{job=~".*(etcd|quorate).*"}
+            and quorate_backup_enabled{job=~".*(etcd|quorate).*"} == 1) > 5 * 60
         for: 10m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }}: the last backup is older than 15 minutes"
           action: Run `quoratectl backup status`, which prints the cause.
       - alert: QuorateBackupFailing
-        expr: max by (job) (quorate_backup_failing) == 1
+        expr: max by (job) (quorate_backup_failing{job=~".*(etcd|quorate).*"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -33,7 +33,7 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  {{- /* The rules that select jobs by name get that of this release. */}}
+  {{- /* The rules select only the job of this release. */}}
   {{- .Files.Get "files/alerts.yaml" | replace `job=~".*(etcd|quorate).*"` (printf "job=%q" $job) | fromYaml | toYaml | nindent 2 }}
 {{- end }}
 

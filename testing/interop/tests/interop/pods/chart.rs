@@ -6,6 +6,7 @@ use std::process::Command;
 use quorate_testkit::{Output, run};
 use quorate_tools::needs::{HELM, needs};
 use quorate_tools::workspace::root;
+use regex::Regex;
 
 use super::release::CHART;
 use super::sandbox::IMAGE;
@@ -191,5 +192,9 @@ fn all_alerts_select_the_job_of_the_service_monitor() {
         objects.matches(" alert: ").count(),
         alerts.matches(" alert: ").count()
     );
+    let metrics = Regex::new(r"\b(?:etcd|grpc_server|quorate)_[a-z_]+(\{\s*job=)?").unwrap();
+    for metric in metrics.captures_iter(&alerts) {
+        assert!(metric.get(1).is_some(), "{} selects no job", &metric[0]);
+    }
     assert_contains(&objects, &["quorate.json: \"{", "panels"]);
 }
