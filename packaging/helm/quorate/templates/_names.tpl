@@ -57,6 +57,11 @@ labels:
 {{ include "quorate.tls" . | empty | ternary "http" "https" }}
 {{- end }}
 
+{{/* Without quotes, `off` is `false` in YAML. */}}
+{{- define "quorate.console" -}}
+{{ .Values.console | default "off" }}
+{{- end }}
+
 {{/* The label `job` in Prometheus. The alerts and the dashboard look for "quorate" in it. */}}
 {{- define "quorate.prometheusJob" -}}
 quorate/{{ .Release.Namespace }}/{{ include "quorate.fullname" . }}

@@ -13,7 +13,7 @@
   "ETCD_ADVERTISE_CLIENT_URLS" (print $scheme "://" $host ":" (include "quorate.clientPort" .))
   "ETCD_INITIAL_ADVERTISE_PEER_URLS" (print "https://" $host ":" (include "quorate.peerPort" .))
   "ETCD_SHUTDOWN_WAIT" (print (sub .Values.terminationGracePeriodSeconds 10) "s")
-  "ETCD_CONSOLE" .Values.console
+  "ETCD_CONSOLE" (include "quorate.console" .)
   "ETCD_AUTO_COMPACTION_MODE" .Values.autoCompactionMode
   "ETCD_AUTO_COMPACTION_RETENTION" (toJson .Values.autoCompactionRetention | trimAll "\"")
   "ETCDCTL_ENDPOINTS" (print $scheme "://" (empty $tls | ternary "127.0.0.1:2379" (print $host ":" (include "quorate.clientPort" .))))

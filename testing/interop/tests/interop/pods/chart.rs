@@ -160,6 +160,14 @@ fn the_values_of_bitnami_take_effect() {
 }
 
 #[test]
+fn the_console_is_off_also_if_yaml_makes_that_a_boolean() {
+    for values in ["console=off", "console=false"] {
+        let setting = "{name: ETCD_CONSOLE, value: \"off\"}";
+        assert_contains(&render("statefulset", values), &[setting]);
+    }
+}
+
+#[test]
 fn cert_manager_issues_the_secret_that_the_pods_mount() {
     let secrets = render("secrets", EVERYTHING);
     let hosts = [
