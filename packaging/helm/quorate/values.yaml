@@ -1,11 +1,23 @@
 # docs/guide/helm.md explains how to use these values. Those that Bitnami's chart of etcd has as
-# well have the same names. Other values of that chart are accepted, and have no effect.
+# well have the same names. Its networkPolicy.enabled and persistence.existingClaim are refused. Its
+# other values are accepted, and have no effect.
+
+# Shared with a parent chart.
+global:
+  # Replaces image.registry.
+  imageRegistry: ""
+  # Added to image.pullSecrets.
+  imagePullSecrets: []
+  # The first replaces persistence.storageClass, and the second is its default.
+  storageClass: ""
+  defaultStorageClass: ""
 
 # The number of members, 1 to 9. Change it with `helm upgrade`, never with `kubectl scale`.
 replicaCount: 3
 
 image:
-  # No image is published: packaging/image.sh builds one with this name.
+  # No image is published: packaging/image.sh builds one with this name. A registry replaces
+  # `localhost`.
   registry: ""
   repository: localhost/quorate
   # Default: the version of the chart.

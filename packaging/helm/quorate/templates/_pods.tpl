@@ -7,10 +7,10 @@ enableServiceLinks: false
 {{- if .Values.podSecurityContext.enabled }}
 securityContext: {{ omit .Values.podSecurityContext "enabled" | toJson }}
 {{- end }}
-{{- with .Values.image.pullSecrets }}
+{{- with concat (.Values.global.imagePullSecrets | default list) .Values.image.pullSecrets }}
 imagePullSecrets:
   {{- range . }}
-  - name: {{ quote . }}
+  - {{ kindIs "map" . | ternary . (dict "name" .) | toJson }}
   {{- end }}
 {{- end }}
 {{- range $key := list "nodeSelector" "tolerations" "priorityClassName" }}
@@ -22,7 +22,10 @@ imagePullSecrets:
 
 {{- define "quorate.container" -}}
 {{- $image := .Values.image -}}
-{{- $repository := list $image.registry $image.repository | compact | join "/" -}}
+{{- $repository := $image.repository -}}
+{{- with .Values.global.imageRegistry | default $image.registry -}}
+{{- $repository = print . "/" (trimPrefix "localhost/" $repository) -}}
+{{- end -}}
 image: {{ print $repository ":" ($image.tag | default .Chart.AppVersion) | quote }}
 imagePullPolicy: {{ $image.pullPolicy }}
 resources: {{ toJson .Values.resources }}

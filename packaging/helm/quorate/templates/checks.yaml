@@ -29,3 +29,9 @@
 {{- fail "migration.copyUsers copies etcd's root: set auth.rbac.existingSecret to the Secret with its password" }}
 {{- end }}
 {{- end }}
+{{- if (.Values.networkPolicy).enabled }}
+{{- fail "this chart creates no NetworkPolicy: create your own, as docs/guide/helm.md describes, and set networkPolicy.enabled=false" }}
+{{- end }}
+{{- if .Values.persistence.existingClaim }}
+{{- fail "persistence.existingClaim is not supported, because each member needs its own claim: remove it. To copy the data of etcd, set migration.from" }}
+{{- end }}

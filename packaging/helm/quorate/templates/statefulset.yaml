@@ -170,7 +170,7 @@ spec:
         accessModes: {{ empty .accessMode | ternary .accessModes (list .accessMode) | toJson }}
         resources:
           requests: {storage: {{ quote .size }}}
-        {{- with .storageClass }}
+        {{- with coalesce $.Values.global.storageClass .storageClass $.Values.global.defaultStorageClass }}
         storageClassName: {{ eq . "-" | ternary "" . | quote }}
         {{- end }}
         {{- with .selector }}

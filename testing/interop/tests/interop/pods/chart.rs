@@ -105,6 +105,8 @@ fn invalid_values_are_refused_with_their_name() {
             "auth.rbac.enabled=false,auth.rbac.rootPassword=a",
             "but a password is set",
         ),
+        ("networkPolicy.enabled=true", "creates no NetworkPolicy"),
+        ("persistence.existingClaim=a", "its own claim"),
         ("auth.tls.clientCertAuth=true", "would not be checked"),
         (
             "auth.tls.enabled=true,auth.client.enableAuthentication=true",
@@ -156,6 +158,26 @@ fn the_values_of_bitnami_take_effect() {
     assert_contains(&set, &["ETCD_ROOT_PASSWORD_FILE"]);
     for open in ["auth.rbac.create=false", "auth.rbac.enabled=false"] {
         assert!(!render("statefulset", open).contains("PASSWORD"), "{open}");
+    }
+}
+
+#[test]
+fn global_values_have_the_precedence_that_bitnami_gives_them() {
+    let image = "global.imageRegistry=mirror,image.registry=other,\
+        global.imagePullSecrets[0]=a,global.imagePullSecrets[1].name=b,image.pullSecrets={c}";
+    for file in ["statefulset", "resize"] {
+        let secrets = [r#"{"name":"a"}"#, r#"{"name":"b"}"#, r#"{"name":"c"}"#];
+        let object = render(file, image);
+        assert_contains(&object, &secrets);
+        assert_contains(&object, &["image: \"mirror/quorate:"]);
+    }
+    for classes in [
+        "global.defaultStorageClass=used",
+        "global.defaultStorageClass=other,persistence.storageClass=used",
+        "global.storageClass=used,persistence.storageClass=other",
+    ] {
+        let set = render("statefulset", classes);
+        assert_contains(&set, &["storageClassName: \"used\""]);
     }
 }
 
