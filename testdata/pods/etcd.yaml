@@ -13,7 +13,11 @@ spec:
 ---
 apiVersion: apps/v1
 kind: StatefulSet
-metadata: {name: old}
+# As in the release `old` of Bitnami's chart.
+metadata:
+  name: old
+  labels: {helm.sh/chart: etcd-12.0.18}
+  annotations: {meta.helm.sh/release-name: old}
 spec:
   serviceName: old
   selector:

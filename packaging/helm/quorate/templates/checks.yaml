@@ -1,8 +1,18 @@
-{{- /* The rules between values, which the schema cannot express. This creates no object. */ -}}
+{{- /* The rules that the schema cannot express. This creates no object. */ -}}
+{{- $name := include "quorate.fullname" . }}
+{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
+{{- /* Quorate's objects lack this label, also under the alias etcd. */}}
+{{- $isEtcd := dig "labels" "helm.sh/chart" "" .metadata | regexMatch "^etcd-[0-9]" }}
+{{- $isOfRelease := eq (dig "annotations" "meta.helm.sh/release-name" "" .metadata) $.Release.Name }}
+{{- /* Helm would delete one of another name. Only a parent chart can keep both. */}}
+{{- if and $isEtcd (or (eq .metadata.name $name) (and $isOfRelease $.Chart.IsRoot)) }}
+{{- fail (printf "the StatefulSet %s runs etcd, which this would take offline: install Quorate under another name, with migration.from. See \"Migrate from etcd\" in docs/guide/helm.md" .metadata.name) }}
+{{- end }}
+{{- end }}
 {{- if eq (base .Values.image.repository) "etcd" }}
 {{- fail (printf "%s is an image of etcd: set image.registry, image.repository and image.tag to one of Quorate" .Values.image.repository) }}
 {{- end }}
-{{- if gt (len (include "quorate.fullname" .)) 46 }}
+{{- if gt (len $name) 46 }}
 {{- fail "the name is too long for the names of pods and Jobs: set fullnameOverride to at most 46 characters" }}
 {{- end }}
 {{- with include "quorate.tls" . | fromYaml }}

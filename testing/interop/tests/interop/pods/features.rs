@@ -103,6 +103,10 @@ fn start_etcd(node: &Node) -> String {
 fn migrate(values: &str) -> String {
     let node = Node::start(Dns::Uncached);
     let etcdctl = start_etcd(&node);
+    for in_place in ["old", "other --set=fullnameOverride=old"] {
+        let refusal = node.try_run(&format!("helm upgrade --install {in_place} {CHART}"));
+        assert!(refusal.failure().contains("Migrate from etcd"));
+    }
     let source = "--set=migration.from=http://old:2379,migration.existingSecret=old";
     let release = Release::install(&node, &format!("{source} {values}"));
     node.run(&format!("{etcdctl} put during 2"));
