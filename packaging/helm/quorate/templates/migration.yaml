@@ -69,13 +69,20 @@ spec:
 {{- end }}
 
 {{- if .Values.migration.from }}
-{{- $pod := include "quorate.migrationPod" . }}
+{{- /*
+Each change of the values under `migration` gives the Job another name, and so replaces it. The pod
+of a Job cannot be changed, so a Job that exists keeps its pod, whatever happens to other values.
+*/}}
+{{- $suffix := print "-migration-" (toJson .Values.migration | sha256sum | trunc 6) }}
+{{- $job := lookup "batch/v1" "Job" .Release.Namespace (print (include "quorate.fullname" .) $suffix) }}
+{{- $pod := dig "metadata" "annotations" "quorate/pod" (include "quorate.migrationPod" .) $job }}
 apiVersion: batch/v1
 kind: Job
 metadata:
-  {{- /* The pod of a Job cannot be changed, so each step has another name, and replaces the last. */}}
-  {{- include "quorate.metadata" (list . (print "-migration-" (sha256sum $pod | trunc 6))) | nindent 2 }}
+  {{- include "quorate.metadata" (list . $suffix) | nindent 2 }}
     app.kubernetes.io/component: migration
+  annotations:
+    quorate/pod: {{ toJson $pod }}
 spec:
   # The copy runs until the next step. Each attempt of a cut-over interrupts the writes to etcd.
   backoffLimit: {{ eq .Values.migration.step "copy" | ternary 1000 3 }}

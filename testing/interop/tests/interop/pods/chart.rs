@@ -182,6 +182,17 @@ fn global_values_have_the_precedence_that_bitnami_gives_them() {
 }
 
 #[test]
+fn only_the_values_of_the_migration_rename_its_job() {
+    let name = |values| {
+        let job = render("migration", &format!("migration.from=a,{values}"));
+        let line = job.lines().find(|line| line.starts_with("  name: "));
+        line.unwrap().to_owned()
+    };
+    assert_eq!(name("image.tag=a"), name("image.tag=b"));
+    assert_ne!(name("migration.step=copy"), name("migration.step=cutOver"));
+}
+
+#[test]
 fn the_console_is_off_also_if_yaml_makes_that_a_boolean() {
     for values in ["console=off", "console=false"] {
         let setting = "{name: ETCD_CONSOLE, value: \"off\"}";

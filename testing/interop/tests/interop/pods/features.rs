@@ -117,6 +117,10 @@ fn migrate(values: &str) -> String {
     release.upgrade("--wait-for-jobs --set=migration.step=cutOver");
     node.try_run(&format!("{etcdctl} put late 0")).failure();
     release.ctl(0, "put after 3");
+    let jobs = || node.run("kubectl get jobs --output=jsonpath={.items[*].metadata.uid}");
+    let cut_over = jobs();
+    release.upgrade("--set=resources.requests.cpu=50m");
+    assert_eq!(jobs(), cut_over, "another value has repeated the step");
     node.run("kubectl delete statefulset old");
     release.upgrade("--wait-for-jobs --set=migration.step=confirmSwitch");
     release.upgrade("--set=migration.from=");
