@@ -38,20 +38,31 @@ securityContext: {{ omit .Values.containerSecurityContext "enabled" | toJson }}
 The variables with which quoratectl logs in as root. The Secret is optional, because a hook runs
 before the upgrade that creates it.
 */}}
-{{- define "quorate.clientEnv" -}}
+{{- define "quorate.loginEnv" -}}
 {{- with include "quorate.rootPassword" . | fromYaml }}
 - name: ROOT_PASSWORD
   valueFrom:
     secretKeyRef: {{ set . "optional" true | toJson }}
 - {name: ETCDCTL_USER, value: "root:$(ROOT_PASSWORD)"}
 {{- end }}
+{{- end }}
+
+{{/* The variables that name quoratectl's files for TLS, as a map. */}}
+{{- define "quorate.clientFiles" -}}
 {{- with include "quorate.tls" . | fromYaml }}
 {{- if .ca }}
-- {name: ETCDCTL_CACERT, value: "/etc/quorate/tls/{{ .ca }}"}
+ETCDCTL_CACERT: "/etc/quorate/tls/{{ .ca }}"
 {{- end }}
 {{- if .clientCertAuth }}
-- {name: ETCDCTL_CERT, value: "/etc/quorate/tls/{{ .cert }}"}
-- {name: ETCDCTL_KEY, value: "/etc/quorate/tls/{{ .key }}"}
+ETCDCTL_CERT: "/etc/quorate/tls/{{ .cert }}"
+ETCDCTL_KEY: "/etc/quorate/tls/{{ .key }}"
 {{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "quorate.clientEnv" -}}
+{{- include "quorate.loginEnv" . }}
+{{- range $variable, $file := include "quorate.clientFiles" . | fromYaml }}
+- {name: {{ $variable }}, value: {{ quote $file }}}
 {{- end }}
 {{- end }}

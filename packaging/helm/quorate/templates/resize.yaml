@@ -2,9 +2,28 @@
 Sets the size of the cluster before the StatefulSet changes.
 
 A rollback runs the hook as it was rendered for the older revision, so the template cannot know
-whether the cluster grows or shrinks. The command finds out: the ConfigMap still has the old size.
+what changes. The hook finds out from the ConfigMaps, which still describe the running revision.
 */ -}}
+{{- $name := include "quorate.fullname" . }}
 {{- $tls := include "quorate.tls" . | fromYaml }}
+# Variables for the hook of the next revision, which takes those whose keys match its own values.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "quorate.metadata" (list . "-resize") | nindent 2 }}
+data:
+  {{- /*
+  The command tolerates a cluster without a quorum only if ETCD_CLUSTER_SIZE equals the new size.
+  Growth needs that, too: the additional pods may be the members that the quorum lacks.
+  */}}
+  {{- range untilStep (int .Values.replicaCount) 10 1 }}
+  ETCD_CLUSTER_SIZE.{{ . }}: {{ quote . }}
+  {{- end }}
+  {{- /* A Secret that the running revision does not use may not exist yet. */}}
+  {{- range $variable, $file := include "quorate.clientFiles" . | fromYaml }}
+  {{ $variable }}.{{ $tls.name }}: {{ quote $file }}
+  {{- end }}
+---
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -33,10 +52,19 @@ spec:
             - --before-scaling
             - --timeout={{ .Values.resizeTimeout }}
           envFrom:
-            - configMapRef: {name: "{{ include "quorate.fullname" . }}-members", optional: true}
+            - configMapRef: {name: "{{ $name }}-members", optional: true}
           env:
             - {name: ETCDCTL_ENDPOINTS, value: $(MEMBER_URLS)}
-            {{- include "quorate.clientEnv" . | indent 12 }}
+            {{- include "quorate.loginEnv" . | indent 12 }}
+            {{- $keys := dict "ETCD_CLUSTER_SIZE" (int .Values.replicaCount) }}
+            {{- with $tls.name }}
+            {{- $keys = merge $keys (dict "ETCDCTL_CACERT" . "ETCDCTL_CERT" . "ETCDCTL_KEY" .) }}
+            {{- end }}
+            {{- range $variable, $suffix := $keys }}
+            - name: {{ $variable }}
+              valueFrom:
+                configMapKeyRef: {name: "{{ $name }}-resize", key: "{{ $variable }}.{{ $suffix }}", optional: true}
+            {{- end }}
       {{- with $tls }}
           volumeMounts:
             - {name: tls, mountPath: /etc/quorate/tls, readOnly: true}

@@ -58,7 +58,7 @@ fn a_single_member_with_client_certificates_grows_to_three() {
 
 /// Without that, no upgrade could repair the settings of a cluster that is down.
 #[test]
-fn only_a_change_of_size_needs_a_quorum() {
+fn only_shrinking_needs_a_quorum() {
     let node = Node::start(Dns::Uncached);
     let release = Release::install(&node, "--set=resizeTimeout=5s");
     release.lose_two_volumes_while_stopped();
@@ -75,6 +75,12 @@ fn only_a_change_of_size_needs_a_quorum() {
             .contains("pre-upgrade")
     );
     assert_eq!(node.get("statefulset quorate")["spec"]["replicas"], 3);
+    upgrade("--set=replicaCount=4").success();
+    assert_eq!(node.get("statefulset quorate")["spec"]["replicas"], 4);
+    // The hook of the second upgrade has `https` URLs, and neither hook has a certificate.
+    upgrade("--set=auth.tls.enabled=true,auth.tls.existingSecret=missing,auth.tls.caFilename=ca")
+        .success();
+    upgrade("--set=auth.tls.existingSecret=also-missing").success();
 }
 
 /// Starts etcd with a key, the user ann, and a password for root. Returns its `etcdctl`.
