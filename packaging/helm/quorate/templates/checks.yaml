@@ -9,6 +9,15 @@
 {{- fail (printf "the StatefulSet %s runs etcd, which this would take offline: install Quorate under another name, with migration.from. See \"Migrate from etcd\" in docs/guide/helm.md" .metadata.name) }}
 {{- end }}
 {{- end }}
+{{- /* The size is part of the data, and an installation has no running cluster to resize. */}}
+{{- if and .Release.IsInstall .Values.persistence.enabled }}
+{{- $size := lookup "v1" "ConfigMap" .Release.Namespace (print $name "-members") | dig "data" "ETCD_CLUSTER_SIZE" "0" | int }}
+{{- range until $size }}
+{{- if and (ne $size (int $.Values.replicaCount)) (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .)) }}
+{{- fail (printf "the claims data-%s-* have a cluster of size %d: install with replicaCount=%d, and then change it with helm upgrade. For an empty cluster, delete the claims" $name $size $size) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- if eq (base .Values.image.repository) "etcd" }}
 {{- fail (printf "%s is an image of etcd: set image.registry, image.repository and image.tag to one of Quorate" .Values.image.repository) }}
 {{- end }}

@@ -14,6 +14,8 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   {{- include "quorate.metadata" (list . "-members") | nindent 2 }}
+  # Records the size of the cluster on the volumes, for the next installation.
+  annotations: {helm.sh/resource-policy: keep}
 data:
   ETCD_CLUSTER_SIZE: {{ .Values.replicaCount | quote }}
   ETCD_JOIN: {{ join "," $peers | quote }}

@@ -36,7 +36,10 @@ fn a_parent_chart_reaches_it_by_the_names_of_bitnami() {
 
     let secrets = || node.run("kubectl get secrets app-etcd{,-join,-tls} -o jsonpath={..data}");
     let generated = secrets();
-    node.run("helm upgrade app ~/parent; helm uninstall app; helm install app ~/parent --no-hooks");
+    node.run("helm upgrade app ~/parent; helm uninstall app");
+    let resized = node.try_run("helm install app ~/parent --set=etcd.replicaCount=5");
+    assert!(resized.failure().contains("install with replicaCount=3"));
+    node.run("helm install app ~/parent --no-hooks");
     assert_eq!(secrets(), generated, "the volumes need the same secrets");
 }
 
