@@ -51,9 +51,43 @@ source: {{ empty .Values.auth.tls.certManager.issuerRef | ternary "chart" "cert-
 {{- concat $hosts .Values.auth.tls.extraHosts | toJson -}}
 {{- end }}
 
-{{/* The value that a Secret has in the cluster, or else a random one, in base64. */}}
-{{- define "quorate.keptOrRandom" -}}
+{{/* Not empty if `lookup` works. It does not in `helm template`, which Argo CD runs. */}}
+{{- define "quorate.isOnline" -}}
+{{- if lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}true{{ end -}}
+{{- end }}
+
+{{/* The value that a Secret has in the cluster, if any. Takes the context, and a name and a key. */}}
+{{- define "quorate.secretValue" -}}
 {{- $ := first . -}}
 {{- $secret := last . -}}
-{{- lookup "v1" "Secret" $.Release.Namespace $secret.name | dig "data" $secret.key (randAlphaNum 43 | b64enc) -}}
+{{- lookup "v1" "Secret" $.Release.Namespace $secret.name | dig "data" $secret.key "" | b64dec -}}
+{{- end }}
+
+{{/* Writes keys of a Secret. Takes the context, a suffix of the name, a type and a map. */}}
+{{- define "quorate.secret" -}}
+{{- $ := first . }}
+{{- $name := print (include "quorate.fullname" $) (index . 1) }}
+{{- $old := lookup "v1" "Secret" $.Release.Namespace $name }}
+{{- /* Helm replaces the object of a hook without checking who owns it. */}}
+{{- if and $old (ne (dig "metadata" "labels" "app.kubernetes.io/instance" "" $old) $.Release.Name) }}
+{{- fail (printf "the Secret %s does not belong to this release: name it as an existingSecret, or set fullnameOverride" $name) }}
+{{- end }}
+{{- $data := $old.data | default dict }}
+{{- range $key, $value := last . }}
+{{- $_ := set $data $key (b64enc $value) }}
+{{- end }}
+---
+apiVersion: v1
+kind: Secret
+type: {{ index . 2 }}
+metadata:
+  {{- include "quorate.metadata" (list $ (index . 1)) | nindent 2 }}
+  annotations:
+    {{- if include "quorate.isOnline" $ }}
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-weight: "-1"
+    {{- else }}
+    helm.sh/resource-policy: keep
+    {{- end }}
+data: {{ toJson $data }}
 {{- end }}

@@ -1,47 +1,31 @@
-{{- /* Volumes outlive a release, so the secrets that belong to their data do, too. */ -}}
+{{- /*
+Volumes outlive a release and are not rolled back, so the same holds for the secrets that belong to
+their data: hooks create them, and only if they are missing.
+*/ -}}
 {{- if not .Values.joinSecret.existingSecret }}
 {{- $secret := include "quorate.joinSecret" . | fromYaml }}
----
-apiVersion: v1
-kind: Secret
-metadata:
-  {{- include "quorate.metadata" (list . "-join") | nindent 2 }}
-  annotations: {helm.sh/resource-policy: keep}
-data:
-  {{ quote $secret.key }}: {{ include "quorate.keptOrRandom" (list . $secret) | quote }}
+{{- if not (include "quorate.secretValue" (list . $secret)) }}
+{{- include "quorate.secret" (list . "-join" "Opaque" (dict $secret.key (randAlphaNum 43))) }}
+{{- end }}
 {{- end }}
 
 {{- $password := include "quorate.rootPassword" . | fromYaml }}
 {{- if and $password (not .Values.auth.rbac.existingSecret) }}
----
-apiVersion: v1
-kind: Secret
-metadata:
-  {{- include "quorate.metadata" (list . "") | nindent 2 }}
-  annotations: {helm.sh/resource-policy: keep}
-data:
-  {{ $password.key }}: {{ .Values.auth.rbac.rootPassword | b64enc | default (include "quorate.keptOrRandom" (list . $password)) | quote }}
+{{- $old := include "quorate.secretValue" (list . $password) }}
+{{- $new := coalesce .Values.auth.rbac.rootPassword $old (randAlphaNum 43) }}
+{{- if ne $new $old }}
+{{- include "quorate.secret" (list . "" "Opaque" (dict $password.key $new)) }}
+{{- end }}
 {{- end }}
 
 {{- $tls := include "quorate.tls" . | fromYaml }}
 {{- $hosts := include "quorate.hosts" . | fromJsonArray }}
 {{- if eq (toString $tls.source) "chart" }}
----
-apiVersion: v1
-kind: Secret
-type: kubernetes.io/tls
-metadata:
-  {{- include "quorate.metadata" (list . "-tls") | nindent 2 }}
-  annotations: {helm.sh/resource-policy: keep}
-{{- with (lookup "v1" "Secret" .Release.Namespace $tls.name).data }}
-data: {{ toJson . }}
-{{- else }}
+{{- if not (include "quorate.secretValue" (list . $tls)) }}
 {{- $authority := genCA "Quorate CA" 3650 }}
 {{- $certificate := genSignedCert "quorate-member" (list "127.0.0.1") $hosts 3650 $authority }}
-data:
-  ca.crt: {{ b64enc $authority.Cert }}
-  tls.crt: {{ b64enc $certificate.Cert }}
-  tls.key: {{ b64enc $certificate.Key }}
+{{- $files := dict "ca.crt" $authority.Cert "tls.crt" $certificate.Cert "tls.key" $certificate.Key }}
+{{- include "quorate.secret" (list . "-tls" "kubernetes.io/tls" $files) }}
 {{- end }}
 {{- else if $tls.source }}
 ---

@@ -35,12 +35,24 @@ fn a_parent_chart_reaches_it_by_the_names_of_bitnami() {
     );
 
     let secrets = || node.run("kubectl get secrets app-etcd{,-join,-tls} -o jsonpath={..data}");
-    let generated = secrets();
-    node.run("helm upgrade app ~/parent; helm uninstall app");
+    let first = secrets();
+    node.run("helm upgrade app ~/parent");
+    assert_eq!(secrets(), first, "an upgrade has changed a secret");
+    node.run("helm upgrade app ~/parent --set=etcd.auth.rbac.rootPassword=new");
+    let changed = secrets();
+    assert_ne!(changed, first);
+    node.run("helm rollback app 1");
+    assert_eq!(secrets(), changed, "a rollback has changed a secret");
+
+    node.run("kubectl create secret generic other-join --from-literal=a=b");
+    let foreign = node.try_run(&format!("helm install a {CHART} --set=fullnameOverride=other"));
+    assert!(foreign.failure().contains("does not belong"));
+
+    node.run("helm uninstall app");
     let resized = node.try_run("helm install app ~/parent --set=etcd.replicaCount=5");
     assert!(resized.failure().contains("install with replicaCount=3"));
     node.run("helm install app ~/parent --no-hooks");
-    assert_eq!(secrets(), generated, "the volumes need the same secrets");
+    assert_eq!(secrets(), changed, "the volumes need the same secrets");
 }
 
 #[test]
