@@ -36,6 +36,13 @@
 {{- if and (or $rbac.rootPassword $rbac.existingSecret) $rbac.create (not (include "quorate.rootPassword" .)) }}
 {{- fail "auth.rbac.enabled=false turns authentication off, but a password is set: set auth.rbac.enabled=true" }}
 {{- end }}
+{{- /* The server drops it from its file, but clients get the password from a variable. */}}
+{{- with include "quorate.rootPassword" . | fromYaml }}
+{{- $password := and (not $rbac.existingSecret) $rbac.rootPassword | default (include "quorate.secretValue" (list $ .)) }}
+{{- if regexMatch "[\r\n]" $password }}
+{{- fail (printf "the password of root has a line break, so clients could not log in: remove it from auth.rbac.rootPassword or the Secret %s" .name) }}
+{{- end }}
+{{- end }}
 {{- $tls := include "quorate.tls" . | fromYaml }}
 {{- if and (or .Values.auth.tls.clientCertAuth .Values.auth.client.enableAuthentication) (not $tls.clientCertAuth) }}
 {{- fail "client certificates would not be checked: set auth.tls.enabled with auth.tls.clientCertAuth, or auth.client.secureTransport with auth.client.enableAuthentication" }}

@@ -105,6 +105,7 @@ fn invalid_values_are_refused_with_their_name() {
             "auth.rbac.enabled=false,auth.rbac.rootPassword=a",
             "but a password is set",
         ),
+        ("auth.rbac.rootPassword=a\n", "has a line break"),
         ("networkPolicy.enabled=true", "creates no NetworkPolicy"),
         ("persistence.existingClaim=a", "its own claim"),
         ("auth.tls.clientCertAuth=true", "would not be checked"),

@@ -47,6 +47,9 @@ fn a_parent_chart_reaches_it_by_the_names_of_bitnami() {
     node.run("kubectl create secret generic other-join --from-literal=a=b");
     let foreign = node.try_run(&format!("helm install a {CHART} --set=fullnameOverride=other"));
     assert!(foreign.failure().contains("does not belong"));
+    node.run("echo a | kubectl create secret generic line --from-file=etcd-root-password=/dev/stdin");
+    let line = node.try_run(&format!("helm install a {CHART} --set=auth.rbac.existingSecret=line"));
+    assert!(line.failure().contains("has a line break"));
 
     node.run("helm uninstall app");
     let resized = node.try_run("helm install app ~/parent --set=etcd.replicaCount=5");
