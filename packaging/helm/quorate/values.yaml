@@ -30,6 +30,9 @@ nameOverride: ""
 fullnameOverride: ""
 clusterDomain: cluster.local
 
+# Lets `helm template` and `--dry-run` generate secrets. They differ each time: never apply them.
+preview: false
+
 # The secret with which members recognise each other and encrypt their traffic.
 joinSecret:
   # Default: a generated Secret, which `helm uninstall` keeps.

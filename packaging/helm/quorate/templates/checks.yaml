@@ -61,3 +61,18 @@
 {{- if .Values.persistence.existingClaim }}
 {{- fail "persistence.existingClaim is not supported, because each member needs its own claim: remove it. To copy the data of etcd, set migration.from" }}
 {{- end }}
+{{- if not (or .Values.preview (include "quorate.isOnline" .)) }}
+{{- $missing := list }}
+{{- if not .Values.joinSecret.existingSecret }}
+{{- $missing = append $missing "joinSecret.existingSecret" }}
+{{- end }}
+{{- if and (include "quorate.rootPassword" .) (not (or $rbac.existingSecret $rbac.rootPassword)) }}
+{{- $missing = append $missing "auth.rbac.existingSecret" }}
+{{- end }}
+{{- if eq (toString $tls.source) "chart" }}
+{{- $missing = append $missing (print "auth." (.Values.auth.client.secureTransport | ternary "client" "tls") ".existingSecret") }}
+{{- end }}
+{{- with $missing }}
+{{- fail (printf "without access to Kubernetes, as in helm template and Argo CD, each rendering would replace the secrets: set %s. To only read the objects, set preview=true" (join " and " .)) }}
+{{- end }}
+{{- end }}

@@ -35,6 +35,7 @@ fn render(file: &str, values: &str) -> String {
         CHART,
         "--show-only",
         &file,
+        "--set=preview=true",
         "--set",
         values,
     ])
@@ -114,11 +115,20 @@ fn invalid_values_are_refused_with_their_name() {
             "would not be checked",
         ),
     ] {
-        assert_contains(
-            &helm(&["template", CHART, "--set", values]).failure(),
-            &[error],
-        );
+        let output = helm(&["template", CHART, "--set=preview=true", "--set", values]);
+        assert_contains(&output.failure(), &[error]);
     }
+}
+
+#[test]
+fn no_secret_is_generated_without_access_to_kubernetes() {
+    let template = |values| helm(&["template", CHART, "--set", values]);
+    let names = "set joinSecret.existingSecret and auth.rbac.existingSecret and \
+        auth.tls.existingSecret.";
+    assert_contains(&template("auth.tls.enabled=true").failure(), &[names]);
+    let values = "joinSecret.existingSecret=a,auth.rbac.rootPassword=b,\
+        auth.tls.enabled=true,auth.tls.certManager.issuerRef.name=c";
+    assert_eq!(template(values).success(), template(values).success());
 }
 
 #[test]
