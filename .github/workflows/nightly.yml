@@ -18,7 +18,8 @@ jobs:
       fail-fast: false
       matrix:
         task:
-          - interop
+          # The skipped tests need version 1 of control groups, and GitHub's runners have version 2.
+          - interop --skip pods::compose --skip pods::events --skip pods::features
           - packages
           - soak sim --minutes 60
           - soak fuzz --minutes 30
@@ -40,5 +41,5 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - run: cargo xtask setup ${{ matrix.task != 'interop' && 'ip' || '' }}
+      - run: cargo xtask setup ${{ !startsWith(matrix.task, 'interop') && 'ip' || '' }}
       - run: cargo xtask ${{ matrix.task }}
