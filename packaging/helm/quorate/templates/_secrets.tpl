@@ -56,7 +56,7 @@ source: {{ empty .Values.auth.tls.certManager.issuerRef | ternary "chart" "cert-
 {{- if lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}true{{ end -}}
 {{- end }}
 
-{{/* The value that a Secret has in the cluster, if any. Takes the context, and a name and a key. */}}
+{{/* The value that a Secret has in the cluster, if any. Takes the context and {name, key}. */}}
 {{- define "quorate.secretValue" -}}
 {{- $ := first . -}}
 {{- $secret := last . -}}

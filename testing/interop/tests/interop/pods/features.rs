@@ -45,10 +45,16 @@ fn a_parent_chart_reaches_it_by_the_names_of_bitnami() {
     assert_eq!(secrets(), changed, "a rollback has changed a secret");
 
     node.run("kubectl create secret generic other-join --from-literal=a=b");
-    let foreign = node.try_run(&format!("helm install a {CHART} --set=fullnameOverride=other"));
+    let foreign = node.try_run(&format!(
+        "helm install a {CHART} --set=fullnameOverride=other"
+    ));
     assert!(foreign.failure().contains("does not belong"));
-    node.run("echo a | kubectl create secret generic line --from-file=etcd-root-password=/dev/stdin");
-    let line = node.try_run(&format!("helm install a {CHART} --set=auth.rbac.existingSecret=line"));
+    node.run(
+        "echo a | kubectl create secret generic line --from-file=etcd-root-password=/dev/stdin",
+    );
+    let line = node.try_run(&format!(
+        "helm install a {CHART} --set=auth.rbac.existingSecret=line"
+    ));
     assert!(line.failure().contains("has a line break"));
 
     node.run("helm uninstall app");
