@@ -7,6 +7,7 @@ use alloc::borrow::Cow;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 
+use crate::map::Lifetime;
 use crate::{
     BytesError, ClusterTime, CorruptValue, Key, Revision, UnixMs, Value, ValueError, Values,
 };
@@ -258,6 +259,23 @@ pub(crate) struct Chain<V> {
     /// a pointer here.
     #[allow(clippy::box_collection)]
     older: Option<Box<VecDeque<V>>>,
+}
+
+impl<V: Versioned> Lifetime for Chain<V> {
+    fn is_live(&self) -> bool {
+        !self.newest.is_tombstone()
+    }
+
+    fn was_live(&self, revision: Revision) -> bool {
+        self.live_at(revision).is_some()
+    }
+
+    fn last_transition(&self) -> Revision {
+        let older = self.older.as_deref().into_iter().flatten().rev();
+        let alike =
+            older.take_while(|version| version.is_tombstone() == self.newest.is_tombstone());
+        alike.last().unwrap_or(&self.newest).revision()
+    }
 }
 
 impl<V: Versioned> Chain<V> {

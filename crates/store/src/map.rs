@@ -11,12 +11,16 @@
 //!     newer versions can skip it.
 //! MAP-3: a `SortedArray` stores the common prefix of its keys, and the next four bytes of each key
 //!     in one array, so that a search rarely loads the keys themselves.
+//! MAP-4: each block and group knows how many of its keys exist, and since which revision none was
+//!     created or deleted. So a count skips it, also after its keys were overwritten.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 use core::ops::Bound;
 use core::slice;
+
+use quorate_planted::planted;
 
 use crate::range::Bounds;
 use crate::{Key, Revision};
@@ -37,14 +41,60 @@ pub(crate) struct KeyMap<V> {
     len: usize,
 }
 
-/// Blocks by fence.
-type Group<V> = SortedArray<Block<V>>;
+/// The versions of a key. It may be deleted, but is in the map until it is purged.
+pub(crate) trait Lifetime {
+    /// Whether the key exists now.
+    fn is_live(&self) -> bool;
+    /// Whether it existed at `revision`.
+    fn was_live(&self, revision: Revision) -> bool;
+    /// The revision from which on it has existed, or has been deleted.
+    fn last_transition(&self) -> Revision;
+}
+
+/// The number of existing keys in a block or group (MAP-4).
+#[derive(Clone, Copy, Debug, Default)]
+struct LiveCount {
+    keys: usize,
+    /// The number holds for this revision and all later ones.
+    since: Revision,
+}
+
+impl LiveCount {
+    fn of(value: &impl Lifetime) -> Self {
+        Self {
+            keys: value.is_live().into(),
+            since: value.last_transition(),
+        }
+    }
+
+    fn add(&mut self, other: Self) {
+        (self.keys, self.since) = (self.keys + other.keys, self.since.max(other.since));
+    }
+
+    /// Takes the keys of the second part of a split, and returns their count.
+    fn split_off(&mut self, keys: usize) -> Self {
+        self.keys -= keys;
+        Self { keys, ..*self }
+    }
+
+    fn at(self, revision: Revision) -> Option<usize> {
+        (self.since <= revision || planted!(CountsLatestKeys)).then_some(self.keys)
+    }
+}
+
+#[derive(Debug)]
+struct Group<V> {
+    /// By fence.
+    blocks: SortedArray<Block<V>>,
+    live: LiveCount,
+}
 
 #[derive(Debug)]
 struct Block<V> {
     keys: SortedArray<V>,
     /// Not older than any version of the block's keys (MAP-2).
     written: Revision,
+    live: LiveCount,
 }
 
 /// A sorted array: the keys of a block, the blocks of a group, or all groups.
@@ -81,7 +131,7 @@ impl<V> Default for KeyMap<V> {
     }
 }
 
-impl<V> KeyMap<V> {
+impl<V: Lifetime> KeyMap<V> {
     pub(crate) fn len(&self) -> usize {
         self.len
     }
@@ -99,22 +149,32 @@ impl<V> KeyMap<V> {
 
     /// The value of `key`, for a change that adds no version.
     pub(crate) fn get_mut(&mut self, key: &[u8]) -> Option<&mut V> {
-        // Revision zero leaves the block's revision as it is.
-        self.written(key, Revision::ZERO).ok()
+        let slot = self.find(key).ok()?;
+        Some(&mut self.block_mut(slot).keys.entries[slot.at].1)
     }
 
-    /// The value of `key`, to add a version at `revision`.
-    ///
-    /// # Errors
-    /// Where to insert the key: see [`Self::insert`].
-    pub(crate) fn written(&mut self, key: &[u8], revision: Revision) -> Result<&mut V, Slot> {
-        let slot = self.find(key)?;
+    /// The value that [`Self::find`] has found.
+    pub(crate) fn at(&self, slot: Slot) -> &V {
+        &self.block(slot).keys.entries[slot.at].1
+    }
+
+    /// Lets `write` add a version at `revision` to the value that [`Self::find`] has found.
+    pub(crate) fn update(&mut self, slot: Slot, revision: Revision, write: impl FnOnce(&mut V)) {
         let block = self.block_mut(slot);
         block.written = block.written.max(revision);
-        Ok(&mut block.keys.entries[slot.at].1)
+        let value = &mut block.keys.entries[slot.at].1;
+        let was_live = value.is_live();
+        write(value);
+        let is_live = value.is_live();
+        if is_live != was_live {
+            for live in self.counts_mut(slot) {
+                live.keys = live.keys + usize::from(is_live) - usize::from(was_live);
+                live.since = live.since.max(revision);
+            }
+        }
     }
 
-    /// Inserts a key where [`Self::written`] did not find it.
+    /// Inserts a key where [`Self::find`] did not find it. `revision` is that of its last version.
     pub(crate) fn insert(&mut self, slot: Slot, key: Key, value: V, revision: Revision) {
         // An empty map has no block that the slot could refer to.
         if self.groups.entries.is_empty() {
@@ -123,26 +183,45 @@ impl<V> KeyMap<V> {
         self.len += 1;
         if slot.at == 0 {
             // The key may be lower than the fences.
-            let (_, blocks) = &mut self.groups.entries[slot.group];
-            blocks.lower(slot.block, &key);
+            let (_, group) = &mut self.groups.entries[slot.group];
+            group.blocks.lower(slot.block, &key);
             self.groups.lower(slot.group, &key);
         }
+        let added = LiveCount::of(&value);
+        self.counts_mut(slot)
+            .into_iter()
+            .for_each(|live| live.add(added));
         let block = self.block_mut(slot);
         block.written = block.written.max(revision);
         let written = block.written;
         if let Some(keys) = block.keys.insert(slot.at, key, value) {
-            // The block was split. Both parts keep its revision, which is an upper bound (MAP-2).
-            self.insert_block(slot.group, slot.block + 1, Block { keys, written });
+            // The block was split. Both parts keep its revisions, which are upper bounds.
+            let moved = keys.entries.iter().filter(|(_, value)| value.is_live());
+            let live = block.live.split_off(moved.count());
+            self.insert_block(
+                slot.group,
+                slot.block + 1,
+                Block {
+                    keys,
+                    written,
+                    live,
+                },
+            );
         }
     }
 
-    fn insert_block(&mut self, group: usize, at: usize, block: Block<V>) {
+    /// The group must count the block's keys already.
+    fn insert_block(&mut self, number: usize, at: usize, block: Block<V>) {
         let fence = block.keys.entries[0].0.clone();
-        let (_, blocks) = &mut self.groups.entries[group];
-        if let Some(second_part) = blocks.insert(at, fence, block) {
+        let (_, group) = &mut self.groups.entries[number];
+        if let Some(blocks) = group.blocks.insert(at, fence, block) {
             // The group was split, too. The row of groups has no limit, so it ends here.
-            let fence = second_part.entries[0].0.clone();
-            self.groups.add(group + 1, fence, second_part);
+            let moved = blocks.entries.iter().map(|(_, block)| block.live.keys);
+            let (live, fence) = (
+                group.live.split_off(moved.sum()),
+                blocks.entries[0].0.clone(),
+            );
+            self.groups.add(number + 1, fence, Group { blocks, live });
         }
     }
 
@@ -164,22 +243,30 @@ impl<V> KeyMap<V> {
             return self.insert(end, key, value, revision);
         }
         let mut entries = Vec::with_capacity(room::<V>(mixed_length(blocks + 1)));
+        let live = LiveCount::of(&value);
         entries.push((key.clone(), value));
         let block = Block {
             keys: SortedArray::new(entries),
             written: revision,
+            live,
         };
         if is_first {
-            self.groups.add(0, key, SortedArray::new(Vec::new()));
+            let (blocks, live) = (SortedArray::new(Vec::new()), LiveCount::default());
+            self.groups.add(0, key, Group { blocks, live });
         }
+        self.groups.entries[end.group].1.live.add(live);
         self.insert_block(end.group, next, block);
         self.len += 1;
     }
 
-    /// Removes a key and returns its value.
+    /// Removes a deleted key and returns its value.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<V> {
         let slot = self.find(key).ok()?;
-        let (_, group) = &mut self.groups.entries[slot.group];
+        assert!(
+            !self.at(slot).is_live(),
+            "MAP-4: a live key is never purged"
+        );
+        let group = &mut self.groups.entries[slot.group].1.blocks;
         let keys = &mut group.entries[slot.block].1.keys;
         let value = keys.remove(slot.at);
         self.len -= 1;
@@ -229,15 +316,59 @@ impl<V> KeyMap<V> {
         Blocks { groups, from, to }
     }
 
+    /// Counts the keys within `bounds` that existed at `revision`. Stops after about `max_steps`
+    /// groups, blocks and keys, and then also returns the first key that it has not counted.
+    pub(crate) fn count(
+        &self,
+        bounds: Bounds<'_>,
+        revision: Revision,
+        max_steps: usize,
+    ) -> (usize, Option<&Key>) {
+        let (mut blocks, mut count, mut steps) = (self.blocks(bounds), 0, 0);
+        while let Some((_, group)) = blocks.groups.get(blocks.from.group)
+            && blocks.from < blocks.to
+        {
+            let (from, block) = (blocks.from, self.block(blocks.from));
+            // Only the first step may begin within a block.
+            if steps > max_steps {
+                return (count, Some(&block.keys.entries[0].0));
+            }
+            steps += 1;
+            let covers_group = (from.block, from.at) == (0, 0) && from.group < blocks.to.group;
+            if let Some(keys) = group.live.at(revision).filter(|_| covers_group) {
+                (count, blocks.from.group) = (count + keys, from.group + 1);
+                continue;
+            }
+            let (entries, _) = blocks.next().expect("the range has not ended");
+            let covers_block = entries.len() == block.keys.entries.len();
+            count += block
+                .live
+                .at(revision)
+                .filter(|_| covers_block)
+                .unwrap_or_else(|| {
+                    steps += entries.len();
+                    entries
+                        .iter()
+                        .filter(|(_, value)| value.was_live(revision))
+                        .count()
+                });
+        }
+        (count, None)
+    }
+
     #[cfg(test)]
     fn iter(&self) -> Range<'_, V> {
         self.range((Bound::Unbounded, Bound::Unbounded))
     }
 
-    fn find(&self, key: &[u8]) -> Result<Slot, Slot> {
+    /// The position of `key`.
+    ///
+    /// # Errors
+    /// Where to insert it.
+    pub(crate) fn find(&self, key: &[u8]) -> Result<Slot, Slot> {
         // One search per level: for the group, the block, and the key.
         let group = self.groups.covering(key);
-        let Some((_, blocks)) = self.groups.entries.get(group) else {
+        let Some((_, Group { blocks, .. })) = self.groups.entries.get(group) else {
             return Err(Slot::default());
         };
         let block = blocks.covering(key);
@@ -248,7 +379,7 @@ impl<V> KeyMap<V> {
 
     /// The position after the last key.
     fn end(&self) -> Slot {
-        let Some((_, last)) = self.groups.entries.last() else {
+        let Some((_, Group { blocks: last, .. })) = self.groups.entries.last() else {
             return Slot::default();
         };
         let block = last.entries.len() - 1;
@@ -260,16 +391,22 @@ impl<V> KeyMap<V> {
     }
 
     fn block(&self, slot: Slot) -> &Block<V> {
-        &self.groups.entries[slot.group].1.entries[slot.block].1
+        &self.groups.entries[slot.group].1.blocks.entries[slot.block].1
+    }
+
+    /// The counts of a slot's group and block.
+    fn counts_mut(&mut self, slot: Slot) -> [&mut LiveCount; 2] {
+        let Group { blocks, live } = &mut self.groups.entries[slot.group].1;
+        [live, &mut blocks.entries[slot.block].1.live]
     }
 
     fn block_mut(&mut self, slot: Slot) -> &mut Block<V> {
-        &mut self.groups.entries[slot.group].1.entries[slot.block].1
+        &mut self.groups.entries[slot.group].1.blocks.entries[slot.block].1
     }
 }
 
 /// Merges the next block into this one if both together fill at most half a block.
-fn join<V>(group: &mut Group<V>, block: usize) {
+fn join<V>(group: &mut SortedArray<Block<V>>, block: usize) {
     let next = group.entries.get(block + 1);
     // The last block of a group has no neighbour here. Treating that as a full one skips the merge.
     let count = next.map_or(MAX_ENTRIES, |(_, next)| next.keys.entries.len());
@@ -280,6 +417,7 @@ fn join<V>(group: &mut Group<V>, block: usize) {
     let mut moved = group.remove(block + 1);
     let (_, block) = &mut group.entries[block];
     block.written = block.written.max(moved.written);
+    block.live.add(moved.live);
     block.keys.entries.reserve_exact(count);
     block.keys.entries.append(&mut moved.keys.entries);
     assert!(
@@ -423,8 +561,8 @@ impl<'a, V> Iterator for Blocks<'a, V> {
 
     fn next(&mut self) -> Option<Self::Item> {
         let Slot { group, block, at } = self.from;
-        let (_, blocks) = self.groups.get(group)?;
-        let (_, Block { keys, written }) = &blocks.entries[block];
+        let (_, Group { blocks, .. }) = self.groups.get(group)?;
+        let (_, Block { keys, written, .. }) = &blocks.entries[block];
         // Only the first and the last block of the range are cut.
         let entries = match (group, block).cmp(&(self.to.group, self.to.block)) {
             Ordering::Less => &keys.entries[at..],
@@ -539,178 +677,4 @@ fn room<V>(len: usize) -> usize {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use std::collections::BTreeMap;
-    use std::ops::Bound::{Excluded, Included, Unbounded};
-
-    struct Rng(u64);
-
-    impl Rng {
-        fn below(&mut self, bound: u64) -> u64 {
-            self.0 = self
-                .0
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(1);
-            (self.0 >> 33) % bound
-        }
-
-        fn key(&mut self, keys: u64) -> Key {
-            // Many keys are prefixes of others.
-            Key::from(std::format!("{:b}", self.below(keys)).as_bytes())
-        }
-    }
-
-    fn bounds(kind: u64, key: &[u8]) -> Bound<&[u8]> {
-        match kind {
-            0 => Unbounded,
-            1 => Included(key),
-            _ => Excluded(key),
-        }
-    }
-
-    impl<V> KeyMap<V> {
-        fn all_blocks(&self) -> impl Iterator<Item = &(Key, Block<V>)> {
-            self.groups
-                .entries
-                .iter()
-                .flat_map(|(_, blocks)| &blocks.entries)
-        }
-
-        fn add(&mut self, key: Key, value: V, revision: Revision) {
-            let slot = self.written(&key, revision).map(|_| ()).unwrap_err();
-            self.insert(slot, key, value, revision);
-        }
-    }
-
-    fn check(map: &KeyMap<u64>, model: &BTreeMap<Key, u64>) {
-        assert_eq!(map.len(), model.len());
-        assert!(map.iter().eq(model.iter()));
-        check_array(&map.groups);
-        let blocks = |number: usize| &map.groups.entries[number].1;
-        for (number, (fence, group)) in map.groups.entries.iter().enumerate() {
-            check_array(group);
-            assert!(group.entries.len() <= MAX_ENTRIES && *fence <= group.entries[0].0);
-            let next = map.groups.entries.get(number + 1);
-            assert!(next.is_none_or(|(next, _)| blocks(number).entries.last().unwrap().0 < *next));
-        }
-        let mut all = map.all_blocks().peekable();
-        while let Some((fence, block)) = all.next() {
-            check_array(&block.keys);
-            // MAP-1
-            let keys = &block.keys.entries;
-            assert!(keys.len() <= MAX_ENTRIES && *fence <= keys[0].0);
-            let next = all.peek();
-            assert!(next.is_none_or(|(next, _)| keys.last().unwrap().0 < *next));
-            // MAP-2
-            assert!(keys.iter().all(|(_, step)| *step <= block.written.get()));
-        }
-    }
-
-    fn check_array<T>(array: &SortedArray<T>) {
-        let keys = || array.entries.iter().map(|(key, _)| key);
-        assert!(keys().is_sorted_by(|a, b| a < b));
-        // MAP-3
-        assert!(keys().all(|key| key.starts_with(&array.start)));
-        assert!(
-            keys()
-                .map(|key| next_four(key, array.start.len()))
-                .eq(array.next.iter().copied())
-        );
-    }
-
-    #[test]
-    fn map_matches_a_btree_under_random_inserts_and_removals() {
-        // The last run has several groups.
-        let small = (0..20).map(|seed| (seed, [20, 300, 5000][seed as usize % 3], 6000));
-        for (seed, keys, steps) in small.chain([(20, 60_000, 180_000)]) {
-            let mut rng = Rng(seed);
-            let (mut map, mut model) = (KeyMap::default(), BTreeMap::new());
-            for step in 0..steps {
-                let key = rng.key(keys);
-                // The map grows, shrinks, and grows again.
-                if rng.below(10) < if step / (steps / 3) == 1 { 2 } else { 7 } {
-                    if model.insert(key.clone(), step).is_none() {
-                        map.add(key, step, Revision::new(step));
-                    } else {
-                        *map.written(&key, Revision::new(step)).unwrap() = step;
-                    }
-                } else {
-                    assert_eq!(map.remove(&key), model.remove(&key));
-                }
-                let target = rng.key(keys);
-                assert_eq!(map.get(&target), model.get(&target));
-                if step % (steps / 120) == 0 {
-                    let (a, b) = (rng.key(keys), rng.key(keys));
-                    let (a, b) = if a < b { (a, b) } else { (b, a) };
-                    let range = (bounds(rng.below(3), &a), bounds(rng.below(3), &b));
-                    if a < b {
-                        assert!(map.range(range).eq(model.range::<[u8], _>(range)));
-                    }
-                }
-                if step % (steps / 12) == 0 {
-                    check(&map, &model);
-                }
-            }
-            assert_eq!(map.groups.entries.len() > 1, keys == 60_000);
-            while let Some((key, step)) = model.pop_first() {
-                assert_eq!(map.remove(&key), Some(step));
-                if model.len().is_multiple_of(2000) {
-                    check(&map, &model);
-                }
-            }
-        }
-    }
-
-    #[test]
-    fn sequential_inserts_fill_blocks_and_random_inserts_fill_two_thirds() {
-        let mut map = KeyMap::default();
-        for number in 0..6400_u64 {
-            map.add(
-                Key::from(std::format!("{number:05}").as_bytes()),
-                (),
-                Revision::ZERO,
-            );
-        }
-        assert_eq!(map.all_blocks().count(), 6400 / MAX_ENTRIES);
-        let mut map = KeyMap::default();
-        for number in 0..6400_u64 {
-            let number = number * 2_654_435_761 % 100_000_007;
-            map.add(
-                Key::from(std::format!("{number:09}").as_bytes()),
-                (),
-                Revision::ZERO,
-            );
-        }
-        let blocks = map.all_blocks().count();
-        assert!(blocks < 85, "{blocks}");
-        let slots = map
-            .all_blocks()
-            .map(|(_, block)| block.keys.entries.capacity());
-        let slots: usize = slots.sum();
-        assert!(slots < 7500, "{slots}");
-    }
-
-    /// Otherwise the memory of a restarted member would grow by a third with the next few keys.
-    #[test]
-    fn bulk_load_varies_block_lengths_and_wastes_little_capacity() {
-        let mut map = KeyMap::default();
-        for number in 0..64_000_u64 {
-            map.push(
-                Key::from(std::format!("{number:05}").as_bytes()),
-                [0_u64; 9],
-                Revision::ZERO,
-            );
-        }
-        let mut lengths = [0; 4];
-        for (_, block) in map.all_blocks().take(map.all_blocks().count() - 1) {
-            let entries = &block.keys.entries;
-            lengths[(entries.len() - MAX_ENTRIES / 2).min(MAX_ENTRIES / 2 - 1) / 16] += 1;
-            assert!(entries.capacity() <= entries.len() * 5 / 4);
-        }
-        assert!(
-            lengths.is_sorted_by(|a, b| a > b) && lengths[3] > 80,
-            "{lengths:?}"
-        );
-    }
-}
+mod tests;

@@ -90,6 +90,15 @@ impl KeyRange {
         }
     }
 
+    /// The part from `key` on.
+    pub(crate) fn starting_at(&self, key: &[u8]) -> Self {
+        assert!(self.contains(key), "the next key is in the range");
+        Self {
+            start: Bytes::copy_from_slice(key),
+            end: self.end.clone(),
+        }
+    }
+
     /// Bounds for an ordered map. `None` if empty, because a map would panic.
     pub(crate) fn bounds(&self) -> Option<Bounds<'_>> {
         if self.is_empty() {

@@ -112,6 +112,27 @@ impl Store {
         chains.map(move |(key, chain)| (key, chain.live_at(revision)))
     }
 
+    /// Counts the keys of `range` at `revision`, which is as for [`Self::visit`].
+    ///
+    /// This examines only the keys at the ends of the range, and those near a key that was created
+    /// or deleted since. After about `max_keys` of them, it also returns the rest of the range.
+    pub fn count_keys(
+        &self,
+        range: &KeyRange,
+        revision: Revision,
+        max_keys: usize,
+    ) -> (u64, Option<KeyRange>) {
+        assert!(
+            (self.unpurged..=self.revision).contains(&revision),
+            "{revision} is not stored"
+        );
+        let Some(bounds) = range.bounds() else {
+            return (0, None);
+        };
+        let (count, next) = self.keys.count(bounds, revision, max_keys);
+        (count as u64, next.map(|next| range.starting_at(next)))
+    }
+
     /// Calls `out` for each version that a compaction at `oldest` would keep, up to revision
     /// `last`.
     ///
@@ -231,8 +252,8 @@ impl Store {
         Ok(rows.expect("no range reaches the limit"))
     }
 
-    /// As [`Self::range`], but returns `None` if the range has more than `max_keys` keys, including
-    /// deleted ones, or if sorting must read more than `max_bytes` of values.
+    /// As [`Self::range`], but returns `None` if it must examine more than about `max_keys` keys,
+    /// including deleted ones, or if sorting must read more than `max_bytes` of values.
     ///
     /// # Errors
     /// As [`Self::range`].
@@ -248,23 +269,31 @@ impl Store {
         let limit = usize::try_from(request.limit).unwrap_or(0);
         let by_key = request.sort.target == SortTarget::Key && !request.sort.descending;
         // One row beyond the limit shows that there are more. Other orders need all rows.
-        let needed = if limit == 0 || !by_key {
-            usize::MAX
-        } else {
-            limit + 1
+        let needed = match limit {
+            _ if request.count_only => 0,
+            1.. if by_key => limit + 1,
+            _ => usize::MAX,
         };
         let mut rows = Vec::new();
         let mut count = 0;
-        // The scan continues after the limit, because `count` is of the whole range.
         for (visited, (key, version)) in self.visit(&request.range, revision).enumerate() {
             if visited == max_keys {
                 return Ok(None);
+            }
+            // `count` is of the whole range.
+            if rows.len() == needed {
+                let rest = request.range.starting_at(key);
+                let (counted, None) = self.count_keys(&rest, revision, max_keys - visited) else {
+                    return Ok(None);
+                };
+                count += counted;
+                break;
             }
             // The key did not exist at this revision.
             let Some(version) = version else { continue };
             count += 1;
             // Revision filters apply before the limit, but do not affect `count`.
-            if !request.count_only && rows.len() < needed && request.admits(version) {
+            if request.admits(version) {
                 rows.push(Row { key, version });
             }
         }

@@ -462,12 +462,14 @@ impl Store {
         // Every version counts against the quota until it is purged, tombstones included.
         self.count(key, &version);
         let revision = version.revision;
-        // The search returns the chain, or where to insert the key.
-        let chain = self.keys.written(key, revision);
-        let previous = chain.as_deref().ok().and_then(Chain::live).map(|previous| {
-            inherit(&mut version, previous);
-            (previous.expiry.clone(), digest::of_key(key, previous))
-        });
+        let slot = self.keys.find(key);
+        let previous = slot
+            .ok()
+            .and_then(|slot| self.keys.at(slot).live())
+            .map(|previous| {
+                inherit(&mut version, previous);
+                (previous.expiry.clone(), digest::of_key(key, previous))
+            });
         // A checkpoint with a higher count would be refused.
         assert!(version.count <= revision.get(), "one write per revision");
         let last = self.history.last();
@@ -480,8 +482,10 @@ impl Store {
         if !version.is_tombstone() {
             self.digest = self.digest.wrapping_add(digest);
         }
-        match chain {
-            Ok(chain) => chain.push(version),
+        match slot {
+            Ok(slot) => self
+                .keys
+                .update(slot, revision, |chain| chain.push(version)),
             Err(slot) => self
                 .keys
                 .insert(slot, key.clone(), Chain::new(version), revision),
@@ -555,8 +559,10 @@ impl Store {
         if !tombstone {
             self.digest = self.digest.wrapping_add(digest);
         }
-        match self.dirs.written(path, revision) {
-            Ok(chain) => chain.push(version),
+        match self.dirs.find(path) {
+            Ok(slot) => self
+                .dirs
+                .update(slot, revision, |chain| chain.push(version)),
             Err(slot) => self
                 .dirs
                 .insert(slot, path.clone(), Chain::new(version), revision),
@@ -618,7 +624,6 @@ impl Store {
                 let mut dropped = Vec::new();
                 let removed = chain.compact(oldest, |version| dropped.push(version.clone()));
                 if removed {
-                    assert!(chain.live().is_none(), "a live key is never purged");
                     self.keys.remove(key);
                 }
                 dropped
@@ -632,7 +637,6 @@ impl Store {
                 let mut dropped = 0;
                 let removed = chain.compact(oldest, |_| dropped += dir_bytes(key));
                 if removed {
-                    assert!(chain.live().is_none(), "a live directory is never purged");
                     self.dirs.remove(key);
                 }
                 self.subtract_bytes(dropped);

@@ -65,6 +65,8 @@ bugs! {
     RevisionOfKeys,
     /// Compaction removes changes that a watcher may still request.
     CompactsWatched,
+    /// A range at an old revision counts the keys that exist now.
+    CountsLatestKeys,
     /// A resumed watcher skips one revision.
     SkipsRevision,
     /// A user's permissions are not checked again when the command is applied.

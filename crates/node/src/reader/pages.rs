@@ -175,19 +175,25 @@ impl<E: RangeEncoder> Pages<E> {
         let limit = u64::try_from(range.limit).ok().filter(|limit| *limit > 0);
         let (mut rest, revision) = (range.range.clone(), self.pinned.revision());
         let measured = self.pinned.scan(|store| {
+            if range.count_only || summary.more {
+                let (count, uncounted) = store.count_keys(&rest, revision, STEP_KEYS);
+                summary.count += count;
+                return Ok(uncounted.map(|uncounted| rest = uncounted).is_some());
+            }
             let mut last = None;
             for (key, version) in store.visit(&rest, revision).take(STEP_KEYS) {
                 last = Some(key);
                 let Some(version) = version else { continue };
                 summary.count += 1;
-                if range.count_only || summary.more || !range.admits(version) {
+                if !range.admits(version) {
                     continue;
                 }
                 summary.more = limit == Some(self.remaining_rows);
-                if !summary.more {
-                    self.remaining_rows += 1;
-                    summary.bytes += self.encoder.row_len(&Row { key, version });
+                if summary.more {
+                    break;
                 }
+                self.remaining_rows += 1;
+                summary.bytes += self.encoder.row_len(&Row { key, version });
             }
             let Some(last) = last else { return Ok(false) };
             rest = rest.after(last);

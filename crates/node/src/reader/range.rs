@@ -31,7 +31,7 @@ const SMALL_BYTES: usize = 64 << 10;
 /// long.
 #[derive(Clone, Copy)]
 pub struct RangeLimits {
-    /// Keys in the range, including deleted ones.
+    /// Keys that are examined, including deleted ones. Most that are only counted are not.
     pub keys: usize,
     /// Length of a response with several rows, in bytes.
     pub bytes: usize,
