@@ -16,6 +16,8 @@ use crate::{Change, KeyRange, Position, Revision, Store};
 
 /// Up to this many changes are read without a search.
 pub(crate) const FEW: usize = 512;
+/// They are also read so if one of this many changes after them is in the range.
+const PROBED: usize = 128;
 /// Approximate number of changes per search.
 const TARGET_CHANGES: usize = 1_000;
 /// Maximum number of blocks, keys and versions visited by a search. Beyond it, reading the whole
@@ -36,9 +38,19 @@ impl Store {
         let start = self
             .history
             .partition_point(|change| change.revision < from);
-        let mut found = None;
-        // A search costs more than reading a few changes.
-        if self.history.len() - start > FEW {
+        let (mut found, mut last) = (None, self.revision);
+        let mut probed = self
+            .history
+            .range(self.history.len().min(start + FEW))
+            .take(PROBED);
+        if let Some(next) =
+            probed.find(|change| change.revision > from && range.contains(&change.key))
+        {
+            // The range is busy. A watcher with large events stops after a few of them, and must
+            // not search each time.
+            last = next.revision.previous();
+        } else if self.history.len() - start > FEW {
+            // For fewer changes, a search costs more than reading them.
             let mut search = Search::new(Position::start_of(from), self.revision, TARGET_CHANGES);
             let ended = match range.bounds() {
                 Some(bounds) => search.visit(&self.keys, bounds),
@@ -50,10 +62,14 @@ impl Store {
             // instead.
             found = ended.map(|()| search);
         }
-        let last = found.as_ref().map_or(self.revision, |found| found.last);
+        let last = found.as_ref().map_or(last, |found| found.last);
         assert!(last >= from.min(self.revision), "no progress");
         // Exactly one of the two iterators exists. Chaining them gives both cases one type.
-        let walked = found.is_none().then(|| self.history.range(start));
+        let walked = found.is_none().then(|| {
+            self.history
+                .range(start)
+                .take_while(move |change| change.revision <= last)
+        });
         let found = found.map(|found| found.changes(self));
         let changes = walked.into_iter().flatten();
         (changes.chain(found.into_iter().flatten()), last)
@@ -296,7 +312,12 @@ mod tests {
             (events, cost) = (events + received.len(), cost + visited);
         }
         assert_eq!(events, CHANGES - KEYS);
-        assert!(cost <= 2 * KEYS + 2 * events, "{cost} for single keys");
+        // The few keys that a probe finds look busy.
+        let probed = 2 * PROBED * FEW;
+        assert!(
+            cost <= 2 * KEYS + 2 * events + probed,
+            "{cost} for single keys"
+        );
 
         let (mut events, mut cost) = (0, 0);
         for group in 0..200 {
@@ -309,6 +330,17 @@ mod tests {
         }
         assert_eq!(events, CHANGES - KEYS);
         assert!(cost <= 4 * CHANGES, "{cost} for prefixes");
+    }
+
+    #[test]
+    fn a_watcher_that_stops_after_each_event_does_not_search() {
+        let (store, range) = (busy_store(), range("/", "0"));
+        let mut visited = 0;
+        for from in 2..5_000 {
+            let (mut changes, _) = store.changes_for(&range, Revision::new(from), &mut visited);
+            assert_eq!(changes.next().unwrap().revision.get(), from);
+        }
+        assert_eq!(visited, 0);
     }
 
     #[test]
