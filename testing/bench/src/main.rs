@@ -21,6 +21,7 @@ mod plot;
 mod report;
 mod results;
 mod rounds;
+mod sizes;
 mod sync;
 mod targets;
 mod train;
@@ -70,6 +71,11 @@ struct Bench {
     /// Measure a migration of a million keys from etcd instead.
     #[arg(long, conflicts_with_all = ["save", "against", "only", "backup"])]
     migrate: bool,
+    /// Measure large lists, counts, deletes, replays, snapshots, new members and expiries instead.
+    ///
+    /// Cases: keys-10k, keys-100k, keys-1m, replay, copy, expiry.
+    #[arg(long, conflicts_with_all = ["save", "backup", "migrate"])]
+    sizes: bool,
     /// Run all loads on a server that was built with counters, for profile-guided optimisation.
     #[arg(long, hide = true, requires = "server")]
     train: bool,
@@ -160,6 +166,10 @@ impl Bench {
             let [(_, etcd), (_, server)] = self.programs()?;
             migrate::measure(&server, &etcd)?;
             return Ok(());
+        }
+        if self.sizes {
+            let divisor = if self.quick { 50 } else { 1 };
+            return sizes::measure(&self.programs()?, |case| self.wants(case), divisor);
         }
         self.check_names()?;
         let mut results = Results::default();
