@@ -127,7 +127,7 @@ impl Repository {
                     state = Some(Receiving::begin(frame).map_err(invalid)?);
                     continue;
                 };
-                let positions = store_values(&Receiving::values(&frame).map_err(invalid)?)?;
+                let positions = store_values(&Receiving::values(&frame).map_err(invalid)?.0)?;
                 state.take(frame, &positions).map_err(invalid)?;
             }
         }

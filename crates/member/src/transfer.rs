@@ -33,6 +33,8 @@ const END: u8 = 3;
 pub struct Sending {
     walk: Walk,
     rows: u64,
+    /// The number of versions that the next frame tries first.
+    versions: usize,
 }
 
 impl Sending {
@@ -41,6 +43,7 @@ impl Sending {
         Self {
             walk: Walk::begin(state_machine),
             rows: 0,
+            versions: usize::MAX,
         }
     }
 
@@ -68,9 +71,10 @@ impl Sending {
         &mut self,
         state_machine: &StateMachine,
         values: &dyn Values,
-        (mut max_versions, max_bytes): (usize, usize),
+        (max_versions, max_bytes): (usize, usize),
         out: &mut Vec<u8>,
     ) -> Result<bool, ValueError> {
+        let mut max_versions = max_versions.min(self.versions);
         loop {
             // Walk a copy of the cursor, so that a frame that is too large or fails can be tried
             // again.
@@ -89,6 +93,8 @@ impl Sending {
             // All values were readable: only now does the transfer advance.
             self.rows += rows.len() as u64;
             self.walk.cursor = cursor;
+            // Neighbouring values usually have similar sizes, so few walks are repeated.
+            self.versions = max_versions.saturating_mul(1 + usize::from(bytes <= max_bytes / 2));
             return Ok(more);
         }
     }
@@ -204,13 +210,13 @@ impl Receiving {
         self.is_complete
     }
 
-    /// The values in a frame, to be written to the log. Their locations are then passed to
-    /// [`Self::take`].
+    /// The values in a frame, to be written to the log, and whether it is the last frame. Their
+    /// locations are then passed to [`Self::take`].
     ///
     /// # Errors
     /// [`DecodeError`], also if a value does not match its checksum (TRANSFER-1).
-    pub fn values(frame: &Bytes) -> Result<Vec<CopiedValue>, DecodeError> {
-        let mut moved = Vec::new();
+    pub fn values(frame: &Bytes) -> Result<(Vec<CopiedValue>, bool), DecodeError> {
+        let (mut moved, mut is_last) = (Vec::new(), false);
         let mut read = Read::new(frame.clone());
         while !read.is_empty() {
             match read.u8()? {
@@ -231,11 +237,12 @@ impl Receiving {
                 }
                 END => {
                     read.u64()?;
+                    is_last = true;
                 }
                 _ => return Err(DecodeError::Bad("item of a state")),
             }
         }
-        Ok(moved)
+        Ok((moved, is_last))
     }
 
     /// Takes a frame whose values are now at `locations`.

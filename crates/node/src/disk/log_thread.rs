@@ -41,9 +41,14 @@ impl LogQueue {
     /// Appends copies of values to the log, and waits until they are durable; `None` if the thread
     /// has ended.
     pub fn copy(&self, moved: Vec<CopiedValue>) -> Option<Vec<EntryAt>> {
+        self.begin_copy(moved).recv().ok()
+    }
+
+    /// As [`Self::copy`], but does not wait. Copies that queue up share a sync.
+    pub(crate) fn begin_copy(&self, moved: Vec<CopiedValue>) -> Receiver<Vec<EntryAt>> {
         let (sender, receiver) = channel();
         self.request(LogRequest::Copy(moved, sender));
-        receiver.recv().ok()
+        receiver
     }
 }
 

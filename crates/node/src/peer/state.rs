@@ -3,9 +3,10 @@
 //!
 //! The sender reads its state a few versions at a time, and continues to serve requests. The
 //! receiver appends values to its log as they arrive, and builds the new state next to the old one.
-//! Both keep only one chunk in memory; the receiver also keeps the new index. The driver then
+//! Both keep only a few chunks in memory; the receiver also keeps the new index. The driver then
 //! installs the received state.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -35,6 +36,8 @@ const CHUNK_BYTES: usize = 512 << 10;
 const MAX_VERSIONS: usize = 512;
 /// Maximum number of chunks queued for the socket.
 const WAITING: usize = 4;
+/// The receiver reads further chunks while up to this many bytes are not durable yet.
+const UNSYNCED_BYTES: usize = 8 << 20;
 /// Timeout for the other side to read or send anything.
 const STALL: Duration = Duration::from_secs(60);
 /// Interval of progress messages in the log.
@@ -266,23 +269,23 @@ fn take(
     }
     tracing::info!(peer, index, "receiving the state of another member");
     let (mut bytes, mut reported) = (0, Instant::now());
+    let (mut unsynced, mut unsynced_bytes) = (VecDeque::new(), 0);
     while !receiving.is_complete() {
         let frame = next()?.ok_or_else(end)?;
-        bytes += frame.len();
-        let values = Receiving::values(&frame).map_err(|error| garbled(&error))?;
-        let positions = if values.is_empty() {
-            Vec::new()
-        } else {
-            peers
-                .reader
-                .state
-                .log
-                .copy(values)
-                .ok_or(TransferError::Stopped)?
-        };
-        receiving
-            .take(frame, &positions)
-            .map_err(|error| garbled(&error))?;
+        (bytes, unsynced_bytes) = (bytes + frame.len(), unsynced_bytes + frame.len());
+        let (values, is_last) = Receiving::values(&frame).map_err(|error| garbled(&error))?;
+        let copying = (!values.is_empty()).then(|| peers.reader.state.log.begin_copy(values));
+        unsynced.push_back((frame, copying));
+        while (is_last || unsynced_bytes > UNSYNCED_BYTES)
+            && let Some((frame, copying)) = unsynced.pop_front()
+        {
+            unsynced_bytes -= frame.len();
+            let positions = copying.map_or(Ok(Vec::new()), |copying| copying.recv());
+            let positions = positions.map_err(|_| TransferError::Stopped)?;
+            receiving
+                .take(frame, &positions)
+                .map_err(|error| garbled(&error))?;
+        }
         if reported.elapsed() > PROGRESS_INTERVAL {
             reported = Instant::now();
             tracing::info!(peer, bytes, "receiving the state");

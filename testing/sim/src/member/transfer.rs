@@ -143,7 +143,7 @@ impl SimMember {
             receiving.take(frame, &found).expect("valid rows");
             *positions = None;
         } else if let Some(frame) = frames.front() {
-            let values = Receiving::values(frame).expect("a member sends valid frames");
+            let (values, _) = Receiving::values(frame).expect("a member sends valid frames");
             let (sender, receiver) = channel();
             self.requests.push_back(LogRequest::Copy(values, sender));
             *positions = Some(receiver);
