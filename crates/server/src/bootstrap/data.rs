@@ -83,10 +83,11 @@ fn check_size(
         ));
     }
     let size = store.cluster_size().map_or(founders, |size| size.voters);
-    Ok(if is_unconfigured && size < founders {
+    Ok(if ids.len() == 1 && size < founders {
         Some(format!(
             "the data is that of a cluster of one, so --cluster-size is ignored. To let empty servers join it, run \
-             `quoratectl cluster resize {founders}`"
+             `quoratectl cluster resize {founders}`. A server that has such data, too, is a cluster of its own: \
+             empty its data directory"
         ))
     } else {
         (size > founders * 2).then(|| format!(

@@ -436,6 +436,13 @@ impl Restore {
     /// # Errors
     /// As [`super::parse`].
     pub fn config(&self) -> Result<Config, SettingError> {
+        if !self.join.is_empty() && self.initial_cluster.is_none() && !self.alone {
+            return invalid(
+                "ETCD_JOIN is set, and this command on each machine would create several clusters. \
+                 Run it on one machine, with --alone. Then start all servers, the others with empty \
+                 data directories, and run `quoratectl cluster resize`",
+            );
+        }
         let mut settings = Settings::default();
         for (flag, value) in [
             ("name", Some(&self.name)),

@@ -204,6 +204,13 @@ pub struct Restore {
     /// Leave out users and roles, for example if the password of root is lost.
     #[arg(long)]
     pub without_auth: bool,
+    /// With ETCD_JOIN: confirm that only this machine gets the data. It becomes a cluster of one,
+    /// which empty servers join after `quoratectl cluster resize`.
+    #[arg(long)]
+    pub alone: bool,
+    /// The server's --join.
+    #[arg(long, hide = true, env = "ETCD_JOIN", default_value = "")]
+    pub join: String,
 }
 
 impl Restore {

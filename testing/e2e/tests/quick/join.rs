@@ -370,6 +370,32 @@ fn a_cluster_with_the_flags_of_etcd_changes_to_join_one_member_at_a_time() {
     assert_eq!(servers[0].get("key").as_deref(), Some("value"));
 }
 
+#[test]
+fn a_snapshot_is_restored_on_one_server_and_the_others_join() {
+    let mut servers = form::<3>(&[]);
+    let snapshot = servers[0].path("backup.db").display().to_string();
+    servers[0].ctl(&["snapshot", "save", &snapshot]).success();
+    servers.iter_mut().for_each(wipe);
+    let restore = |flags: &[&str]| {
+        let mut command = program("quorate");
+        command
+            .args(["util", "snapshot", "restore", &snapshot])
+            .args(flags);
+        run(command
+            .env("ETCD_DATA_DIR", servers[1].data_dir())
+            .env("ETCD_JOIN", "m1,m2,m3"))
+    };
+    assert!(restore(&[]).failure().contains("--alone"));
+    restore(&["--alone"]).success();
+    servers.iter_mut().for_each(Member::restart);
+    servers[1]
+        .process()
+        .wait_for_log("quoratectl cluster resize 3");
+    servers[1].ctl(&["cluster", "resize", "3"]).success();
+    wait_complete(&mut servers);
+    assert_eq!(servers[0].get("key").as_deref(), Some("value"));
+}
+
 /// JOIN-6.
 #[test]
 fn empty_servers_beside_a_backup_wait_unless_they_may_restore_it() {

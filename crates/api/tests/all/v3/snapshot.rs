@@ -78,6 +78,8 @@ fn restore(file: &Path, data_dir: &Path) {
         bump_revision: 0,
         mark_compacted: false,
         without_auth: false,
+        alone: false,
+        join: String::new(),
     };
     let command = UtilCommand::Snapshot(SnapshotCommand::Restore {
         file: file.to_owned(),
