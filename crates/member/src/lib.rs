@@ -238,11 +238,13 @@ pub enum Halt {
         /// Index of the last entry here.
         last: u64,
     },
-    /// The leader has a different entry where this member has a committed one.
+    /// The leader has a different entry where this member has a committed one, or one that cannot
+    /// follow those here.
     #[error(
-        "the leader's entry {index} has term {term}, but another entry is committed here: the \
-        data directory belongs to another cluster or was changed; remove the member, and add it \
-        again with an empty directory"
+        "the leader's entry {index} of term {term} contradicts the committed entries here. If the \
+        disks of a majority were rolled back, this member may have the only copy of acknowledged \
+        writes: keep a copy of its data directory. To continue without them, remove the member, \
+        and add it again with an empty directory"
     )]
     Contradiction {
         /// Index of the entry.

@@ -217,10 +217,12 @@ impl StateMachine {
             }
             let (index, command) = (entry.index, Command::decode(&entry.data));
             let command = command.map_err(|reason| Halt::Entry { index, reason })?;
-            assert!(
-                command.time >= self.time,
-                "CONSENSUS-2: cluster time never steps back"
-            );
+            // CONSENSUS-2 holds within one history. Members that were rolled back may use a term
+            // again, and then Raft does not notice that their entries follow other ones.
+            if command.time < self.time {
+                let term = entry.term;
+                return Err(Halt::Contradiction { index, term });
+            }
             self.time = command.time;
             // The first byte of a command is its format.
             self.format = self.format.max(entry.data[0]);
