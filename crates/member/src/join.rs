@@ -32,8 +32,8 @@
 //! JOIN-3: a server replaces only a member of its name that has long been silent.
 //! JOIN-6: founders restore a backup only if that was allowed, and no cluster writes to it.
 //! JOIN-7: while a quorum of disks survives, the cluster returns to its size without an operator.
-//! JOIN-8: of the survivors that respond, only one with the newest log is recovered, and none
-//!     beside a leader.
+//! JOIN-8: of the survivors that respond, exactly one may be recovered. It has the newest log.
+//!     None may beside a leader.
 //!
 //! `consensus::membership` shrinks a cluster, and `consensus::stop` delays a stop. Source:
 //! docs/decisions/016-join.md.

@@ -26,8 +26,8 @@ pub enum RecoveryRefusal {
     )]
     OtherSecret(String),
     #[error(
-        "{0} has a newer log than this member. If the missing members are lost, run `quorate util \
-         recover` beside {0}"
+        "{0} has a newer log than this member, or the same log and the higher ID. If the missing \
+         members are lost, run `quorate util recover` beside {0}"
     )]
     NewerLog(String),
 }
@@ -48,17 +48,19 @@ pub fn check_recovery(
     let Standing::Member {
         cluster: own_cluster,
         log_end: own_end,
+        member: own_id,
         ..
     } = own.standing
     else {
         panic!("only a member is recovered");
     };
-    let mut newest = (own_end, None);
+    let mut newest = ((own_end, own_id), None);
     for ServerStatus { name, standing, .. } in [own].into_iter().chain(others) {
         let Standing::Member {
             cluster,
             has_leader,
             log_end,
+            member,
             ..
         } = *standing
         else {
@@ -67,8 +69,11 @@ pub fn check_recovery(
         match (cluster == own_cluster, has_leader) {
             (true, true) => return Err(RecoveryRefusal::HasLeader(name.clone())),
             (false, true) => return Err(RecoveryRefusal::OtherCluster(name.clone())),
-            // As in an election: the newer log has every committed entry of the older one.
-            (true, false) if log_end > newest.0 => newest = (log_end, Some(name)),
+            // As in an election: the newer log has every committed entry of the older one. The id
+            // leaves one candidate, so a command on all survivors does not make several clusters.
+            (true, false) if (log_end, member) > newest.0 => {
+                newest = ((log_end, member), Some(name))
+            }
             (_, false) => {}
         }
     }

@@ -333,11 +333,17 @@ impl Site {
         let mut running = self.shuffled_servers();
         running.retain(|index| self.hosts[*index].process.is_some());
         let statuses = Vec::from_iter(running.iter().map(|index| self.status(*index, None)));
-        let mut candidates = running.into_iter().zip(&statuses);
-        let found = candidates.find(|(index, own)| {
+        let mut accepting = running.into_iter().zip(&statuses).filter(|(index, own)| {
             self.hosts[*index].history == history && check_recovery(own, &statuses, None).is_ok()
         });
-        found.expect("JOIN-8: all survivors refuse a recovery").0
+        let (first, _) = accepting
+            .next()
+            .expect("JOIN-8: all survivors refuse a recovery");
+        assert!(
+            accepting.next().is_none(),
+            "JOIN-8: two survivors would be recovered"
+        );
+        first
     }
 
     /// `quorate util recover`.
