@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate_api::join::{APPLY, Waiting};
-use quorate_backup::HEARTBEAT_INTERVAL;
+use quorate_backup::{BackupError, HEARTBEAT_INTERVAL};
 use quorate_log::LogError;
 use quorate_member::Monotonic;
 use quorate_member::join::{
@@ -53,6 +53,13 @@ pub enum JoinError {
     /// The backup cannot be restored.
     #[error("cannot restore the backup: {0}")]
     Restore(Box<dyn Error + Send + Sync>),
+    /// The moment that the founders have agreed on is damaged or gone.
+    #[error(
+        "cannot restore the backup: {0}. `quorate restore --list` shows earlier moments and \
+         generations: restore one on one machine, with --alone. To begin without data, choose an \
+         empty location for --backup-to"
+    )]
+    Unrestorable(Box<dyn Error + Send + Sync>),
 }
 
 /// The state that the ports of a waiting server share with [`wait`].
@@ -270,9 +277,9 @@ async fn create(
         dir.make_room_for(&config, &plan)?;
         let Some((point, backup)) = restore.zip(config.backup.as_ref()) else {
             if restore.is_some() {
-                return Err(JoinError::Restore(
-                    "the founders have agreed to, but --backup-to is no longer set".into(),
-                ));
+                Agreement::remove(dir.disk())?;
+                let reason = "the founders had agreed to, but --backup-to is no longer set";
+                return Err(JoinError::Unrestorable(reason.into()));
             }
             dir.create_member(&config, &plan)?;
             return Ok(dir);
@@ -282,10 +289,28 @@ async fn create(
         let summary = data_dir::create(&config.data_dir, |path| {
             restore::restore_founder(&backup.location, point.generation, point.index, &plan, path)
         });
-        tracing::info!("restored {}", summary.map_err(JoinError::Restore)?);
-        Ok(MemberDir::open(&config)?)
+        let dir = MemberDir::open(&config)?;
+        match summary {
+            Ok(summary) => tracing::info!("restored {summary}"),
+            // No founder can ever restore that moment. The next start surveys the location again.
+            Err(error) if is_lost(error.as_ref()) => {
+                Agreement::remove(dir.disk())?;
+                return Err(JoinError::Unrestorable(error));
+            }
+            Err(error) => return Err(JoinError::Restore(error)),
+        }
+        Ok(dir)
     })
     .await
+}
+
+/// Whether a restore has failed for a reason that no retry changes.
+fn is_lost(error: &(dyn Error + 'static)) -> bool {
+    use BackupError::{Corrupt, IndexNotCovered, NoCopy};
+    matches!(
+        error.downcast_ref(),
+        Some(Corrupt(..) | IndexNotCovered(_) | NoCopy)
+    )
 }
 
 /// Not a blocking task of the runtime: a server that is asked to stop would wait for that.

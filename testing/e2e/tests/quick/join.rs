@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::path::Path;
 
 use quorate_testkit::damage::copy_data;
 use quorate_testkit::{
@@ -418,4 +419,32 @@ fn empty_servers_beside_a_backup_wait_unless_they_may_restore_it() {
     wait_complete(&mut servers);
     assert_eq!(servers[1].get("key").as_deref(), Some("value"));
     assert!(servers[1].revision() > revision + 1_000);
+}
+
+#[test]
+fn founders_give_up_a_corrupt_backup_when_they_get_an_empty_location() {
+    let [location, empty] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let backup_to = |path: &Path| format!("--backup-to={}", path.display());
+    let [mut server] = servers(&[
+        "--cluster-size=1",
+        "--restore-if-empty",
+        &backup_to(location.path()),
+    ]);
+    server.restart();
+    let files = |folder| {
+        fs::read_dir(location.path().join(folder))
+            .into_iter()
+            .flatten()
+    };
+    wait_until("a full copy", || {
+        files("full").any(|file| !file.unwrap().path().to_string_lossy().contains('#'))
+    });
+    wipe(&mut server);
+    files("parts").for_each(|part| fs::write(part.unwrap().path(), "corrupt").unwrap());
+    server.restart();
+    let error = server.process().wait().failure();
+    assert!(error.contains("quorate restore --list"), "{error}");
+    *server.flags.last_mut().unwrap() = backup_to(empty.path());
+    server.restart();
+    wait_complete(&mut [server]);
 }
