@@ -64,6 +64,13 @@ pub enum OpenError {
     /// The log is corrupt, and the other members cannot repair it.
     #[error("{0}. {1}")]
     Corrupt(Box<quorate_member::OpenError>, WipeAdvice),
+    /// The file that names the directory's member is corrupt or missing.
+    #[error(
+        "{0}. This member cannot run without it. If the others have a quorum, start it with an \
+         empty directory; without --join, remove the member and add it again first. Otherwise \
+         restore a backup. {1}"
+    )]
+    Identity(LogError, WipeAdvice),
     /// The key for tokens is not usable.
     #[error(transparent)]
     Key(#[from] KeyError),

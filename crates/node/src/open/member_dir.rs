@@ -92,7 +92,10 @@ impl MemberDir {
             error,
         })?;
         data_dir::check_finished(path)?;
-        let mut identity = Identity::load(&disk)?;
+        let mut identity = Identity::load(&disk).map_err(|error| match error {
+            LogError::Corrupt(_) => OpenError::Identity(error, WipeAdvice::new(path)),
+            other => other.into(),
+        })?;
         let has_state = identity.is_some() && !has_no_state(&disk)?;
         if let Some(identity) = &mut identity {
             identity.increase_incarnation(&disk)?;
