@@ -17,6 +17,8 @@ use crate::ordinal::split_ordinal;
 
 /// How long the address of a server is tried after the last contact, in milliseconds.
 const MEMORY_MS: u64 = 10_000;
+/// How long members may lack a leader before that is reported, in milliseconds.
+const ELECTION_MS: u64 = 5_000;
 /// Maximum number of addresses that are remembered, and of those that are taken from others.
 const MAX_ADDRESSES: usize = 64;
 
@@ -134,6 +136,8 @@ pub struct Joiner {
     backup: Option<(Backup, Monotonic)>,
     applications: usize,
     first_round: Option<Monotonic>,
+    /// Since when only members without a leader have responded.
+    leaderless_since: Option<Monotonic>,
 }
 
 impl Directory {
@@ -190,6 +194,7 @@ impl Joiner {
             backup: None,
             applications: 0,
             first_round: None,
+            leaderless_since: None,
         }
     }
 
@@ -246,8 +251,18 @@ impl Joiner {
         let outdated_since = self.outdated_since.take();
         let is_listening = now.0 < self.first_round.get_or_insert(now).0 + self.settings.listen_ms;
         // JOIN-1: even one member without a quorum has data that a new cluster would hide.
-        if let Some(step) = self.approach_members(probes) {
-            return step;
+        let leaderless_since = self.leaderless_since.take().unwrap_or(now);
+        match self.approach_members(probes) {
+            // An election is no reason to advise a recovery.
+            Some(Step::Wait(WaitReason::NoQuorum(name))) => {
+                self.leaderless_since = Some(leaderless_since);
+                return Step::Wait(match now.0 < leaderless_since.0 + ELECTION_MS {
+                    true => WaitReason::Electing,
+                    false => WaitReason::NoQuorum(name),
+                });
+            }
+            Some(step) => return step,
+            None => {}
         }
         let agreement = match &self.directory {
             Directory::Retired { cluster, .. } => {

@@ -10,8 +10,9 @@ pub enum WaitReason {
     Starting,
     #[error(
         "no member responds, and a new cluster forms only if all of its first {size} servers are \
-         empty, but there is no response from {missing}. Start them. If one has the only data that \
-         is left, then run `quorate util recover` beside it"
+         empty, but there is no response from {missing}. Start them; with one DNS name in --join, \
+         the numbers in their names must begin at 0. If one has the only data that is left, then \
+         run `quorate util recover` beside it"
     )]
     SilentFounders { size: u32, missing: String },
     #[error(
@@ -34,6 +35,8 @@ pub enum WaitReason {
     FounderHasData(String),
     #[error("waiting until all founders have agreed to form the same cluster")]
     Agreeing,
+    #[error("waiting until the members have elected a leader")]
+    Electing,
     #[error("the cluster of {0} has no quorum, so this server cannot join it. {RECOVERY_ADVICE}")]
     NoQuorum(String),
     #[error(

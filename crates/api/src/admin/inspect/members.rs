@@ -97,7 +97,7 @@ fn advice(size: u32, members: &[Member]) -> String {
     );
     match size as usize {
         0 => String::new(),
-        _ if reachable <= count / 2 => format!("{RECOVERY_ADVICE}."),
+        _ if reachable <= count / 2 => format!("{RECOVERY_ADVICE}. If they run, this member's log says why it cannot reach them."),
         size if count < size => format!(
             "Start empty servers with --join, or run `quoratectl cluster resize {count}`. A server that waits says why in its log, and at /readyz."
         ),
