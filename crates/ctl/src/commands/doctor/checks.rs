@@ -53,7 +53,8 @@ impl Cluster {
                 slow_disk(member),
                 full_quota(member),
             ];
-            checks.into_iter().flatten().chain(bad_urls(member))
+            let urls = bad_urls(member, self.is_local_only(member));
+            checks.into_iter().flatten().chain(urls)
         });
         let inspected = self.inspected.members.iter();
         let inspected = inspected.flat_map(|member| {
@@ -67,6 +68,7 @@ impl Cluster {
         let all = [
             self.different_clusters(),
             self.no_leader(),
+            self.wrong_size(),
             self.even_voters(),
             self.cleartext_passwords(),
         ];
@@ -132,7 +134,7 @@ impl Cluster {
     fn does_not_respond(&self, member: &Member) -> Option<Finding> {
         let error = member.status.as_ref().err()?;
         if self.is_running(member) {
-            return unreachable_url(member, error);
+            return unreachable_url(member, error).filter(|_| !self.is_local_only(member));
         }
         (!member.member.name.is_empty()).then(|| {
             let problem = format!("{} does not respond: {error}", member.name());
@@ -173,6 +175,23 @@ impl Cluster {
             || self.members.iter().any(|member| member.status.is_ok());
         let problem = "there is no leader".to_owned();
         (is_known && !self.has_leader()).then(|| finding("members", problem, action))
+    }
+
+    /// Whether it serves only its own machine, which is the default with `--join`.
+    fn is_local_only(&self, member: &Member) -> bool {
+        self.inspected.size > 0 && member.member.client_ur_ls.iter().all(|url| is_local(url))
+    }
+
+    fn wrong_size(&self) -> Option<Finding> {
+        let (count, size) = (self.voters(), self.inspected.size as usize);
+        (size > 0 && count != size).then(|| {
+            let problem = format!("the cluster has {count} voting members, but its size is {size}");
+            finding(
+                "members",
+                problem,
+                "`quoratectl cluster status` says what to do",
+            )
+        })
     }
 
     fn even_voters(&self) -> Option<Finding> {
@@ -353,11 +372,11 @@ fn full_quota(member: &Member) -> Option<Finding> {
 }
 
 /// URLs at which other machines cannot reach a member.
-fn bad_urls(member: &Member) -> Vec<Finding> {
+fn bad_urls(member: &Member, is_local_only: bool) -> Vec<Finding> {
     let own = &member.member;
     let local = own.client_ur_ls.iter().find(|url| is_local(url));
     let is_elsewhere = own.peer_ur_ls.iter().all(|url| !is_local(url));
-    let local = local.filter(|_| is_elsewhere && own.client_ur_ls.len() == 1);
+    let local = local.filter(|_| is_elsewhere && own.client_ur_ls.len() == 1 && !is_local_only);
     let urls = own.client_ur_ls.iter().chain(&own.peer_ur_ls);
     let unspecified = urls.filter(|url| url.contains("://0.0.0.0") || url.contains("://[::]"));
     let found = unspecified.chain(local).map(|url| {
@@ -616,6 +635,20 @@ mod tests {
             assert_eq!(found, check, "{problem}");
             assert!(problem.contains(text), "{problem}");
         }
+    }
+
+    #[test]
+    fn with_join_local_urls_are_fine_and_missing_voters_are_not() {
+        let mut cluster = healthy();
+        for member in &mut cluster.members {
+            member.member.client_ur_ls = vec!["http://localhost:2379".to_owned()];
+        }
+        cluster.members[1].status = Err("another server responds at its URL".to_owned());
+        assert_eq!(cluster.check().len(), 4);
+        cluster.inspected.size = 3;
+        assert_eq!(cluster.check().len(), 0);
+        cluster.inspected.size = 5;
+        assert!(cluster.check()[0].problem.contains("its size is 5"));
     }
 
     #[test]
