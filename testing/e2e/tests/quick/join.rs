@@ -183,7 +183,9 @@ fn two_empty_servers_form_no_cluster_and_one_command_recovers_the_third() {
 
     // A second recovery works without a restart. Beside it, that of another survivor is refused.
     servers[..2].iter_mut().for_each(Member::kill);
-    recover(&servers[2]).success();
+    wait_until("the loss of the leader", || {
+        recover(&servers[2]).code == Some(0)
+    });
     servers[0].restart();
     servers[0].process().wait_for_log("ready to serve");
     let refusal = recover(&servers[0]).failure();
