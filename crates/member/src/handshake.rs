@@ -511,13 +511,6 @@ impl MemberView<'_> {
             && self.state_machine.applied() != StateMachine::genesis([]).applied()
     }
 
-    /// The leader, if it is `own` or was heard from recently. A learner remembers its last leader
-    /// until another one contacts it.
-    pub(crate) fn active_leader(&self, own: u64) -> Option<u64> {
-        let is_active = |id: &u64| *id == own || self.consensus.heard_from(self.now, *id);
-        self.consensus.status().leader.filter(is_active)
-    }
-
     fn has_started_quorum(&self) -> bool {
         let members = self.store().members().values();
         let voters = members.filter(|member| member.role == Role::Voter);
@@ -529,7 +522,9 @@ impl MemberView<'_> {
     /// leader can update an old state, and the leader may be that peer.
     fn may_be_new(&self, own: u64, peer: u64) -> bool {
         let is_behind = self.store().members().is_empty() || self.consensus.quarantine().is_some();
-        let leader = self.active_leader(own);
+        // A learner remembers its last leader until another leader contacts it.
+        let is_active = |id: &u64| *id == own || self.consensus.heard_from(self.now, *id);
+        let leader = self.consensus.status().leader.filter(is_active);
         is_behind || (leader.is_none_or(|leader| leader == peer) && !planted!(RefusesNewLeader))
     }
 }

@@ -11,7 +11,7 @@ mod wait;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
-use quorate_member::join::{RECOVERY_ADVICE, Standing};
+use quorate_member::join::RECOVERY_ADVICE;
 use quorate_node::Node;
 
 pub(crate) use address::fill_defaults;
@@ -39,14 +39,7 @@ pub(crate) async fn search(node: &Node) -> Infallible {
         } else {
             pause = FIRST_PAUSE;
         }
-        let own = members.server_status(None).await;
-        if matches!(
-            own.standing,
-            Standing::Member {
-                has_leader: true,
-                ..
-            }
-        ) {
+        if node.cluster().status().leader.is_some() {
             (had_leader, has_advised) = (Instant::now(), false);
         } else if !has_advised
             && had_leader.elapsed() > ADVICE_AFTER_ELECTIONS * config.election_timeout

@@ -14,6 +14,8 @@ pub fn member_status(
 ) -> ServerStatus {
     let ((cluster, member), store) = (handshake.ids(), view.state_machine.store());
     let caller = caller.and_then(|caller| member_id(cluster, caller));
+    // A learner remembers its last leader until another one contacts it.
+    let is_voter = store.voters().any(|voter| voter == member);
     ServerStatus {
         name,
         peer_urls,
@@ -22,7 +24,7 @@ pub fn member_status(
             cluster,
             member,
             members: store.members().keys().copied().collect(),
-            has_leader: view.active_leader(member).is_some(),
+            has_leader: is_voter && view.consensus.status().leader.is_some(),
             log_end: view.consensus.log_end(),
             has_removed_caller: caller.is_some_and(|id| store.removed().contains(&id)),
         },

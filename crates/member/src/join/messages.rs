@@ -41,7 +41,7 @@ pub enum Standing {
         member: u64,
         /// The ids of all members, according to its state.
         members: Vec<u64>,
-        /// Whether it leads, or hears a leader.
+        /// Whether it votes, and knows a leader.
         has_leader: bool,
         /// In a response: the caller is a member that its cluster has removed.
         has_removed_caller: bool,
