@@ -158,7 +158,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
 
         // Members.
         Bug::LyingDisk => (Members, 0),
-        Bug::TornTreatedAsCorrupt => (Members, 505),
+        Bug::TornTreatedAsCorrupt => (Members, 1161),
         Bug::CorruptTreatedAsTorn => (Members, 550),
         Bug::AcceptsOldBatches => (Members, 425),
         Bug::CheckpointsLostLog => (Members, 742),
@@ -178,6 +178,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::AcceptsOldForwards => (Members, 745),
         Bug::AsksOneSuccessor => (Members, 152),
         Bug::ConcurrentChanges => (Members, 3),
+        Bug::CountsLatestKeys => (Members, 9),
         Bug::CountsRemoved => (Members, 73),
         Bug::AcceptsOldDirectory => (Members, 88),
         Bug::FastClock => (Members, 0),
