@@ -75,7 +75,9 @@ pub fn parse(
     match args.first().map(String::as_str) {
         Some("util") => {
             let util = parse_command::<util::Util>(args)?;
-            return Ok(util.map_or_else(Invocation::Help, |util| Invocation::Util(util.command)));
+            return Ok(util.map_or_else(Invocation::Help, |util| {
+                Invocation::Util(util.command.into())
+            }));
         }
         Some("migrate") => {
             let migrate = parse_command::<Migrate>(args)?;

@@ -13,7 +13,7 @@ pub enum Invocation {
     /// Print this text.
     Help(String),
     /// Execute a command of `quorate util`.
-    Util(UtilCommand),
+    Util(Box<UtilCommand>),
     /// Copy a running etcd.
     Migrate(Box<Migrate>),
     /// Restore a continuous backup.

@@ -22,7 +22,7 @@ fn import_sample(data_dir: &Path, flags: &[&str]) -> Result<(), String> {
     let args = ["util", "import", SNAPSHOT, &data_dir];
     let args = args.iter().chain(flags).map(OsString::from);
     let command = match config::parse(args, [], |_| panic!("no file is named")) {
-        Ok(Invocation::Util(command)) => command,
+        Ok(Invocation::Util(command)) => *command,
         other => panic!("{other:?}"),
     };
     execute(&command)

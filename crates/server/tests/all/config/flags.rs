@@ -432,7 +432,7 @@ fn util_has_its_own_arguments() {
     };
     assert_eq!(
         parse(&["util", "verify", "some/dir"], &[]),
-        Ok(Invocation::Util(verify))
+        Ok(Invocation::Util(verify.into()))
     );
     let Ok(Invocation::Help(text)) = parse(&["util", "--help"], &[]) else {
         panic!("no help")
