@@ -19,6 +19,9 @@ use crate::quarantine::Quarantine;
 
 /// A smaller cluster tolerates no failure, so none of its members could ever stop.
 const MIN_MEMBERS: usize = 3;
+/// Election timeouts after which a member that has not responded counts as absent. One that has
+/// just restarted is ready once it reaches the leader, and may connect to the others later.
+const RESPONSE_TIMEOUTS: u64 = 3;
 
 /// The state of a member that is asked to stop.
 #[derive(Debug)]
@@ -117,15 +120,15 @@ impl Consensus {
                 }
                 Some(Presence::Leaving) => stopping += 1,
                 Some(Presence::Behind) => {}
-                // Its first response may be in flight.
-                None if is_recent(stop.began) => {}
                 None => continue,
             }
             alive += 1;
         }
-        // Without a quorum even now, waiting would help no client.
         let quorum = quorum(self.voters().count());
-        if staying >= quorum || stopping >= quorum || alive < quorum {
+        // Without a quorum even now, waiting would help no client.
+        let deadline_ms = stop.began.0 + RESPONSE_TIMEOUTS * self.election_ms;
+        let is_quorum_lost = alive < quorum && now.monotonic.0 >= deadline_ms;
+        if staying >= quorum || stopping >= quorum || is_quorum_lost {
             self.stop.as_mut().expect("it is stopping").is_decided = true;
         }
     }
