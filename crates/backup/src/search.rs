@@ -2,13 +2,14 @@
 //!
 //! The names of chunks only suggest where to look. [`crate::timeline`] decides.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_store::{Command, UnixMs};
+use quorate_store::{ClusterTime, Command, UnixMs};
 
 use crate::log::LogEntries;
-use crate::timeline::{self, Reading};
+use crate::timeline::{self, Reading, TOLERANCE_MS};
 use crate::{BackupError, Catalog, LogChunk, Repository};
 
 /// Number of chunks that are read on each side of a candidate.
@@ -54,13 +55,18 @@ pub(crate) fn locate(
     for candidate in candidates.into_iter().flatten() {
         search.read_around(candidate)?;
     }
-    let boundary = search.bisect(time)?;
-    if boundary.jump.is_none() {
-        return Ok(boundary);
-    }
-    // The ends of the log may show that the clock has returned from its jump.
+    // The ends of the log may show that a clock has returned from its jump.
     search.read_around(0)?;
     search.read_around(log.len())?;
+    // If it was set back, it may have shown the time again, anywhere later in the log.
+    let first = first_later.unwrap_or(log.len());
+    let distances = std::iter::successors(Some(2 * SEARCH_CHUNKS), |last| last.checked_mul(2));
+    let samples = distances.map(|distance| first.saturating_add(distance));
+    search.read(samples.take_while(|position| *position < log.len()))?;
+    let is_set_back =
+        |at: &usize| end_time(at).0 < end_time(&(at - 1)).0.saturating_sub(TOLERANCE_MS);
+    let steps_back = (first + 1..log.len()).filter(is_set_back);
+    search.read(steps_back.take(SEARCH_CHUNKS))?;
     search.bisect(time)
 }
 
@@ -68,11 +74,7 @@ impl Search<'_> {
     /// Reads chunks until none is left between the readings before and after the time.
     fn bisect(&mut self, time: UnixMs) -> Result<Boundary, BackupError> {
         loop {
-            let readings = self.chunks.values().flatten().flatten();
-            let mut readings = Vec::from_iter(readings.copied());
-            // Chunks of different leaders may overlap.
-            readings.sort_by_key(|reading| reading.index);
-            readings.dedup_by_key(|reading| reading.index);
+            let readings = self.readings();
             let cut = timeline::cut(&readings, time);
             let (before, after) = readings.split_at(cut.position);
             let last = before.last().map_or(0, |reading| reading.index);
@@ -95,6 +97,22 @@ impl Search<'_> {
         }
     }
 
+    /// The readings of the downloaded chunks, in the order of the log.
+    fn readings(&self) -> Vec<Reading> {
+        let mut readings = Vec::from_iter(self.chunks.values().flatten().flatten().copied());
+        readings.sort_by_key(|reading| Reverse(reading.index));
+        // Cluster time never decreases, so these are from a clone that was refused later.
+        let mut next = ClusterTime(u64::MAX);
+        readings.retain(|reading| {
+            next = next.min(reading.time);
+            reading.time == next
+        });
+        // Chunks of different leaders may overlap.
+        readings.dedup_by_key(|reading| reading.index);
+        readings.reverse();
+        readings
+    }
+
     /// The last index that intact chunks reach from `index` without a gap.
     fn end_of_log_from(&self, mut index: u64) -> u64 {
         for (position, _) in self.chunks.iter().filter(|(_, intact)| intact.is_some()) {
@@ -108,7 +126,11 @@ impl Search<'_> {
 
     fn read_around(&mut self, center: usize) -> Result<(), BackupError> {
         let end = self.log.len().min(center + SEARCH_CHUNKS + 1);
-        let mut positions = Vec::from_iter(center.saturating_sub(SEARCH_CHUNKS)..end);
+        self.read(center.saturating_sub(SEARCH_CHUNKS)..end)
+    }
+
+    fn read(&mut self, positions: impl Iterator<Item = usize>) -> Result<(), BackupError> {
+        let mut positions = Vec::from_iter(positions);
         positions.retain(|position| !self.chunks.contains_key(position));
         let names = positions.iter().map(|position| self.log[*position].name());
         for (position, content) in positions.iter().zip(self.repository.get_all(names)) {
