@@ -30,8 +30,8 @@ pub(crate) enum Cluster {
         no_wait: bool,
         /// For a deployment tool that starts or stops servers next, as the Helm chart does.
         ///
-        /// `ETCD_CLUSTER_SIZE` is their number so far. Wait only for a smaller size. Fail only if
-        /// the size differs, so that a cluster that is down can still get new settings.
+        /// `ETCD_CLUSTER_SIZE` is their number so far. Wait and fail only for a smaller size, so
+        /// that a cluster that is down can still get new settings, or the servers that it lacks.
         #[arg(long, conflicts_with = "no_wait")]
         before_scaling: bool,
         /// How long to wait.
@@ -130,8 +130,9 @@ async fn resize_before_scaling(
     let servers: u32 = servers.parse().map_err(invalid)?;
     // Also if the number stays: an earlier attempt may have set another size, and then failed.
     match resize(context, size, (size < servers).then_some(timeout)).await {
-        Err(failure) if size == servers => {
-            note!("could not confirm the unchanged size: {}", failure.text);
+        Err(failure) if size >= servers => {
+            note!("could not set the size: {}", failure.text);
+            note!("once the cluster has a quorum, run `quoratectl cluster resize {size}`");
             Ok(())
         }
         result => result,

@@ -12,13 +12,6 @@ kind: ConfigMap
 metadata:
   {{- include "quorate.metadata" (list . "-resize") | nindent 2 }}
 data:
-  {{- /*
-  The command tolerates a cluster without a quorum only if ETCD_CLUSTER_SIZE equals the new size.
-  Growth needs that, too: the additional pods may be the members that the quorum lacks.
-  */}}
-  {{- range untilStep (int .Values.replicaCount) 10 1 }}
-  ETCD_CLUSTER_SIZE.{{ . }}: {{ quote . }}
-  {{- end }}
   {{- /* A Secret that the running revision does not use may not exist yet. */}}
   {{- range $variable, $file := include "quorate.clientFiles" . | fromYaml }}
   {{ $variable }}.{{ $tls.name }}: {{ quote $file }}
@@ -56,14 +49,12 @@ spec:
           env:
             - {name: ETCDCTL_ENDPOINTS, value: $(MEMBER_URLS)}
             {{- include "quorate.loginEnv" . | indent 12 }}
-            {{- $keys := dict "ETCD_CLUSTER_SIZE" (int .Values.replicaCount) }}
-            {{- with $tls.name }}
-            {{- $keys = merge $keys (dict "ETCDCTL_CACERT" . "ETCDCTL_CERT" . "ETCDCTL_KEY" .) }}
-            {{- end }}
-            {{- range $variable, $suffix := $keys }}
+            {{- if $tls }}
+            {{- range $variable := list "ETCDCTL_CACERT" "ETCDCTL_CERT" "ETCDCTL_KEY" }}
             - name: {{ $variable }}
               valueFrom:
-                configMapKeyRef: {name: "{{ $name }}-resize", key: "{{ $variable }}.{{ $suffix }}", optional: true}
+                configMapKeyRef: {name: "{{ $name }}-resize", key: "{{ $variable }}.{{ $tls.name }}", optional: true}
+            {{- end }}
             {{- end }}
       {{- with $tls }}
           volumeMounts:

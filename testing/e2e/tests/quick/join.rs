@@ -99,7 +99,7 @@ fn moved_directories(server: &Member) -> usize {
 }
 
 #[test]
-fn a_resize_before_scaling_needs_the_cluster_only_for_another_size() {
+fn a_resize_before_scaling_needs_the_cluster_only_for_a_smaller_size() {
     let nobody = Port::reserve();
     let resize = |servers: Option<&str>| {
         let mut ctl = program("quoratectl");
@@ -108,8 +108,9 @@ fn a_resize_before_scaling_needs_the_cluster_only_for_another_size() {
         run(ctl.envs(servers.map(|count| ("ETCD_CLUSTER_SIZE", count))))
     };
     assert!(resize(None).success().contains("no servers yet"));
-    assert!(resize(Some("3")).success().contains("could not confirm"));
-    resize(Some("1")).failure();
+    for servers in ["1", "3"] {
+        assert!(resize(Some(servers)).success().contains("could not set"));
+    }
     resize(Some("5")).failure();
 }
 
