@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use crate::chain::{Chain, Versioned};
 use crate::map::KeyMap;
 use crate::range::Bounds;
-use crate::{Change, KeyRange, Position, Revision, Store};
+use crate::{Change, KeyEnd, KeyRange, Position, Revision, Store};
 
 /// Up to this many changes are read without a search.
 pub(crate) const FEW: usize = 512;
@@ -43,13 +43,15 @@ impl Store {
             .history
             .range(self.history.len().min(start + FEW))
             .take(PROBED);
-        if let Some(next) =
-            probed.find(|change| change.revision > from && range.contains(&change.key))
+        // A search for a single key is cheaper than the probe.
+        let is_match = |change: &&Change| change.revision > from && range.contains(&change.key);
+        if range.end != KeyEnd::Point
+            && let Some(next) = probed.find(is_match)
         {
             // The range is busy. A watcher with large events stops after a few of them, and must
             // not search each time.
             last = next.revision.previous();
-        } else if self.history.len() - start > FEW {
+        } else if self.history.len() - start > FEW && from <= self.revision {
             // For fewer changes, a search costs more than reading them.
             let mut search = Search::new(Position::start_of(from), self.revision, TARGET_CHANGES);
             let ended = match range.bounds() {
@@ -312,12 +314,7 @@ mod tests {
             (events, cost) = (events + received.len(), cost + visited);
         }
         assert_eq!(events, CHANGES - KEYS);
-        // The few keys that a probe finds look busy.
-        let probed = 2 * PROBED * FEW;
-        assert!(
-            cost <= 2 * KEYS + 2 * events + probed,
-            "{cost} for single keys"
-        );
+        assert!(cost <= 2 * KEYS + 2 * events, "{cost} for single keys");
 
         let (mut events, mut cost) = (0, 0);
         for group in 0..200 {
