@@ -3,9 +3,10 @@
 //! Followers keep a backlog, too, so that a new leader can continue the backup.
 
 use std::borrow::Cow;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use bytes::Bytes;
 use quorate_member::Committed;
 use quorate_store::{Value, ValueAt, Values};
 
@@ -23,6 +24,8 @@ pub struct Backlog {
 struct Entries {
     first: u64,
     locations: VecDeque<(u64, ValueAt)>,
+    /// The commands that the member has applied, but is still writing to its log.
+    unsynced: BTreeMap<u64, Bytes>,
 }
 
 impl Backlog {
@@ -34,19 +37,34 @@ impl Backlog {
         }
     }
 
-    /// Records entries that the member has applied.
+    /// Records entries that the member has applied. One without a location must come again with it.
     pub fn add(&self, applied: &[Committed]) {
-        let Entries { first, locations } = &mut *self.lock();
+        let Entries {
+            first,
+            locations,
+            unsynced,
+        } = &mut *self.lock();
         for entry in applied {
+            let location = entry.location.unwrap_or_default();
+            let at = ValueAt::of(location.segment, location.offset, &entry.data);
+            if unsynced.remove(&entry.index).is_some() {
+                let position = entry.index.checked_sub(*first);
+                let known = position.and_then(|position| locations.get_mut(position as usize));
+                known.into_iter().for_each(|(_, known)| *known = at);
+                continue;
+            }
             if entry.index != *first + locations.len() as u64 {
                 // The state was loaded from a checkpoint, or received from another member.
                 locations.clear();
+                unsynced.clear();
                 *first = entry.index;
             } else if locations.len() == self.max_entries {
                 locations.pop_front();
                 *first += 1;
             }
-            let at = ValueAt::of(entry.location.segment, entry.location.offset, &entry.data);
+            if entry.location.is_none() {
+                unsynced.insert(entry.index, entry.data.clone());
+            }
             locations.push_back((entry.term, at));
         }
     }
@@ -60,7 +78,12 @@ impl Backlog {
 
     /// The term and command of an entry; `None` if it is no longer in the log.
     pub(crate) fn read<'a>(&self, index: u64, log: &'a dyn Values) -> Option<(u64, Cow<'a, [u8]>)> {
+        // In this order, because the entry may get its location in between.
+        let unsynced = self.lock().unsynced.get(&index).cloned();
         let (term, at) = self.get(index)?;
+        if let Some(command) = unsynced {
+            return Some((term, command.to_vec().into()));
+        }
         let command = log.read(&at).ok();
         let command = command.filter(|command| Value::verifies(&at, command));
         if command.is_none() {
@@ -87,12 +110,35 @@ mod tests {
             backlog.add(&[Committed {
                 index,
                 term: index,
-                data: bytes::Bytes::new(),
-                location: quorate_log::EntryAt {
-                    segment: 1,
-                    offset: 0,
-                },
+                data: Bytes::new(),
+                location: Some(quorate_log::EntryAt::default()),
             }]);
+        }
+    }
+
+    #[test]
+    fn an_entry_is_read_from_memory_until_it_is_in_the_log() {
+        struct Log;
+        impl Values for Log {
+            fn read(&self, at: &ValueAt) -> Result<Cow<'_, [u8]>, quorate_store::BytesError> {
+                assert_eq!((at.segment, at.offset), (3, 4));
+                Ok(Cow::Borrowed(b"command"))
+            }
+        }
+        let (backlog, data) = (Backlog::new(5), Bytes::from_static(b"command"));
+        let (segment, offset) = (3, 4);
+        for location in [None, Some(quorate_log::EntryAt { segment, offset })] {
+            for index in [7, 8] {
+                let (term, data) = (1, data.clone());
+                backlog.add(&[Committed {
+                    index,
+                    term,
+                    data,
+                    location,
+                }]);
+            }
+            assert_eq!(backlog.read(7, &Log), Some((1, data[..].into())));
+            assert_eq!(backlog.lock().unsynced.is_empty(), location.is_some());
         }
     }
 

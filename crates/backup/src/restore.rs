@@ -241,7 +241,7 @@ impl<D: Disk> Recovery<'_, D> {
             index,
             term,
             data,
-            location,
+            location: Some(location),
         };
         Ok(entries.map(committed).collect())
     }

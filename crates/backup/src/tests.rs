@@ -143,7 +143,7 @@ impl Source {
                     index,
                     term,
                     data,
-                    location,
+                    location: Some(location),
                 }],
                 &self.log,
             )

@@ -13,12 +13,13 @@ use quorate_store::Outcome;
 use quorate_store::command::RequestId;
 
 use crate::Halt;
+use crate::effect::Committed;
 use crate::input::Input;
 use crate::state_machine::Applied;
 
 /// The steps of [`apply_batch`], which the owner of a member performs with one batch.
 pub trait Applier {
-    /// Calls [`crate::StateMachine::apply`]. The state stays locked until [`Self::unlock`].
+    /// Calls [`crate::StateMachine::apply_slice`]. The state stays locked until [`Self::unlock`].
     ///
     /// # Errors
     /// Those of that call.
@@ -42,8 +43,8 @@ pub trait Applier {
     /// Lets clients read the state again.
     fn unlock(&mut self);
 
-    /// Passes the outcomes to the requests that wait for them.
-    fn respond(&mut self, outcomes: Vec<(RequestId, Outcome)>);
+    /// Passes the outcomes of these entries to the requests that wait for them.
+    fn respond(&mut self, entries: Vec<Committed>, outcomes: Vec<(RequestId, Outcome)>);
 }
 
 /// Performs [`crate::Effect::Apply`] in the order of DRIVER-1.
@@ -51,7 +52,7 @@ pub trait Applier {
 /// # Errors
 /// [`Halt`]: this member must stop.
 pub fn apply_batch(owner: &mut impl Applier) -> Result<(), Halt> {
-    let mut applied = match owner.apply() {
+    let applied = match owner.apply() {
         Ok(applied) => applied,
         Err(halt) => {
             let stepped = owner.failed(halt).and_then(|input| owner.step(input));
@@ -64,11 +65,11 @@ pub fn apply_batch(owner: &mut impl Applier) -> Result<(), Halt> {
     }
     owner.publish(&applied);
     if planted!(RespondsBeforeLeaseTable) {
-        owner.respond(std::mem::take(&mut applied.outcomes));
+        owner.respond(applied.entries.clone(), applied.outcomes.clone());
     }
     let stepped = owner.step(Input::Applied(applied.notice));
     owner.unlock();
     // The entries took effect, even if the member must stop now.
-    owner.respond(applied.outcomes);
+    owner.respond(applied.entries, applied.outcomes);
     stepped
 }

@@ -98,6 +98,10 @@ pub struct Consensus {
     /// Commit index at the last tick.
     committed_before: u64,
     applied: u64,
+    /// The entry after that one is partly applied.
+    pub(crate) is_paused: bool,
+    /// No more entries may be applied before they are durable here (CONSENSUS-4).
+    pub(crate) awaits_sync: bool,
     last_contact: BTreeMap<u64, Monotonic>,
     agreement: Agreement,
     next_comparison: u64,
@@ -162,6 +166,8 @@ impl Consensus {
             conf_index: 0,
             committed_before: 0,
             applied: boot.applied,
+            is_paused: false,
+            awaits_sync: false,
             last_contact: BTreeMap::new(),
             agreement: Agreement::starting_at(boot.applied, boot.digest),
             next_comparison: 0,
@@ -244,11 +250,12 @@ impl Consensus {
 
     /// Whether a linearizable read needs no round: no other member can lead, so everything that was
     /// ever acknowledged was applied here first (CONSENSUS-1). This includes what learners
-    /// acknowledge, because the frames of a turn leave after the turn has applied its entries.
+    /// acknowledge, because the frames of a turn leave after the turn has applied its entries,
+    /// unless a command is paused.
     pub fn reads_at_once(&self) -> bool {
         let has_applied = self.led_from.is_none() || planted!(LoneReadsBeforeApply);
         let is_lone_voter = self.raft.is_lone_voter() || planted!(ReadsAsLoneVoter);
-        has_applied && self.raft.knows_commit() && is_lone_voter
+        has_applied && !self.is_paused && self.raft.knows_commit() && is_lone_voter
     }
 
     /// All members, according to the applied entries.
@@ -397,13 +404,14 @@ impl Consensus {
         self.note_role(now, out);
         self.propose_pending(now, out)?;
         self.process_ready(now, out)?;
+        self.apply_for_reads(out);
         self.release_reads(out);
         Ok(())
     }
 
     fn applied(&mut self, now: Now, notice: &Notice, out: &mut Vec<Effect>) -> Result<(), Halt> {
         assert!(
-            notice.index > self.applied,
+            notice.index >= self.applied,
             "entry {} is applied already",
             notice.index
         );
@@ -411,9 +419,12 @@ impl Consensus {
             notice.time >= self.time,
             "CONSENSUS-2: cluster time never steps back"
         );
-        self.applied = notice.index;
+        self.is_paused = notice.is_paused;
+        self.raft.applied(notice.index - notice.unsynced);
+        if std::mem::replace(&mut self.applied, notice.index) == notice.index {
+            return Ok(());
+        }
         (self.time, self.format, self.size) = (notice.time, notice.format, notice.size);
-        self.raft.applied(notice.index);
         self.agreement.applied(notice.index, &notice.digests);
         self.maybe_end_quarantine();
         self.send_digest(out);

@@ -16,7 +16,7 @@ pub type ReadId = u64;
 pub enum Effect {
     /// Make this durable, then send [`crate::Input::Persisted`]. Keep the order.
     Persist(Persist),
-    /// Call [`crate::apply_batch`].
+    /// Call [`crate::apply_batch`]. Without entries, this continues a paused command.
     Apply(Vec<Committed>),
     /// Answer reads from the current state.
     ReadReady {
@@ -119,8 +119,9 @@ pub struct Committed {
     pub term: u64,
     /// The command, empty for a leader's first entry of a term.
     pub data: Bytes,
-    /// Its location in this member's log.
-    pub location: EntryAt,
+    /// Its location in this member's log. `None` if that is still being written: the entry then
+    /// comes a second time, with its location (CONSENSUS-4).
+    pub location: Option<EntryAt>,
 }
 
 impl From<(Entry, EntryAt)> for Committed {
@@ -129,7 +130,7 @@ impl From<(Entry, EntryAt)> for Committed {
             index: entry.index,
             term: entry.term,
             data: entry.data,
-            location,
+            location: Some(location),
         }
     }
 }

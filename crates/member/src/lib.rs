@@ -143,12 +143,15 @@
 //!
 //! # Invariants
 //!
-//! CONSENSUS-1: A request is answered only after its entry is durable, committed and applied here
+//! CONSENSUS-1: A request is answered only after its entry is durable on a quorum, and applied here
 //!     (promise P1).
 //! CONSENSUS-2: Every proposed command is stamped with a cluster time that never decreases (promise
 //!     P5).
 //! CONSENSUS-3: The index of a linearizable read is confirmed as committed after the read was
 //!     requested (promise P2).
+//! CONSENSUS-4: A read does not wait for this member's disk: the committed entries before it are
+//!     applied at once, with their values in memory. Until they are durable here, this member does
+//!     not acknowledge them to the leader, and begins no checkpoint.
 //!
 //! The promises are in docs/promises.md, and the use of Raft in docs/decisions/002-raft.md.
 

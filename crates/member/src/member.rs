@@ -95,6 +95,8 @@ pub struct Member {
     schedule: CheckpointSchedule,
     /// Index of the last applied entry.
     applied: u64,
+    /// Some applied entries are not in the log yet.
+    has_unsynced: bool,
     /// Batches that are not durable yet.
     persisting: u64,
     is_checkpointing: bool,
@@ -137,6 +139,7 @@ impl Member {
             settings,
             sizes,
             schedule,
+            has_unsynced: false,
             persisting: 0,
             is_checkpointing: false,
             is_incomplete: false,
@@ -167,6 +170,11 @@ impl Member {
     /// Whether all compacted changes are purged.
     pub fn is_purged(&self) -> bool {
         self.is_purged
+    }
+
+    /// Whether a command is partly applied. Each turn continues it, so the next one is due at once.
+    pub fn is_paused(&self) -> bool {
+        self.consensus.is_paused
     }
 
     /// Processes an input, and appends what the owner must do to `out`.
@@ -229,7 +237,7 @@ impl Member {
                 self.persisting -= 1;
             }
             Input::Applied(notice) => {
-                self.applied = notice.index;
+                (self.applied, self.has_unsynced) = (notice.index, notice.unsynced > 0);
                 self.changes += notice.changes;
                 self.is_incomplete = notice.is_incomplete;
                 if notice.compacted > self.compacted {
@@ -335,12 +343,17 @@ impl Member {
             out.push(Effect::Start(Task::Purge(max_changes)));
         }
         let has_ticked = std::mem::take(&mut self.has_ticked);
+        self.consensus.awaits_sync = false;
         // MEMBER-2.
         if self.install.is_none() && !conditions.is_receiving {
             if has_ticked {
                 self.maybe_reclaim(conditions, out);
             }
             self.maybe_checkpoint(has_ticked, out);
+        }
+        // Last, so that a checkpoint begins at the index that was decided above.
+        if self.is_paused() {
+            out.push(Effect::Apply(Vec::new()));
         }
         Ok(())
     }
@@ -369,6 +382,11 @@ impl Member {
             }
         };
         if self.is_checkpointing || !is_needed || !is_useful {
+            return;
+        }
+        // CONSENSUS-4. Under a steady load of reads, some entries would always be unsynced.
+        if self.has_unsynced && !planted!(CheckpointsUnsynced) {
+            self.consensus.awaits_sync = true;
             return;
         }
         if !self.schedule.begin(self.applied) {
@@ -435,7 +453,7 @@ impl Member {
             ..self.settings
         };
         self.consensus.install(state_machine, settings)?;
-        self.applied = state_machine.applied().0;
+        (self.applied, self.has_unsynced) = (state_machine.applied().0, false);
         // The received state has its own compaction point, and its values are at new locations.
         (self.compacted, self.is_purged) = (Revision::ZERO, false);
         self.unreadable.clear();

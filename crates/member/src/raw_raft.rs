@@ -53,6 +53,8 @@ pub(crate) struct RawRaft {
     node: RawNode<RaftStorage>,
     outstanding: VecDeque<Outstanding>,
     last_ready: u64,
+    /// Index of the last entry that was passed on to be applied.
+    delivered: u64,
     /// Term and vote of the last Ready; they may not be durable yet.
     term_and_vote: (u64, u64),
     /// Random state for election timeouts, which the library would draw without a seed.
@@ -105,6 +107,7 @@ impl RawRaft {
             node,
             outstanding: VecDeque::new(),
             last_ready: 0,
+            delivered: boot.applied,
             random: boot.settings.seed,
             role,
             installing: false,

@@ -1,4 +1,11 @@
 //! Applies committed entries to the store, in order.
+//!
+//! A command that deletes many keys is applied in slices, and later entries wait in a queue.
+//!
+//! APPLY-1: a change of the members never waits in that queue. Raft would go on with a
+//!     configuration that is several committed changes old (RAFT-4).
+
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use quorate_log::{CopyLocation, EntryAt};
@@ -6,8 +13,8 @@ use quorate_store::codec::{DecodeError, Read, Write};
 use quorate_store::command::{FORMAT, JOIN_FORMAT, Operation, RequestId};
 use quorate_store::mirror::Change;
 use quorate_store::{
-    ClusterTime, Command, Cursor, LeaseTime, Loader, LogPosition, MemberInfo, Outcome, Revision,
-    Store, ValueAt, Values,
+    ClusterTime, Command, Cursor, LeaseTime, Loader, LogPosition, MemberInfo, Outcome, Paused,
+    Revision, Sliced, Store, ValueAt, Values,
 };
 
 use crate::Halt;
@@ -32,6 +39,21 @@ pub struct StateMachine {
     walks: usize,
     /// Why no more entries can be applied.
     failed: Option<Halt>,
+    /// The paused command, if there is one.
+    paused: Option<(Started, Box<Paused>)>,
+    /// Its entry, and the entries after it.
+    queue: VecDeque<Committed>,
+    /// How many of the last applied entries are not in the log yet.
+    unsynced: u64,
+}
+
+/// What must be known of a command once the store has consumed it.
+#[derive(Debug)]
+struct Started {
+    id: RequestId,
+    time: ClusterTime,
+    lease_events: Vec<LeaseEvent>,
+    was_mirror: bool,
 }
 
 /// Progress of a purge.
@@ -48,6 +70,10 @@ pub enum Purged {
 /// The result of applying a batch of entries.
 #[derive(Debug)]
 pub struct Applied {
+    /// The entries that were applied.
+    pub entries: Vec<Committed>,
+    /// Entries that were applied without a location, and have one now.
+    pub located: Vec<Committed>,
     /// An answer for each command, in order.
     pub outcomes: Vec<(RequestId, Outcome)>,
     /// The first revision that may contain changes of this batch.
@@ -63,6 +89,10 @@ pub struct Notice {
     pub index: u64,
     /// Its term.
     pub term: u64,
+    /// How many of the last applied entries are not in this member's log yet.
+    pub unsynced: u64,
+    /// The next entry is partly applied, and others may wait behind it.
+    pub is_paused: bool,
     /// The highest cluster time in an applied entry.
     pub time: ClusterTime,
     /// Newest command format applied.
@@ -185,104 +215,181 @@ impl StateMachine {
     /// [`Halt`]: this member cannot apply an entry that others can. No more entries can be applied
     /// to this state.
     pub fn apply(&mut self, batch: &[Committed], values: &dyn Values) -> Result<Applied, Halt> {
+        self.apply_slice(batch.to_vec(), values, usize::MAX)
+    }
+
+    /// As [`Self::apply`], but pauses once deletions have visited `max_keys` keys (at least 1).
+    /// While [`Notice::is_paused`] is true, calls with entries only queue these, and each call
+    /// without entries applies another slice.
+    ///
+    /// # Errors
+    /// As [`Self::apply`].
+    pub fn apply_slice(
+        &mut self,
+        batch: Vec<Committed>,
+        values: &dyn Values,
+        max_keys: usize,
+    ) -> Result<Applied, Halt> {
         // A failed entry may have changed the store in part, so every later call fails, too.
-        let applied = match self.failed.take() {
-            Some(halt) => Err(halt),
-            None => self.apply_all(batch, values),
+        if let Some(halt) = &self.failed {
+            return Err(halt.clone());
+        }
+        let changes_members = |entry: &Committed| Command::changes_members(&entry.data);
+        let budget = match batch.iter().any(changes_members) {
+            // APPLY-1.
+            true => usize::MAX,
+            // A turn may bring many batches, and must not take a slice for each.
+            false if self.paused.is_some() && !batch.is_empty() => 0,
+            false => max_keys,
         };
+        match self.queue.is_empty() {
+            true => self.queue = batch.into(),
+            false => self.queue.extend(batch),
+        }
+        let applied = self.apply_queue(values, budget);
         self.failed = applied.as_ref().err().cloned();
         applied
     }
 
-    fn apply_all(&mut self, batch: &[Committed], values: &dyn Values) -> Result<Applied, Halt> {
+    fn apply_queue(&mut self, values: &dyn Values, mut budget: usize) -> Result<Applied, Halt> {
         let history_before = self.store.history_len();
-        let changes_from = self.store.revision().next();
-        let mut outcomes = Vec::with_capacity(batch.len());
-        let mut notice = Notice::default();
-        for entry in batch {
-            // The digest after the previous entry of this batch. It is taken here because empty
-            // entries skip the end of the loop.
-            if self.applied.0 >= batch[0].index {
-                notice.digests.push(self.store.digest());
-            }
+        let mut applied = Applied {
+            entries: Vec::with_capacity(self.queue.len().min(budget)),
+            located: Vec::new(),
+            outcomes: Vec::with_capacity(self.queue.len().min(budget)),
+            changes_from: self.store.revision().next(),
+            notice: Notice::default(),
+        };
+        while let Some(entry) = self.queue.pop_front() {
+            let is_location = self.unsynced > 0 && entry.location.is_some();
             assert_eq!(
-                entry.index,
+                entry.index + if is_location { self.unsynced } else { 0 },
                 self.applied.0 + 1,
-                "entries are applied one after another"
+                "entries are applied, and located, one after another"
             );
-            self.applied = (entry.index, entry.term);
-            if entry.data.is_empty() {
-                // A leader's first entry of its term.
+            if is_location {
+                self.unsynced -= 1;
+                applied.located.push(entry);
                 continue;
             }
-            let (index, command) = (entry.index, Command::decode(&entry.data));
-            let command = command.map_err(|reason| Halt::Entry { index, reason })?;
-            // CONSENSUS-2 holds within one history. Members that were rolled back may use a term
-            // again, and then Raft does not notice that their entries follow other ones.
-            if command.time < self.time {
-                let term = entry.term;
-                return Err(Halt::Contradiction { index, term });
+            // A leader's first entry of its term is empty.
+            if !entry.data.is_empty()
+                && !self.apply_one(&entry, values, &mut budget, &mut applied)?
+            {
+                self.queue.push_front(entry);
+                break;
             }
-            self.time = command.time;
-            // The first byte of a command is its format.
-            self.format = self.format.max(entry.data[0]);
-            let id = command.id;
-            // The store consumes the command, so collect everything that depends on it first.
-            let mut lease_events = LeaseEvent::of(&command.operation, &self.store);
-            let was_mirror = self.store.mirror().is_some();
-            match &command.operation {
-                Operation::Mirror(Change::ResumeExpiry) => {
-                    let paused = self.store.paused_leases();
-                    lease_events.extend(paused.map(|id| LeaseEvent::Renewed { id }));
-                }
-                Operation::Mirror(Change::WriteV2(_)) => notice.has_history_gap = true,
-                Operation::Mirror(Change::Write(_)) => {
-                    notice.has_history_gap |= self.store.is_incomplete()
-                }
-                _ => {}
-            }
-            notice.expire_commands += usize::from(matches!(command.operation, Operation::Expire));
-            let changes_members = matches!(command.operation, Operation::Member { .. });
-            let position = LogPosition {
-                segment: entry.location.segment,
-                offset: entry.location.offset,
-            };
-            let outcome = self.store.apply(command, position, values);
-            let outcome = outcome.map_err(|reason| Halt::Value { index, reason })?;
-            // The time of leases does not run in a mirror.
-            if was_mirror != self.store.mirror().is_some() {
-                let leases = self.store.lease_times();
-                lease_events.extend(leases.map(|LeaseTime { id, ttl_s, .. }| match was_mirror {
-                    true => LeaseEvent::Granted { id, ttl_s },
-                    false => LeaseEvent::Ended { id },
-                }));
-                // MIRROR-3: copied leases start paused, because their holders may still renew them
-                // in the source.
-                let (paused, ends) = (self.store.paused_leases(), ClusterTime::NEVER);
-                lease_events.extend(paused.map(|id| LeaseEvent::Noted { id, ends, keys: 0 }));
-            }
-            // A refused command has changed no lease (STORE-5).
-            if outcome.result.is_ok() {
-                notice.leases.extend(lease_events);
-            }
-            if changes_members && outcome.result.is_ok() {
-                notice.members = Some(self.members());
-            }
-            outcomes.push((id, outcome));
+            self.applied = (entry.index, entry.term);
+            self.unsynced += u64::from(entry.location.is_none());
+            applied.notice.digests.push(self.store.digest());
+            applied.entries.push(entry);
         }
-        notice.digests.push(self.store.digest());
+        self.locate(&applied.located);
+        let notice = &mut applied.notice;
         (notice.index, notice.term) = self.applied;
+        (notice.unsynced, notice.is_paused) = (self.unsynced, self.paused.is_some());
         (notice.time, notice.format) = (self.time, self.format);
         notice.size = self.store.cluster_size().map(|size| size.voters);
         notice.next_deadline = self.store.next_deadline();
         notice.changes = self.store.history_len() - history_before;
         notice.compacted = self.store.oldest();
         notice.is_incomplete = self.store.is_incomplete();
-        Ok(Applied {
-            outcomes,
-            changes_from,
-            notice,
-        })
+        Ok(applied)
+    }
+
+    /// Begins or continues the command of an entry. Returns whether it is complete.
+    fn apply_one(
+        &mut self,
+        entry: &Committed,
+        values: &dyn Values,
+        budget: &mut usize,
+        Applied {
+            outcomes, notice, ..
+        }: &mut Applied,
+    ) -> Result<bool, Halt> {
+        let index = entry.index;
+        let (mut started, outcome) = match self.paused.take() {
+            Some((started, paused)) => (started, self.store.resume(*paused, values, budget)),
+            None => {
+                let command = Command::decode(&entry.data);
+                let command = command.map_err(|reason| Halt::Entry { index, reason })?;
+                // CONSENSUS-2 holds within one history. Members that were rolled back may use a
+                // term again, and then Raft does not notice that their entries follow other ones.
+                if command.time < self.time {
+                    let term = entry.term;
+                    return Err(Halt::Contradiction { index, term });
+                }
+                let started = self.start(&command, notice);
+                let position = position_of(entry);
+                (
+                    started,
+                    self.store.apply_slice(command, position, values, budget),
+                )
+            }
+        };
+        let outcome = match outcome.map_err(|reason| Halt::Value { index, reason })? {
+            Sliced::Done(outcome) => outcome,
+            Sliced::Paused(paused) => {
+                self.paused = Some((started, paused));
+                return Ok(false);
+            }
+        };
+        // The first byte of a command is its format.
+        (self.time, self.format) = (started.time, self.format.max(entry.data[0]));
+        // The time of leases does not run in a mirror.
+        let (was_mirror, lease_events) = (started.was_mirror, &mut started.lease_events);
+        if was_mirror != self.store.mirror().is_some() {
+            let leases = self.store.lease_times();
+            lease_events.extend(leases.map(|LeaseTime { id, ttl_s, .. }| match was_mirror {
+                true => LeaseEvent::Granted { id, ttl_s },
+                false => LeaseEvent::Ended { id },
+            }));
+            // MIRROR-3: copied leases start paused, because their holders may still renew them in
+            // the source.
+            let (paused, ends) = (self.store.paused_leases(), ClusterTime::NEVER);
+            lease_events.extend(paused.map(|id| LeaseEvent::Noted { id, ends, keys: 0 }));
+        }
+        // A refused command has changed no lease (STORE-5).
+        if outcome.result.is_ok() {
+            notice.leases.append(lease_events);
+            if Command::changes_members(&entry.data) {
+                notice.members = Some(self.members());
+            }
+        }
+        outcomes.push((started.id, outcome));
+        Ok(true)
+    }
+
+    /// Collects everything that depends on a command, before the store consumes it.
+    fn start(&self, command: &Command, notice: &mut Notice) -> Started {
+        let mut lease_events = LeaseEvent::of(&command.operation, &self.store);
+        match &command.operation {
+            Operation::Mirror(Change::ResumeExpiry) => {
+                let paused = self.store.paused_leases();
+                lease_events.extend(paused.map(|id| LeaseEvent::Renewed { id }));
+            }
+            Operation::Mirror(Change::WriteV2(_)) => notice.has_history_gap = true,
+            Operation::Mirror(Change::Write(_)) => {
+                notice.has_history_gap |= self.store.is_incomplete()
+            }
+            Operation::Expire => notice.expire_commands += 1,
+            _ => {}
+        }
+        Started {
+            id: command.id,
+            time: command.time,
+            lease_events,
+            was_mirror: self.store.mirror().is_some(),
+        }
+    }
+
+    /// Drops the values of these entries from memory: the log has them now.
+    fn locate(&mut self, entries: &[Committed]) {
+        if !entries.is_empty() {
+            let positions = entries.iter().map(|it| (it.index as u32, position_of(it)));
+            let positions = BTreeMap::from_iter(positions);
+            self.store.locate(|entry| positions.get(&entry).copied());
+        }
     }
 
     /// Records the new locations of values, once the copies are durable (RECLAIM-1).
@@ -365,9 +472,16 @@ impl StateMachine {
             applied,
             time,
             format,
-            walks: 0,
-            failed: None,
+            ..Self::default()
         })
+    }
+}
+
+fn position_of(entry: &Committed) -> LogPosition {
+    match entry.location {
+        Some(EntryAt { segment, offset }) => LogPosition { segment, offset },
+        // Far fewer than 2^32 entries wait for the disk.
+        None => LogPosition::unsynced(entry.index as u32),
     }
 }
 

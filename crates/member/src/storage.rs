@@ -148,8 +148,8 @@ impl RaftStorage {
         &self,
         index: u64,
     ) -> impl Iterator<Item = (&Entry, Option<EntryAt>)> {
-        let slots = self.slots.iter();
-        let slots = slots.skip_while(move |slot| slot.entry.index <= index);
+        let first = self.slot(index + 1).unwrap_or(0).min(self.slots.len());
+        let slots = self.slots.range(first..);
         slots.map(|slot| (&slot.entry, slot.location))
     }
 
@@ -177,7 +177,7 @@ impl RaftStorage {
             self.bytes -= entry.data.len();
             assert!(
                 location.is_some(),
-                "CONSENSUS-1: an applied entry is durable here"
+                "CONSENSUS-4: Raft knows only of durable entries as applied"
             );
             match location.filter(|_| !is_alone) {
                 // From now on, the entry is read back from the disk if a member needs it.

@@ -16,7 +16,8 @@ use quorate_planted::planted;
 use quorate_store::codec::{DecodeError, Read, Write};
 use quorate_store::command::Blob;
 use quorate_store::{
-    ClusterTime, Key, KeyVersion, Loader, Value, ValueAt, ValueError, Values, key_row, key_versions,
+    ClusterTime, Key, KeyVersion, Loader, Store, Value, ValueAt, ValueError, Values, key_row,
+    key_versions,
 };
 
 use crate::Halt;
@@ -89,7 +90,8 @@ impl Sending {
                 max_versions /= 2;
                 continue;
             }
-            rows.iter().try_for_each(|row| row.write(values, out))?;
+            rows.iter()
+                .try_for_each(|row| row.write(state_machine.store(), values, out))?;
             // All values were readable: only now does the transfer advance.
             self.rows += rows.len() as u64;
             self.walk.cursor = cursor;
@@ -126,7 +128,7 @@ impl Item {
                 .iter()
                 .filter_map(move |version| match &version.value {
                     Value::Logged(at) => Some((key, version, at)),
-                    Value::Inline(_) => None,
+                    Value::Inline(_) | Value::Unsynced(_) => None,
                 })
         })
     }
@@ -135,14 +137,22 @@ impl Item {
         self.logged().map(|(.., at)| at.len as usize).sum()
     }
 
-    fn write(&self, values: &dyn Values, out: &mut Vec<u8>) -> Result<(), ValueError> {
+    fn write(
+        &self,
+        store: &Store,
+        values: &dyn Values,
+        out: &mut Vec<u8>,
+    ) -> Result<(), ValueError> {
         // The values come before their row, so that the receiver knows their new locations by then.
         for (key, version, at) in self.logged() {
             out.u8(VALUE);
             out.u64(version.revision.get());
             out.u32(at.crc);
             out.bytes(key);
-            out.bytes(&version.read(key, values)?);
+            // A row has no location for a value that is still in memory.
+            let stored = || store.version_written_at(key, version.revision);
+            let stored = at.is_unsynced().then(stored).flatten();
+            out.bytes(&stored.unwrap_or(version).read(key, values)?);
         }
         out.u8(ROW);
         out.bytes(&self.row);

@@ -116,8 +116,12 @@ impl Driver {
                 unlocked(|unlocked| catch_unwind(AssertUnwindSafe(|| self.turn(unlocked, ticked))));
             let reason = match turned.await {
                 Ok(Ok(())) => {
-                    if !*self.state.is_purged.borrow() {
-                        // Otherwise connections would wait until everything is purged.
+                    let is_paused = self.cluster.member.with(|member| member.is_paused());
+                    if is_paused {
+                        inbox.wake();
+                    }
+                    if is_paused || !*self.state.is_purged.borrow() {
+                        // Otherwise connections would wait until everything is applied and purged.
                         tokio::task::yield_now().await;
                     }
                     continue;
@@ -280,7 +284,7 @@ impl Driver {
     ) -> Result<(), Halt> {
         match effect {
             Effect::Persist(persist) => self.state.log.request(LogRequest::Persist(persist)),
-            Effect::Apply(batch) => self.apply(unlocked, &batch, out)?,
+            Effect::Apply(batch) => self.apply(unlocked, batch, out)?,
             Effect::Send { member, frame } => {
                 self.peers.links.send(member, REPLICA, frame);
             }

@@ -4,97 +4,32 @@
 //! must stop before its state diverges from the others'.
 
 mod alarms;
+mod deletion;
+mod job;
 mod members;
 mod mirror;
+mod reply;
 mod txn;
 
 use alloc::boxed::Box;
-use alloc::vec::Vec;
 
 use quorate_planted::planted;
 
-use crate::chain::Chain;
-use crate::command::{Command, DeleteRange, Operation, Put};
+use self::deletion::Deletion;
+use self::job::Job;
+pub use self::job::{Paused, Sliced};
+pub use self::reply::{Outcome, RangeReply, Reply, TxnReply};
+use crate::command::{Command, Operation, Put};
 use crate::store::{NewVersion, WriteBatch};
 use crate::{
-    Action, Alarm, Expiry, Key, KeyRange, KeyValue, KeyVersion, LeaseTime, LogPosition, Refusal,
-    Revision, Store, V2Event, ValueError, Values, auth, tree,
+    Action, Expiry, Key, KeyRange, KeyVersion, LeaseTime, LogPosition, Refusal, Store, V2Event,
+    ValueError, Values, tree,
 };
 
-/// The result of a command.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Outcome {
-    /// The store's revision afterwards.
-    pub revision: Revision,
-    /// The reply or refusal.
-    pub result: Result<Reply, Refusal>,
-}
-
-/// The reply to a command that was not refused.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Reply {
-    /// The reply to a put.
-    Put {
-        /// The previous version, if requested.
-        prev: Option<KeyValue>,
-    },
-    /// The reply to a delete.
-    Deleted {
-        /// Number of deleted keys.
-        count: u64,
-        /// Their last versions, if requested.
-        prev: Vec<KeyValue>,
-    },
-    /// The reply to a range inside a txn.
-    Range(RangeReply),
-    /// The reply to a txn.
-    Txn(TxnReply),
-    /// The reply to a compaction.
-    Compacted,
-    /// The reply to the grant of a lease.
-    LeaseGranted {
-        /// Its id.
-        id: i64,
-        /// Time to live in seconds.
-        ttl_s: i64,
-    },
-    /// The reply to the revocation of a lease.
-    LeaseRevoked,
-    /// The reply to a lease renewal that needed a log entry.
-    LeaseRenewed {
-        /// Time to live in seconds.
-        ttl_s: i64,
-    },
-    /// The reply to a batch of renewals: each lease's TTL in seconds, `None` if it does not exist.
-    LeasesRenewed(Vec<Option<i64>>),
-    /// The alarm raised or cleared, if any.
-    Alarm(Option<Alarm>),
-    /// The reply to a v2 write.
-    Tree(Box<tree::Reply>),
-    /// The reply to a change of users or roles, or to a login.
-    Auth(auth::Reply),
-    /// The reply to a command without a result.
-    Done,
-}
-
-/// The reply to a range, values included.
-#[derive(Clone, Debug, PartialEq)]
-pub struct RangeReply {
-    /// The keys found.
-    pub kvs: Vec<KeyValue>,
-    /// Whether the limit left out keys.
-    pub more: bool,
-    /// Keys in the range, without the limit.
-    pub count: u64,
-}
-
-/// The reply to a txn.
-#[derive(Clone, Debug, PartialEq)]
-pub struct TxnReply {
-    /// Whether all comparisons held.
-    pub succeeded: bool,
-    /// The reply to each operation, with the revision for its header.
-    pub responses: Vec<(Revision, Reply)>,
+/// What follows the checks of a command.
+enum Step {
+    Done(Reply),
+    Run(Job),
 }
 
 impl Store {
@@ -109,23 +44,48 @@ impl Store {
         position: LogPosition,
         values: &dyn Values,
     ) -> Result<Outcome, ValueError> {
-        let before = self.summary();
+        match self.apply_slice(command, position, values, &mut { usize::MAX })? {
+            Sliced::Done(outcome) => Ok(outcome),
+            Sliced::Paused(_) => unreachable!("no command has so many keys"),
+        }
+    }
+
+    /// As [`Self::apply`], but subtracts the keys that deletions visit from `budget`, and pauses
+    /// the command if that does not suffice.
+    ///
+    /// # Errors
+    /// As [`Self::apply`].
+    ///
+    /// # Panics
+    /// If a command is paused.
+    pub fn apply_slice(
+        &mut self,
+        command: Command,
+        position: LogPosition,
+        values: &dyn Values,
+        budget: &mut usize,
+    ) -> Result<Sliced, ValueError> {
+        assert!(!self.is_paused(), "commands are applied one after another");
+        let (before, totals) = (self.summary(), self.totals());
         // The batch has the next revision, but the store advances only if something is written.
         let mut batch = self.begin(command.wall, command.time, position);
         // Permissions may have changed since the command was proposed.
-        let result = match self.permit(&command.requester, &command.operation) {
+        let step = match self.permit(&command.requester, &command.operation) {
             Err(refusal) if !planted!(SkipsPermissionCheck) => Err(refusal.into()),
             _ => self.perform(command.operation, &mut batch, values)?,
+        };
+        let result = match step {
+            Ok(Step::Run(job)) => return self.run(job, batch, totals, values, budget),
+            Ok(Step::Done(reply)) => Ok(reply),
+            Err(refusal) => Err(refusal),
         };
         self.finish(&batch);
         // A refusal that left a trace would have to be undone, and the store has no rollback. The
         // summary is cheap enough to compare for every command.
         let is_unchanged = self.summary() == before;
         assert!(result.is_ok() || is_unchanged, "STORE-5: {result:?}");
-        Ok(Outcome {
-            revision: self.revision,
-            result,
-        })
+        let revision = self.revision;
+        Ok(Sliced::Done(Outcome { revision, result }))
     }
 
     /// Values that show whether a command has changed something.
@@ -139,7 +99,7 @@ impl Store {
         operation: Operation,
         batch: &mut WriteBatch,
         values: &dyn Values,
-    ) -> Result<Result<Reply, Refusal>, ValueError> {
+    ) -> Result<Result<Step, Refusal>, ValueError> {
         // In this function, the outer error stops the member, and the inner one is the client's
         // response.
         if let Err(refusal) = self.check_alarms(&operation) {
@@ -148,16 +108,23 @@ impl Store {
         if let Err(refusal) = self.check_mirror(&operation) {
             return Ok(Err(refusal.into()));
         }
-        Ok(match operation {
+        let run = |job: Result<Job, Refusal>| Ok(job.map(Step::Run));
+        let reply = match operation {
             Operation::Put(put) => match self.check_put(&put) {
                 Ok(()) => Ok(self.put(put, batch, values)?),
                 Err(refusal) => Err(refusal),
             },
-            Operation::DeleteRange(delete) => Ok(self.delete_range(&delete, batch, values)?),
-            Operation::Txn(txn) => self.txn(*txn, batch, values)?.map(Reply::Txn),
+            Operation::DeleteRange(delete) => {
+                let deletion = Deletion::new(delete, V2Event::visible(Action::Delete));
+                return run(Ok(Job::Delete(deletion)));
+            }
+            Operation::Txn(txn) => return run(self.begin_txn(*txn, values)?.map(Job::Txn)),
             Operation::Compact { revision } => self.compact(revision),
             Operation::LeaseGrant { id, ttl_s } => self.grant(id, ttl_s),
-            Operation::LeaseRevoke { id } => self.revoke(id, batch),
+            Operation::LeaseRevoke { id } => {
+                let lease = self.leases.get(&id).ok_or(Refusal::LeaseNotFound { id });
+                return run(lease.map(|_| Job::Revoke(id)));
+            }
             Operation::LeaseRenew { id } => self.renew_lease(id),
             Operation::LeaseRenewBatch { ids } => Ok(self.renew_leases(&ids)),
             Operation::LeaseEnds { leases } => {
@@ -168,9 +135,15 @@ impl Store {
                 Ok(Reply::Done)
             }
             Operation::Alarm { alarm, raise, by } => Ok(self.alarm(alarm, raise, by)),
-            Operation::Tree(request) => tree::apply(self, request, batch, values)?
-                .map(|reply| Reply::Tree(Box::new(reply)))
-                .map_err(Refusal::Tree),
+            Operation::Tree(request) => {
+                if let Some((path, keys)) = tree::recursive_deletion(self, &request) {
+                    let deletion = Deletion::new(keys, V2Event::covered(Action::Delete));
+                    return run(Ok(Job::DeleteTree(path, deletion)));
+                }
+                tree::apply(self, request, batch, values)?
+                    .map(|reply| Reply::Tree(Box::new(reply)))
+                    .map_err(Refusal::Tree)
+            }
             Operation::Expire => {
                 tree::expire(self, batch);
                 Ok(Reply::Done)
@@ -194,7 +167,8 @@ impl Store {
                 let done = self.change_mirror(change, batch);
                 done.map(|()| Reply::Done).map_err(Refusal::Mirror)
             }
-        })
+        };
+        Ok(reply.map(Step::Done))
     }
 
     /// Checks a put against the state.
@@ -247,43 +221,14 @@ impl Store {
         Ok(Reply::Put { prev })
     }
 
-    pub(crate) fn delete_range(
-        &mut self,
-        delete: &DeleteRange,
-        batch: &mut WriteBatch,
-        values: &dyn Values,
-    ) -> Result<Reply, ValueError> {
-        // Collect first: the map cannot change while it is scanned, and an unreadable value must be
-        // found before the first deletion.
-        let mut prev = Vec::new();
-        let mut keys = Vec::new();
-        for (key, version) in self.live_in(&delete.range) {
-            keys.push(key.clone());
-            if delete.prev_kv {
-                prev.push(Self::key_value(key, version, values)?);
-            }
-        }
-        for key in &keys {
-            // All tombstones get the batch's revision. If the range is empty, no revision is used
-            // (STORE-2).
-            self.delete_key(batch, key, V2Event::visible(Action::Delete));
-        }
-        Ok(Reply::Deleted {
-            count: keys.len() as u64,
-            prev,
-        })
-    }
-
     /// Live keys of `range`, in order.
     pub(crate) fn live_in<'a>(
         &'a self,
         range: &KeyRange,
     ) -> impl Iterator<Item = (&'a Key, &'a KeyVersion)> + use<'a> {
         let found = range.bounds().map(|bounds| self.keys.range(bounds));
-        found
-            .into_iter()
-            .flatten()
-            .filter_map(|(key, chain): (&Key, &Chain<KeyVersion>)| Some((key, chain.live()?)))
+        let (chains, horizon) = (found.into_iter().flatten(), self.horizon());
+        chains.filter_map(move |(key, chain)| Some((key, chain.live_at(horizon)?)))
     }
 
     fn compact(&mut self, requested: i64) -> Result<Reply, Refusal> {
@@ -310,22 +255,6 @@ impl Store {
             return Err(Refusal::LeaseExists { id });
         }
         Ok(Reply::LeaseGranted { id, ttl_s })
-    }
-
-    /// Removes a lease and deletes its keys, in order, at one revision.
-    fn revoke(&mut self, id: i64, batch: &mut WriteBatch) -> Result<Reply, Refusal> {
-        // The lease is removed first, so that its keys can be iterated while they are deleted.
-        let lease = self.take_lease(id);
-        let lease = lease.ok_or(Refusal::LeaseNotFound { id })?;
-        for key in &lease.keys {
-            // STORE-4
-            let named = self
-                .live_version(key)
-                .is_some_and(|version| version.expiry.lease() == id);
-            assert!(named, "each key of a lease names it");
-            self.delete_key(batch, key, V2Event::visible(Action::Expire));
-        }
-        Ok(Reply::LeaseRevoked)
     }
 
     pub(crate) fn renew_lease(&mut self, id: i64) -> Result<Reply, Refusal> {

@@ -179,6 +179,7 @@ impl KeyVersion {
         let at = match &self.value {
             // An inline value needs no disk, and has no checksum of its own.
             Value::Inline(bytes) => return Ok(Cow::Borrowed(bytes)),
+            Value::Unsynced(value) => return Ok(Cow::Borrowed(&value.bytes)),
             Value::Logged(at) => *at,
         };
         match values.read(&at) {

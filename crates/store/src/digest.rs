@@ -8,6 +8,7 @@ pub(crate) fn of_key(key: &Key, version: &KeyVersion) -> u64 {
     let (len, value) = match &version.value {
         Value::Inline(bytes) => (bytes.len() as u64, crc(bytes)),
         Value::Logged(at) => (at.len.into(), at.crc.into()),
+        Value::Unsynced(value) => (value.within.len.into(), value.within.crc.into()),
     };
     let (kind, expiry) = match version.expiry.ends() {
         None => (0, 0),

@@ -38,6 +38,9 @@
 //! versions by revision, for watches ([`Store::changes`]). A watcher is only a [`Position`] in it.
 //! It reads past and new events in the same way, and a slow one falls behind without using memory.
 //!
+//! The same holds for a write in progress. A command that deletes very many keys is applied in
+//! slices ([`Store::apply_slice`]), and the revision advances only after the last one.
+//!
 //! # Compaction and purge
 //!
 //! Old versions would fill the memory, and are removed in two steps. *Compaction* is a command. It
@@ -174,7 +177,7 @@ mod work;
 pub mod tree;
 
 pub use alarm::{Alarm, AlarmBy, AlarmKind};
-pub use apply::{Outcome, RangeReply, Reply, TxnReply};
+pub use apply::{Outcome, Paused, RangeReply, Reply, Sliced, TxnReply};
 pub use auth::{Auth, Requester};
 pub use chain::{Action, Deadline, DirVersion, ExpiresBy, Expiry, KeyVersion, V2Event};
 pub use command::{Command, Operation};
@@ -190,6 +193,7 @@ pub use refusal::Refusal;
 pub use revision::{ClusterTime, Revision, UnixMs};
 pub use store::{KeyValue, Store};
 pub use value::{
-    BytesError, CorruptValue, InlineValue, LogPosition, Value, ValueAt, ValueError, Values,
+    BytesError, CorruptValue, InlineValue, LogPosition, UnsyncedValue, Value, ValueAt, ValueError,
+    Values,
 };
 pub use walk::{Cursor, Head, dir_row, key_row};

@@ -151,7 +151,7 @@ impl Store {
         assert!(oldest <= last, "{last} is compacted");
         // Only the first key continues after a revision. All later ones start with their first
         // version.
-        let (start, mut resume_after) = self.resume(after.as_ref());
+        let (start, mut resume_after) = self.resume_walk(after.as_ref());
         let start = start.as_ref().map(|key| &key[..]);
         let mut left = max;
         for (key, chain) in self.keys.range((start, Bound::Unbounded)) {
@@ -189,7 +189,7 @@ impl Store {
         // The version that was current at the compaction is the oldest visible one. Older ones may
         // still be stored, but the result must not depend on how far the purge is.
         let first = up_to(oldest).map_or(Revision::ZERO, |first| first.revision);
-        let newest = up_to(before.previous());
+        let newest = up_to(before.previous().min(self.horizon()));
         let versions =
             core::iter::successors(newest, move |version| up_to(version.revision.previous()));
         let versions = versions.take_while(move |version| version.revision >= first);
@@ -207,7 +207,7 @@ impl Store {
         max: usize,
         out: &mut dyn FnMut(&Key, Revision, ValueAt) -> bool,
     ) -> bool {
-        let (start, mut resume_after) = self.resume(after.as_ref());
+        let (start, mut resume_after) = self.resume_walk(after.as_ref());
         let start = start.as_ref().map(|key| &key[..]);
         let mut left = max;
         for (key, chain) in self.keys.range((start, Bound::Unbounded)) {
@@ -216,7 +216,7 @@ impl Store {
                 left = left.saturating_sub(1);
                 let continues = match &version.value {
                     Value::Logged(at) => out(key, version.revision, *at),
-                    Value::Inline(_) => true,
+                    Value::Inline(_) | Value::Unsynced(_) => true,
                 };
                 if !continues || left == 0 {
                     *after = Some((key.clone(), version.revision));
@@ -229,7 +229,7 @@ impl Store {
     }
 
     /// Where a walk resumes. If its key was purged, it continues with all versions of the next one.
-    fn resume(&self, after: Option<&(Key, Revision)>) -> (Bound<Key>, Revision) {
+    fn resume_walk(&self, after: Option<&(Key, Revision)>) -> (Bound<Key>, Revision) {
         match after {
             None => (Bound::Unbounded, Revision::ZERO),
             Some((key, resume_after)) if self.keys.get(key).is_some() => {

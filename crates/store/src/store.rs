@@ -6,6 +6,7 @@
 
 mod history_digest;
 mod leases;
+mod locations;
 mod mirror;
 
 use alloc::boxed::Box;
@@ -23,6 +24,7 @@ use crate::history::History;
 use crate::map::KeyMap;
 use crate::mirror::Mirror;
 use crate::quota::dir_bytes;
+use crate::value::UnsyncedValue;
 use crate::{
     Alarm, AlarmBy, AlarmKind, Change, ClusterSize, ClusterTime, Deadline, DirVersion, ExpiresBy,
     Expiry, InlineValue, Key, KeyKind, KeyVersion, Lease, LogPosition, MemberInfo, Position,
@@ -57,6 +59,8 @@ pub struct Store {
     pub(crate) compacted: i64,
     /// [`Store::purge`] has finished up to here.
     pub(crate) purged: Revision,
+    /// How many changes at the oldest revision it has processed, if that is after `purged`.
+    purged_changes: usize,
     /// See [`Store::oldest_unpurged`].
     pub(crate) unpurged: Revision,
     pub(crate) leases: BTreeMap<i64, Lease>,
@@ -82,6 +86,18 @@ pub struct Store {
     versions: u64,
     /// Bytes of stored values, by segment of this member's log.
     segment_bytes: BTreeMap<u32, u64>,
+    /// The versions that have a [`Value::Unsynced`], unless they were purged since.
+    unsynced: Vec<(Key, Revision)>,
+    /// A command is partly applied (JOB-1).
+    pub(crate) is_paused: bool,
+}
+
+/// The fields of the store that a write changes, and that have no versions.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Totals {
+    pub(crate) revision: Revision,
+    digest: u64,
+    written: Option<u64>,
 }
 
 impl Default for Store {
@@ -93,6 +109,7 @@ impl Default for Store {
             revision: Revision::FIRST,
             compacted: -1,
             purged: Revision::ZERO,
+            purged_changes: 0,
             unpurged: Revision::ZERO,
             leases: BTreeMap::new(),
             deadlines: BTreeSet::new(),
@@ -108,6 +125,8 @@ impl Default for Store {
             written: Some(0),
             versions: 0,
             segment_bytes: BTreeMap::new(),
+            unsynced: Vec::new(),
+            is_paused: false,
         }
     }
 }
@@ -156,14 +175,21 @@ impl WriteBatch {
             return Value::Inline(inline);
         }
         assert!(blob.at > 0, "COMMAND-2: the value is not in the log");
-        // The value is not copied: it stays where the log entry has it.
-        let offset = self.position.offset.checked_add(blob.at);
-        Value::Logged(ValueAt {
-            segment: self.position.segment,
-            offset: offset.expect("a segment is smaller than 4 GiB"),
+        let within = ValueAt {
+            segment: 0,
+            offset: blob.at,
             len: blob.bytes.len() as u32,
             crc: blob.crc,
-        })
+        };
+        match self.position.unsynced_entry() {
+            // The value is not copied: it stays where the log entry has it.
+            None => Value::Logged(self.position.of_value(within)),
+            Some(entry) => Value::Unsynced(Box::new(UnsyncedValue {
+                entry,
+                within,
+                bytes: blob.bytes.clone(),
+            })),
+        }
     }
 }
 
@@ -222,34 +248,6 @@ impl Store {
         let state = self.digest.wrapping_add(self.auth.digest());
         // The revision is included, because some commands change nothing else.
         state ^ mix(self.written.unwrap_or(0) ^ mix(self.revision.get()))
-    }
-
-    /// Whether a stored version has its value in `segment` of this member's log.
-    pub fn needs_segment(&self, segment: u32) -> bool {
-        self.segment_bytes.contains_key(&segment)
-    }
-
-    /// Bytes of stored values in `segment`.
-    pub fn bytes_in_segment(&self, segment: u32) -> u64 {
-        self.segment_bytes.get(&segment).copied().unwrap_or(0)
-    }
-
-    /// Records the new position of a value that this member has copied within its log.
-    ///
-    /// Not part of the replicated state. Does nothing if the version no longer exists, or if the
-    /// length or checksum of `to` differs.
-    pub fn moved(&mut self, key: &[u8], revision: Revision, to: ValueAt) {
-        // If length and checksum are the same, the copy has this version's value.
-        let chain = self.keys.get_mut(key);
-        if let Some(version) = chain.and_then(|chain| chain.written_at_mut(revision))
-            && let Value::Logged(at) = &mut version.value
-            && (at.len, at.crc) == (to.len, to.crc)
-        {
-            let from = core::mem::replace(at, to);
-            *self.segment_bytes.entry(to.segment).or_default() += u64::from(to.len);
-            // The old segment is needed less, and not at all once its last value has moved.
-            self.forget_bytes(&from);
-        }
     }
 
     /// The members, by id.
@@ -313,7 +311,9 @@ impl Store {
     /// Changes at or after a position, in order.
     pub fn changes_from(&self, at: Position) -> impl Iterator<Item = &Change> {
         let before = |change: &Change| (change.revision, change.sub) < (at.revision, at.sub);
-        self.history.range(self.history.partition_point(before))
+        let changes = self.history.range(self.history.partition_point(before));
+        let horizon = self.horizon();
+        changes.take_while(move |change| change.revision <= horizon)
     }
 
     /// Approximate memory used by history, in bytes: its changes, and all versions but the newest
@@ -332,7 +332,7 @@ impl Store {
         self.history
             .range(index)
             .next()
-            .map(|change| change.revision)
+            .map(|change| change.revision.min(self.horizon()))
     }
 
     /// Number of changes in history.
@@ -357,7 +357,7 @@ impl Store {
 
     /// The current version of `key`, if the key exists.
     pub fn live_version(&self, key: &[u8]) -> Option<&KeyVersion> {
-        self.keys.get(key)?.live()
+        self.keys.get(key)?.live_at(self.horizon())
     }
 
     /// A version with its value.
@@ -386,6 +386,28 @@ impl Store {
             lease: version.expiry.lease(),
             value: Bytes::new(),
         }
+    }
+
+    /// The last revision whose versions may be read (JOB-1). A command sees its own writes.
+    pub(crate) fn horizon(&self) -> Revision {
+        match self.is_paused {
+            true => self.revision,
+            false => Revision::new(i64::MAX as u64),
+        }
+    }
+
+    pub(crate) fn totals(&self) -> Totals {
+        Totals {
+            revision: self.revision,
+            digest: self.digest,
+            written: self.written,
+        }
+    }
+
+    pub(crate) fn replace_totals(&mut self, new: Totals) -> Totals {
+        let old = self.totals();
+        (self.revision, self.digest, self.written) = (new.revision, new.digest, new.written);
+        old
     }
 
     pub(crate) fn begin(
@@ -575,16 +597,17 @@ impl Store {
     pub fn purge(&mut self, max: usize) -> bool {
         let oldest = self.oldest();
         // From now on, reads that began before the compaction cannot continue.
-        self.unpurged = oldest;
+        if core::mem::replace(&mut self.unpurged, oldest) != oldest {
+            self.purged_changes = 0;
+        }
         let watched = match planted!(CompactsWatched) {
             true => oldest.next(),
             false => oldest,
         };
         // The history lists the keys that have old versions, so unchanged keys are never visited.
-        for _ in 0..max {
+        for done in 0..max {
             let Some(change) = self.history.pop_before(watched) else {
-                self.purge_at(oldest);
-                return false;
+                return self.purge_at(oldest, max - done);
             };
             // Remove only the versions before this change. Its own version is removed with the
             // key's next change. This spreads the work for a key with very many versions.
@@ -594,23 +617,28 @@ impl Store {
         true
     }
 
-    /// Removes unreadable versions of the keys that changed at `oldest`. The changes themselves
-    /// stay, because a watch may start there.
-    fn purge_at(&mut self, oldest: Revision) {
+    /// Removes unreadable versions of up to `max` keys that changed at `oldest`. Returns whether
+    /// more are left. The changes themselves stay, because a watch may start there.
+    fn purge_at(&mut self, oldest: Revision, max: usize) -> bool {
         if self.purged == oldest {
-            return;
+            return false;
         }
         assert!(self.purged < oldest, "compactions only advance");
-        self.purged = oldest;
         // All earlier changes are gone, so those at `oldest` are the first.
-        let at = self
-            .history
-            .range(0)
-            .take_while(|change| change.revision == oldest);
-        let at: Vec<(KeyKind, Key)> = at.map(|change| (change.kind, change.key.clone())).collect();
-        for (kind, key) in at {
+        let changes = self.history.range(self.purged_changes);
+        let mut changes = changes.take_while(|change| change.revision == oldest);
+        let keys = changes.by_ref().take(max);
+        let keys = Vec::from_iter(keys.map(|change| (change.kind, change.key.clone())));
+        let has_more = keys.len() == max && changes.next().is_some();
+        drop(changes);
+        self.purged_changes += keys.len();
+        for (kind, key) in keys {
             self.compact_chain(kind, &key, oldest);
         }
+        if !has_more {
+            self.purged = oldest;
+        }
+        has_more
     }
 
     fn compact_chain(&mut self, kind: KeyKind, key: &Key, oldest: Revision) {
@@ -665,8 +693,12 @@ impl Store {
         self.live_bytes += version.quota_bytes(key);
         self.versions += 1;
         // These counts decide which segments a checkpoint keeps, and which are worth reclaiming.
-        if let Value::Logged(at) = &version.value {
-            *self.segment_bytes.entry(at.segment).or_default() += u64::from(at.len);
+        match &version.value {
+            Value::Inline(_) => {}
+            Value::Logged(at) => {
+                *self.segment_bytes.entry(at.segment).or_default() += u64::from(at.len);
+            }
+            Value::Unsynced(_) => self.unsynced.push((key.clone(), version.revision)),
         }
     }
 
@@ -683,17 +715,6 @@ impl Store {
     fn subtract_bytes(&mut self, bytes: u64) {
         assert!(self.live_bytes >= bytes, "stored bytes were counted");
         self.live_bytes -= bytes;
-    }
-
-    fn forget_bytes(&mut self, at: &ValueAt) {
-        let bytes = self.segment_bytes.get_mut(&at.segment);
-        let bytes = bytes.expect("counted when written");
-        assert!(*bytes >= u64::from(at.len), "counted when written");
-        *bytes -= u64::from(at.len);
-        if *bytes == 0 {
-            // Later checkpoints no longer need this segment, so it can be freed.
-            self.segment_bytes.remove(&at.segment);
-        }
     }
 
     pub(crate) fn add_expiry(&mut self, key: &Key, expiry: &Expiry) {

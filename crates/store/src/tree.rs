@@ -23,7 +23,7 @@ pub use crate::path::{
 };
 pub use crate::refusal::TreeRefusal as Refusal;
 pub use apply::Reply;
-pub(crate) use apply::{apply, expire, import, repeat};
+pub(crate) use apply::{apply, end_deletion, expire, import, recursive_deletion, repeat};
 pub use event::{Event, EventNode, Scan, Watch, removes_directory};
 pub use list::{Lister, Step, Walk};
 pub use view::{DirImage, FileOrDir, View};

@@ -8,6 +8,8 @@ use alloc::boxed::Box;
 use core::fmt;
 use core::ops::Deref;
 
+use bytes::Bytes;
+
 use crate::{Key, Revision};
 
 /// Maximum length of values in the index. They take no more space there than a position in the log.
@@ -20,6 +22,32 @@ pub struct LogPosition {
     pub segment: u32,
     /// Bytes from the start of its file.
     pub offset: u32,
+}
+
+impl LogPosition {
+    /// No log has a segment of this number.
+    const UNSYNCED: u32 = u32::MAX;
+
+    /// The position of an entry that is not in the log yet. Its values stay in memory until
+    /// [`crate::Store::locate`] finds a position for the number `entry`.
+    pub fn unsynced(entry: u32) -> Self {
+        let (segment, offset) = (Self::UNSYNCED, entry);
+        Self { segment, offset }
+    }
+
+    pub(crate) fn unsynced_entry(self) -> Option<u32> {
+        (self.segment == Self::UNSYNCED).then_some(self.offset)
+    }
+
+    /// The position of a value that is `within` the entry at this position.
+    pub(crate) fn of_value(self, within: ValueAt) -> ValueAt {
+        let offset = self.offset.checked_add(within.offset);
+        ValueAt {
+            segment: self.segment,
+            offset: offset.expect("a segment is smaller than 4 GiB"),
+            ..within
+        }
+    }
 }
 
 /// The position and checksum of a value in this member's log.
@@ -36,6 +64,11 @@ pub struct ValueAt {
 }
 
 impl ValueAt {
+    /// Whether this stands for a [`Value::Unsynced`] in a row, and so cannot be read from the log.
+    pub fn is_unsynced(&self) -> bool {
+        self.segment == LogPosition::UNSYNCED
+    }
+
     /// The position of `bytes`, which begin at `offset` in `segment`.
     pub fn of(segment: u32, offset: u32, bytes: &[u8]) -> Self {
         Self {
@@ -86,6 +119,24 @@ pub enum Value {
     Inline(InlineValue),
     /// Their position in the log.
     Logged(ValueAt),
+    /// The bytes of a committed entry that this member is still writing to its log.
+    Unsynced(Box<UnsyncedValue>),
+}
+
+/// See [`Value::Unsynced`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct UnsyncedValue {
+    pub(crate) entry: u32,
+    /// Its offset in the entry, length and checksum.
+    pub(crate) within: ValueAt,
+    pub(crate) bytes: Bytes,
+}
+
+impl UnsyncedValue {
+    /// Length and checksum, with a position that does not exist.
+    pub(crate) fn at(&self) -> ValueAt {
+        LogPosition::unsynced(0).of_value(self.within)
+    }
 }
 
 impl Value {
@@ -104,6 +155,7 @@ impl Value {
         match self {
             Self::Inline(bytes) => bytes.len(),
             Self::Logged(at) => at.len as usize,
+            Self::Unsynced(value) => value.bytes.len(),
         }
     }
 

@@ -17,7 +17,7 @@ use crate::map::KeyMap;
 use crate::mirror::Mirror;
 use crate::{
     Alarm, AlarmBy, ClusterSize, Deadline, DirVersion, ExpiresBy, Key, KeyVersion, LeaseTime,
-    MemberInfo, Revision, Store, UnixMs, V2Event, Value,
+    MemberInfo, Revision, Store, UnixMs, V2Event, Value, ValueAt,
 };
 
 /// The position of a walk.
@@ -303,7 +303,7 @@ pub fn key_row(key: &Key, versions: &[&KeyVersion], row: &mut Vec<u8>) {
     let mut before = Revision::ZERO;
     for version in versions {
         let (value, expiry) = (&version.value, version.expiry.ends());
-        let logged = u8::from(matches!(value, Value::Logged(_)));
+        let logged = u8::from(!matches!(value, Value::Inline(_)));
         let kind = match expiry {
             None => 0,
             Some(ExpiresBy::Lease(_)) => 1,
@@ -319,13 +319,9 @@ pub fn key_row(key: &Key, versions: &[&KeyVersion], row: &mut Vec<u8>) {
                 row.varint(bytes.len() as u64);
                 row.extend_from_slice(bytes);
             }
-            Value::Logged(at) => {
-                // Only the location: the value itself stays in the log.
-                for number in [at.segment, at.offset, at.len] {
-                    row.varint(number.into());
-                }
-                row.u32(at.crc);
-            }
+            // Only the location: the value itself stays in the log.
+            Value::Logged(at) => encode_location(at, row),
+            Value::Unsynced(value) => encode_location(&value.at(), row),
         }
         match expiry {
             None => {}
@@ -370,6 +366,13 @@ fn encode_stamp(version: &impl Versioned, v2: V2Event, before: &mut Revision, ro
     *before = version.revision();
     row.varint(version.sub().into());
     row.u8(v2.action as u8 | u8::from(v2.covered) << 3 | u8::from(v2.refresh) << 4);
+}
+
+fn encode_location(at: &ValueAt, row: &mut Vec<u8>) {
+    for number in [at.segment, at.offset, at.len] {
+        row.varint(number.into());
+    }
+    row.u32(at.crc);
 }
 
 fn encode_deadline(deadline: &Deadline, row: &mut Vec<u8>) {

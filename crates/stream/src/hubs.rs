@@ -28,6 +28,8 @@ pub struct Hubs {
 pub struct Mark {
     next: Revision,
     rights_version: (bool, u64),
+    /// The next revision has too many changes to visit under one lock.
+    is_large: bool,
 }
 
 impl Mark {
@@ -36,6 +38,7 @@ impl Mark {
         Self {
             next: store.revision().next(),
             rights_version: store.auth().rights_version(),
+            is_large: store.is_paused(),
         }
     }
 }
@@ -52,8 +55,17 @@ impl Hubs {
             // A watcher without a matching change may have missed one, so it must be cancelled.
             self.publish_all(before.next);
         }
-        self.keys.publish(store.changes(before.next));
-        self.tree.publish(store.changes(before.next));
+        // Waking every watcher is faster then. Each finds its own changes by a search.
+        let changes = || store.changes(before.next);
+        let has_more_than = |watchers: usize| changes().nth(watchers).is_some();
+        match before.is_large && has_more_than(self.keys.watchers()) {
+            true => self.keys.publish_all(before.next),
+            false => self.keys.publish(changes()),
+        }
+        match before.is_large && has_more_than(self.tree.watchers()) {
+            true => self.tree.publish_all(before.next),
+            false => self.tree.publish(changes()),
+        }
         let has_new_rights = before.rights_version != store.auth().rights_version();
         if has_new_rights && !planted!(IgnoresRightsChange) {
             // Watches that lost their permission end now, not at their next event.

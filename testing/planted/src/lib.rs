@@ -67,6 +67,12 @@ bugs! {
     CompactsWatched,
     /// A range at an old revision counts the keys that exist now.
     CountsLatestKeys,
+    /// The first slices of a deletion are visible before the last one.
+    ShowsPausedCommand,
+    /// For a read, entries are applied that are neither durable nor known to be committed.
+    AppliesUncommitted,
+    /// A checkpoint includes entries that are not in the log yet.
+    CheckpointsUnsynced,
     /// A resumed watcher skips one revision.
     SkipsRevision,
     /// A user's permissions are not checked again when the command is applied.

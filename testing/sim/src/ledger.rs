@@ -132,7 +132,7 @@ impl Ledger {
         assert_eq!(index, self.last_index() + 1, "P1: a gap in the log");
         let (segment, offset) = (u32::try_from(index).expect("small"), 0);
         let entry = Committed {
-            location: EntryAt { segment, offset },
+            location: Some(EntryAt { segment, offset }),
             ..entry.clone()
         };
         let known = |outcome, digest| {
@@ -195,7 +195,14 @@ impl Ledger {
     /// revisions.
     pub(crate) fn check_reads(&self, member: &SimMember, rng: &mut Rng) {
         let store = member.state_machine.store();
-        if member.state_machine.applied().0 == self.last_index() {
+        if store.is_paused() && !member.has_diverged {
+            let digest = self.digest_at(member.state_machine.applied().0);
+            assert!(
+                digest.is_none_or(|it| it == store.digest()),
+                "JOB-1: the digest"
+            );
+        }
+        if member.state_machine.applied().0 == self.last_index() && !store.is_paused() {
             check_state(&self.model, store, &member.values, rng);
         } else if store.revision().get() > 0 && !store.members().is_empty() {
             let oldest = store.oldest().get().max(1);

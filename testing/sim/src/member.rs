@@ -96,6 +96,7 @@ pub(crate) struct SimMember {
     incarnation: u64,
     segment_bytes: u32,
     chunk_keys: usize,
+    slice_keys: usize,
     /// Requests for the log thread.
     requests: VecDeque<LogRequest>,
     persisted: Vec<Persisted>,
@@ -121,6 +122,8 @@ pub(crate) struct SimMember {
     repairing: Option<Copying>,
     /// The next put will not be applied, so that the state diverges.
     misses_put: bool,
+    /// That put, while it waits behind a paused command.
+    missed: Option<Committed>,
     /// A put was not applied: the state may have diverged.
     pub(crate) has_diverged: bool,
     /// A file on the disk was corrupted on purpose.
@@ -175,7 +178,8 @@ impl SimMember {
     pub(crate) fn is_quiet(&self) -> bool {
         let is_logged = self.requests.is_empty() && self.persisted.is_empty();
         let has_read = self.new_reads.is_empty() && self.ready_reads.is_empty();
-        is_logged && self.proposals.is_empty() && self.reads.is_empty() && has_read
+        let is_applied = self.proposals.is_empty() && !self.member.is_paused();
+        is_logged && is_applied && self.reads.is_empty() && has_read
     }
 
     /// Whether a checkpoint is being written or values are being copied.

@@ -51,7 +51,7 @@ impl Oracle {
         outcome: Option<&Outcome>,
         now_ms: u64,
     ) -> Option<NewCommand> {
-        let (index, place) = (entry.index, entry.location);
+        let (index, place) = (entry.index, entry.location.expect("it commits alone"));
         let known = *self.positions.entry(index).or_insert(place);
         assert_eq!(place, known, "P1: entry {index} has moved");
         let requests = &mut self.requests;

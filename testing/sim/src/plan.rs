@@ -22,6 +22,8 @@ pub struct Plan {
     pub replication_delay_ms: u64,
     /// Keys per chunk of a checkpoint.
     pub chunk_keys: usize,
+    /// Keys that deletions visit per turn.
+    pub slice_keys: usize,
     /// Changes purged per turn after a compaction.
     pub purge_chunk: usize,
     /// Maximum length of a written value, in bytes.
@@ -48,6 +50,7 @@ impl Plan {
             recent_bytes: [16 << 20, 0, 2 << 10, 32 << 10][(seed % 4) as usize],
             replication_delay_ms: [10, 0, 0][(seed % 3) as usize],
             chunk_keys: 1 + rng.below(12) as usize,
+            slice_keys: [2_048, 1, 4, 2_048, 12][(seed / 3 % 5) as usize],
             purge_chunk: 1 + rng.below(8) as usize,
             longest_value: u64::from(segment_bytes) / *rng.pick(&[5, 5, 8, 40]),
             sector_bytes: *rng.pick(&[512, 4096]),

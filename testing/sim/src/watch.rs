@@ -147,14 +147,16 @@ impl World {
         self.trees.retain(TreeClient::is_open);
     }
 
-    fn apply(&mut self, batch: Vec<Committed>) {
-        let before = Mark::of(self.state.store());
-        let mut applying = Applying {
-            world: self,
-            batch,
-            before,
-        };
-        apply_batch(&mut applying).expect("the log is intact");
+    /// Tasks also run between the slices of a command.
+    fn apply(&mut self, mut batch: Vec<Committed>) {
+        while !batch.is_empty() || self.state.store().is_paused() {
+            let mut applying = Applying {
+                before: Mark::of(self.state.store()),
+                batch: std::mem::take(&mut batch),
+                world: self,
+            };
+            apply_batch(&mut applying).expect("the log is intact");
+        }
     }
 
     /// Installs the state of a member that is some batches ahead.
@@ -163,7 +165,7 @@ impl World {
         let before = Mark::of(state.store());
         for _ in 0..state.rng.below(5) {
             let batch = source::next_batch(state);
-            state.apply(&batch).expect("the log is intact");
+            state.apply(batch, usize::MAX).expect("the log is intact");
         }
         state.reload();
         state.hubs.publish_replacement(before);
@@ -195,7 +197,11 @@ struct Applying<'a> {
 impl Applier for Applying<'_> {
     fn apply(&mut self) -> Result<Applied, Halt> {
         self.world.state.is_locked = true;
-        let applied = self.world.state.apply(&self.batch);
+        let (batch, max_keys) = (
+            std::mem::take(&mut self.batch),
+            self.world.state.plan.slice_keys,
+        );
+        let applied = self.world.state.apply(batch, max_keys);
         self.world.run_tasks(1);
         applied
     }
@@ -220,5 +226,5 @@ impl Applier for Applying<'_> {
         self.world.run_tasks(1);
     }
 
-    fn respond(&mut self, _: Vec<(RequestId, Outcome)>) {}
+    fn respond(&mut self, _: Vec<Committed>, _: Vec<(RequestId, Outcome)>) {}
 }

@@ -17,7 +17,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::method::LeaseMethod;
 use quorate_proto::time::unix_ms;
-use quorate_store::{AlarmKind, Operation, Refusal, Reply, Requester};
+use quorate_store::{AlarmKind, Operation, Refusal, Reply, Requester, Store};
 use quorate_stream::{KeepAliveLimits, KeepAliveStream, RenewalBatch};
 use tonic::Status;
 
@@ -120,13 +120,20 @@ impl Api {
         };
         if let Some(LeaseRemaining { left_ms, ttl_s }) = left {
             (response.ttl, response.granted_ttl) = (encode::count(left_ms / 1_000), ttl_s);
-            let attached = self.view(|store| {
+            let attached = |store: &Store| {
                 let lease = store.leases().get(&id).filter(|_| keys);
+                // JOB-1: a paused command may have detached some of them.
+                let is_whole = lease.is_none() || !store.is_paused();
                 let keys = lease.into_iter().flat_map(|lease| &lease.keys);
-                let keys = keys.map(|key| Bytes::copy_from_slice(key)).collect();
-                (store.revision(), keys)
-            });
-            let (revision, keys) = attached.await;
+                let keys = keys.map(|key| Bytes::copy_from_slice(key));
+                is_whole.then(|| (store.revision(), keys.collect()))
+            };
+            let (revision, keys) = loop {
+                match self.view(attached).await {
+                    Some(attached) => break attached,
+                    None => self.linearize().await?,
+                }
+            };
             (response.header, response.keys) = (Some(self.header(revision)), keys);
         }
         Ok(response)

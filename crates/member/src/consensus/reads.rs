@@ -121,6 +121,17 @@ impl Consensus {
         }
     }
 
+    /// Applies the entries that reads wait for, although this member is still writing them
+    /// (CONSENSUS-4).
+    pub(super) fn apply_for_reads(&mut self, out: &mut Vec<Effect>) {
+        let index = self.reads.confirmed.back().map(|(index, _)| *index);
+        let may = !self.awaits_sync && self.quarantine.is_none();
+        if let Some(index) = index.filter(|index| may && *index > self.applied) {
+            let entries = self.raft.unsynced_up_to(index);
+            out.extend((!entries.is_empty()).then_some(Effect::Apply(entries)));
+        }
+    }
+
     /// Answers the reads whose index is applied, unless the state may be wrong.
     pub(super) fn release_reads(&mut self, out: &mut Vec<Effect>) {
         while self.quarantine.is_none()

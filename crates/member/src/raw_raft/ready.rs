@@ -3,6 +3,7 @@
 
 use quorate_log::EntryAt;
 use quorate_planted::planted;
+use quorate_store::Command;
 use raft::ProgressState;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
@@ -214,7 +215,29 @@ impl RawRaft {
         out
     }
 
-    fn commit(&self, entry: Entry) -> Committed {
+    /// The committed entries up to `index` that are not durable here, and so were in no Ready.
+    /// A later Ready has them again.
+    pub(crate) fn unsynced_up_to(&mut self, index: u64) -> Vec<Committed> {
+        let last = match planted!(AppliesUncommitted) {
+            true => u64::MAX,
+            false => index.min(self.committed()),
+        };
+        let entries = self.node.store().entries_after(self.delivered);
+        // After a crash, this member would vote with the configuration before a lost entry.
+        let entries = entries
+            .take_while(|(entry, _)| entry.index <= last && !Command::changes_members(&entry.data));
+        let entries = Vec::from_iter(entries.map(|(entry, _)| Committed {
+            index: entry.index,
+            term: entry.term,
+            data: entry.data.clone(),
+            location: None,
+        }));
+        self.delivered += entries.len() as u64;
+        entries
+    }
+
+    fn commit(&mut self, entry: Entry) -> Committed {
+        self.delivered = self.delivered.max(entry.index);
         let location = self.node.store().location(entry.index);
         let location = location.expect("what is committed here is durable here");
         assert_eq!(entry.get_entry_type(), EntryType::EntryNormal, "RAFT-4");

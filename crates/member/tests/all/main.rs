@@ -7,3 +7,4 @@ mod handshake;
 mod join;
 mod leader;
 mod mirror;
+mod slices;

@@ -26,7 +26,7 @@ fn apply(state_machine: &mut StateMachine, change: Change) -> Vec<LeaseEvent> {
         index: index + 1,
         term,
         data: proposal.stamp(ClusterTime(0)),
-        location: EntryAt::default(),
+        location: Some(EntryAt::default()),
     };
     let applied = state_machine.apply(&[entry], &NoValues).expect("no halt");
     assert!(applied.outcomes[0].1.result.is_ok());

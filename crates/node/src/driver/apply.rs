@@ -1,5 +1,6 @@
 //! The steps of applying a batch. [`apply_batch`] decides their order (DRIVER-1).
 
+use std::mem::take;
 use std::sync::RwLockWriteGuard;
 use std::time::{Duration, Instant};
 
@@ -12,10 +13,14 @@ use super::Driver;
 use crate::disk;
 use crate::unlocked::Unlocked;
 
+/// Keys that deletions visit under one lock of the state: about 2 ms of work.
+const SLICE_KEYS: usize = 2_048;
+
 /// One batch on its way through the driver.
 struct Applying<'a> {
     driver: &'a Driver,
-    batch: &'a [Committed],
+    /// Empty once it is applied.
+    batch: Vec<Committed>,
     effects: &'a mut Vec<Effect>,
     /// `None` once the state is unlocked.
     state_machine: Option<RwLockWriteGuard<'a, StateMachine>>,
@@ -25,8 +30,9 @@ struct Applying<'a> {
     /// When applying began, and how long it took.
     timing: (Instant, Duration),
     has_new_members: bool,
-    /// The outcomes, once clients may have them.
-    responses: Option<Vec<(RequestId, Outcome)>>,
+    /// The applied entries and their outcomes, once clients may have them.
+    entries: Vec<Committed>,
+    outcomes: Vec<(RequestId, Outcome)>,
 }
 
 impl Driver {
@@ -34,7 +40,7 @@ impl Driver {
     pub(super) fn apply(
         &mut self,
         unlocked: &mut Unlocked,
-        batch: &[Committed],
+        batch: Vec<Committed>,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Halt> {
         let (state_machine, values) = self.state.write_with_values(unlocked);
@@ -47,18 +53,19 @@ impl Driver {
             values: Some(values),
             timing: (Instant::now(), Duration::ZERO),
             has_new_members: false,
-            responses: None,
+            entries: Vec::new(),
+            outcomes: Vec::new(),
         };
         let result = apply_batch(&mut applying);
-        let (responses, timing) = (applying.responses.take(), applying.timing);
-        let has_new_members = applying.has_new_members;
+        let (entries, outcomes) = (take(&mut applying.entries), take(&mut applying.outcomes));
+        let (timing, has_new_members) = (applying.timing, applying.has_new_members);
         drop(applying);
         // Also before the responses, but it must lock the state again.
         if has_new_members {
             self.link(unlocked);
         }
-        if let Some(outcomes) = responses {
-            self.respond(batch, outcomes, timing);
+        if !entries.is_empty() {
+            self.respond(&entries, outcomes, timing);
         }
         result
     }
@@ -68,12 +75,13 @@ impl Applier for Applying<'_> {
     fn apply(&mut self) -> Result<Applied, Halt> {
         let state_machine = self.state_machine.as_mut().expect("DRIVER-1");
         let values = self.values.as_ref().expect("DRIVER-1");
-        let applied = state_machine.apply(self.batch, values);
+        let applied = state_machine.apply_slice(take(&mut self.batch), values, SLICE_KEYS)?;
         self.timing.1 = self.timing.0.elapsed();
         if self.driver.process.config().backup.is_some() {
-            self.driver.backups.backlog.add(self.batch);
+            self.driver.backups.backlog.add(&applied.entries);
+            self.driver.backups.backlog.add(&applied.located);
         }
-        applied
+        Ok(applied)
     }
 
     fn failed(&mut self, halt: Halt) -> Result<Input, Halt> {
@@ -103,7 +111,7 @@ impl Applier for Applying<'_> {
         (self.values, self.state_machine) = (None, None);
     }
 
-    fn respond(&mut self, outcomes: Vec<(RequestId, Outcome)>) {
-        self.responses = Some(outcomes);
+    fn respond(&mut self, entries: Vec<Committed>, outcomes: Vec<(RequestId, Outcome)>) {
+        (self.entries, self.outcomes) = (entries, outcomes);
     }
 }

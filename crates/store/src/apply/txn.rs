@@ -8,27 +8,60 @@
 //! Source: docs/spec/v3-api.md §2.5.
 
 use alloc::collections::VecDeque;
-use alloc::vec::Vec;
+use alloc::vec::{self, Vec};
 use bytes::Bytes;
 use core::cmp::Ordering;
+use core::mem;
 
+use super::deletion::Deletion;
 use crate::command::{Compare, Op, Operand, Range, Relation, Txn};
 use crate::store::WriteBatch;
 use crate::{
-    Key, KeyVersion, RangeReply, ReadError, Refusal, Reply, Store, TxnReply, ValueError, Values,
+    Action, Key, KeyVersion, RangeReply, ReadError, Refusal, Reply, Revision, Store, TxnReply,
+    V2Event, ValueError, Values,
 };
 
 /// Whether each txn, outer before inner, takes its success branch.
 type Path = VecDeque<bool>;
 
+/// A txn that was checked, and how far it is executed.
+#[derive(Debug)]
+pub(crate) struct TxnJob {
+    /// For the nested txns that have not begun.
+    path: Path,
+    branch: Branch,
+    /// The txns around `branch`, outermost first.
+    outer: Vec<Branch>,
+    /// The operation of `branch` that has begun.
+    deletion: Option<Deletion>,
+}
+
+/// The operations that are left of one txn, and the replies to the others.
+#[derive(Debug)]
+struct Branch {
+    ops: vec::IntoIter<Op>,
+    succeeded: bool,
+    responses: Vec<(Revision, Reply)>,
+}
+
+impl Branch {
+    fn of(txn: Txn, path: &mut Path) -> Self {
+        let succeeded = path.pop_front().expect("one step for each txn");
+        let ops = if succeeded { txn.success } else { txn.failure };
+        Self {
+            responses: Vec::with_capacity(ops.len()),
+            ops: ops.into_iter(),
+            succeeded,
+        }
+    }
+}
+
 impl Store {
-    pub(crate) fn txn(
-        &mut self,
+    pub(super) fn begin_txn(
+        &self,
         txn: Txn,
-        batch: &mut WriteBatch,
         values: &dyn Values,
-    ) -> Result<Result<TxnReply, Refusal>, ValueError> {
-        assert!(!batch.has_written(), "TXN-1: all comparisons come first");
+    ) -> Result<Result<TxnJob, Refusal>, ValueError> {
         // Three passes: choose all branches (TXN-1), check their operations (TXN-2), then execute.
         // There is no rollback, so nothing may be refused in the last pass.
         let mut path = Path::new();
@@ -36,9 +69,12 @@ impl Store {
         if let Err(refusal) = self.check_path(&txn, &mut path.clone()) {
             return Ok(Err(refusal));
         }
-        let reply = self.execute(txn, &mut path, batch, values)?;
-        assert!(path.is_empty(), "each txn took its own branch");
-        Ok(Ok(reply))
+        Ok(Ok(TxnJob {
+            branch: Branch::of(txn, &mut path),
+            path,
+            outer: Vec::new(),
+            deletion: None,
+        }))
     }
 
     /// Evaluates all comparisons and records the branch of each txn.
@@ -83,31 +119,53 @@ impl Store {
         self.resolve_revision(requested).map(|_| ())
     }
 
-    fn execute(
+    /// Returns `None` if a deletion has used up the budget. The next call continues it.
+    pub(super) fn execute(
         &mut self,
-        txn: Txn,
-        path: &mut Path,
+        job: &mut TxnJob,
         batch: &mut WriteBatch,
         values: &dyn Values,
-    ) -> Result<TxnReply, ValueError> {
-        let succeeded = path.pop_front().expect("one step for each txn");
-        let branch = if succeeded { txn.success } else { txn.failure };
-        let mut responses = Vec::with_capacity(branch.len());
-        for op in branch {
-            let reply = match op {
-                Op::Range(range) => Reply::Range(self.range_in_txn(&range, values)?),
-                Op::Put(put) => self.put(put, batch, values)?,
-                Op::DeleteRange(delete) => self.delete_range(&delete, batch, values)?,
-                Op::Txn(inner) => Reply::Txn(self.execute(*inner, path, batch, values)?),
+        budget: &mut usize,
+    ) -> Result<Option<TxnReply>, ValueError> {
+        loop {
+            let reply = if let Some(deletion) = &mut job.deletion {
+                let Some(reply) = self.delete_range(deletion, batch, values, budget)? else {
+                    return Ok(None);
+                };
+                job.deletion = None;
+                reply
+            } else {
+                match job.branch.ops.next() {
+                    Some(Op::Range(range)) => Reply::Range(self.range_in_txn(&range, values)?),
+                    Some(Op::Put(put)) => self.put(put, batch, values)?,
+                    Some(Op::DeleteRange(delete)) => {
+                        let v2_event = V2Event::visible(Action::Delete);
+                        job.deletion = Some(Deletion::new(delete, v2_event));
+                        continue;
+                    }
+                    Some(Op::Txn(inner)) => {
+                        let inner = Branch::of(*inner, &mut job.path);
+                        job.outer.push(mem::replace(&mut job.branch, inner));
+                        continue;
+                    }
+                    None => {
+                        let reply = TxnReply {
+                            succeeded: job.branch.succeeded,
+                            responses: mem::take(&mut job.branch.responses),
+                        };
+                        let Some(outer) = job.outer.pop() else {
+                            assert!(job.path.is_empty(), "each txn took its own branch");
+                            return Ok(Some(reply));
+                        };
+                        job.branch = outer;
+                        Reply::Txn(reply)
+                    }
+                }
             };
             // A later range of this txn sees the write and returns its revision.
             self.finish(batch);
-            responses.push((self.revision, reply));
+            job.branch.responses.push((self.revision, reply));
         }
-        Ok(TxnReply {
-            succeeded,
-            responses,
-        })
     }
 
     fn range_in_txn(&self, range: &Range, values: &dyn Values) -> Result<RangeReply, ValueError> {
@@ -146,7 +204,7 @@ impl Store {
     /// As [`Store::range`].
     pub fn read_txn(&self, txn: &Txn, values: &dyn Values) -> Result<TxnReply, ReadError> {
         self.check_complete().map_err(Refusal::Mirror)?;
-        // The same three passes as in `txn`, so that both give the same result.
+        // The same three passes as for a write, so that both give the same result.
         let mut path = Path::new();
         self.choose(txn, values, &mut path)?;
         self.check_path(txn, &mut path.clone())?;

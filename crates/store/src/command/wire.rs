@@ -154,6 +154,11 @@ impl Command {
         entry.get(1).copied()
     }
 
+    /// Whether an encoded command changes the members.
+    pub fn changes_members(entry: &[u8]) -> bool {
+        Self::kind_of(entry) == Some(MEMBER)
+    }
+
     /// Decodes a command. Strings share the entry's bytes.
     ///
     /// # Errors

@@ -6,6 +6,7 @@
 
 use alloc::vec::Vec;
 
+use crate::command::DeleteRange;
 use crate::command::mirror::{V2Node, V2Tree, V2Write};
 use crate::path;
 use crate::store::{NewVersion, WriteBatch};
@@ -58,14 +59,45 @@ pub(crate) fn apply(
     if let Err(refusal) = done {
         return Ok(Err(refusal));
     }
-    // The reply is derived from the history like a watcher's event, so the two always agree. The
-    // write's other changes are covered, and have no event.
+    event_from(store, first, values).map(Ok)
+}
+
+/// The reply is derived from the history like a watcher's event, so the two always agree. The
+/// write's other changes from the index `first` on are covered, and have no event.
+fn event_from(store: &Store, first: usize, values: &dyn Values) -> Result<Event, ValueError> {
     for change in store.history.range(first) {
         if let Some(event) = Event::of(store, change, values)? {
-            return Ok(Ok(event));
+            return Ok(event);
         }
     }
     unreachable!("TREE-2: a write has an event")
+}
+
+/// If a request deletes a directory recursively: its path, and the keys below it. The caller
+/// deletes those, and then calls [`end_deletion`].
+pub(crate) fn recursive_deletion(store: &Store, request: &Request) -> Option<(Key, DeleteRange)> {
+    let (path, view) = (&request.path, View::new(store, store.revision()));
+    let is_recursive = matches!(request.op, Op::Delete { recursive, .. } if recursive);
+    let is_dir = || !path.is_root() && matches!(view.find(path), Ok(FileOrDir::Dir(_)));
+    (is_recursive && is_dir()).then(|| {
+        let (range, prev_kv) = (crate::auth::tree::below(path.as_bytes()), false);
+        (Key::from(path.as_bytes()), DeleteRange { range, prev_kv })
+    })
+}
+
+/// Deletes a directory and those below it, after `batch` has deleted their keys.
+pub(crate) fn end_deletion(
+    store: &mut Store,
+    path: &Key,
+    batch: &mut WriteBatch,
+    values: &dyn Values,
+) -> Result<Reply, ValueError> {
+    let mut tree = Tree { store, batch };
+    let times = tree.view().dir(path).expect("it was found").times();
+    tree.delete_dirs_below(path, Action::Delete);
+    let first = store.history.len();
+    store.delete_dir(batch, path, V2Event::visible(Action::Delete), times);
+    event_from(store, first, values)
 }
 
 /// Expires the nodes that are due at the entry's cluster time, in the order of deadline and path,
@@ -400,12 +432,17 @@ impl Tree<'_> {
         // Collect first: the maps cannot change while they are scanned.
         let view = self.view();
         let keys: Vec<Key> = view.keys_below(path).map(|(key, _)| key.clone()).collect();
-        let dirs = view.entries_below(path);
+        for key in &keys {
+            self.store
+                .delete_key(self.batch, key, V2Event::covered(action));
+        }
+        self.delete_dirs_below(path, action);
+    }
+
+    fn delete_dirs_below(&mut self, path: &[u8], action: Action) {
+        let dirs = self.view().entries_below(path);
         let dirs = Vec::from_iter(dirs.map(|(key, dir)| (key.clone(), DirImage::of(dir).times())));
         let v2_event = V2Event::covered(action);
-        for key in &keys {
-            self.store.delete_key(self.batch, key, v2_event);
-        }
         for (key, times) in &dirs {
             self.store.delete_dir(self.batch, key, v2_event, *times);
         }

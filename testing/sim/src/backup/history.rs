@@ -112,10 +112,10 @@ impl History {
             index,
             term: self.term,
             data,
-            location: EntryAt {
+            location: Some(EntryAt {
                 segment: index as u32,
                 offset: 0,
-            },
+            }),
         };
         self.entries.push(HistoryEntry {
             committed,

@@ -10,7 +10,8 @@ use super::{MemberEvent, SimMember};
 struct Applying<'a> {
     member: &'a mut SimMember,
     now: Now,
-    batch: &'a [Committed],
+    /// The entries to apply, and then those that were applied.
+    entries: Vec<Committed>,
     effects: &'a mut Vec<Effect>,
     /// The responses; `None` if the batch could not be applied.
     outcomes: Option<Vec<(RequestId, Outcome)>>,
@@ -28,12 +29,13 @@ impl SimMember {
         let mut applying = Applying {
             member: self,
             now,
-            batch: &entries,
+            entries,
             effects,
             outcomes: None,
         };
         let result = apply_batch(&mut applying);
-        if let Some(outcomes) = applying.outcomes {
+        let (entries, outcomes) = (applying.entries, applying.outcomes);
+        if let Some(outcomes) = outcomes.filter(|_| !entries.is_empty()) {
             out.push(MemberEvent::Applied {
                 entries,
                 outcomes,
@@ -71,7 +73,7 @@ impl Applying<'_> {
 
 impl Applier for Applying<'_> {
     fn apply(&mut self) -> Result<Applied, Halt> {
-        let applied = self.member.apply(self.batch)?;
+        let applied = self.member.apply(std::mem::take(&mut self.entries))?;
         self.outcomes = Some(Vec::new());
         Ok(applied)
     }
@@ -93,8 +95,8 @@ impl Applier for Applying<'_> {
         }
     }
 
-    fn respond(&mut self, outcomes: Vec<(RequestId, Outcome)>) {
+    fn respond(&mut self, entries: Vec<Committed>, outcomes: Vec<(RequestId, Outcome)>) {
         self.check_visible("a response");
-        self.outcomes = Some(outcomes);
+        (self.entries, self.outcomes) = (entries, Some(outcomes));
     }
 }

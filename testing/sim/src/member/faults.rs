@@ -81,19 +81,34 @@ impl SimMember {
         }
     }
 
-    pub(super) fn apply(&mut self, batch: &[Committed]) -> Result<Applied, Halt> {
-        let is_put = |entry: &Committed| {
+    pub(super) fn apply(&mut self, mut batch: Vec<Committed>) -> Result<Applied, Halt> {
+        let is_put = |entry: &&mut Committed| {
             let command = Command::decode(&entry.data);
             command.is_ok_and(|command| matches!(command.operation, Operation::Put(_)))
         };
-        let missed = batch.iter().position(is_put);
-        let Some(missed) = missed.filter(|_| self.misses_put) else {
-            return self.state_machine.apply(batch, &self.values);
-        };
-        (self.misses_put, self.has_diverged) = (false, true);
-        let mut batch = batch.to_vec();
-        batch[missed].data = without_effect(&batch[missed].data);
-        self.state_machine.apply(&batch, &self.values)
+        // Entries that come again with their locations are not applied.
+        let is_new = !self.member.is_paused()
+            && batch
+                .first()
+                .is_some_and(|it| it.index > self.state_machine.applied().0);
+        if self.misses_put
+            && is_new
+            && let Some(missed) = batch.iter_mut().find(is_put)
+        {
+            (self.misses_put, self.has_diverged) = (false, true);
+            self.missed = Some(missed.clone());
+            missed.data = without_effect(&missed.data);
+        }
+        let mut applied = self
+            .state_machine
+            .apply_slice(batch, &self.values, self.slice_keys)?;
+        // The ledger compares the entries with those of the other members.
+        for entry in &mut applied.entries {
+            if let Some(missed) = self.missed.take_if(|missed| missed.index == entry.index) {
+                *entry = missed;
+            }
+        }
+        Ok(applied)
     }
 }
 

@@ -174,6 +174,7 @@ impl SimMember {
             incarnation: identity.incarnation,
             segment_bytes: plan.segment_bytes,
             chunk_keys: plan.chunk_keys,
+            slice_keys: plan.slice_keys,
             requests: VecDeque::new(),
             persisted: Vec::new(),
             done: Vec::new(),
@@ -190,6 +191,7 @@ impl SimMember {
             sending: BTreeMap::new(),
             repairing: None,
             misses_put: false,
+            missed: None,
             has_diverged: false,
             is_corrupt: false,
         };

@@ -14,6 +14,8 @@ pub(super) struct WatchPlan {
     pub(super) compacts_every: u64,
     /// Whether some batches are so long that the store searches its history by key.
     pub(super) has_bursts: bool,
+    /// Keys that deletions visit between two runs of the tasks.
+    pub(super) slice_keys: usize,
     pub(super) has_users: bool,
     pub(super) is_mirror: bool,
     /// Whether the state is quarantined and replaced.
@@ -45,6 +47,7 @@ impl WatchPlan {
             has_users: !is_mirror && rng.one_in(2),
             is_mirror,
             replaces_state: rng.one_in(2),
+            slice_keys: *rng.pick(&[1, 3, 2_048]),
         }
     }
 }

@@ -123,24 +123,28 @@ impl State {
             index: segment.into(),
             term: 1,
             data,
-            location: EntryAt { segment, offset },
+            location: Some(EntryAt { segment, offset }),
         }
     }
 
     /// Purges some compacted changes, and applies entries without publishing them.
-    pub(super) fn apply(&mut self, batch: &[Committed]) -> Result<Applied, Halt> {
+    pub(super) fn apply(
+        &mut self,
+        batch: Vec<Committed>,
+        max_keys: usize,
+    ) -> Result<Applied, Halt> {
         self.state_machine.purge(1 + self.rng.below(30) as usize);
         let values = LogValues {
             log: &self.log,
             cold_segments: 0,
             loaded: &BTreeSet::new(),
         };
-        let applied = self.state_machine.apply(batch, &values)?;
+        let applied = self.state_machine.apply_slice(batch, &values, max_keys)?;
         if self.plan.is_mirror {
             let mut outcomes = applied.outcomes.iter();
             let refused = outcomes.find(|(_, outcome)| outcome.result.is_err());
             assert_eq!(refused, None, "a mirror accepts the writes of its source");
-        } else {
+        } else if !applied.notice.is_paused {
             assert_eq!(self.revision(), self.model.revision, "P3: the revision");
         }
         Ok(applied)

@@ -1,0 +1,104 @@
+//! Commands that are applied in slices, and entries that are applied before they are in the log.
+
+use bytes::Bytes;
+use quorate_log::{EntryAt, MemoryDisk};
+use quorate_member::{Applied, Committed, DiskValues, StateMachine};
+use quorate_store::command::{Blob, DeleteRange, Operation, Proposal, Put, RequestId};
+use quorate_store::{ClusterTime, KeyRange, MemberChange, UnixMs};
+
+const KEYS: u64 = 1_000;
+const VALUE: &[u8] = b"too long to be kept in the index";
+
+fn entry(index: u64, operation: &Operation) -> Committed {
+    let proposal = Proposal::new(RequestId::default(), UnixMs(0), operation);
+    Committed {
+        index,
+        term: 1,
+        data: proposal.stamp(ClusterTime(0)),
+        location: Some(EntryAt::default()),
+    }
+}
+
+fn put(index: u64) -> Committed {
+    let put = Put {
+        key: index.to_string().into(),
+        value: Blob::new(Bytes::from_static(VALUE)),
+        lease: 0,
+        prev_kv: false,
+        ignore_value: false,
+        ignore_lease: false,
+    };
+    entry(index, &Operation::Put(put))
+}
+
+fn apply(state_machine: &mut StateMachine, batch: Vec<Committed>, max_keys: usize) -> Applied {
+    let applied = state_machine.apply_slice(batch, &DiskValues(MemoryDisk::default()), max_keys);
+    applied.expect("no value is read")
+}
+
+/// A state with [`KEYS`] keys, and the entry that deletes them.
+fn before_deletion() -> (StateMachine, Vec<Committed>) {
+    let mut state_machine = StateMachine::default();
+    apply(&mut state_machine, (1..=KEYS).map(put).collect(), 1);
+    let (range, prev_kv) = (KeyRange::from_parts("0".into(), "\0".into()), false);
+    let delete = Operation::DeleteRange(DeleteRange { range, prev_kv });
+    (state_machine, vec![entry(KEYS + 1, &delete)])
+}
+
+/// JOB-1, JOB-2.
+#[test]
+fn a_deletion_is_invisible_until_its_last_slice_and_has_the_same_result() {
+    let results = [1, 7, usize::MAX].map(|max_keys| {
+        let (mut state_machine, mut batch) = before_deletion();
+        let (digest, revision) = (
+            state_machine.store().digest(),
+            state_machine.store().revision(),
+        );
+        for slices in 1.. {
+            let applied = apply(&mut state_machine, std::mem::take(&mut batch), max_keys);
+            let store = state_machine.store();
+            if !applied.notice.is_paused {
+                assert_eq!(slices, (KEYS as usize).div_ceil(max_keys));
+                return (applied.outcomes, store.digest());
+            }
+            assert_eq!((store.digest(), store.revision()), (digest, revision));
+            assert!(store.live_version(b"1").is_some());
+            assert_eq!(store.changes(revision.next()).count(), 0);
+        }
+        unreachable!("it ends")
+    });
+    assert!(results.iter().all(|result| *result == results[2]));
+}
+
+/// APPLY-1.
+#[test]
+fn only_a_change_of_the_members_does_not_wait_behind_a_paused_command() {
+    let (mut state_machine, batch) = before_deletion();
+    for batch in [batch, vec![put(KEYS + 2)]] {
+        assert_eq!(apply(&mut state_machine, batch, 1).notice.index, KEYS);
+    }
+    let (id, change) = (1, MemberChange::Remove);
+    let batch = vec![entry(KEYS + 3, &Operation::Member { id, change })];
+    assert_eq!(apply(&mut state_machine, batch, 1).notice.index, KEYS + 3);
+}
+
+/// CONSENSUS-4.
+#[test]
+fn a_value_is_read_from_memory_until_its_entry_is_in_the_log() {
+    let (mut state_machine, empty_log) =
+        (StateMachine::default(), DiskValues(MemoryDisk::default()));
+    for location in [None, put(1).location] {
+        let applied = apply(
+            &mut state_machine,
+            vec![Committed { location, ..put(1) }],
+            1,
+        );
+        let (store, is_synced) = (state_machine.store(), location.is_some());
+        let value = store.live_version(b"1").unwrap().read(b"1", &empty_log);
+        assert_eq!(value.ok().as_deref(), (!is_synced).then_some(VALUE));
+        assert_eq!(
+            (applied.notice.unsynced == 0, store.needs_segment(0)),
+            (is_synced, is_synced)
+        );
+    }
+}

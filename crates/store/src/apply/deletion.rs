@@ -1,0 +1,75 @@
+//! Deletes a range of keys, some at a time.
+
+use alloc::vec::Vec;
+
+use crate::command::DeleteRange;
+use crate::store::WriteBatch;
+use crate::{KeyValue, Reply, Store, V2Event, ValueError, Values};
+
+/// Reading this many bytes of a previous value takes about as long as deleting a key.
+const BYTES_PER_KEY: usize = 2_048;
+
+/// The deletion of a range.
+#[derive(Debug)]
+pub(crate) struct Deletion {
+    /// Its range begins at the next key.
+    rest: DeleteRange,
+    v2_event: V2Event,
+    count: u64,
+    prev: Vec<KeyValue>,
+}
+
+impl Deletion {
+    pub(crate) fn new(rest: DeleteRange, v2_event: V2Event) -> Self {
+        let (count, prev) = (0, Vec::new());
+        Self {
+            rest,
+            v2_event,
+            count,
+            prev,
+        }
+    }
+}
+
+impl Store {
+    /// Returns `None` if the budget is used up. The next call continues.
+    pub(super) fn delete_range(
+        &mut self,
+        deletion: &mut Deletion,
+        batch: &mut WriteBatch,
+        values: &dyn Values,
+        budget: &mut usize,
+    ) -> Result<Option<Reply>, ValueError> {
+        // Collect first: the map cannot change while it is scanned.
+        let (mut keys, mut rest) = (Vec::new(), None);
+        let chains = deletion.rest.range.bounds().map(|it| self.keys.range(it));
+        for (key, chain) in chains.into_iter().flatten() {
+            if *budget == 0 {
+                rest = Some(deletion.rest.range.starting_at(key));
+                break;
+            }
+            // Keys that were deleted earlier count, too: visiting them takes time.
+            *budget -= 1;
+            let Some(version) = chain.live() else {
+                continue;
+            };
+            keys.push(key.clone());
+            if deletion.rest.prev_kv {
+                deletion.prev.push(Self::key_value(key, version, values)?);
+                *budget = budget.saturating_sub(version.value.len() / BYTES_PER_KEY);
+            }
+        }
+        deletion.count += keys.len() as u64;
+        for key in &keys {
+            // All tombstones get the batch's revision. If the range is empty, no revision is used
+            // (STORE-2).
+            self.delete_key(batch, key, deletion.v2_event);
+        }
+        if let Some(rest) = rest {
+            deletion.rest.range = rest;
+            return Ok(None);
+        }
+        let (count, prev) = (deletion.count, core::mem::take(&mut deletion.prev));
+        Ok(Some(Reply::Deleted { count, prev }))
+    }
+}

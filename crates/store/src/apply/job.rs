@@ -1,0 +1,128 @@
+//! Commands that may delete any number of keys, and are therefore applied in slices.
+//!
+//! Between two slices the command is *paused*. Its versions have a revision that the store has not
+//! reached yet, so reads do not find them, and the member can serve clients and peers meanwhile.
+//!
+//! JOB-1: while a command is paused, reads, watches, walks and the digest show the state before it.
+//!     The exceptions are the keys of leases, the next deadline, and the counts of bytes and keys.
+//! JOB-2: the outcome and the resulting state do not depend on the sizes of the slices.
+
+use alloc::boxed::Box;
+
+use quorate_planted::planted;
+
+use super::deletion::Deletion;
+use super::txn::TxnJob;
+use crate::store::{Totals, WriteBatch};
+use crate::{Action, Key, Outcome, Reply, Store, V2Event, ValueError, Values, tree};
+
+/// The result of a slice.
+#[derive(Debug)]
+pub enum Sliced {
+    /// The command is complete.
+    Done(Outcome),
+    /// The command is invisible so far. Pass it to [`Store::resume`] before any other.
+    Paused(Box<Paused>),
+}
+
+/// A command that is partly applied.
+#[derive(Debug)]
+pub struct Paused {
+    job: Job,
+    batch: WriteBatch,
+    /// With its writes so far.
+    totals: Totals,
+}
+
+/// The rest of a command that has passed all its checks.
+#[derive(Debug)]
+pub(crate) enum Job {
+    Delete(Deletion),
+    Revoke(i64),
+    Txn(TxnJob),
+    /// v2's recursive deletion of the directory at this path.
+    DeleteTree(Key, Deletion),
+}
+
+impl Store {
+    /// Whether a command is partly applied; see [`Self::apply_slice`].
+    pub fn is_paused(&self) -> bool {
+        self.is_paused
+    }
+
+    /// Applies the next slice of the command that [`Self::apply_slice`] has begun.
+    ///
+    /// # Errors
+    /// As [`Self::apply`].
+    ///
+    /// # Panics
+    /// If no command is paused.
+    pub fn resume(
+        &mut self,
+        Paused { job, batch, totals }: Paused,
+        values: &dyn Values,
+        budget: &mut usize,
+    ) -> Result<Sliced, ValueError> {
+        assert!(core::mem::take(&mut self.is_paused), "it is of this store");
+        let before = self.replace_totals(totals);
+        self.run(job, batch, before, values, budget)
+    }
+
+    /// Runs one slice of a job. `before` are the totals before its command.
+    pub(super) fn run(
+        &mut self,
+        mut job: Job,
+        mut batch: WriteBatch,
+        before: Totals,
+        values: &dyn Values,
+        budget: &mut usize,
+    ) -> Result<Sliced, ValueError> {
+        let reply = self.advance(&mut job, &mut batch, values, budget);
+        if let Ok(Some(reply)) = reply {
+            self.finish(&batch);
+            let (revision, result) = (self.revision, Ok(reply));
+            return Ok(Sliced::Done(Outcome { revision, result }));
+        }
+        // JOB-1. A command that has failed stays hidden, too.
+        let mut totals = self.replace_totals(before);
+        if planted!(ShowsPausedCommand) {
+            self.finish(&batch);
+            totals.revision = self.revision;
+        }
+        self.is_paused = true;
+        reply.map(|_| Sliced::Paused(Box::new(Paused { job, batch, totals })))
+    }
+
+    /// Returns the reply once the job is complete.
+    fn advance(
+        &mut self,
+        job: &mut Job,
+        batch: &mut WriteBatch,
+        values: &dyn Values,
+        budget: &mut usize,
+    ) -> Result<Option<Reply>, ValueError> {
+        Ok(match job {
+            Job::Delete(deletion) => self.delete_range(deletion, batch, values, budget)?,
+            Job::Revoke(id) => self.revoke(*id, batch, budget),
+            Job::Txn(txn) => self.execute(txn, batch, values, budget)?.map(Reply::Txn),
+            Job::DeleteTree(path, deletion) => {
+                let deleted = self.delete_range(deletion, batch, values, budget)?;
+                let event = deleted.map(|_| tree::end_deletion(self, path, batch, values));
+                event.transpose()?.map(|event| Reply::Tree(Box::new(event)))
+            }
+        })
+    }
+
+    /// Deletes the keys of a lease, in order, at one revision, and then the lease.
+    fn revoke(&mut self, id: i64, batch: &mut WriteBatch, budget: &mut usize) -> Option<Reply> {
+        // STORE-4: deleting a key detaches it from the lease.
+        while let Some(key) = self.leases[&id].keys.first().cloned() {
+            *budget = budget.checked_sub(1)?;
+            self.delete_key(batch, &key, V2Event::visible(Action::Expire));
+            let is_detached = self.leases[&id].keys.first() != Some(&key);
+            assert!(is_detached, "each key of a lease names it");
+        }
+        self.take_lease(id);
+        Some(Reply::LeaseRevoked)
+    }
+}

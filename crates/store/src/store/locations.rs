@@ -1,0 +1,66 @@
+//! Where the stored values are in this member's log. Not part of the replicated state.
+
+use super::Store;
+use crate::{LogPosition, Revision, Value, ValueAt};
+
+impl Store {
+    /// Whether a stored version has its value in `segment` of this member's log.
+    pub fn needs_segment(&self, segment: u32) -> bool {
+        self.segment_bytes.contains_key(&segment)
+    }
+
+    /// Bytes of stored values in `segment`.
+    pub fn bytes_in_segment(&self, segment: u32) -> u64 {
+        self.segment_bytes.get(&segment).copied().unwrap_or(0)
+    }
+
+    /// Records the new position of a value that this member has copied within its log.
+    ///
+    /// Not part of the replicated state. Does nothing if the version no longer exists, or if the
+    /// length or checksum of `to` differs.
+    pub fn moved(&mut self, key: &[u8], revision: Revision, to: ValueAt) {
+        // If length and checksum are the same, the copy has this version's value.
+        let chain = self.keys.get_mut(key);
+        if let Some(version) = chain.and_then(|chain| chain.written_at_mut(revision))
+            && let Value::Logged(at) = &mut version.value
+            && (at.len, at.crc) == (to.len, to.crc)
+        {
+            let from = core::mem::replace(at, to);
+            *self.segment_bytes.entry(to.segment).or_default() += u64::from(to.len);
+            // The old segment is needed less, and not at all once its last value has moved.
+            self.forget_bytes(&from);
+        }
+    }
+
+    /// Replaces values in memory by their positions, once their entries are in the log. `position`
+    /// gets the number that was passed to [`LogPosition::unsynced`].
+    pub fn locate(&mut self, position: impl Fn(u32) -> Option<LogPosition>) {
+        let (keys, segment_bytes) = (&mut self.keys, &mut self.segment_bytes);
+        self.unsynced.retain(|(key, revision)| {
+            let chain = keys.get_mut(key);
+            let Some(version) = chain.and_then(|chain| chain.written_at_mut(*revision)) else {
+                return false;
+            };
+            let Value::Unsynced(value) = &version.value else {
+                unreachable!("a value is located once");
+            };
+            let Some(at) = position(value.entry).map(|entry| entry.of_value(value.within)) else {
+                return true;
+            };
+            version.value = Value::Logged(at);
+            *segment_bytes.entry(at.segment).or_default() += u64::from(at.len);
+            false
+        });
+    }
+
+    pub(super) fn forget_bytes(&mut self, at: &ValueAt) {
+        let bytes = self.segment_bytes.get_mut(&at.segment);
+        let bytes = bytes.expect("counted when written");
+        assert!(*bytes >= u64::from(at.len), "counted when written");
+        *bytes -= u64::from(at.len);
+        if *bytes == 0 {
+            // Later checkpoints no longer need this segment, so it can be freed.
+            self.segment_bytes.remove(&at.segment);
+        }
+    }
+}
