@@ -22,6 +22,8 @@ pub(crate) struct StoreClient {
     /// The store's directory, if it is local.
     pub(crate) directory: Option<PathBuf>,
     pub(crate) envelope: Envelope,
+    /// Asked for each object that is written.
+    pub(crate) may_compress: Box<dyn Fn() -> bool>,
     pub(crate) runtime: Runtime,
 }
 
@@ -52,7 +54,8 @@ impl StoreClient {
     async fn put(&self, name: String, content: Vec<u8>, mode: PutMode) -> StoreResult {
         // Otherwise the write would create a deleted directory, which everybody could read.
         self.directory.as_deref().map_or(Ok(()), create_folders)?;
-        let payload = PutPayload::from_iter(self.envelope.seal(&name, content));
+        let payload =
+            PutPayload::from_iter(self.envelope.seal(&name, content, (self.may_compress)()));
         let (path, is_conditional) = (Path::from(name), mode == PutMode::Create);
         match self.store.put_opts(&path, payload, mode.into()).await {
             Ok(_) => Ok(Response::Done),

@@ -1,12 +1,16 @@
-//! The header, encryption and checksum that all objects have (BACKUP-1).
+//! The header, compression, encryption and checksum that all objects have (BACKUP-1).
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use aws_lc_rs::hmac;
 use bytes::Bytes;
 use quorate_backup::BackupError;
 
+use crate::compression::{compress, decompress};
+
 const MAGIC: &[u8] = b"QRTBACK\0";
-const FORMAT: u8 = 1;
+const PLAIN_FORMAT: u8 = 1;
+/// Version 0.1.0 cannot read this one.
+const COMPRESSED_FORMAT: u8 = 2;
 const HEADER_BYTES: usize = MAGIC.len() + 2;
 
 /// Converts between the content of an object and its stored bytes. Encrypts if it has a key.
@@ -21,8 +25,12 @@ impl Envelope {
     }
 
     /// Returns the stored bytes in pieces, so that the content is not copied.
-    pub(crate) fn seal(&self, name: &str, mut content: Vec<u8>) -> [Bytes; 3] {
-        let mut header = [MAGIC, &[FORMAT, u8::from(self.0.is_some())]].concat();
+    pub(crate) fn seal(&self, name: &str, content: Vec<u8>, may_compress: bool) -> [Bytes; 3] {
+        let (format, mut content) = match may_compress.then(|| compress(&content)).flatten() {
+            Some(frame) => (COMPRESSED_FORMAT, frame),
+            None => (PLAIN_FORMAT, content),
+        };
+        let mut header = [MAGIC, &[format, u8::from(self.0.is_some())]].concat();
         let mut trailer = Vec::new();
         if let Some(key) = &self.0 {
             let sealed = key.seal_in_place_separate_tag(Aad::from(name), &mut content);
@@ -41,16 +49,24 @@ impl Envelope {
         let parts = checked.and_then(|(rest, _)| rest.split_first_chunk::<HEADER_BYTES>());
         let wrong = || BackupError::corrupt(name, "it is incomplete, or its checksum is wrong");
         let (&[.., format, is_encrypted], body) = parts.ok_or_else(wrong)?;
-        if format != FORMAT {
-            return Err(BackupError::Newer(name.to_owned()));
+        let content = || self.decrypted(name, is_encrypted != 0, stored.slice_ref(body));
+        match format {
+            PLAIN_FORMAT => content(),
+            COMPRESSED_FORMAT => decompress(&content()?, u64::MAX)
+                .map(Bytes::from)
+                .map_err(|error| BackupError::corrupt(name, error)),
+            _ => Err(BackupError::Newer(name.to_owned())),
         }
-        let refusal = match (&self.0, is_encrypted != 0) {
-            (None, false) => return Ok(stored.slice_ref(body)),
+    }
+
+    fn decrypted(&self, name: &str, is_encrypted: bool, body: Bytes) -> Result<Bytes, BackupError> {
+        let refusal = match (&self.0, is_encrypted) {
+            (None, false) => return Ok(body),
             (None, true) => "the backup is encrypted: set --backup-key-file",
             (Some(_), false) => {
                 "the backup is not encrypted: omit --backup-key-file, or use an empty location"
             }
-            (Some(key), true) => match decrypt(key, name, body) {
+            (Some(key), true) => match decrypt(key, name, &body) {
                 Some(content) => return Ok(content),
                 None => "the backup was encrypted with another key than that in --backup-key-file",
             },

@@ -4,6 +4,7 @@
 //! adds checksums and encryption (BACKUP-1). It decides nothing about what is written.
 
 mod client;
+pub mod compression;
 mod envelope;
 mod location;
 mod provider;

@@ -60,11 +60,16 @@ impl Location {
     /// # Errors
     /// As [`Self::check`]; [`BackupError::Store`] if a variable is missing.
     pub fn open(&self) -> Result<Repository, BackupError> {
+        self.connect(Box::new(|| false))
+    }
+
+    fn connect(&self, may_compress: Box<dyn Fn() -> bool>) -> Result<Repository, BackupError> {
         let runtime = Builder::new_current_thread().enable_all().build();
         Ok(Repository(Rc::new(StoreClient {
             store: self.store()?,
             directory: self.directory()?.map(Path::to_owned),
             envelope: self.envelope()?,
+            may_compress,
             runtime: runtime.map_err(|error| BackupError::File((&self.url).into(), error))?,
         })))
     }
@@ -74,8 +79,20 @@ impl Location {
     /// # Errors
     /// As [`Self::open`].
     pub fn create(&self) -> Result<Repository, BackupError> {
+        self.create_compressed(|| false)
+    }
+
+    /// As [`Self::create`], but compresses the objects that it writes while `may_compress` returns
+    /// true. Version 0.1.0 cannot read them.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn create_compressed(
+        &self,
+        may_compress: impl Fn() -> bool + 'static,
+    ) -> Result<Repository, BackupError> {
         self.directory()?.map_or(Ok(()), create_folders)?;
-        self.open()
+        self.connect(Box::new(may_compress))
     }
 
     /// The path of a local backup.

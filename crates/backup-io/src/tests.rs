@@ -72,6 +72,21 @@ fn backup_1_a_changed_object_is_refused() {
 }
 
 #[test]
+fn an_object_is_compressed_only_once_all_members_can_read_that() {
+    for (key, may_compress) in [(None, false), (None, true), (Some("a"), true)] {
+        let (directory, content) = (TempDir::new().unwrap(), b"a pod ".repeat(1_000));
+        let writer = location(&directory, key).create_compressed(move || may_compress);
+        put(&writer.unwrap(), "a", &content);
+        let stored = fs::read(directory.path().join("a")).unwrap();
+        assert_eq!(
+            (stored[8] == 2, stored.len() < 200),
+            (may_compress, may_compress)
+        );
+        assert_eq!(get(&open(&directory, key), "a").unwrap(), content);
+    }
+}
+
+#[test]
 fn backup_7_a_replaced_key_file_is_reported_and_not_used() {
     let directory = TempDir::new().unwrap();
     let (location, path) = (

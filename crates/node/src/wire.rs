@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 /// Length and checksum, in bytes.
 pub(crate) const HEAD: usize = 8;
 /// Longest frame in bytes: a batch of entries, one of which may fill a segment.
-const MAX_BYTES: usize = 80 << 20;
+pub(crate) const MAX_BYTES: usize = 80 << 20;
 /// Bytes to read at once.
 const READ_BYTES: usize = 64 << 10;
 

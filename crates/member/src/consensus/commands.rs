@@ -64,8 +64,13 @@ impl Consensus {
     /// it, an older version can still use the data directory.
     fn is_understood(&self, proposal: &Proposal) -> bool {
         let format = proposal.format();
+        format <= self.format || proposal.leases().is_empty() && self.all_read(format)
+    }
+
+    /// Whether all members are known to read commands of this format.
+    pub fn all_read(&self, format: u8) -> bool {
         let reads = |id| self.formats.get(&id).is_some_and(|max| *max >= format);
-        format <= self.format || proposal.leases().is_empty() && self.others().all(reads)
+        format <= self.format || self.others().all(reads)
     }
 
     /// Reports that a command is not in the log to the member that sent it.

@@ -12,6 +12,7 @@ use quorate_backup::{
     Request, Response, StoreResult, WriterConfig,
 };
 use quorate_backup_io::Location;
+use quorate_store::command::COMPRESSION_FORMAT;
 use quorate_store::{BytesError, ValueAt, Values};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -133,9 +134,20 @@ impl BackupDriver {
         writer.step(input, &member)
     }
 
+    fn open(&self) -> Result<Repository, BackupError> {
+        // Any member may become the leader, and must then read the end of the backup.
+        let cluster = self.backups.cluster.clone();
+        let may_compress = move || {
+            cluster
+                .member
+                .with(|it| it.consensus().all_read(COMPRESSION_FORMAT))
+        };
+        self.location.create_compressed(may_compress)
+    }
+
     /// Opens the repository again after an error, because its directory may have been deleted.
     fn execute(&self, open: &mut Option<Repository>, request: Request) -> StoreResult {
-        let repository = open.take().map_or_else(|| self.location.create(), Ok)?;
+        let repository = open.take().map_or_else(|| self.open(), Ok)?;
         let response = repository.0.execute(request)?;
         *open = Some(repository);
         Ok(response)
@@ -173,7 +185,7 @@ impl BackupDriver {
         &self,
         job: impl FnOnce(Repository) -> Result<T, BackupError>,
     ) -> Result<T, BackupError> {
-        let result = catch_unwind(AssertUnwindSafe(|| job(self.location.create()?)));
+        let result = catch_unwind(AssertUnwindSafe(|| job(self.open()?)));
         result.unwrap_or_else(|_| Err(member_error("see the panic in the log")))
     }
 }

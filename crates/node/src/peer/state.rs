@@ -12,9 +12,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use quorate_member::Input;
+use quorate_backup_io::compression::{compress, decompress, is_compressed};
 use quorate_member::transfer::{Receiving, Sending};
+use quorate_member::{Input, Member};
 use quorate_store::ValueError;
+use quorate_store::command::COMPRESSION_FORMAT;
 use tokio::io::{AsyncRead, AsyncWriteExt as _};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
@@ -38,6 +40,11 @@ const MAX_VERSIONS: usize = 512;
 const WAITING: usize = 4;
 /// The receiver reads further chunks while up to this many bytes are not durable yet.
 const UNSYNCED_BYTES: usize = 8 << 20;
+/// Chunks are compressed once the sender has waited for the link this much longer than it would
+/// for one of [`FAST_BYTES_PER_SECOND`].
+const SLOW_AFTER: Duration = Duration::from_millis(500);
+/// Above this, the receiver's disk is usually the limit.
+const FAST_BYTES_PER_SECOND: f64 = 80e6;
 /// Timeout for the other side to read or send anything.
 const STALL: Duration = Duration::from_secs(60);
 /// Interval of progress messages in the log.
@@ -135,13 +142,22 @@ async fn send_to(peers: &Arc<Peers>, member: u64) -> Result<u64, TransferError> 
     let (sender, mut chunks) = mpsc::channel::<Bytes>(WAITING);
     let walking = peers.reader.clone();
     let walk = spawn_blocking(move |thread| walk(&walking, thread, member, sender));
-    let mut bytes = 0;
+    let all_read = |it: &mut Member| it.consensus().all_read(COMPRESSION_FORMAT);
+    let may_compress = peers.reader.cluster.member.with(all_read);
+    let (mut bytes, mut waited) = (0, Duration::ZERO);
     let mut out = BytesMut::new();
-    while let Some(chunk) = chunks.recv().await {
+    while let Some(mut chunk) = chunks.recv().await {
+        if may_compress && is_slow(bytes, waited) {
+            let compressed = move || compress(&chunk).map_or(chunk, Bytes::from);
+            let compressed = tokio::task::spawn_blocking(compressed).await;
+            chunk = compressed.map_err(|_| TransferError::Stopped)?;
+        }
         bytes += chunk.len() as u64;
         wire::put(&chunk, &mut out);
+        let began = Instant::now();
         let written = tokio::time::timeout(STALL, write.write_all(&out)).await;
         written.map_err(|_| TransferError::Stalled)??;
+        waited += began.elapsed();
         out.clear();
     }
     walk.await.map_err(|_| TransferError::Stopped)??;
@@ -155,6 +171,11 @@ async fn send_to(peers: &Arc<Peers>, member: u64) -> Result<u64, TransferError> 
         )),
         None => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
     }
+}
+
+/// Whether a link is slow, after the sender has `waited` for it to take these bytes.
+fn is_slow(bytes: u64, waited: Duration) -> bool {
+    waited > SLOW_AFTER + Duration::from_secs_f64(bytes as f64 / FAST_BYTES_PER_SECOND)
 }
 
 fn walk(
@@ -271,8 +292,17 @@ fn take(
     let (mut bytes, mut reported) = (0, Instant::now());
     let (mut unsynced, mut unsynced_bytes) = (VecDeque::new(), 0);
     while !receiving.is_complete() {
-        let frame = next()?.ok_or_else(end)?;
-        (bytes, unsynced_bytes) = (bytes + frame.len(), unsynced_bytes + frame.len());
+        let mut frame = next()?.ok_or_else(end)?;
+        bytes += frame.len();
+        // No item of a state begins as a compressed frame does.
+        if is_compressed(&frame) {
+            let content = decompress(&frame, wire::MAX_BYTES as u64);
+            frame = content.map_err(|error| garbled(&error))?.into();
+        }
+        if frame.is_empty() {
+            return Err(garbled(&"a frame is empty"));
+        }
+        unsynced_bytes += frame.len();
         let (values, is_last) = Receiving::values(&frame).map_err(|error| garbled(&error))?;
         let copying = (!values.is_empty()).then(|| peers.reader.state.log.begin_copy(values));
         unsynced.push_back((frame, copying));
@@ -294,4 +324,16 @@ fn take(
     let state_machine = receiving.finish().map_err(|error| garbled(&error))?;
     tracing::info!(peer, index, bytes, "received the state");
     Ok(Some(state_machine))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_is_slow_by_its_rate_and_not_by_one_pause() {
+        let is_slow = |megabytes: u64, ms| is_slow(megabytes << 20, Duration::from_millis(ms));
+        assert!(!is_slow(1, 400) && !is_slow(1_000, 10_000));
+        assert!(is_slow(10, 1_000));
+    }
 }

@@ -25,6 +25,8 @@ use super::{
 pub const FORMAT: u8 = JOIN_FORMAT;
 /// The format of the membership changes of `--join`.
 pub const JOIN_FORMAT: u8 = 4;
+/// Versions that read commands of this format also read compressed backups and states.
+pub const COMPRESSION_FORMAT: u8 = 4;
 /// Offset of the request id, after the format, the kind and the required cluster version.
 const ID_AT: usize = 1 + 1 + 2;
 const TIME_AT: usize = ID_AT + 24;
