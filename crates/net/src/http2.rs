@@ -59,6 +59,8 @@ const MAX_DELAYED: usize = 4_096;
 const READ_BYTES: usize = 64 << 10;
 /// Maximum number of reads before the task yields to other tasks.
 const READS: usize = 4;
+/// Maximum number of writes before it does.
+const WRITES: usize = 16;
 /// Maximum number of requests whose messages are expected in the same read.
 const MAX_EXPECTED: usize = 32;
 /// Maximum number of slices in one write.
@@ -236,10 +238,15 @@ impl<H: Handler> Serving<H> {
 
     /// Writes the output, and polls the responses that can continue because there is room again.
     fn write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        loop {
+        for writes in 0.. {
             self.resume();
             if !self.http2.send() {
                 break;
+            }
+            // A stream may always have a next piece, and a fast client always room for it.
+            if writes == WRITES {
+                context.waker().wake_by_ref();
+                return Poll::Pending;
             }
             let stream = Pin::new(&mut self.stream);
             // Writing a single slice is cheaper than a vectored write.

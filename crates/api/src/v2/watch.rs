@@ -115,9 +115,9 @@ impl WatchBody {
 
     /// Performs the tasks of the watch until there is output. Loses none if it is cancelled.
     async fn run(&mut self) -> Result<Option<Bytes>, axum_core::BoxError> {
-        let mut is_behind = false;
+        let (mut is_behind, mut waker) = (false, quorate_net::PacedWaker::default());
         loop {
-            let next = match poll_fn(|context| self.watch.poll(context.waker())).await {
+            let next = match poll_fn(|context| self.watch.poll(waker.get(context))).await {
                 TreeTask::Step => self.step(is_behind).await?,
                 TreeTask::Keepalive(index) => return Ok(Some(events::keepalive(index).into())),
                 // A complete, empty response would look like a timeout, after which a client waits

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame};
 use quorate_metrics::Open;
+use quorate_net::PacedWaker;
 use quorate_node::Waits;
 use quorate_node::auth::Caller;
 use quorate_node::metrics::{Call, Metrics};
@@ -36,6 +37,8 @@ type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 pub(in crate::grpc) struct WatchBody {
     api: Api,
     stream: WatchStream,
+    /// For events.
+    waker: PacedWaker,
     /// `None` once its status was sent.
     call: Option<Call<Arc<Metrics>>>,
     /// Credentials sent when the call began.
@@ -68,6 +71,7 @@ impl WatchBody {
             stream: WatchStream::new(hubs, limits, quorate_net::connection_id()),
             _open: api.node.metrics().watch_streams.open(),
             api,
+            waker: PacedWaker::default(),
             call: Some(call),
             caller,
             requests: Some(requests),
@@ -88,7 +92,7 @@ impl WatchBody {
         loop {
             self.poll_request(context)?;
             self.poll_timers(context);
-            let next = match self.stream.poll(context.waker()) {
+            let next = match self.stream.poll(self.waker.get(context)) {
                 Next::Step => self.step(context)?,
                 next => next,
             };
@@ -142,7 +146,7 @@ impl WatchBody {
             header: self.api.header(Revision::ZERO),
             out: &mut self.out,
         };
-        let (reader, waker) = (self.api.node.reader(), context.waker());
+        let (reader, waker) = (self.api.node.reader(), self.waker.get(context));
         let stepped = reader.poll_read(context, &mut self.waits, |store, values| {
             self.stream.step(store, values, waker, &mut encoder)
         });
