@@ -187,7 +187,7 @@ pub use key_set::KeySet;
 pub use lease::{Lease, LeaseTime};
 pub use load::{Loader, key_versions};
 pub use member::{ClusterSize, MemberChange, MemberInfo, Role, StorageId};
-pub use range::{KeyEnd, KeyRange};
+pub use range::{Bounds, KeyEnd, KeyRange};
 pub use read::{RangeRows, ReadError, Row};
 pub use refusal::Refusal;
 pub use revision::{ClusterTime, Revision, UnixMs};

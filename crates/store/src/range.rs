@@ -17,7 +17,7 @@ pub struct KeyRange {
 }
 
 /// Bounds for an ordered map.
-pub(crate) type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
+pub type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 
 /// The end of a [`KeyRange`].
 #[derive(Clone, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
@@ -100,7 +100,7 @@ impl KeyRange {
     }
 
     /// Bounds for an ordered map. `None` if empty, because a map would panic.
-    pub(crate) fn bounds(&self) -> Option<Bounds<'_>> {
+    pub fn bounds(&self) -> Option<Bounds<'_>> {
         if self.is_empty() {
             return None;
         }

@@ -8,11 +8,12 @@
 //! up to a revision.
 
 use alloc::vec::Vec;
+use core::ops::RangeBounds;
 
 use crate::chain::{Chain, Versioned};
 use crate::map::KeyMap;
 use crate::range::Bounds;
-use crate::{Change, KeyEnd, KeyRange, Position, Revision, Store};
+use crate::{Change, Position, Revision, Store};
 
 /// Up to this many changes are read without a search.
 pub(crate) const FEW: usize = 512;
@@ -25,12 +26,12 @@ const TARGET_CHANGES: usize = 1_000;
 const MAX_VISITED: usize = 16_384;
 
 impl Store {
-    /// Returns the changes of `range` from revision `from` on, in order, and the revision up to
+    /// Returns the changes in `bounds` from revision `from` on, in order, and the revision up to
     /// which they are complete. May include changes of other keys. Adds the number of visited
     /// blocks, keys and versions to `visited`.
     pub fn changes_for<'a>(
         &'a self,
-        range: &KeyRange,
+        bounds: Bounds<'_>,
         from: Revision,
         visited: &mut usize,
     ) -> (impl Iterator<Item = &'a Change> + use<'a>, Revision) {
@@ -44,8 +45,10 @@ impl Store {
             .range(self.history.len().min(start + FEW))
             .take(PROBED);
         // A search for a single key is cheaper than the probe.
-        let is_match = |change: &&Change| change.revision > from && range.contains(&change.key);
-        if range.end != KeyEnd::Point
+        let is_match = |change: &&Change| {
+            change.revision > from && RangeBounds::<[u8]>::contains(&bounds, &change.key[..])
+        };
+        if bounds.0 != bounds.1
             && let Some(next) = probed.find(is_match)
         {
             // The range is busy. A watcher with large events stops after a few of them, and must
@@ -54,11 +57,7 @@ impl Store {
         } else if self.history.len() - start > FEW && from <= self.revision {
             // For fewer changes, a search costs more than reading them.
             let mut search = Search::new(Position::start_of(from), self.revision, TARGET_CHANGES);
-            let ended = match range.bounds() {
-                Some(bounds) => search.visit(&self.keys, bounds),
-                // An empty range has no changes, which is a complete result.
-                None => Some(()),
-            };
+            let ended = search.visit(&self.keys, bounds);
             *visited += search.visited;
             // If the search gave up, its partial result is dropped, and the history is read
             // instead.
@@ -185,14 +184,14 @@ mod tests {
     use super::*;
     use crate::tree::tests::{Draw, apply_at, put, random_operation};
     use crate::tree::{Path, Scan, Watch};
-    use crate::{KeyKind, Operation};
+    use crate::{KeyKind, KeyRange, Operation};
 
     /// The changes that a watcher of `range` receives from `from` on, in as many steps as needed,
     /// and the cost: changes read and steps of the search.
     fn received(store: &Store, range: &KeyRange, mut from: Revision) -> (Vec<Position>, usize) {
         let (mut received, mut cost) = (Vec::new(), 0);
-        while from <= store.revision() {
-            let (changes, last) = store.changes_for(range, from, &mut cost);
+        while let Some(bounds) = range.bounds().filter(|_| from <= store.revision()) {
+            let (changes, last) = store.changes_for(bounds, from, &mut cost);
             for change in changes {
                 cost += 1;
                 assert!((from..=last).contains(&change.revision));
@@ -334,7 +333,8 @@ mod tests {
         let (store, range) = (busy_store(), range("/", "0"));
         let mut visited = 0;
         for from in 2..5_000 {
-            let (mut changes, _) = store.changes_for(&range, Revision::new(from), &mut visited);
+            let (mut changes, _) =
+                store.changes_for(range.bounds().unwrap(), Revision::new(from), &mut visited);
             assert_eq!(changes.next().unwrap().revision.get(), from);
         }
         assert_eq!(visited, 0);

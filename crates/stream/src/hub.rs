@@ -7,16 +7,16 @@
 //! HUB-1: a registered watcher is notified of the first matching change after its registration,
 //!     and of the first one after each [`Registration::listen`].
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Waker;
 
-use bytes::Bytes;
-use quorate_store::{Change, KeyEnd, KeyKind, KeyRange, Revision};
+use quorate_store::{Change, Key, KeyKind, KeyRange, Revision};
 
 use crate::progress::Progress;
 use crate::ranges::Ranges;
+use crate::span::Span;
 
 /// All v3 watchers of this member.
 #[derive(Default)]
@@ -26,7 +26,8 @@ pub struct Hub {
 
 #[derive(Default)]
 struct Index {
-    points: HashMap<Bytes, Entries>,
+    /// Not a hash map: all writes would wait while it grows.
+    points: BTreeMap<Key, Entries>,
     ranges: Ranges<Entries>,
     watchers: usize,
 }
@@ -35,8 +36,8 @@ struct Index {
 type Entries = Vec<Arc<Entry>>;
 
 /// Notifications that a stream has not processed yet.
-#[derive(Default)]
 pub struct Inbox {
+    hub: Arc<Hub>,
     /// See [`OpenWatch::client`].
     client: u64,
     state: Mutex<InboxState>,
@@ -51,7 +52,7 @@ struct InboxState {
 /// Tells a watcher that there are events to read from revision `from` on.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Notification {
-    /// The watcher's id, as passed to [`Hub::register`].
+    /// The watcher's id, as passed to [`Inbox::register`].
     pub watcher: i64,
     /// The first matching revision.
     pub from: Revision,
@@ -70,8 +71,8 @@ pub struct OpenWatch<'a> {
 /// What a watcher watches.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Target<'a> {
-    /// The start and the end of a v3 range.
-    Range(&'a Bytes, &'a KeyEnd),
+    /// `key` and `range_end` of a v3 request.
+    Range(&'a [u8], &'a [u8]),
     /// A path of v2, and whether everything below it is watched, too.
     Path(&'a [u8], bool),
 }
@@ -79,6 +80,7 @@ pub enum Target<'a> {
 /// A watcher in the index.
 struct Entry {
     watcher: i64,
+    range: Span,
     inbox: Arc<Inbox>,
     progress: Progress,
     /// Its index among the entries of its range; changed only under the index's lock.
@@ -87,41 +89,10 @@ struct Entry {
 
 /// Keeps a watcher registered until it is dropped.
 pub struct Registration {
-    hub: Arc<Hub>,
-    range: KeyRange,
     entry: Arc<Entry>,
 }
 
 impl Hub {
-    /// Registers a watcher of `range`. Its notifications go to `inbox` under the id `watcher`.
-    ///
-    /// Read the store's revision only after this call, or changes in between are missed.
-    pub fn register(
-        self: &Arc<Self>,
-        range: &KeyRange,
-        watcher: i64,
-        inbox: &Arc<Inbox>,
-    ) -> Registration {
-        // Copied before the lock is taken, because publishing waits for that lock.
-        let range = owned(range);
-
-        let mut index = self.index();
-        index.watchers += 1;
-        let entries = index.entries_or_new(&range);
-        let entry = Arc::new(Entry {
-            watcher,
-            inbox: inbox.clone(),
-            progress: Progress::default(),
-            position: AtomicUsize::new(entries.len()),
-        });
-        entries.push(entry.clone());
-        Registration {
-            hub: self.clone(),
-            range,
-            entry,
-        }
-    }
-
     /// Notifies the watchers of these changes, which are in order.
     pub(crate) fn publish<'a>(&self, changes: impl Iterator<Item = &'a Change>) {
         let index = self.index();
@@ -139,11 +110,7 @@ impl Hub {
 
     /// Makes every watcher read history from `from` on.
     pub(crate) fn publish_all(&self, from: Revision) {
-        let (index, mut entries) = (self.index(), Vec::new());
-        index.for_each(|_, entry| entries.push(entry));
-        // The order of the hash map is random, but a simulation must be repeatable.
-        entries.sort_unstable_by_key(|entry| entry.watcher);
-        entries.iter().for_each(|entry| entry.notify(from));
+        self.index().for_each(|entry| entry.notify(from));
     }
 
     /// The number of watchers.
@@ -154,16 +121,17 @@ impl Hub {
     /// The number of watchers with a notification that they have not processed.
     pub fn slow_watchers(&self) -> usize {
         let mut slow = 0;
-        let count = |_: Target<'_>, entry: &Entry| slow += usize::from(entry.progress.has_change());
+        let count = |entry: &Entry| slow += usize::from(entry.progress.has_change());
         self.index().for_each(count);
         slow
     }
 
     /// Calls `visit` for each watcher. Changes wait meanwhile, so it must be fast.
     pub fn for_each(&self, visit: &mut dyn FnMut(&OpenWatch<'_>)) {
-        self.index().for_each(|target, entry| {
+        self.index().for_each(|entry| {
+            let (key, range_end) = entry.range.parts();
             visit(&OpenWatch {
-                target,
+                target: Target::Range(key, range_end),
                 client: entry.inbox.client,
                 next: entry.progress.next(),
             });
@@ -178,41 +146,37 @@ impl Hub {
 }
 
 impl Index {
-    fn entries(&mut self, range: &KeyRange) -> Option<&mut Entries> {
-        match range.end {
-            KeyEnd::Point => self.points.get_mut(&range.start),
-            KeyEnd::Before(_) | KeyEnd::Open => self.ranges.get_mut(range),
+    fn entries(&mut self, range: &Span) -> Option<&mut Entries> {
+        match range.is_point() {
+            true => self.points.get_mut(range.start()),
+            false => self.ranges.get_mut(range),
         }
     }
 
-    /// The entries of a range, created if there are none.
-    fn entries_or_new(&mut self, range: &KeyRange) -> &mut Entries {
-        if range.end == KeyEnd::Point {
-            return self.points.entry(range.start.clone()).or_default();
-        }
+    fn add(&mut self, entry: Arc<Entry>) {
+        self.watchers += 1;
+        let range = entry.range.clone();
         // Watchers of the same range share a node, so a change visits it once for all of them.
-        if self.ranges.get_mut(range).is_none() {
-            self.ranges.insert(range.clone(), Entries::new());
+        if let Some(entries) = self.entries(&range) {
+            entry.position.store(entries.len(), Ordering::Relaxed);
+            entries.push(entry);
+        } else if range.is_point() {
+            self.points.insert(range.start().into(), vec![entry]);
+        } else {
+            self.ranges.insert(range, vec![entry]);
         }
-        self.ranges.get_mut(range).expect("it was inserted")
     }
 
-    fn for_each<'a>(&'a self, mut visit: impl FnMut(Target<'_>, &'a Entry)) {
-        let mut all = |start: &Bytes, end: &KeyEnd, entries: &'a Entries| {
-            let entries = entries.iter();
-            entries.for_each(|entry| visit(Target::Range(start, end), entry));
-        };
-        for (key, entries) in &self.points {
-            all(key, &KeyEnd::Point, entries);
-        }
-        self.ranges
-            .for_each(&mut |range, entries| all(&range.start, &range.end, entries));
+    fn for_each(&self, mut visit: impl FnMut(&Entry)) {
+        let mut all = |entries: &Entries| entries.iter().for_each(|entry| visit(entry));
+        self.points.values().for_each(&mut all);
+        self.ranges.for_each(&mut |_, entries| all(entries));
     }
 
-    fn remove_range(&mut self, range: &KeyRange) {
-        match range.end {
-            KeyEnd::Point => self.points.remove(&range.start),
-            KeyEnd::Before(_) | KeyEnd::Open => self.ranges.remove(range),
+    fn remove_range(&mut self, range: &Span) {
+        match range.is_point() {
+            true => self.points.remove(range.start()),
+            false => self.ranges.remove(range),
         };
     }
 
@@ -237,9 +201,25 @@ impl Entry {
 
 impl Inbox {
     /// Creates the inbox of a stream on the connection with the id `client`.
-    pub fn new(client: u64) -> Arc<Self> {
-        let state = Mutex::default();
-        Arc::new(Self { client, state })
+    pub fn new(hub: &Arc<Hub>, client: u64) -> Arc<Self> {
+        let (hub, state) = (hub.clone(), Mutex::default());
+        Arc::new(Self { hub, client, state })
+    }
+
+    /// Registers a watcher of `range`, which must not be empty. Its notifications come here
+    /// under the id `watcher`.
+    ///
+    /// Read the store's revision only after this call, or changes in between are missed.
+    pub fn register(self: &Arc<Self>, range: &KeyRange, watcher: i64) -> Registration {
+        let entry = Arc::new(Entry {
+            watcher,
+            range: Span::new(range),
+            inbox: self.clone(),
+            progress: Progress::default(),
+            position: AtomicUsize::new(0),
+        });
+        self.hub.index().add(entry.clone());
+        Registration { entry }
     }
 
     fn push(&self, notification: Notification) {
@@ -287,17 +267,20 @@ impl Registration {
         self.entry.progress.set_next(next);
     }
 
-    /// The watched range.
-    pub fn range(&self) -> &KeyRange {
-        &self.range
+    pub(crate) fn range(&self) -> &Span {
+        &self.entry.range
+    }
+
+    pub(crate) fn watcher(&self) -> i64 {
+        self.entry.watcher
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let mut index = self.hub.index();
+        let mut index = self.entry.inbox.hub.index();
         index.watchers -= 1;
-        let entries = index.entries(&self.range).expect("it is among them");
+        let entries = index.entries(self.range()).expect("it is among them");
         // `swap_remove` is fast even among 10,000 watchers of a key.
         let position = self.entry.position.load(Ordering::Relaxed);
         entries.swap_remove(position);
@@ -308,25 +291,22 @@ impl Drop for Registration {
         if entries.is_empty() {
             // An empty list would still cost each change of these keys a visit, and memory for
             // ever.
-            index.remove_range(&self.range);
+            index.remove_range(self.range());
         }
     }
-}
-
-/// A copy that does not keep the receive buffer alive.
-fn owned(range: &KeyRange) -> KeyRange {
-    let end = match &range.end {
-        KeyEnd::Before(end) => KeyEnd::Before(Bytes::copy_from_slice(end)),
-        KeyEnd::Point | KeyEnd::Open => range.end.clone(),
-    };
-    let start = Bytes::copy_from_slice(&range.start);
-    KeyRange { start, end }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::Bytes;
     use quorate_store::UnixMs;
+
+    fn hub_with_inbox() -> (Arc<Hub>, Arc<Inbox>) {
+        let hub = Arc::default();
+        let inbox = Inbox::new(&hub, 0);
+        (hub, inbox)
+    }
 
     fn range(start: &'static str, end: &'static str) -> KeyRange {
         KeyRange::from_parts(Bytes::from_static(start.as_bytes()), end.as_bytes().into())
@@ -353,7 +333,7 @@ mod tests {
 
     #[test]
     fn each_kind_of_range_is_notified_only_of_its_keys() {
-        let (hub, inbox) = (Arc::new(Hub::default()), Arc::new(Inbox::default()));
+        let (hub, inbox) = hub_with_inbox();
         let watchers = [
             range("b", ""),
             range("b", "d"),
@@ -362,7 +342,7 @@ mod tests {
         ];
         let registrations: Vec<_> = (0..)
             .zip(&watchers)
-            .map(|(id, range)| hub.register(range, id, &inbox))
+            .map(|(id, range)| inbox.register(range, id))
             .collect();
         for (key, notified) in [
             ("a", vec![]),
@@ -380,8 +360,8 @@ mod tests {
     /// HUB-1.
     #[test]
     fn a_watcher_is_notified_once_until_it_listens_again() {
-        let (hub, inbox) = (Arc::new(Hub::default()), Arc::new(Inbox::default()));
-        let registration = hub.register(&range("k", ""), 5, &inbox);
+        let (hub, inbox) = hub_with_inbox();
+        let registration = inbox.register(&range("k", ""), 5);
         hub.publish([change("k", 2), change("k", 3)].iter());
         hub.publish([change("k", 4)].iter());
         assert_eq!(taken(&inbox), [(5, 2)]);
@@ -394,16 +374,12 @@ mod tests {
 
     #[test]
     fn the_position_of_a_watcher_is_the_first_event_that_it_has_not_read() {
-        let (hub, inbox) = (Arc::new(Hub::default()), Arc::new(Inbox::default()));
-        let registration = hub.register(&range("k", "l"), 5, &inbox);
+        let (hub, inbox) = hub_with_inbox();
+        let registration = inbox.register(&range("k", "l"), 5);
         let next = || {
             let mut next = Vec::new();
             hub.for_each(&mut |watch| {
-                let (start, end) = (Bytes::from("k"), KeyEnd::Before("l".into()));
-                assert_eq!(
-                    (watch.client, watch.target),
-                    (0, Target::Range(&start, &end))
-                );
+                assert_eq!((watch.client, watch.target), (0, Target::Range(b"k", b"l")));
                 next.push(watch.next.map(Revision::get));
             });
             next
@@ -421,9 +397,9 @@ mod tests {
 
     #[test]
     fn a_watcher_that_leaves_does_not_affect_the_others() {
-        let (hub, inbox) = (Arc::new(Hub::default()), Arc::new(Inbox::default()));
+        let (hub, inbox) = hub_with_inbox();
         let mut registrations: Vec<_> = (0..6)
-            .map(|id| hub.register(&range("k", ""), id, &inbox))
+            .map(|id| inbox.register(&range("k", ""), id))
             .collect();
         for index in [2, 0, 3, 1, 1] {
             drop(registrations.remove(index));
@@ -441,9 +417,9 @@ mod tests {
 
     #[test]
     fn dropped_registrations_are_removed_from_the_index() {
-        let (hub, inbox) = (Arc::new(Hub::default()), Arc::new(Inbox::default()));
-        let point = hub.register(&range("k", ""), 1, &inbox);
-        let other = hub.register(&range("k", "l"), 2, &inbox);
+        let (hub, inbox) = hub_with_inbox();
+        let point = inbox.register(&range("k", ""), 1);
+        let other = inbox.register(&range("k", "l"), 2);
         assert_eq!(hub.watchers(), 2);
         drop((point, other));
         let index = hub.index();

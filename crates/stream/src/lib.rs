@@ -113,6 +113,7 @@ mod limits;
 mod messages;
 mod progress;
 mod ranges;
+mod span;
 mod tree_hub;
 mod tree_watch;
 mod watch_stream;

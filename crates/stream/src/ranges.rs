@@ -11,7 +11,7 @@
 use std::cmp::Ordering;
 use std::hash::{BuildHasher, RandomState};
 
-use quorate_store::{KeyEnd, KeyRange};
+use crate::span::Span;
 
 /// The ranges, each once.
 #[derive(Debug, Default)]
@@ -26,16 +26,17 @@ type Link<T> = Option<Box<RangeNode<T>>>;
 
 #[derive(Debug)]
 struct RangeNode<T> {
-    range: KeyRange,
+    range: Span,
     value: T,
     weight: u64,
-    reach: KeyEnd,
+    /// A range of its subtree with the greatest end.
+    reach: Span,
     left: Link<T>,
     right: Link<T>,
 }
 
 impl<T> Ranges<T> {
-    pub(crate) fn get_mut(&mut self, range: &KeyRange) -> Option<&mut T> {
+    pub(crate) fn get_mut(&mut self, range: &Span) -> Option<&mut T> {
         let mut link = &mut self.root;
         while let Some(node) = link {
             link = match range.cmp(&node.range) {
@@ -48,11 +49,11 @@ impl<T> Ranges<T> {
     }
 
     /// Adds a range that is not in the tree.
-    pub(crate) fn insert(&mut self, range: KeyRange, value: T) {
+    pub(crate) fn insert(&mut self, range: Span, value: T) {
         self.inserted += 1;
         let node = RangeNode {
             weight: self.hasher.hash_one(self.inserted),
-            reach: range.end.clone(),
+            reach: range.clone(),
             range,
             value,
             left: None,
@@ -61,7 +62,7 @@ impl<T> Ranges<T> {
         insert(&mut self.root, Box::new(node));
     }
 
-    pub(crate) fn remove(&mut self, range: &KeyRange) -> Option<T> {
+    pub(crate) fn remove(&mut self, range: &Span) -> Option<T> {
         remove(&mut self.root, range)
     }
 
@@ -71,7 +72,7 @@ impl<T> Ranges<T> {
         find(&self.root, key, found)
     }
 
-    pub(crate) fn for_each<'a>(&'a self, visit: &mut impl FnMut(&'a KeyRange, &'a T)) {
+    pub(crate) fn for_each<'a>(&'a self, visit: &mut impl FnMut(&'a Span, &'a T)) {
         for_each(&self.root, visit);
     }
 }
@@ -80,11 +81,10 @@ impl<T> RangeNode<T> {
     /// Updates the reach (RANGES-3).
     fn update_reach(&mut self) {
         let below = [&self.left, &self.right].into_iter().flatten();
-        let reach = below
-            .map(|node| &node.reach)
-            .fold(&self.range.end, Ord::max);
+        let ranges = below.map(|node| &node.reach).chain([&self.range]);
+        let reach = ranges.max_by_key(|range| range.end()).expect("it has one");
         // Most updates change nothing, and a clone would count a reference to the key.
-        if *reach != self.reach {
+        if reach.end() != self.reach.end() {
             self.reach = reach.clone();
         }
     }
@@ -111,7 +111,7 @@ fn insert<T>(link: &mut Link<T>, mut new: Box<RangeNode<T>>) {
 }
 
 /// Splits a tree into the ranges before this one and those after it.
-fn split<T>(link: Link<T>, range: &KeyRange) -> (Link<T>, Link<T>) {
+fn split<T>(link: Link<T>, range: &Span) -> (Link<T>, Link<T>) {
     let Some(mut node) = link else {
         return (None, None);
     };
@@ -132,7 +132,7 @@ fn split<T>(link: Link<T>, range: &KeyRange) -> (Link<T>, Link<T>) {
     }
 }
 
-fn remove<T>(link: &mut Link<T>, range: &KeyRange) -> Option<T> {
+fn remove<T>(link: &mut Link<T>, range: &Span) -> Option<T> {
     let node = link.as_mut()?;
     let side = match range.cmp(&node.range) {
         Ordering::Equal => {
@@ -168,12 +168,12 @@ fn join<T>(before: Link<T>, after: Link<T>) -> Link<T> {
 fn find<'a, T>(link: &'a Link<T>, key: &[u8], found: &mut impl FnMut(&'a T)) -> usize {
     let Some(node) = link else { return 0 };
     // RANGES-3: every range in this subtree ends before the key. A range excludes its end.
-    if matches!(&node.reach, KeyEnd::Before(end) if end[..] <= *key) {
+    if node.reach.ends_before(key) {
         return 1;
     }
     let mut visited = 1 + find(&node.left, key, found);
     // RANGES-1: if this range starts after the key, so do all ranges to its right.
-    if node.range.start[..] <= *key {
+    if node.range.start() <= key {
         if node.range.contains(key) {
             found(&node.value);
         }
@@ -182,7 +182,7 @@ fn find<'a, T>(link: &'a Link<T>, key: &[u8], found: &mut impl FnMut(&'a T)) -> 
     visited
 }
 
-fn for_each<'a, T>(link: &'a Link<T>, visit: &mut impl FnMut(&'a KeyRange, &'a T)) {
+fn for_each<'a, T>(link: &'a Link<T>, visit: &mut impl FnMut(&'a Span, &'a T)) {
     if let Some(node) = link {
         for_each(&node.left, visit);
         visit(&node.range, &node.value);
@@ -194,6 +194,7 @@ fn for_each<'a, T>(link: &'a Link<T>, visit: &mut impl FnMut(&'a KeyRange, &'a T
 mod tests {
     use super::*;
     use bytes::Bytes;
+    use quorate_store::{KeyEnd, KeyRange};
     use std::collections::BTreeMap;
 
     /// Generates the same pseudorandom numbers in every run.
@@ -213,13 +214,13 @@ mod tests {
             (0..len).map(|_| b'a' + self.below(4) as u8).collect()
         }
 
-        fn range(&mut self) -> KeyRange {
-            let end = match self.below(8) {
-                0 => KeyEnd::Open,
-                _ => KeyEnd::Before(self.key()),
+        fn range(&mut self) -> Span {
+            let (start, end) = (self.key(), self.key());
+            let end = match start < end {
+                true => KeyEnd::Before(end),
+                false => KeyEnd::Open,
             };
-            let start = self.key();
-            KeyRange { start, end }
+            Span::new(&KeyRange { start, end })
         }
     }
 
@@ -232,7 +233,7 @@ mod tests {
     /// Panics unless the invariants hold in this subtree.
     fn check(link: &Link<u64>) {
         let Some(node) = link else { return };
-        let mut reach = node.range.end.clone();
+        let mut reach = node.range.end();
         for (side, order) in [
             (&node.left, Ordering::Less),
             (&node.right, Ordering::Greater),
@@ -240,11 +241,11 @@ mod tests {
             if let Some(below) = side {
                 assert_eq!(below.range.cmp(&node.range), order, "RANGES-1");
                 assert!(below.weight <= node.weight, "RANGES-2");
-                reach = reach.max(below.reach.clone());
+                reach = reach.max(below.reach.end());
             }
             check(side);
         }
-        assert_eq!(node.reach, reach, "RANGES-3");
+        assert_eq!(node.reach.end(), reach, "RANGES-3");
     }
 
     #[test]
@@ -267,7 +268,9 @@ mod tests {
             }
             check(&ranges.root);
             let key = rng.key();
-            let expected = list.iter().filter(|(range, _)| range.contains(&key));
+            let expected = list
+                .iter()
+                .filter(|(range, _)| range.to_range().contains(&key));
             let expected: Vec<u64> = expected.map(|(_, value)| *value).collect();
             assert_eq!(found(&ranges, &key), expected);
         }
@@ -279,9 +282,11 @@ mod tests {
     #[test]
     fn search_of_ten_thousand_ranges_visits_fewer_than_200_nodes() {
         let mut ranges = Ranges::default();
-        let prefix = |text: &str| KeyRange {
-            start: format!("{text}/").into(),
-            end: KeyEnd::Before(format!("{text}0").into()),
+        let prefix = |text: &str| {
+            Span::new(&KeyRange::from_parts(
+                format!("{text}/").into(),
+                format!("{text}0").into(),
+            ))
         };
         for number in 0..10_000 {
             ranges.insert(prefix(&format!("/registry/{number:04}")), number);

@@ -16,6 +16,7 @@
 //! Source: docs/spec/v3-api.md §2.7.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::task::Waker;
@@ -70,10 +71,10 @@ impl WatchStream {
     /// Creates a stream without watchers, on the connection with the id `client`.
     pub fn new(hubs: Arc<Hubs>, limits: Limits, client: u64) -> Self {
         Self {
+            inbox: Inbox::new(&hubs.keys, client),
             hubs,
             limits,
             budget: limits.changes,
-            inbox: Inbox::new(client),
             notifications: Vec::new(),
             watchers: BTreeMap::new(),
             queue: Queue::default(),
@@ -247,8 +248,8 @@ impl WatchStream {
             id => id,
         };
         // The store is locked, so no change falls between the registration and its revision.
-        let registration = self.hubs.keys.register(&options.range, id, &self.inbox);
-        let mut watcher = Watcher::new(id, options, registration, store.revision());
+        let registration = self.inbox.register(&options.range, id);
+        let mut watcher = Watcher::new(options, registration, store.revision());
         // An incomplete copy cancels the watcher when it first reads.
         if watcher.is_replaying || store.is_incomplete() {
             self.queue.push(id, &mut watcher);
@@ -321,11 +322,14 @@ impl WatchStream {
     /// Cancels the watchers whose range the client may no longer read (WATCH-1).
     fn check_rights(&mut self, store: &Store, output: &mut impl Output) {
         self.checked_rights = store.auth().rights_version();
+        if !store.auth().is_enabled() {
+            return;
+        }
         // A watch outlives its token, but not the permissions of its user.
         let requester = output.identify(store.auth());
         let requester = requester.as_ref().unwrap_or(&self.requester);
         let denied = self.watchers.iter().filter_map(|(id, watcher)| {
-            let permission = store.permit_read(requester, watcher.registration.range());
+            let permission = store.permit_read(requester, &watcher.registration.range().to_range());
             permission.is_err().then_some(*id)
         });
         for id in Vec::from_iter(denied) {
@@ -373,12 +377,12 @@ impl Queue {
         self.remove(watcher);
         self.last_ticket += 1;
         self.ids.insert(self.last_ticket, id);
-        watcher.set_ticket(Some(self.last_ticket));
+        watcher.set_ticket(NonZeroU64::new(self.last_ticket));
     }
 
     fn remove(&mut self, watcher: &mut Watcher) {
         if let Some(ticket) = watcher.ticket {
-            self.ids.remove(&ticket);
+            self.ids.remove(&ticket.get());
             watcher.set_ticket(None);
         }
     }

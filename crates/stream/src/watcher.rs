@@ -6,6 +6,8 @@
 //!
 //! Source: docs/spec/v3-api.md §2.7.
 
+use std::num::NonZeroU64;
+
 use quorate_planted::planted;
 use quorate_store::{Change, KeyKind, Revision, Store, ValueError, Values};
 
@@ -21,15 +23,14 @@ pub(crate) struct Watcher {
     /// The requested start revision; zero means "from now on".
     pub(crate) start: Revision,
     /// Its number in the stream's queue, while it may have events to read.
-    pub(crate) ticket: Option<u64>,
+    pub(crate) ticket: Option<NonZeroU64>,
     /// Whether it reads the past, with many revisions in a response. After it has caught up once,
     /// each revision gets a response of its own.
     pub(crate) is_replaying: bool,
     /// Whether no event was sent since the last tick of the progress timer.
     pub(crate) is_quiet: bool,
-    // The options of `Create`. Its range is not stored: that would keep the receive buffer alive.
+    // The options of `Create`.
     pub(crate) progress_notify: bool,
-    id: i64,
     puts: bool,
     deletes: bool,
     prev_kv: bool,
@@ -69,13 +70,8 @@ struct EventBatch {
 }
 
 impl Watcher {
-    /// Creates the watcher `id` in a store that is at revision `present`.
-    pub(crate) fn new(
-        id: i64,
-        options: &Create,
-        registration: Registration,
-        present: Revision,
-    ) -> Self {
+    /// Creates a watcher in a store that is at revision `present`.
+    pub(crate) fn new(options: &Create, registration: Registration, present: Revision) -> Self {
         let start = Revision::from_wire(options.start_revision);
         Self {
             registration,
@@ -85,7 +81,6 @@ impl Watcher {
             is_replaying: start.is_some_and(|start| start <= present),
             is_quiet: true,
             progress_notify: options.progress_notify,
-            id,
             puts: options.puts,
             deletes: options.deletes,
             prev_kv: options.prev_kv,
@@ -110,7 +105,8 @@ impl Watcher {
         }
         // In a long history, the store searches by key, and may stop before the present.
         let (mut batch, mut visited) = (EventBatch::default(), 0);
-        let (changes, last) = store.changes_for(self.registration.range(), self.next, &mut visited);
+        let (changes, last) =
+            store.changes_for(self.registration.range().bounds(), self.next, &mut visited);
         let unread = self.collect(changes, &mut batch, reading)?;
         // Finding nothing also takes time.
         reading.budget = reading.budget.saturating_sub(1 + visited);
@@ -169,7 +165,7 @@ impl Watcher {
     }
 
     /// Sets its number in the queue, and shows operators whether it is behind.
-    pub(crate) fn set_ticket(&mut self, ticket: Option<u64>) {
+    pub(crate) fn set_ticket(&mut self, ticket: Option<NonZeroU64>) {
         self.ticket = ticket;
         self.registration.set_next(ticket.map(|_| self.next));
     }
@@ -205,7 +201,7 @@ impl Watcher {
     fn send(&mut self, batch: &mut EventBatch, reading: &mut Reading<'_, impl Output>) {
         let (output, limit) = (&mut *reading.output, reading.limits.fragment_bytes);
         let response = |events, is_fragment| Response {
-            watch_id: self.id,
+            watch_id: self.registration.watcher(),
             revision: batch.header,
             content: Content::Events {
                 events,

@@ -163,7 +163,7 @@ fn client(open: &OpenConnection, watches: i64) -> Client {
 
 fn watch(watch: &OpenWatch<'_>, read: Revision, behind: u64) -> Watch {
     let (key, range_end, is_recursive) = match watch.target {
-        Target::Range(key, end) => (key.clone(), convert::range_end(end), false),
+        Target::Range(key, end) => (key.to_vec().into(), end.to_vec().into(), false),
         Target::Path(b"", recursive) => (Bytes::from_static(b"/"), Bytes::new(), recursive),
         Target::Path(path, recursive) => (Bytes::copy_from_slice(path), Bytes::new(), recursive),
     };

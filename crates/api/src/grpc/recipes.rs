@@ -321,15 +321,16 @@ impl Api {
     /// `None` if `from` was compacted.
     async fn changed(&self, range: &KeyRange, from: i64) -> Option<Revision> {
         let mut from = Revision::from_wire(from)?;
-        let (inbox, mut notifications) = (Inbox::new(quorate_net::connection_id()), Vec::new());
-        let registration = self.node.watches().keys.register(range, 0, &inbox);
+        let bounds = range.bounds().expect("a recipe watches a key or a prefix");
+        let inbox = Inbox::new(&self.node.watches().keys, quorate_net::connection_id());
+        let (registration, mut notifications) = (inbox.register(range, 0), Vec::new());
         loop {
             registration.listen();
             let searched = self.view(|store| {
                 if from < store.oldest() {
                     return ControlFlow::Break(None);
                 }
-                let (mut changes, last) = store.changes_for(range, from, &mut 0);
+                let (mut changes, last) = store.changes_for(bounds, from, &mut 0);
                 from = from.max(last.next());
                 match changes
                     .find(|change| change.kind == KeyKind::Key && range.contains(&change.key))
