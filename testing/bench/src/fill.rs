@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use quorate_load::{Keys, Spread, Until, Work};
 
 use super::cases::{VALUE_BYTES, put_random, range};
-use super::pair::{Side, fill};
+use super::pair::{Side, fill_shuffled};
 use super::results::Figures;
 
 const START_LIMIT: Duration = Duration::from_secs(120);
@@ -15,10 +15,8 @@ const MB: f64 = 1e6;
 
 /// Puts `count` keys of 24 B in random order, with random values of 256 B, and measures the server.
 pub(super) fn measure(side: &mut Side, count: u32) -> Result<Figures> {
-    let mut keys: Vec<u32> = (0..count).collect();
-    fastrand::Rng::with_seed(1).shuffle(&mut keys);
     let cpu = side.cpu()?;
-    let report = fill(side, put_random(VALUE_BYTES), keys)?;
+    let report = fill_shuffled(side, put_random(VALUE_BYTES), count)?;
     let cpu = side.cpu()? - cpu;
     let (anonymous, resident) = (
         quorate_testkit::os::anonymous_kib(side.member.pid())?,

@@ -25,6 +25,7 @@ mod sizes;
 mod sync;
 mod targets;
 mod train;
+mod waits;
 mod watch;
 
 use std::path::PathBuf;
@@ -71,9 +72,10 @@ struct Bench {
     /// Measure a migration of a million keys from etcd instead.
     #[arg(long, conflicts_with_all = ["save", "against", "only", "backup"])]
     migrate: bool,
-    /// Measure large lists, counts, deletes, replays, snapshots, new members and expiries instead.
+    /// Measure the work that could grow with the database, or make others wait, instead.
     ///
-    /// Cases: keys-10k, keys-100k, keys-1m, replay, copy, expiry.
+    /// Cases: keys-10k, keys-100k, keys-1m, keys-10m, replay, copy, expiry, revoke, election,
+    /// fan-out, watches, slow-disks.
     #[arg(long, conflicts_with_all = ["save", "backup", "migrate"])]
     sizes: bool,
     /// Run all loads on a server that was built with counters, for profile-guided optimisation.
@@ -168,10 +170,11 @@ impl Bench {
             return Ok(());
         }
         if self.sizes {
+            self.check_names(&Vec::from_iter(sizes::names()))?;
             let divisor = if self.quick { 50 } else { 1 };
             return sizes::measure(&self.programs()?, |case| self.wants(case), divisor);
         }
-        self.check_names()?;
+        self.check_names(&Vec::from_iter(cases().map(|(name, _)| name)))?;
         let mut results = Results::default();
         let started = Instant::now();
         self.measure(&self.programs()?, &mut results)?;
@@ -191,9 +194,9 @@ impl Bench {
         Ok(())
     }
 
-    fn check_names(&self) -> Result<()> {
+    fn check_names(&self, cases: &[&str]) -> Result<()> {
         for name in &self.only {
-            let is_known = cases().any(|(case, _)| chosen(name, case));
+            let is_known = cases.iter().any(|case| chosen(name, case));
             ensure!(
                 is_known,
                 "there is no case {name:?}; see cargo xtask bench --help"

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use prost::Message as _;
 use quorate_proto::etcdserverpb::RangeRequest;
 
@@ -19,16 +19,14 @@ const ROUNDS: usize = 5;
 pub(super) fn measure(server: &Path, etcd: &Path) -> Result<()> {
     println!("writing {KEYS} keys to etcd, in random order");
     let etcd = Side::start("etcd", etcd, 1)?;
-    let mut keys = Vec::from_iter(0..KEYS);
-    fastrand::Rng::with_seed(1).shuffle(&mut keys);
-    pair::fill(&etcd, put_random(VALUE_BYTES), keys)?;
+    pair::fill_shuffled(&etcd, put_random(VALUE_BYTES), KEYS)?;
     let all = RangeRequest {
         range_end: vec![0].into(),
         ..grpc::range(vec![0])
     };
     for _ in 0..ROUNDS {
-        let range = discard(&etcd, "KV/Range", &all.encode_to_vec())?;
-        let snapshot = discard(&etcd, "Maintenance/Snapshot", &[])?;
+        let range = etcd.discard("KV/Range", &all.encode_to_vec())?;
+        let snapshot = etcd.discard("Maintenance/Snapshot", &[])?;
         let copy = copy(&etcd, &Side::start("quorate", server, 1)?);
         println!(
             "  copy {copy:.2?}: {:.2} times etcd's range ({range:.2?}), {:.2} times its snapshot ({snapshot:.2?})",
@@ -37,16 +35,6 @@ pub(super) fn measure(server: &Path, etcd: &Path) -> Result<()> {
         );
     }
     Ok(())
-}
-
-/// The time to receive a response without decoding it.
-fn discard(etcd: &Side, method: &str, request: &[u8]) -> Result<Duration> {
-    let (path, body) = (format!("/etcdserverpb.{method}"), grpc::framed(request));
-    let (runtime, began) = (grpc::runtime()?, Instant::now());
-    let (code, text) =
-        runtime.block_on(grpc::call(etcd.member.client.number, &path, &body, &[]))?;
-    ensure!(code == 0, "{method}: {text}");
-    Ok(began.elapsed())
 }
 
 /// The time until `quorate migrate` says that the copy is complete.

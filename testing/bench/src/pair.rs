@@ -5,13 +5,13 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use quorate_load::{Generator, Keys, Report, Spread, Template, Until, Work, cpu};
 
 use super::cases::{HUNDRED, KEYS};
-use quorate_testkit::{Member, start_all};
+use quorate_testkit::{Member, grpc, start_all};
 use quorate_tools::workspace;
 
 /// The quota is larger than any case needs. With the default `--bcrypt-cost` of 10, two cores
@@ -84,6 +84,31 @@ impl Side {
         times.sum()
     }
 
+    /// Waits until the server has finished its checkpoints, so that their CPU time is not counted.
+    pub(super) fn await_idle(&self) -> Result<()> {
+        for _ in 0..120 {
+            let before = self.cpu()?;
+            std::thread::sleep(Duration::from_millis(500));
+            if self.cpu()? - before < Duration::from_millis(20) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// The time to receive the response of a method such as `KV/Range`, without decoding it.
+    pub(super) fn discard(&self, method: &str, request: &[u8]) -> Result<Duration> {
+        let (path, body) = (format!("/etcdserverpb.{method}"), grpc::framed(request));
+        let (runtime, began) = (grpc::runtime()?, Instant::now());
+        let (code, text) = runtime.block_on(grpc::call(self.port(), &path, &body, &[]))?;
+        ensure!(code == 0, "{method}: {text}");
+        Ok(began.elapsed())
+    }
+
+    pub(super) fn port(&self) -> u16 {
+        self.member.client.number
+    }
+
     pub(super) fn disk(&self) -> Result<Disk> {
         let mut disk = Disk::default();
         for path in workspace::walk(&self.member.data_dir())? {
@@ -144,6 +169,13 @@ pub(super) fn fill(side: &Side, template: Template, keys: Vec<u32>) -> Result<Re
     let until = Until::Count(keys.len() as u64);
     let work = Work::closed(template, Keys::Each(keys), until);
     run(side, &mut generator, &work)
+}
+
+/// Writes the first `count` keys, in random order.
+pub(super) fn fill_shuffled(side: &Side, template: Template, count: u32) -> Result<Report> {
+    let mut keys = Vec::from_iter(0..count);
+    fastrand::Rng::with_seed(1).shuffle(&mut keys);
+    fill(side, template, keys)
 }
 
 /// Writes all keys that the cases read.

@@ -31,3 +31,6 @@ impl Results {
         self.both(case, figure).map(|[etcd, ours]| ours / etcd)
     }
 }
+
+/// Figures that are only printed: descriptions with their units, and values.
+pub(super) type Rows = Vec<(&'static str, f64)>;

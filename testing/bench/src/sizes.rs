@@ -9,34 +9,43 @@ use quorate_load::Template;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::{
-    DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, WatchCreateRequest,
+    LeaseGrantRequest, PutRequest, RangeRequest, WatchCreateRequest,
 };
-use quorate_testkit::{Member, grpc};
+use quorate_testkit::{Member, grpc, os};
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
 use super::cases::{VALUE_BYTES, put_random};
-use super::pair::{Side, fill};
+use super::pair::{Side, fill_shuffled};
+use super::results::Rows;
+use super::waits;
 
 const LARGE_VALUE_BYTES: usize = 10_000;
 /// As Kubernetes lists.
 const PAGE_KEYS: i64 = 500;
 
-/// Descriptions with their units, and values.
-type Rows = Vec<(&'static str, f64)>;
-
 /// Measures a new server with this many keys, events or leases.
 type Measure = fn(&mut Side, u32) -> Result<Rows>;
 
-/// Names and sizes.
-const CASES: [(&str, u32, Measure); 6] = [
-    ("keys-10k", 10_000, many_keys),
-    ("keys-100k", 100_000, many_keys),
-    ("keys-1m", 1_000_000, many_keys),
-    ("replay", 5_000, replay),
-    ("copy", 200_000, copy),
-    ("expiry", 200_000, expiry),
+/// Names, numbers of members, and sizes.
+const CASES: [(&str, usize, u32, Measure); 12] = [
+    ("keys-10k", 1, 10_000, many_keys),
+    ("keys-100k", 1, 100_000, many_keys),
+    ("keys-1m", 1, 1_000_000, many_keys),
+    ("keys-10m", 1, 10_000_000, many_keys),
+    ("replay", 1, 5_000, replay),
+    ("copy", 1, 200_000, copy),
+    ("expiry", 1, 200_000, expiry),
+    ("revoke", 1, 500_000, waits::revoke),
+    ("election", 3, 5_000_000, waits::delete_in_cluster),
+    ("fan-out", 1, 5_000, waits::fan_out),
+    ("watches", 1, 1_000_000, waits::many_watches),
+    ("slow-disks", 3, 3_000, waits::slow_disks),
 ];
+
+pub(super) fn names() -> impl Iterator<Item = &'static str> {
+    CASES.iter().map(|(name, ..)| *name)
+}
 
 /// Prints the figures of both programs for the chosen cases. Sizes are divided by `divisor`.
 pub(super) fn measure(
@@ -44,9 +53,9 @@ pub(super) fn measure(
     is_chosen: impl Fn(&str) -> bool,
     divisor: u32,
 ) -> Result<()> {
-    for (case, size, measure) in CASES.into_iter().filter(|case| is_chosen(case.0)) {
+    for (case, members, size, measure) in CASES.into_iter().filter(|case| is_chosen(case.0)) {
         let run = |(name, program): &(&'static str, PathBuf)| {
-            let rows = measure(&mut Side::start(name, program, 1)?, size / divisor);
+            let rows = measure(&mut Side::start(name, program, members)?, size / divisor);
             rows.with_context(|| format!("{case} with {name}"))
         };
         let (first, second) = (run(&programs[0])?, run(&programs[1])?);
@@ -75,30 +84,16 @@ async fn cpu_s(side: &Side, work: impl Future<Output = Result<()>>) -> Result<f6
     Ok((side.cpu()? - before).as_secs_f64())
 }
 
-/// Waits until the server has finished its checkpoints, so that their CPU time is not counted.
-fn await_idle(side: &Side) -> Result<()> {
-    for _ in 0..120 {
-        let before = side.cpu()?;
-        std::thread::sleep(Duration::from_millis(500));
-        if side.cpu()? - before < Duration::from_millis(20) {
-            break;
-        }
-    }
-    Ok(())
-}
-
-fn write_keys(side: &Side, template: Template, keys: impl Iterator<Item = u32>) -> Result<()> {
-    let mut keys = Vec::from_iter(keys);
-    fastrand::Rng::with_seed(1).shuffle(&mut keys);
-    fill(side, template, keys)?;
-    await_idle(side)
+fn write_keys(side: &Side, template: Template, count: u32) -> Result<()> {
+    fill_shuffled(side, template, count)?;
+    side.await_idle()
 }
 
 fn many_keys(side: &mut Side, keys: u32) -> Result<Rows> {
     const COUNTS: u32 = 100;
-    let (runtime, port) = (grpc::runtime()?, side.member.client.number);
+    let (runtime, port) = (grpc::runtime()?, side.port());
     let mut kv = runtime.block_on(async { grpc::kv(port) })?;
-    write_keys(side, put_random(VALUE_BYTES), 0..keys)?;
+    write_keys(side, put_random(VALUE_BYTES), keys)?;
     let revision = side.member.revision();
     let listed = runtime.block_on(cpu_s(side, list(&mut kv, revision, keys)))?;
     let counted = runtime.block_on(cpu_s(side, async {
@@ -111,15 +106,17 @@ fn many_keys(side: &mut Side, keys: u32) -> Result<Rows> {
         }
         Ok(())
     }))?;
-    write_keys(side, put_random(VALUE_BYTES), 0..keys)?;
+    write_keys(side, put_random(VALUE_BYTES), keys)?;
     let overwritten = runtime.block_on(cpu_s(side, list(&mut kv, revision, keys)))?;
-    let wait = runtime.block_on(wait_beside_delete(port))?;
-    Ok(vec![
+    let memory = os::anonymous_kib(side.member.pid())? as f64 * 1024.0;
+    let mut rows = vec![
         ("list in pages of 500, CPU s", listed),
         ("the same after all were overwritten, CPU s", overwritten),
         ("count, CPU ms", counted * 1e3 / f64::from(COUNTS)),
-        ("longest read beside their deletion, s", wait.as_secs_f64()),
-    ])
+        ("memory with two versions of each, MB", memory / 1e6),
+    ];
+    rows.extend(waits::delete(side)?);
+    Ok(rows)
 }
 
 /// Lists all keys in pages, and checks the count of each.
@@ -145,33 +142,10 @@ async fn list(kv: &mut KvClient<Channel>, revision: i64, keys: u32) -> Result<()
     Ok(())
 }
 
-/// The longest serializable read while all keys are deleted.
-async fn wait_beside_delete(port: u16) -> Result<Duration> {
-    let (mut writer, mut reader) = (grpc::kv(port)?, grpc::kv(port)?);
-    let read = RangeRequest {
-        serializable: true,
-        ..grpc::range("other")
-    };
-    reader.range(read.clone()).await?;
-    let delete = DeleteRangeRequest {
-        range_end: "/bench0".into(),
-        ..grpc::delete("/bench/")
-    };
-    let deleting = tokio::spawn(async move { writer.delete_range(delete).await });
-    let mut longest = Duration::ZERO;
-    while !deleting.is_finished() {
-        let began = Instant::now();
-        reader.range(read.clone()).await?;
-        longest = longest.max(began.elapsed());
-    }
-    deleting.await??;
-    Ok(longest)
-}
-
 /// A watcher with previous values that is this many large events behind.
 fn replay(side: &mut Side, events: u32) -> Result<Rows> {
     const ROUNDS: u32 = 3;
-    write_keys(side, put_random(LARGE_VALUE_BYTES), 0..events)?;
+    write_keys(side, put_random(LARGE_VALUE_BYTES), events)?;
     let create = WatchCreateRequest {
         key: "/bench/".into(),
         range_end: "/bench0".into(),
@@ -179,10 +153,10 @@ fn replay(side: &mut Side, events: u32) -> Result<Rows> {
         prev_kv: true,
         ..WatchCreateRequest::default()
     };
-    write_keys(side, put_random(LARGE_VALUE_BYTES), 0..events)?;
+    write_keys(side, put_random(LARGE_VALUE_BYTES), events)?;
     let cpu = grpc::runtime()?.block_on(cpu_s(side, async {
         for _ in 0..ROUNDS {
-            let watch = grpc::open_watch(side.member.client.number, create.clone(), false);
+            let watch = grpc::open_watch(side.port(), create.clone(), false);
             let (mut responses, mut left) = (watch.await?, events as usize);
             while left > 0 {
                 left -= responses
@@ -203,13 +177,10 @@ fn replay(side: &mut Side, events: u32) -> Result<Rows> {
 
 /// A snapshot of this many large values, and their transfer to a new member.
 fn copy(side: &mut Side, keys: u32) -> Result<Rows> {
-    write_keys(side, put_random(LARGE_VALUE_BYTES), 0..keys)?;
-    let snapshot = grpc::runtime()?.block_on(cpu_s(side, async {
-        let (path, body) = ("/etcdserverpb.Maintenance/Snapshot", grpc::framed(&[]));
-        let (code, text) = grpc::call(side.member.client.number, path, &body, &[]).await?;
-        ensure!(code == 0, "{text}");
-        Ok(())
-    }))?;
+    write_keys(side, put_random(LARGE_VALUE_BYTES), keys)?;
+    let before = side.cpu()?;
+    side.discard("Maintenance/Snapshot", &[])?;
+    let snapshot = (side.cpu()? - before).as_secs_f64();
     let (old, mut new) = (&side.member, Member::new(&side.member.server, "new"));
     let peer_urls = serde_json::json!({"peerURLs": [new.peer.url()]});
     old.call("cluster/member/add", peer_urls);
@@ -231,7 +202,7 @@ fn copy(side: &mut Side, keys: u32) -> Result<Rows> {
 /// This many leases with a key each expire within one second.
 fn expiry(side: &mut Side, leases: u32) -> Result<Rows> {
     const CLIENTS: u32 = 200;
-    let port = side.member.client.number;
+    let port = side.port();
     let end = Instant::now() + Duration::from_secs(5 + u64::from(leases) / 5_000);
     let late = grpc::runtime()?.block_on(async {
         let (channel, mut clients) = (grpc::channel(port)?, JoinSet::new());

@@ -31,6 +31,7 @@ pub use fault::{Fault, Target};
 pub use members::{Cluster, Setup};
 pub use network::NetworkKind;
 pub use round::{Busy, check_history, same_hash};
+pub use stall::delay_syncs;
 
 /// Runs a test on a cluster, with random numbers from [`crate::seed`].
 pub fn with_cluster(

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::Result;
 
@@ -25,6 +26,21 @@ pub(super) fn preload(dir: &Path, member: &mut Member) {
     member
         .variables
         .extend(paths.map(|(name, path)| (name, path.display().to_string())));
+}
+
+/// Makes each sync of a member take `delay` longer, from its next start on. `dir` must outlive it.
+///
+/// # Errors
+/// If the library cannot be compiled.
+pub fn delay_syncs(dir: &Path, member: &mut Member, delay: Duration) -> Result<()> {
+    if !dir.join(LIBRARY).exists() {
+        build_library(dir)?;
+    }
+    preload(dir, member);
+    member
+        .variables
+        .insert("STALL_US", delay.as_micros().to_string());
+    Ok(())
 }
 
 /// While this file exists, the syncs of a member do not complete.
