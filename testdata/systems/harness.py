@@ -127,6 +127,22 @@ class Database:
         ]
         self.await_health()
 
+    def add_replicas(self, count):
+        """Starts read replicas. From now on, `urls` has only theirs."""
+        command, urls = self.members[0].command, []
+        for port in range(12350, 12350 + 10 * count, 10):
+            name, url, peer = f"replica-{port}", f"https://127.0.0.1:{port}", f"http://127.0.0.1:{port + 1}"
+            added = self.etcdctl("member", "add", name, "--learner", f"--peer-urls={peer}")
+            self.probes.append(f"http://127.0.0.1:{port + 2}")
+            # Of two equal flags, the last one counts.
+            self.members.append(Process(name, *command, "--replica", *flags(
+                name=name, data_dir=name, listen_client_urls=url, advertise_client_urls=url, listen_peer_urls=peer,
+                initial_advertise_peer_urls=peer, listen_metrics_urls=self.probes[-1], initial_cluster_state="existing",
+                initial_cluster=added.split('ETCD_INITIAL_CLUSTER="')[1].split('"')[0])))
+            self.await_health()
+            urls.append(url)
+        self.urls = urls
+
     def await_health(self):
         for probe in self.probes:
             wait_for("healthy member", lambda: requests.get(f"{probe}/health", timeout=10).ok)

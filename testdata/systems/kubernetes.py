@@ -26,6 +26,18 @@ def short(program):
     return api.database.usage()
 
 
+def on_replicas(program):
+    database = Database(program, tls=True)
+    database.add_replicas(2)
+    api = ApiServer(database, watch_cache_sizes=UNCACHED)
+    steps(api, every_kind, conflicts, cached_lists, bookmarks, pages)
+    with load(api, "faults", kinds=["secrets"]) as progress:
+        with database.without(database.members[3]):
+            progress()
+        kill_members(database, progress, 1)
+    return database.usage()
+
+
 def whole(program):
     api = basics(program)
     controllers = Process("kube-controller-manager", "kube-controller-manager", *flags(

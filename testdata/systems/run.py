@@ -16,13 +16,14 @@ from harness import Process, run
 system, quorate, *etcd = sys.argv[1:]
 scenario = {
     "kubernetes-short": kubernetes.short,
+    "kubernetes-replicas": kubernetes.on_replicas,
     "kubernetes": kubernetes.whole,
     "kubernetes-scale": kubernetes_scale.measure,
     "kubernetes-migration": lambda _: kubernetes.migration(*etcd, quorate),
     "patroni-v2": lambda program: postgres.check(program, "etcd"),
     "patroni-v3": lambda program: postgres.check(program, "etcd3"),
 }.get(system) or (lambda program: others.check(program, getattr(others, system)))
-programs = [quorate] if system == "kubernetes-migration" else [quorate, *etcd]
+programs = [quorate] if system in ["kubernetes-migration", "kubernetes-replicas"] else [quorate, *etcd]
 
 # etcd 3.6 refuses the flag, but ignores the variable.
 os.environ["ETCD_ENABLE_V2"] = "true"

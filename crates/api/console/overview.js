@@ -39,7 +39,7 @@ function Certificate({ certificates = [] }) {
 function Name({ member, isSelf }) {
   const url = member.client_urls?.find((one) => /^https?:\/\//.test(one));
   const name = url && !isSelf ? html`<a href="${url}/ui/">${nameOf(member)}</a>` : html`<b>${nameOf(member)}</b>`;
-  const role = member.is_leader ? "leader" : member.is_learner && "learner";
+  const role = member.is_leader ? "leader" : member.is_replica ? "replica" : member.is_learner && "learner";
   return html`${name} ${role && html`<span class=${`role ${role}`}>${role}</span>`}`;
 }
 

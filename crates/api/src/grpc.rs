@@ -119,6 +119,8 @@ impl Api {
     /// Waits for the error that ends a stream from the server side: the member stops, or the stream
     /// needs a leader and there has been none for a while.
     fn over(&self, needs_leader: bool) -> impl Future<Output = Status> + Send + 'static {
+        // The clients of a replica that is cut off must move to another member.
+        let needs_leader = needs_leader || self.node.members().is_replica();
         let (closed, leader_lost) = (self.node.closed(), self.node.cluster().leader_lost());
         async move {
             tokio::select! {

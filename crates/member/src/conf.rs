@@ -35,6 +35,7 @@ impl ClusterView<'_> {
             | MemberChange::Update { .. }
             | MemberChange::Publish { .. }
             | MemberChange::Announce { .. }
+            | MemberChange::BecomeReplica
             | MemberChange::Resize { .. }
             | MemberChange::Alone => Ok(()),
         }
@@ -64,7 +65,7 @@ impl ClusterView<'_> {
         }
         // The new member will raise the quorum, so the members that have started must be a quorum
         // of the larger cluster.
-        if role != Role::Learner {
+        if role.is_voting() {
             let started = self.voting().filter(|member| member.has_started()).count();
             let members = self.voting().count();
             // A cluster of one could never grow otherwise.
@@ -90,7 +91,7 @@ impl ClusterView<'_> {
         let Some(leaving) = self.members.iter().find(|member| member.id == id) else {
             return Ok(());
         };
-        if leaving.role == Role::Learner {
+        if !leaving.role.is_voting() {
             return Ok(());
         }
         // The remaining members must be a quorum: first by those that have ever started, then by
@@ -120,7 +121,7 @@ impl ClusterView<'_> {
     fn check_promote(&self, id: u64) -> Result<(), NotDone> {
         let member = self.members.iter().find(|member| member.id == id);
         // The store refuses these, with the right error.
-        if member.is_none_or(|member| member.role == Role::Voter) {
+        if member.is_none_or(|member| matches!(member.role, Role::Voter | Role::Replica)) {
             return Ok(());
         }
         let progress = self.progress.iter().find(|peer| peer.member == id);
@@ -139,9 +140,7 @@ impl ClusterView<'_> {
 
     /// Members that vote, or will once they have caught up.
     fn voting(&self) -> impl Iterator<Item = &MemberInfo> {
-        self.members
-            .iter()
-            .filter(|member| member.role != Role::Learner)
+        self.members.iter().filter(|member| member.role.is_voting())
     }
 
     fn is_active(&self, id: u64) -> bool {

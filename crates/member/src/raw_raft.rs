@@ -260,6 +260,15 @@ impl RawRaft {
         }
     }
 
+    /// Forgets a leader that has been silent for an election timeout.
+    pub(crate) fn forget_silent_leader(&mut self) {
+        let raft = &self.node.raft;
+        if self.leader().is_some() && raft.election_elapsed >= raft.election_timeout() {
+            self.node.raft.become_follower(self.term(), 0);
+            self.draw_election_timeout();
+        }
+    }
+
     /// Starts an election. A lone voter wins it at once, so nothing may be waiting for the disk.
     pub(crate) fn campaign(&mut self) -> Result<(), Halt> {
         assert!(
@@ -305,7 +314,13 @@ impl RawRaft {
 
     /// Starts a round that confirms leadership for reads.
     pub(crate) fn read_index(&mut self, context: u64) {
+        let queued = self.node.raft.msgs.len();
         self.node.read_index(context.to_le_bytes().to_vec());
+        // The library asks learners, too, but counts only voters.
+        let mut heartbeats = self.node.raft.msgs.split_off(queued);
+        let voters = self.node.raft.prs().conf().voters();
+        heartbeats.retain(|heartbeat| voters.contains(heartbeat.to));
+        self.node.raft.msgs.append(&mut heartbeats);
     }
 
     /// Processes a frame from another member. Returns the newest stamp of its entries.

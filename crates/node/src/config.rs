@@ -40,6 +40,8 @@ pub struct Config {
     pub strict_reconfig_check: bool,
     /// Maximum number of learners.
     pub max_learners: u64,
+    /// Become a replica, unless this member votes.
+    pub is_replica: bool,
     /// Start the first election soon, instead of after a full election timeout.
     pub initial_election_tick_advance: bool,
     /// Time between heartbeats; not zero.

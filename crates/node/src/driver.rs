@@ -206,13 +206,15 @@ impl Driver {
     fn link(&mut self, unlocked: &mut Unlocked) {
         let own = self.process.member_id();
         let admission = &self.peers.admission;
-        let (peers, is_learner, others) = admission.decide_with(unlocked, |handshake, view| {
+        let (peers, role, others) = admission.decide_with(unlocked, |handshake, view| {
             let store = view.state_machine.store();
             let others = store.members().keys().filter(|id| **id != own).count();
             let role = store.members().get(&own).map(|own| own.role);
-            (handshake.peers(view), role == Some(Role::Learner), others)
+            (handshake.peers(view), role, others)
         });
-        self.state.is_learner.store(is_learner, Ordering::Relaxed);
+        self.state
+            .role
+            .store(role.unwrap_or(Role::Joining) as u8, Ordering::Relaxed);
         self.inbox.lock().others = others;
         self.peers.link(&peers);
     }

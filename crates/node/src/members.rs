@@ -101,10 +101,15 @@ impl Members {
         }
     }
 
-    /// Whether this member is a learner, which serves only some requests. A joining voter serves
-    /// all.
+    /// Whether this member is a learner, which serves only some requests. A joining voter and a
+    /// replica serve all.
     pub fn is_learner(&self) -> bool {
-        self.state.is_learner.load(Ordering::Relaxed)
+        self.state.role.load(Ordering::Relaxed) == Role::Learner as u8
+    }
+
+    /// Whether this member is a replica. Its watches end when it has lost the leader.
+    pub fn is_replica(&self) -> bool {
+        self.state.role.load(Ordering::Relaxed) == Role::Replica as u8
     }
 
     /// Changes the cluster's members on behalf of a client.

@@ -142,6 +142,17 @@ impl Running {
             let urls = config.advertise_peer_urls.iter().map(ToString::to_string);
             (handshake, startup) = (handshake.duplex(), startup.announcing(urls.collect()));
         }
+        if config.is_replica {
+            startup = startup.becoming_replica();
+            if opened
+                .state_machine
+                .store()
+                .voters()
+                .any(|id| id == identity.member)
+            {
+                tracing::warn!("--replica is ignored, because this member votes: remove it first");
+            }
+        }
         tracing::info!(
             member_id = format!("{:x}", identity.member),
             cluster_id = format!("{:x}", identity.cluster),

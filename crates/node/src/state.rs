@@ -3,12 +3,12 @@
 //! What every request needs of it can be read without the lock. Taking the lock needs an
 //! [`Unlocked`] (LOCKS-1).
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use quorate_log::CopiedValue;
 use quorate_member::{LiveValue, Quarantine, StateMachine};
-use quorate_store::{Revision, Store};
+use quorate_store::{Revision, Role, Store};
 use tokio::sync::watch::Sender;
 
 use crate::disk::{self, Fetched, LogQueue, Segments};
@@ -38,8 +38,8 @@ pub struct State {
     pub(crate) is_purged: Sender<bool>,
     /// How often this member's state was replaced by that of another member.
     pub(crate) installs: AtomicU64,
-    /// Whether this member is a learner; false while it joins as a voter.
-    pub(crate) is_learner: AtomicBool,
+    /// The number of this member's [`Role`].
+    pub(crate) role: AtomicU8,
     /// See [`quorate_store::Store::is_incomplete`].
     pub(crate) is_incomplete: AtomicBool,
     revision: AtomicU64,
@@ -67,7 +67,7 @@ impl State {
             gate: Gate::default(),
             is_purged: Sender::new(false),
             installs: AtomicU64::new(0),
-            is_learner: AtomicBool::new(false),
+            role: AtomicU8::new(Role::Joining as u8),
             inbox,
         }
     }

@@ -7,7 +7,8 @@
 //! MEMBERSHIP-2: no two members share a peer URL.
 //! MEMBERSHIP-3: the last voter is never removed.
 //! MEMBERSHIP-4: a server joins by itself only in place of a member of its name, or while the
-//!     cluster is below its size and has not removed that name.
+//!     cluster is below its size and has not removed that name, or as a replica.
+//! MEMBERSHIP-5: a replica gets no vote, unless it is the survivor of a recovery.
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -43,6 +44,8 @@ pub enum Role {
     Learner = 1,
     /// A learner to be promoted once it has caught up.
     Joining = 2,
+    /// A learner that serves all requests, and is never promoted.
+    Replica = 3,
 }
 
 /// A data directory and its number of starts. If a member returns with a lower number, its
@@ -71,7 +74,7 @@ pub enum MemberChange {
     Add {
         /// Its peer URLs.
         peer_urls: Vec<String>,
-        /// Not [`Role::Voter`]: a quorum must not depend on an empty disk.
+        /// [`Role::Learner`] or [`Role::Joining`]: a quorum must not depend on an empty disk.
         role: Role,
         /// Maximum number of [`Role::Learner`]s.
         max_learners: u32,
@@ -102,13 +105,17 @@ pub enum MemberChange {
         /// Its current URLs.
         peer_urls: Vec<String>,
     },
-    /// Adds an empty server as [`Role::Joining`], and removes the member of its name, if any.
+    /// Adds an empty server, and removes the member of its name, if any.
     Join {
+        /// Whether it becomes a [`Role::Replica`] instead of [`Role::Joining`].
+        is_replica: bool,
         /// Its name; not empty.
         name: String,
         /// Its peer URLs. As with [`Self::Announce`], other members lose them.
         peer_urls: Vec<String>,
     },
+    /// Makes a member without a vote a replica. A voter stays one.
+    BecomeReplica,
     /// Sets the cluster's size. The id of the member is 0.
     Resize {
         /// See [`ClusterSize::voters`].
@@ -131,11 +138,20 @@ impl ClusterSize {
 }
 
 impl Role {
+    /// Whether it votes, or will once it has caught up. Only these count for the cluster's size.
+    pub fn is_voting(self) -> bool {
+        match self {
+            Self::Voter | Self::Joining => true,
+            Self::Learner | Self::Replica => false,
+        }
+    }
+
     fn decode(read: &mut Read) -> Result<Self, DecodeError> {
         match read.u8()? {
             0 => Ok(Self::Voter),
             1 => Ok(Self::Learner),
             2 => Ok(Self::Joining),
+            3 => Ok(Self::Replica),
             _ => Err(DecodeError::Bad("role of a member")),
         }
     }
@@ -213,6 +229,8 @@ const ALONE: u8 = 6;
 const ANNOUNCE: u8 = 7;
 const JOIN: u8 = 8;
 const RESIZE: u8 = 9;
+const JOIN_REPLICA: u8 = 10;
+const BECOME_REPLICA: u8 = 11;
 
 impl MemberChange {
     /// Encodes it.
@@ -249,8 +267,13 @@ impl MemberChange {
                 out.u8(ANNOUNCE);
                 out.texts(peer_urls.iter());
             }
-            Self::Join { name, peer_urls } => {
-                out.u8(JOIN);
+            Self::BecomeReplica => out.u8(BECOME_REPLICA),
+            Self::Join {
+                is_replica,
+                name,
+                peer_urls,
+            } => {
+                out.u8(if *is_replica { JOIN_REPLICA } else { JOIN });
                 out.bytes(name.as_bytes());
                 out.texts(peer_urls.iter());
             }
@@ -270,8 +293,8 @@ impl MemberChange {
             ADD => {
                 let peer_urls = read.texts()?;
                 let role = Role::decode(read)?;
-                // Applying it would hit an assertion on every member.
-                if role == Role::Voter {
+                // A voter would hit an assertion on every member, and older versions lack replicas.
+                if matches!(role, Role::Voter | Role::Replica) {
                     return Err(DecodeError::Bad("role of a new member"));
                 }
                 let max_learners = read.u32()?;
@@ -295,7 +318,9 @@ impl MemberChange {
             ANNOUNCE => Self::Announce {
                 peer_urls: read.texts()?,
             },
-            JOIN => Self::Join {
+            BECOME_REPLICA => Self::BecomeReplica,
+            tag @ (JOIN | JOIN_REPLICA) => Self::Join {
+                is_replica: tag == JOIN_REPLICA,
                 name: read.string()?,
                 peer_urls: read.texts()?,
             },

@@ -103,7 +103,7 @@ pub enum Refusal {
     /// The cluster has the maximum number of learners.
     #[error("too many learners")]
     TooManyLearners,
-    /// The member is a voter already.
+    /// The member is a voter already, or a replica.
     #[error("can only promote a learner")]
     NotLearner,
     /// The cluster needs at least one voter.

@@ -15,6 +15,9 @@ global:
 # The number of members, 1 to 9. Change it with `helm upgrade`, never with `kubectl scale`.
 replicaCount: 3
 
+# Members that serve all requests without a vote, behind the Service NAME-replicas. 0 to 64.
+readReplicas: 0
+
 image:
   # No image is published: packaging/image.sh builds one with this name. A registry replaces
   # `localhost`.

@@ -73,6 +73,8 @@ bugs! {
     AppliesUncommitted,
     /// A checkpoint includes entries that are not in the log yet.
     CheckpointsUnsynced,
+    /// A replica can be promoted.
+    PromotesReplica,
     /// A resumed watcher skips one revision.
     SkipsRevision,
     /// A user's permissions are not checked again when the command is applied.

@@ -486,6 +486,7 @@ impl Cluster {
             MemberChange::Update { .. }
             | MemberChange::Announce { .. }
             | MemberChange::Join { .. }
+            | MemberChange::BecomeReplica
             | MemberChange::Resize { .. } => {}
         }
     }

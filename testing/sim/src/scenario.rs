@@ -178,6 +178,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::AcceptsOldForwards => (Members, 745),
         Bug::AsksOneSuccessor => (Members, 152),
         Bug::ConcurrentChanges => (Members, 3),
+        Bug::PromotesReplica => (Join, 0),
         Bug::CountsLatestKeys => (Members, 9),
         Bug::ShowsPausedCommand => (Members, 0),
         Bug::AppliesUncommitted => (Members, 0),

@@ -156,7 +156,7 @@ async fn run(node: &Node, check: &str) -> Result<(), String> {
         },
         "serializable_read" => local_read(node).await,
         "linearizable_read" => linearizable_read(node).await,
-        "non_learner" => match node.reader().view(is_voter).await {
+        "non_learner" => match node.members().is_replica() || node.reader().view(is_voter).await {
             true => Ok(()),
             false => Err("not supported for learner".to_owned()),
         },

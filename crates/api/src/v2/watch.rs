@@ -93,12 +93,27 @@ impl WatchBody {
     fn into_body(self) -> Body {
         let pieces = futures_util::stream::unfold(Some(self), |body| async {
             let mut body = body?;
-            let piece = body.next_piece().await.transpose()?;
+            let piece = match body.node.members().is_replica() {
+                // Boxed to keep the watches of other members small.
+                true => Box::pin(body.next_piece_of_replica()).await,
+                false => body.next_piece().await,
+            };
+            let piece = piece.transpose()?;
             // Nothing follows an error.
             let body = piece.is_ok().then_some(body);
             Some((piece, body))
         });
         Body::from_stream(pieces)
+    }
+
+    /// The clients of a replica that is cut off must move to another member.
+    async fn next_piece_of_replica(&mut self) -> Result<Option<Bytes>, axum_core::BoxError> {
+        let leader_lost = self.node.cluster().leader_lost();
+        tokio::select! {
+            biased;
+            piece = self.next_piece() => piece,
+            () = leader_lost => Err("this replica has no leader".into()),
+        }
     }
 
     /// Returns the next lines of the body once there are any, or `None` at its end.

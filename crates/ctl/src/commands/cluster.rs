@@ -172,6 +172,9 @@ fn line(member: &Member) -> String {
             is_leader: true, ..
         } => "leads",
         Member {
+            is_replica: true, ..
+        } => "is a read replica",
+        Member {
             is_learner: true, ..
         } => "has no vote",
         Member { .. } => "follows",

@@ -21,6 +21,10 @@ impl Consensus {
         if now.monotonic.0 >= self.next_tick {
             self.next_tick = now.monotonic.0 + self.tick_ms;
             self.raft.tick()?;
+            // It never campaigns, but its clients must learn that it is cut off.
+            if self.is_replica() {
+                self.raft.forget_silent_leader();
+            }
             self.check_disk_stall(now, out);
             self.advance_hand_over(now);
         }
@@ -36,6 +40,7 @@ impl Consensus {
         self.expire_leases_and_keys(now);
         self.promote(now);
         self.shrink(now);
+        self.remove_gone_replica(now);
         // A learner under a steady load never has the newest commit. It must reach the previous
         // tick's.
         self.committed_before = self.raft.committed();

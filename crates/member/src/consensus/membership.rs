@@ -13,6 +13,8 @@ use crate::ordinal::split_ordinal;
 
 /// Election timeouts for which a member must be silent before a server of its name replaces it.
 const SILENT_ELECTIONS: u64 = 3;
+/// The same before a replica is removed. It joins again by itself if it returns.
+const GONE_ELECTIONS: u64 = 300;
 
 impl Consensus {
     /// Runs a check of a membership change. Valid only on the leader.
@@ -24,7 +26,7 @@ impl Consensus {
             own: self.member,
             members: &self.members,
             active: &Vec::from_iter(others.clone().filter(is_active)),
-            silent: &Vec::from_iter(others.filter(|id| self.is_silent(*id))),
+            silent: &Vec::from_iter(others.filter(|id| self.is_silent(*id, SILENT_ELECTIONS))),
             progress: &self.raft.progress(),
             last_index: self.raft.last_index(),
             is_strict: self.is_strict,
@@ -44,23 +46,44 @@ impl Consensus {
     }
 
     /// Measured up to the last tick: this process may have been suspended since.
-    fn is_silent(&self, member: u64) -> bool {
+    fn is_silent(&self, member: u64, elections: u64) -> bool {
         self.watched_since.get(&member).is_some_and(|watched| {
             let since = self
                 .last_contact
                 .get(&member)
                 .map_or(watched, |contact| contact.max(watched));
-            self.last_tick >= since.0 + SILENT_ELECTIONS * self.election_ms
+            self.last_tick >= since.0 + elections * self.election_ms
         })
+    }
+
+    /// Whether a membership change that is proposed now would be the next one.
+    fn may_change_members(&self) -> bool {
+        let is_queued = self.pending.iter().any(|it| it.member_change().is_some());
+        self.conf_index <= self.applied && !is_queued && !self.raft.is_transferring()
+    }
+
+    /// Removes a replica that has been silent for long, if the members have `--join`.
+    pub(super) fn remove_gone_replica(&mut self, now: Now) {
+        let mut replicas = self.members.iter().filter(|it| it.role == Role::Replica);
+        if let Some(gone) = replicas.find(|replica| self.is_silent(replica.id, GONE_ELECTIONS))
+            && self.size.is_some()
+            && self.may_change_members()
+        {
+            let (id, change) = (gone.id, MemberChange::Remove);
+            self.propose_own(now, &Operation::Member { id, change });
+        }
+    }
+
+    /// Whether this member is a replica.
+    pub(super) fn is_replica(&self) -> bool {
+        let mut members = self.members.iter();
+        members.any(|member| member.id == self.member && member.role == Role::Replica)
     }
 
     /// Removes the member with the highest name while the cluster is above its size. That is the
     /// one that a `StatefulSet` deletes first.
     pub(super) fn shrink(&mut self, now: Now) {
-        let voting = self
-            .members
-            .iter()
-            .filter(|member| member.role != Role::Learner);
+        let voting = self.members.iter().filter(|member| member.role.is_voting());
         if self
             .size
             .is_none_or(|size| voting.clone().count() <= size as usize)
@@ -68,11 +91,7 @@ impl Consensus {
             return;
         }
         // The removal must be the next change, or it might be applied to a smaller cluster.
-        let is_queued = self
-            .pending
-            .iter()
-            .any(|proposal| proposal.member_change().is_some());
-        if self.conf_index > self.applied || is_queued || self.raft.is_transferring() {
+        if !self.may_change_members() {
             return;
         }
         let mut voting = Vec::from_iter(voting);

@@ -9,7 +9,6 @@
 use std::collections::BTreeMap;
 
 use quorate_planted::planted;
-use quorate_store::Role;
 
 use super::{Consensus, Effect};
 use crate::clocks::{Monotonic, Now};
@@ -42,10 +41,7 @@ impl Consensus {
     }
 
     pub(super) fn begin_stop(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let voting = self
-            .members
-            .iter()
-            .filter(|member| member.role != Role::Learner);
+        let voting = self.members.iter().filter(|member| member.role.is_voting());
         let votes = self.voters().any(|id| id == self.member)
             && !matches!(self.quarantine, Some(Quarantine::Lost { .. }));
         self.stop = Some(Stop {

@@ -47,6 +47,13 @@ impl Startup {
         self
     }
 
+    /// First makes the member a replica, before the leader could promote it.
+    #[must_use]
+    pub fn becoming_replica(mut self) -> Self {
+        self.changes.push(MemberChange::BecomeReplica);
+        self
+    }
+
     /// Whether all commands are applied.
     pub fn is_done(&self) -> bool {
         self.changes.is_empty()

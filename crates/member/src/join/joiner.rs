@@ -33,6 +33,8 @@ pub struct JoinSettings {
     pub addresses: Vec<String>,
     /// The number of founders; at least 1.
     pub size: u32,
+    /// It joins as a replica, and is never a founder.
+    pub is_replica: bool,
     /// What founders do about the backup location.
     pub backup: BackupPolicy,
     /// The time after which the owner ends a round, in milliseconds.
@@ -262,6 +264,7 @@ impl Joiner {
                 });
             }
             Some(step) => return step,
+            None if self.settings.is_replica => return Step::Wait(WaitReason::NoCluster),
             None => {}
         }
         let agreement = match &self.directory {
@@ -395,6 +398,7 @@ impl Joiner {
             token: self.token,
             name: self.settings.name.clone(),
             peer_urls: self.settings.peer_urls.clone(),
+            is_replica: self.settings.is_replica,
         };
         Some(Step::Apply(url, application))
     }

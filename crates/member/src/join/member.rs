@@ -83,6 +83,7 @@ pub fn consider(
         token,
         name,
         peer_urls,
+        is_replica,
     } = application;
     let store = view.state_machine.store();
     let admit = |member| {
@@ -120,10 +121,14 @@ pub fn consider(
         return admit(added.id);
     }
     // Checked here, too, so that a server that waits for days does not fill the log.
-    let advice = match store.check_join(name) {
+    let advice = match store.check_join(name, *is_replica) {
         Ok(_) => {
             let (name, peer_urls) = (name.clone(), peer_urls.clone());
-            let change = MemberChange::Join { name, peer_urls };
+            let change = MemberChange::Join {
+                is_replica: *is_replica,
+                name,
+                peer_urls,
+            };
             return Err(Box::new(Operation::Member { id: *token, change }));
         }
         Err(refusal @ Refusal::NameRemoved) => format!(
@@ -135,6 +140,10 @@ pub fn consider(
             "{refusal}. To add it, run `quoratectl cluster resize {}`; to replace a lost member, \
              `quoratectl member remove`",
             size.saturating_add(1)
+        ),
+        Err(Refusal::MemberExists) => format!(
+            "a member that is no replica has the name {name}. Choose another --name, or run \
+             `quoratectl member remove` for that member"
         ),
         Err(refusal) => refusal.to_string(),
     };

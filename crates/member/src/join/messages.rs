@@ -61,6 +61,8 @@ pub struct Application {
     pub name: String,
     /// Its peer URLs.
     pub peer_urls: Vec<String>,
+    /// Whether it has `--replica`.
+    pub is_replica: bool,
 }
 
 /// The response to an [`Application`].
@@ -161,6 +163,7 @@ impl Application {
         out.u64(self.token);
         out.bytes(self.name.as_bytes());
         out.texts(self.peer_urls.iter());
+        out.bool(self.is_replica);
         out
     }
 
@@ -175,6 +178,7 @@ impl Application {
             token: read.u64()?,
             name: read.string()?,
             peer_urls: read.texts()?,
+            is_replica: read.bool()?,
         };
         match application.token == 0 || application.name.is_empty() {
             true => Err(DecodeError::Bad("application")),

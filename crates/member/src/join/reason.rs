@@ -33,6 +33,11 @@ pub enum WaitReason {
          cluster, or empty that data directory to form a new one"
     )]
     FounderHasData(String),
+    #[error(
+        "no member responds, and a replica does not form a cluster. Start the servers of --join, \
+         and do not list a replica among the first of them"
+    )]
+    NoCluster,
     #[error("waiting until all founders have agreed to form the same cluster")]
     Agreeing,
     #[error("waiting until the members have elected a leader")]

@@ -14,6 +14,7 @@ fn server(name: &str, seed: u64) -> Joiner {
 
 fn server_with(name: &str, seed: u64, size: u32, listen_ms: u64) -> Joiner {
     let settings = JoinSettings {
+        is_replica: false,
         name: name.to_owned(),
         peer_urls: vec![format!("https://{seed}:2380")],
         addresses: vec!["all:2380".to_owned()],

@@ -81,6 +81,7 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
         force_despite_leader: settings.get("force-new-cluster-despite-leader"),
         strict_reconfig_check: settings.get("strict-reconfig-check"),
         max_learners: settings.get("max-learners"),
+        is_replica: settings.get("replica"),
         initial_election_tick_advance: settings.get("initial-election-tick-advance"),
         heartbeat_interval,
         election_timeout,

@@ -146,6 +146,9 @@ pub(super) const GROUPS: [(&str, &[Flag]); 9] = [
         flag("strict-reconfig-check", Bool, "true",
             "Refuse to add or remove members if the cluster would lose its quorum."),
         flag("max-learners", Uint, "1", "Maximum number of learners.").renamed_from("experimental-max-learners"),
+        flag("replica", Bool, "false",
+            "Run as a read replica: serve all requests, but never vote. It needs --join, or to be \
+             added as a learner. A member that votes already keeps its vote."),
         flag("discovery", Format(discovery_url), "",
             "URL of a token of a discovery service, or of a directory of v2 keys, through which the members \
              of a new cluster find each other. Replaces --initial-cluster."),

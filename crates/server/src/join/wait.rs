@@ -82,6 +82,7 @@ impl WaitingServer {
                 .collect(),
             addresses: member.join_urls.iter().map(Url::authority).collect(),
             size: join.size,
+            is_replica: member.is_replica,
             backup: match (&member.backup, join.restore_if_empty) {
                 (None, _) => BackupPolicy::Unused,
                 (Some(_), false) => BackupPolicy::Wait,

@@ -17,12 +17,19 @@ impl Store {
     /// (MEMBERSHIP-4). Whether that member is still alive, only the leader knows.
     ///
     /// # Errors
-    /// [`Refusal::NoClusterSize`], [`Refusal::NameRemoved`], [`Refusal::ClusterFull`].
-    pub fn check_join(&self, name: &str) -> Result<Option<u64>, Refusal> {
+    /// [`Refusal::NoClusterSize`], [`Refusal::NameRemoved`], [`Refusal::ClusterFull`];
+    /// [`Refusal::MemberExists`] if a replica has the name of a member that is none.
+    pub fn check_join(&self, name: &str, is_replica: bool) -> Result<Option<u64>, Refusal> {
         let size = self.size.as_ref().ok_or(Refusal::NoClusterSize)?;
         let namesake = self.members.values().find(|member| member.name == name);
+        if is_replica {
+            return match namesake {
+                Some(member) if member.role != Role::Replica => Err(Refusal::MemberExists),
+                _ => Ok(namesake.map(|replica| replica.id)),
+            };
+        }
         // A server that replaces a learner would get a vote that the learner did not have.
-        if let Some(voter) = namesake.filter(|member| member.role != Role::Learner) {
+        if let Some(voter) = namesake.filter(|member| member.role.is_voting()) {
             return Ok(Some(voter.id));
         }
         if size.removed_names.contains(name) && !planted!(ReadmitsRemovedName) {
@@ -47,8 +54,9 @@ impl Store {
                 max_learners,
             } => self.add_member(id, peer_urls, role, max_learners),
             MemberChange::Remove => {
-                let name = self.remove_member(id)?.name;
-                if let Some(size) = self.size.as_mut().filter(|_| !name.is_empty()) {
+                let MemberInfo { name, role, .. } = self.remove_member(id)?;
+                let is_barred = !name.is_empty() && role != Role::Replica;
+                if let Some(size) = self.size.as_mut().filter(|_| is_barred) {
                     size.removed_names.insert(name);
                 }
                 Ok(())
@@ -62,7 +70,8 @@ impl Store {
             }
             MemberChange::Promote => {
                 let member = self.known_member(id)?;
-                if member.role == Role::Voter {
+                let is_replica = member.role == Role::Replica && !planted!(PromotesReplica);
+                if member.role == Role::Voter || is_replica {
                     return Err(Refusal::NotLearner);
                 }
                 // The leader has checked that the learner has caught up. The store cannot know
@@ -94,7 +103,18 @@ impl Store {
                 Ok(())
             }
             MemberChange::Announce { peer_urls } => self.announce(id, peer_urls),
-            MemberChange::Join { name, peer_urls } => self.join(id, name, peer_urls),
+            MemberChange::Join {
+                is_replica,
+                name,
+                peer_urls,
+            } => self.join(id, is_replica, name, peer_urls),
+            MemberChange::BecomeReplica => {
+                let member = self.known_member(id)?;
+                if member.role != Role::Voter {
+                    member.role = Role::Replica;
+                }
+                Ok(())
+            }
             MemberChange::Resize { voters } => {
                 let size = self.size.as_mut().ok_or(Refusal::NoClusterSize)?;
                 if core::mem::replace(&mut size.voters, voters) < voters {
@@ -136,18 +156,28 @@ impl Store {
         Ok(())
     }
 
-    fn join(&mut self, id: u64, name: String, peer_urls: Vec<String>) -> Result<(), Refusal> {
+    fn join(
+        &mut self,
+        id: u64,
+        is_replica: bool,
+        name: String,
+        peer_urls: Vec<String>,
+    ) -> Result<(), Refusal> {
         if self.members.contains_key(&id) {
             return Err(Refusal::MemberExists);
         }
-        if let Some(replaced) = self.check_join(&name)? {
+        if let Some(replaced) = self.check_join(&name, is_replica)? {
             self.remove_member(replaced)?;
         }
         let member = MemberInfo {
             id,
             // Recorded before its first start, so that its successor can replace it at any time.
             name,
-            role: Role::Joining,
+            role: if is_replica {
+                Role::Replica
+            } else {
+                Role::Joining
+            },
             ..MemberInfo::default()
         };
         self.members.insert(id, member);
@@ -164,7 +194,7 @@ impl Store {
 
     /// Number of members that vote, or will once they have caught up.
     fn count_voting(&self) -> u32 {
-        let voting = self.members.values().filter(|m| m.role != Role::Learner);
+        let voting = self.members.values().filter(|m| m.role.is_voting());
         u32::try_from(voting.count()).unwrap_or(u32::MAX)
     }
 

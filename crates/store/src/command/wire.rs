@@ -261,6 +261,7 @@ impl Operation {
                 change:
                     MemberChange::Announce { .. }
                     | MemberChange::Join { .. }
+                    | MemberChange::BecomeReplica
                     | MemberChange::Resize { .. },
                 ..
             } => JOIN_FORMAT,

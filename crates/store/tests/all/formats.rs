@@ -59,7 +59,14 @@ fn command_encoding_is_stable() {
                 peer_urls: peer_urls.clone(),
             },
         ),
-        ("join", MemberChange::Join { name, peer_urls }),
+        (
+            "join",
+            MemberChange::Join {
+                is_replica: false,
+                name,
+                peer_urls,
+            },
+        ),
         ("resize", MemberChange::Resize { voters: 5 }),
     ];
     let changes = changes.map(|(name, change)| (name, Operation::Member { id: 9, change }));

@@ -19,10 +19,13 @@ app.kubernetes.io/name: {{ .Values.nameOverride | default .Chart.Name | quote }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
-{{/* Selects the members, and neither the pods of Jobs nor those of an etcd beside them. */}}
+{{/*
+Selects the members, and neither the pods of Jobs nor those of an etcd beside them. With isReplica in
+the context, it selects the read replicas.
+*/}}
 {{- define "quorate.selector" -}}
 {{ include "quorate.instanceLabels" . }}
-app.kubernetes.io/component: member
+app.kubernetes.io/component: {{ .isReplica | default false | ternary "replica" "member" }}
 {{- end }}
 
 {{- define "quorate.labels" -}}

@@ -43,8 +43,10 @@ source: {{ empty .Values.auth.tls.certManager.issuerRef | ternary "chart" "cert-
 {{- $name := include "quorate.fullname" . -}}
 {{- $namespace := .Release.Namespace -}}
 {{- $domain := include "quorate.domain" . -}}
-{{- $hosts := list "localhost" $name (print $name "." $namespace) (print $name "." $namespace ".svc") -}}
-{{- $hosts = concat $hosts (list (print $name "." $domain) (print "*." $name "-headless." $domain)) -}}
+{{- $hosts := list "localhost" (print "*." $name "-headless." $domain) (print "*." $name "-replica-headless." $domain) -}}
+{{- range list $name (print $name "-replicas") -}}
+{{- $hosts = concat $hosts (list . (print . "." $namespace) (print . "." $namespace ".svc") (print . "." $domain)) -}}
+{{- end -}}
 {{- range until 9 -}}
 {{- $hosts = append $hosts (printf "%s-%d.%s" $name . $domain) -}}
 {{- end -}}

@@ -21,8 +21,9 @@
 {{- if eq (base .Values.image.repository) "etcd" }}
 {{- fail (printf "%s is an image of etcd: set image.registry, image.repository and image.tag to one of Quorate" .Values.image.repository) }}
 {{- end }}
-{{- if gt (len $name) 46 }}
-{{- fail "the name is too long for the names of pods and Jobs: set fullnameOverride to at most 46 characters" }}
+{{- $maxLength := empty .Values.readReplicas | ternary 46 44 }}
+{{- if gt (len $name) $maxLength }}
+{{- fail (printf "the name is too long for the names of pods and Jobs: set fullnameOverride to at most %d characters" $maxLength) }}
 {{- end }}
 {{- with include "quorate.tls" . | fromYaml }}
 {{- if and .clientCertAuth (not .ca) }}

@@ -47,3 +47,31 @@ spec:
     - {name: peer, port: {{ include "quorate.peerPort" $ }}, targetPort: peer}
     - {name: metrics, port: {{ int $.Values.service.ports.metrics }}, targetPort: metrics}
 {{- end }}
+{{- if .Values.readReplicas }}
+{{- $replicas := set (omit . "isReplica") "isReplica" true }}
+---
+# For clients: the read replicas that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "quorate.metadata" (list . "-replicas") | nindent 2 }}
+spec:
+  selector:
+    {{- include "quorate.selector" $replicas | nindent 4 }}
+  ports:
+    - {name: client, port: {{ include "quorate.clientPort" . }}, targetPort: client}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "quorate.metadata" (list . "-replica-headless") | nindent 2 }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "quorate.selector" $replicas | nindent 4 }}
+  ports:
+    - {name: client, port: 2379, targetPort: client}
+    - {name: peer, port: 2380, targetPort: peer}
+    - {name: metrics, port: 2381, targetPort: metrics}
+{{- end }}

@@ -1,6 +1,16 @@
+{{- define "quorate.statefulSet" }}
 {{- $name := include "quorate.fullname" . }}
 {{- $scheme := include "quorate.scheme" . }}
+{{- $suffix := .isReplica | default false | ternary "-replica" "" }}
 {{- $host := print "$(ETCD_NAME)." (include "quorate.domain" .) }}
+{{- $clientPort := include "quorate.clientPort" . }}
+{{- $peerPort := include "quorate.peerPort" . }}
+{{- /* A replica needs no Service of its own: it opens the connections to the members. */}}
+{{- if .isReplica }}
+{{- $host = print "$(ETCD_NAME)." $name "-replica-headless." (include "quorate.domain" .) }}
+{{- $clientPort = "2379" }}
+{{- $peerPort = "2380" }}
+{{- end }}
 {{- $tls := include "quorate.tls" . | fromYaml }}
 {{- $join := include "quorate.joinSecret" . | fromYaml }}
 {{- $password := include "quorate.rootPassword" . | fromYaml }}
@@ -10,13 +20,14 @@
   "ETCD_JOIN_SECRET_FILE" "/etc/quorate/secrets/join-secret"
   "ETCD_LISTEN_CLIENT_URLS" (print $scheme "://0.0.0.0:2379")
   "ETCD_LISTEN_METRICS_URLS" "http://0.0.0.0:2381"
-  "ETCD_ADVERTISE_CLIENT_URLS" (print $scheme "://" $host ":" (include "quorate.clientPort" .))
-  "ETCD_INITIAL_ADVERTISE_PEER_URLS" (print "https://" $host ":" (include "quorate.peerPort" .))
+  "ETCD_ADVERTISE_CLIENT_URLS" (print $scheme "://" $host ":" $clientPort)
+  "ETCD_INITIAL_ADVERTISE_PEER_URLS" (print "https://" $host ":" $peerPort)
   "ETCD_SHUTDOWN_WAIT" (print (sub .Values.terminationGracePeriodSeconds 10) "s")
+  "ETCD_REPLICA" (.isReplica | default false)
   "ETCD_CONSOLE" (include "quorate.console" .)
   "ETCD_AUTO_COMPACTION_MODE" .Values.autoCompactionMode
   "ETCD_AUTO_COMPACTION_RETENTION" (toJson .Values.autoCompactionRetention | trimAll "\"")
-  "ETCDCTL_ENDPOINTS" (print $scheme "://" (empty $tls | ternary "127.0.0.1:2379" (print $host ":" (include "quorate.clientPort" .))))
+  "ETCDCTL_ENDPOINTS" (print $scheme "://" (empty $tls | ternary "127.0.0.1:2379" (print $host ":" $clientPort)))
 }}
 {{- /* `quorate migrate` does not replace users that the cluster has created itself. */}}
 {{- if and $password (not (and .Values.migration.from .Values.migration.copyUsers)) }}
@@ -45,10 +56,10 @@
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  {{- include "quorate.metadata" (list . "") | nindent 2 }}
+  {{- include "quorate.metadata" (list . $suffix) | nindent 2 }}
 spec:
-  replicas: {{ int .Values.replicaCount }}
-  serviceName: "{{ $name }}-headless"
+  replicas: {{ empty $suffix | ternary .Values.replicaCount .Values.readReplicas | int }}
+  serviceName: "{{ $name }}{{ $suffix }}-headless"
   # With OrderedReady, the first pod would wait for a quorum, and the second for the first.
   podManagementPolicy: Parallel
   selector:
@@ -178,3 +189,9 @@ spec:
         {{- end }}
   {{- end }}
   {{- end }}
+{{- end }}
+{{- include "quorate.statefulSet" . }}
+{{- if .Values.readReplicas }}
+---
+{{- include "quorate.statefulSet" (set (omit . "isReplica") "isReplica" true) }}
+{{- end }}

@@ -61,6 +61,33 @@ fn five_members_keep_their_promises_while_two_fail() -> Result<()> {
 }
 
 #[test]
+fn eight_replicas_keep_the_promises_of_their_three_voters() -> Result<()> {
+    let faults = [
+        Fault::Kill(Leader),
+        Fault::Kill(Follower),
+        Fault::Pause(Follower),
+        Fault::CutOff(Leader),
+        Fault::CutOff(Follower),
+        Fault::Delay,
+    ];
+    let setup = Setup {
+        replicas: 8,
+        ..setup(11)
+    };
+    let load = Load {
+        v3_clients: 1,
+        v2_clients: 1,
+        ..Load::default()
+    };
+    with_cluster(setup, async |cluster, rng| {
+        for fault in faults {
+            chaos::round(cluster, fault, load, rng).await?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn clusters_keep_their_promises_under_random_faults() -> Result<()> {
     random_faults(NetworkKind::Proxies)
 }

@@ -451,3 +451,39 @@ fn founders_give_up_a_corrupt_backup_when_they_get_an_empty_location() {
     server.restart();
     wait_complete(&mut [server]);
 }
+
+/// MEMBERSHIP-5.
+#[test]
+fn a_replica_serves_all_requests_without_a_vote_and_ends_watches_when_it_is_cut_off() {
+    let mut servers = servers::<4>(&["--election-timeout=500", "--heartbeat-interval=50"]);
+    let [voters @ .., replica] = &mut servers;
+    replica.flags.push("--replica".to_owned());
+    replica.restart();
+    wait_for_reason(replica, "a replica does not form a cluster");
+    voters.iter_mut().for_each(Member::restart);
+    wait_complete(voters);
+    for value in ["first", "after a wipe"] {
+        wipe(replica);
+        replica.restart();
+        let port = replica.client.number;
+        replica.wait_until("a ready replica", || {
+            http::get(port, "/readyz").is_ok_and(|response| response.status == 200)
+        });
+        replica.put("forwarded", value);
+        assert_eq!(voters[0].get("forwarded").as_deref(), Some(value));
+        voters[1].put("read", value);
+        assert_eq!(replica.get("read").as_deref(), Some(value));
+    }
+    let status = voters[0].ctl(&["cluster", "status"]).success();
+    assert!(status.contains("voters: 3 of 3") && status.matches("read replica").count() == 1);
+    let id = format!("{:x}", header(replica, "member_id"));
+    voters[0].ctl(&["member", "promote", &id]).failure();
+
+    let create = json!({"create_request": {"key": "a2V5"}}).to_string();
+    let mut v3 = replica.stream("watch", &create).expect("a watch");
+    assert_eq!(v3.message().expect("a response")["result"]["created"], true);
+    let mut v2 = replica.http("GET", "/v2/keys/key?wait=true", &[], "");
+    voters.iter_mut().for_each(Member::kill);
+    assert!(v3.text().contains("no leader"));
+    assert_eq!(v2.message(), None);
+}

@@ -63,6 +63,11 @@ fn kubernetes_short() {
 }
 
 #[test]
+fn kubernetes_on_replicas() {
+    run_kubernetes("kubernetes-replicas");
+}
+
+#[test]
 fn kubernetes_scale() {
     run_kubernetes("kubernetes-scale");
 }

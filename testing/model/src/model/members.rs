@@ -40,7 +40,14 @@ impl Model {
                 }
             }
             (Some(_), MemberChange::Join { .. }) => return Err(Refusal::MemberExists),
-            (None, MemberChange::Join { name, peer_urls }) => self.join(id, name, peer_urls)?,
+            (
+                None,
+                MemberChange::Join {
+                    is_replica,
+                    name,
+                    peer_urls,
+                },
+            ) => self.join(id, *is_replica, name, peer_urls)?,
             (_, MemberChange::Resize { voters }) => {
                 let size = self.size.as_mut().ok_or(Refusal::NoClusterSize)?;
                 if *voters > size.voters {
@@ -81,7 +88,9 @@ impl Model {
                     return Err(Refusal::LastVoter);
                 }
                 self.remove_members(|other| other == id);
-                if let Some(size) = &mut self.size {
+                if let Some(size) = &mut self.size
+                    && member.role != Role::Replica
+                {
                     size.removed_names
                         .extend(member.has_started().then_some(member.name));
                 }
@@ -91,7 +100,11 @@ impl Model {
                 self.check_peer_urls(id, peer_urls)?;
                 member.peer_urls.clone_from(peer_urls);
             }
-            MemberChange::Promote if member.role == Role::Voter => return Err(Refusal::NotLearner),
+            MemberChange::BecomeReplica if member.role == Role::Voter => {}
+            MemberChange::BecomeReplica => member.role = Role::Replica,
+            MemberChange::Promote if [Role::Voter, Role::Replica].contains(&member.role) => {
+                return Err(Refusal::NotLearner);
+            }
             MemberChange::Promote => {
                 let was_learner = member.role == Role::Learner;
                 member.role = Role::Voter;
@@ -123,10 +136,18 @@ impl Model {
         Ok(())
     }
 
-    fn join(&mut self, id: u64, name: &str, peer_urls: &[String]) -> Result<(), Refusal> {
+    fn join(
+        &mut self,
+        id: u64,
+        is_replica: bool,
+        name: &str,
+        peer_urls: &[String],
+    ) -> Result<(), Refusal> {
         let size = self.size.as_ref().ok_or(Refusal::NoClusterSize)?;
         let namesake = self.members.values().find(|member| member.name == name);
         match namesake.map(|member| member.role) {
+            None | Some(Role::Replica) if is_replica => {}
+            _ if is_replica => return Err(Refusal::MemberExists),
             Some(Role::Voter) if self.count(Role::Voter) == 1 => return Err(Refusal::LastVoter),
             Some(Role::Voter | Role::Joining) => {}
             _ if size.removed_names.contains(name) => return Err(Refusal::NameRemoved),
@@ -140,7 +161,7 @@ impl Model {
         let member = MemberInfo {
             id,
             name: name.to_owned(),
-            role: Role::Joining,
+            role: [Role::Joining, Role::Replica][usize::from(is_replica)],
             ..MemberInfo::default()
         };
         let peer_urls = peer_urls.to_vec();

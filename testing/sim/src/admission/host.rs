@@ -53,6 +53,7 @@ pub(super) struct Server {
     pub(super) name: String,
     /// Its position in `--join`.
     pub(super) seat: usize,
+    pub(super) is_replica: bool,
     /// Set while it is not a member.
     pub(super) joiner: Option<Joiner>,
     /// The cluster has just refused its member.

@@ -27,7 +27,7 @@ const HEALING_MS: u64 = 60_000;
 /// Time in which a server would have joined, if it were allowed to, in milliseconds.
 const JOINING_MS: u64 = 8_000;
 
-const INCIDENTS: [fn(&mut Site); 13] = [
+const INCIDENTS: [fn(&mut Site); 14] = [
     Site::churn,
     Site::churn,
     Site::duplicate_live_member,
@@ -41,6 +41,7 @@ const INCIDENTS: [fn(&mut Site); 13] = [
     Site::shrink_beside_dead_members,
     |site| (0..4).for_each(|_| site.stop_members()),
     Site::lose_all_disks,
+    Site::run_replicas,
 ];
 
 /// Forms a cluster of three or five, and runs it through a few incidents.
@@ -90,11 +91,17 @@ impl Site {
 
     /// Replaces a server by an empty one of its name, usually at another address.
     fn wipe_server(&mut self, index: usize) -> usize {
-        let Server { name, seat, .. } = self.hosts[index].server.take().expect("it has --join");
+        let Server {
+            name,
+            seat,
+            is_replica,
+            ..
+        } = self.hosts[index].server.take().expect("it has --join");
         self.stats.tally.add(Fault::Disk, 1);
         self.delete(index);
         let index = self.deploy(seat);
         self.server(index).name = name;
+        self.server(index).is_replica = is_replica;
         index
     }
 
@@ -652,6 +659,39 @@ impl Site {
                 .for_each(|index| self.hosts[*index].node.starts_ms = self.now_ms);
             self.step();
         }
+        self.heal();
+    }
+
+    /// Two replicas join. One is wiped, and then cut off. Finally both disappear for good.
+    fn run_replicas(&mut self) {
+        let (voters, cluster) = (self.servers(), self.cluster());
+        let mut replicas = [SEATS, SEATS + 1].map(|seat| {
+            let index = self.deploy(seat);
+            self.server(index).is_replica = true;
+            index
+        });
+        for is_wiped in [false, true] {
+            if is_wiped {
+                replicas[0] = self.wipe_server(replicas[0]);
+            }
+            self.wait("replicas join", |site| {
+                replicas.iter().all(|it| site.hosts[*it].is_ready())
+            });
+            let (id, change) = (self.hosts[replicas[0]].member().id, MemberChange::Promote);
+            self.execute(cluster, &Operation::Member { id, change });
+            let store = self.hosts[self.leader(cluster).expect("it has applied")].store();
+            let counts = (store.voters().count(), store.learners().count());
+            assert_eq!(counts, (self.size, 2), "MEMBERSHIP-5: voters and replicas");
+        }
+        voters
+            .iter()
+            .for_each(|voter| self.cut(replicas[0], *voter));
+        self.wait("a replica that is cut off has no leader", |site| {
+            site.hosts[replicas[0]].member().status().leader.is_none()
+        });
+        self.cuts.clear();
+        replicas.into_iter().for_each(|index| self.delete(index));
+        (0..40).for_each(|_| self.run_for(JOINING_MS));
         self.heal();
     }
 

@@ -108,6 +108,7 @@ impl Site {
             },
             name: self.server(index).name.clone(),
             peer_urls: vec![url(index)],
+            is_replica: self.server(index).is_replica,
             addresses,
             round_ms: ROUND_MS,
         };

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use quorate_model::history::Member;
 use rustix::process::Signal;
+use serde_json::json;
 use tempfile::TempDir;
 
 use super::network::{Network, NetworkKind, Ports};
@@ -27,6 +28,8 @@ pub struct Setup {
     pub server: PathBuf,
     /// The number of members, including those that are added later.
     pub members: usize,
+    /// How many of the last members are read replicas.
+    pub replicas: usize,
     /// How they reach each other.
     pub network: NetworkKind,
     /// The election timeout.
@@ -41,6 +44,7 @@ impl Setup {
         Self {
             server: crate::server(),
             members,
+            replicas: 0,
             network: NetworkKind::Proxies,
             election: Duration::from_millis(500),
             can_stall: false,
@@ -77,12 +81,24 @@ impl Cluster {
     /// Starts all members in empty directories and waits until each is ready.
     pub async fn start(setup: Setup) -> Result<Self> {
         let mut cluster = Self::prepare(setup).await?;
-        let peers = (0..cluster.size()).map(|at| format!("m{at}={}", cluster.peer_url(at)));
-        let initial = Vec::from_iter(peers).join(",");
-        for member in 0..cluster.size() {
-            cluster.start_first(member, &initial, "new");
+        let voters = cluster.size() - cluster.setup.replicas;
+        let initial = |cluster: &Self, count| {
+            let peers = (0..count).map(|at| format!("m{at}={}", cluster.peer_url(at)));
+            Vec::from_iter(peers).join(",")
+        };
+        for member in 0..voters {
+            cluster.start_first(member, &initial(&cluster, voters), "new");
         }
         cluster.wait_ready();
+        for replica in voters..cluster.size() {
+            let learner = json!({"peerURLs": [cluster.peer_url(replica)], "isLearner": true});
+            cluster.servers[0].call("cluster/member/add", learner);
+            cluster.servers[replica]
+                .variables
+                .insert("ETCD_REPLICA", "true".to_owned());
+            cluster.start_first(replica, &initial(&cluster, replica + 1), "existing");
+            cluster.wait_ready();
+        }
         Ok(cluster)
     }
 

@@ -40,6 +40,7 @@ impl Api {
                 peer_urls: member.peer_urls,
                 client_urls: member.client_urls,
                 is_learner: member.role != Role::Voter,
+                is_replica: member.role == Role::Replica,
                 is_leader: leader == Some(member.id),
                 is_reachable,
                 entries_behind: applied.map_or(0, |applied| committed.saturating_sub(applied)),

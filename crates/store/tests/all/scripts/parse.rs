@@ -418,7 +418,9 @@ fn member(words: &mut Words<'_>) -> Read<Operation> {
         "promote" => MemberChange::Promote,
         "alone" => MemberChange::Alone,
         "announce" => MemberChange::Announce { peer_urls },
-        "join" => MemberChange::Join {
+        "become-replica" => MemberChange::BecomeReplica,
+        kind @ ("join" | "join-replica") => MemberChange::Join {
+            is_replica: kind == "join-replica",
             name: words.next()?.to_owned(),
             peer_urls,
         },

@@ -65,6 +65,23 @@ fn a_parent_chart_reaches_it_by_the_names_of_bitnami() {
 }
 
 #[test]
+fn read_replicas_serve_behind_their_own_service() {
+    let node = Node::start(Dns::Uncached);
+    let release = Release::install(&node, "--set=readReplicas=2,auth.tls.enabled=true");
+    let replicas = "--endpoints=https://quorate-replicas:2379";
+    let ctl = |arguments| {
+        let command = format!("quoratectl {replicas} {arguments}");
+        node.run(&format!(
+            "kubectl exec quorate-0 -- env -u ETCDCTL_ENDPOINTS {command}"
+        ))
+    };
+    ctl("put key value");
+    assert!(release.ctl(1, "get key").contains("value"));
+    release.upgrade("--reuse-values --set=readReplicas=3");
+    assert_eq!(ctl("cluster status").matches("read replica").count(), 3);
+}
+
+#[test]
 fn a_single_member_with_client_certificates_grows_to_three() {
     let node = Node::start(Dns::Uncached);
     let values = "--set=replicaCount=1,auth.tls.enabled=true,auth.tls.clientCertAuth=true";
