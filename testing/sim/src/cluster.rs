@@ -26,7 +26,7 @@ mod watches;
 use std::collections::BTreeMap;
 use std::fmt::Arguments;
 
-use quorate_member::{Halt, Input};
+use quorate_member::{Committed, Halt, Input};
 use quorate_store::command::{FORMAT, Operation, Proposal, RequestId};
 use quorate_store::{Command, MemberChange, Outcome};
 
@@ -290,6 +290,11 @@ impl Cluster {
                 let member = node.member.as_mut().expect("it has started");
                 member.has_diverged = true;
                 self.stats.quarantined += u64::from(member.is_quarantined());
+                // They were committed, but waited behind a paused command on all members.
+                let unseen = self.ledger.last_index() + 1..=found.applied;
+                for entry in found.entries.iter().filter(|it| unseen.contains(&it.index)) {
+                    self.check_applied(id, entry, None);
+                }
                 self.check_divergence(id);
                 self.note(format_args!(
                     "{id} started, log behind {}, applied {}, torn {}",
@@ -300,6 +305,18 @@ impl Cluster {
                 }
             }
             Err(reason) => self.stopped(id, &reason),
+        }
+    }
+
+    /// Checks an entry that a member has applied, and records it if that member is the first.
+    fn check_applied(&mut self, id: u64, entry: &Committed, outcome: Option<&Outcome>) {
+        if entry.index > self.ledger.last_index() && !self.trace.is_silent() {
+            self.note(format_args!("{id} applies {}", describe(entry)));
+        }
+        let (now_ms, requests) = (self.now_ms, &mut self.requests);
+        let sent_ms = |command: &Command| requests.committed(command, entry.index, now_ms);
+        if let Some(new) = self.ledger.applied(id, entry, outcome, now_ms, sent_ms) {
+            self.committed(&new);
         }
     }
 
@@ -387,21 +404,9 @@ impl Cluster {
                 for entry in &entries {
                     let outcome = (!entry.data.is_empty()).then(|| outcomes.next());
                     let outcome = outcome.map(|outcome| outcome.expect("one for each command"));
-                    let (now_ms, requests) = (self.now_ms, &mut self.requests);
-                    let sent_ms =
-                        |command: &Command| requests.committed(command, entry.index, now_ms);
                     // The results of a diverged member are not compared.
                     let found = outcome.as_ref().map(|(_, outcome)| outcome);
-                    let found = found.filter(|_| !has_diverged);
-                    if entry.index > self.ledger.last_index() && !self.trace.is_silent() {
-                        let entry = describe(entry);
-                        self.trace
-                            .note(format_args!("{now_ms}: {id} applies {entry}"));
-                    }
-                    let new = self.ledger.applied(id, entry, found, now_ms, sent_ms);
-                    if let Some(new) = new {
-                        self.committed(&new);
-                    }
+                    self.check_applied(id, entry, found.filter(|_| !has_diverged));
                     if let Some((request, _)) = outcome
                         && (request.member, request.incarnation) == start
                     {

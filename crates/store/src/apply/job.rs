@@ -85,7 +85,7 @@ impl Store {
         }
         // JOB-1. A command that has failed stays hidden, too.
         let mut totals = self.replace_totals(before);
-        if planted!(ShowsPausedCommand) {
+        if planted!(ShowsPausedCommand) && matches!(job, Job::Delete(_)) {
             self.finish(&batch);
             totals.revision = self.revision;
         }
