@@ -53,7 +53,7 @@ use self::hello::proof;
 pub use self::hello::{Hello, MISMATCH, PROTOCOL, PeerRefusal};
 pub use self::ids::{cluster_id, member_id, restored_cluster_id};
 pub use self::lineage::Lineage;
-pub use self::outdated::{OUTDATED_MARKER, is_outdated, mark_outdated};
+pub use self::outdated::{OUTDATED_MARKER, is_outdated, mark_outdated, mark_removed};
 pub use self::startup::Startup;
 use crate::clocks::{Monotonic, Now};
 use crate::consensus::Consensus;

@@ -11,7 +11,7 @@ use std::time::Instant;
 use quorate_backup::Backlog;
 use quorate_log::{Disk as _, Identity, LogError};
 use quorate_member::handshake::{
-    Force, ForceFlag, Handshake, OUTDATED_MARKER, Startup, is_outdated, mark_outdated,
+    Force, ForceFlag, Handshake, OUTDATED_MARKER, Startup, is_outdated, mark_outdated, mark_removed,
 };
 use quorate_member::{Member, Opened, Settings, Sizes, StateLimits, Upkeep};
 use quorate_store::{Alarm, AlarmBy, AlarmKind, Requester};
@@ -331,11 +331,15 @@ impl Running {
         }
         let (members, state) = (self.node.members(), self.node.state());
         let disk = state.segments.disk();
-        if members.is_expelled() && !members.is_removed().await {
-            let marked = state.view(|state_machine| mark_outdated(disk, state_machine.store()));
-            if let Err(error) = marked.await {
-                tracing::error!(%error, "could not mark the data directory as outdated: do not start it again");
-            }
+        let has_join = !self.node.config().join_urls.is_empty();
+        let marked = match (members.is_expelled(), members.is_removed().await) {
+            (true, false) => state.view(|it| mark_outdated(disk, it.store())).await,
+            (true, true) if has_join => mark_removed(disk),
+            // Voters that do not know of its removal yet may need its vote.
+            (true, true) | (false, _) => Ok(()),
+        };
+        if let Err(error) = marked {
+            tracing::error!(%error, "could not mark the data directory as outdated: do not start it again");
         }
         disk.note_if_moved();
     }

@@ -24,7 +24,19 @@ pub fn mark_outdated(disk: &impl Disk, store: &Store) -> Result<(), LogError> {
         let own = store.members().get(&identity.member);
         own.is_some_and(|own| own.storage.directory == storage_id(&identity).directory)
     });
-    if is_recorded && !is_outdated(disk)? && !planted!(ForgetsRefusal) {
+    if is_recorded && !planted!(ForgetsRefusal) {
+        mark_removed(disk)?;
+    }
+    Ok(())
+}
+
+/// Marks the directory of a removed member that has `--join`. After a restart, it would otherwise
+/// pass for a survivor, whose stale state is served, and may be recovered.
+///
+/// # Errors
+/// Those of the disk.
+pub fn mark_removed(disk: &impl Disk) -> Result<(), LogError> {
+    if !is_outdated(disk)? {
         create_marker(disk, OUTDATED_MARKER)?;
     }
     Ok(())

@@ -487,3 +487,15 @@ fn a_replica_serves_all_requests_without_a_vote_and_ends_watches_when_it_is_cut_
     assert!(v3.text().contains("no leader"));
     assert_eq!(v2.message(), None);
 }
+
+#[test]
+fn a_removed_server_does_not_run_as_a_member_after_a_restart() {
+    let mut servers = form::<3>(&[]);
+    let [voters @ .., removed] = &mut servers;
+    voters[0].ctl(&["cluster", "resize", "2"]).success();
+    wait_for_reason(removed, "has removed the member of this name");
+    voters.iter_mut().for_each(Member::kill);
+    removed.restart();
+    wait_for_reason(removed, "no member");
+    recover(removed).failure();
+}

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_log::{Config, Identity};
 use quorate_member::admission::QueueLimits;
 use quorate_member::handshake::{
-    Handshake, PeerUrls, Startup, cluster_id, is_outdated, mark_outdated,
+    Handshake, PeerUrls, Startup, cluster_id, is_outdated, mark_outdated, mark_removed,
 };
 use quorate_member::join::Joiner;
 use quorate_member::{Committed, StateMachine, has_no_state};
@@ -210,6 +210,8 @@ impl Site {
         {
             // The disk may be full.
             let _ = mark_outdated(&host.node.disk, host.store());
+        } else if host.process.is_some() && host.server.is_some() {
+            let _ = mark_removed(&host.node.disk);
         }
         self.note(format_args!("host {index} stops: {reason}"));
         self.kill(index, NEVER);
