@@ -73,7 +73,7 @@ pub fn run(command: &RestoreBackup) -> Done {
     let created = data_dir::create(directory, |path| -> Result<_, RestoreError> {
         let cluster = write(&plan, path, restore)?;
         let register = || location.register_restored(cluster.id, cluster.revision);
-        let next = command.new_generation.then(register).transpose()?;
+        let next = command.member.new_generation.then(register).transpose()?;
         Ok((cluster, next))
     });
     let (cluster, next) = created.map_err(|error| error as Box<dyn Error>)?;
@@ -83,8 +83,9 @@ pub fn run(command: &RestoreBackup) -> Done {
     let summary = cluster.summary();
     cluster.notes.into_iter().for_each(note);
     print(format!(
-        "{} holds {summary}; start it with --name={name}, the same peer URLs, and {backup_to}",
-        directory.display()
+        "{} holds {summary}; {}. Use {backup_to}",
+        directory.display(),
+        command.member.next_step(name)
     ))
 }
 

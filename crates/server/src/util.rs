@@ -22,6 +22,10 @@ use quorate_member::handshake::restored_cluster_id;
 use quorate_node::disk::{DirLock, FsDisk};
 use quorate_node::{data_dir, random};
 
+const ABANDONS_BACKUP: &str = "ETCD_BACKUP_TO has the backup of the old cluster. The new one could \
+    not write there, and --restore-if-empty would later bring the old one back. Pass \
+    --new-generation, or unset ETCD_BACKUP_TO if this is a test";
+
 /// Executes a command and prints its result.
 pub fn run(command: &UtilCommand) -> ExitCode {
     finish(execute(command))
@@ -118,6 +122,13 @@ fn restore(
 ) -> Done {
     let config = command.config()?;
     let (plan, directory) = (bootstrap::plan_offline(&config)?, &config.member.data_dir);
+    match (command.new_generation, command.backup_to.is_empty()) {
+        (true, true) => return Err("--new-generation needs ETCD_BACKUP_TO".into()),
+        (false, false) if !command.join.is_empty() => {
+            return Err(ABANDONS_BACKUP.into());
+        }
+        _ => {}
+    }
     let write = |path: &Path| -> Result<_, Box<dyn Error>> {
         let disk = FsDisk::open(path)?;
         let journal = JournalConfig::default();
@@ -133,6 +144,11 @@ fn restore(
         let cluster = restored_cluster_id(plan.cluster_id, imported.digest, imported.time);
         let updated = identity.set_cluster(&disk, cluster);
         updated.map_err(|error| named(directory, &error))?;
+        if command.new_generation {
+            let location = command.location(&command.backup_to).open()?;
+            let generation = location.register_restored(cluster, imported.revision)?;
+            note(format!("the new cluster writes {generation} of the backup"));
+        }
         Ok((imported, cluster))
     };
     let (imported, cluster) = data_dir::create(directory, write)?;
@@ -154,10 +170,9 @@ fn restore(
     };
     print(format!(
         "{} holds {keys} keys in {versions} versions and {leases} leases, at revision {revision}, \
-         {compacted}, for the new cluster {cluster:x}; start it with --name={} and the same peer \
-         URLs",
+         {compacted}, for the new cluster {cluster:x}; {}",
         directory.display(),
-        config.member.name
+        command.next_step(&config.member.name)
     ))
 }
 

@@ -22,7 +22,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 use quorate_net::{CONNECTION, OpenConnection};
-use quorate_proto::convert;
 use quorate_proto::inspect::{
     Client, ClientsRequest, ClientsResponse, CloseClientRequest, CloseClientResponse, Watch,
     WatchesRequest, WatchesResponse,

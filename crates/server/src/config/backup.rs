@@ -1,6 +1,5 @@
 //! The settings of `--backup-to`, and the arguments of `quorate restore`.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use chrono::DateTime;
@@ -31,24 +30,12 @@ pub struct RestoreBackup {
     /// variables.
     #[arg(long, value_name = "URL")]
     from: String,
-    /// The key, if the backup is encrypted.
-    #[arg(
-        long,
-        value_name = "FILE",
-        env = "ETCD_BACKUP_KEY_FILE",
-        hide_env_values = true
-    )]
-    backup_key_file: Option<PathBuf>,
     /// A revision, or a time such as 2026-12-24T18:30:00Z or 2026-12-24T19:30:00+01:00.
     #[arg(long, value_name = "TIME|REVISION", default_value = "latest", value_parser = target)]
     pub at: RecoveryTarget,
     /// Restore from this generation of the backup. Default: the newest one with a full copy.
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
     pub generation: Option<u64>,
-    /// Let the new cluster back up to the same location, as its next generation, which later
-    /// restores take. Without this, the location is only read.
-    #[arg(long)]
-    pub new_generation: bool,
     /// Only print the periods that can be restored, of all generations.
     #[arg(long, conflicts_with_all = ["at", "generation", "new_generation"])]
     pub list: bool,
@@ -60,8 +47,15 @@ pub struct RestoreBackup {
 impl RestoreBackup {
     /// The backup to read.
     pub fn location(&self) -> Location {
+        self.member.location(&self.from)
+    }
+}
+
+impl Restore {
+    /// The backup at `url`, with this command's key.
+    pub fn location(&self, url: &str) -> Location {
         Location {
-            url: self.from.clone(),
+            url: url.to_owned(),
             key_file: self.backup_key_file.clone().map(KeyFile::new),
         }
     }

@@ -208,12 +208,35 @@ pub struct Restore {
     /// which empty servers join after `quoratectl cluster resize`.
     #[arg(long)]
     pub alone: bool,
+    /// Let the new cluster back up to the location of the old one, as its next generation, which
+    /// later restores take. For a snapshot, ETCD_BACKUP_TO names the location.
+    #[arg(long)]
+    pub new_generation: bool,
+    /// The key of the continuous backup, if it is encrypted.
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "ETCD_BACKUP_KEY_FILE",
+        hide_env_values = true
+    )]
+    pub backup_key_file: Option<PathBuf>,
+    /// The server's --backup-to.
+    #[arg(long, hide = true, env = "ETCD_BACKUP_TO", default_value = "")]
+    pub backup_to: String,
     /// The server's --join.
     #[arg(long, hide = true, env = "ETCD_JOIN", default_value = "")]
     pub join: String,
 }
 
 impl Restore {
+    /// What the operator does next with the member of this name.
+    pub fn next_step(&self, name: &str) -> String {
+        match self.alone {
+            true => "start all servers, and run `quoratectl cluster resize` here".to_owned(),
+            false => format!("start it with --name={name} and the same peer URLs"),
+        }
+    }
+
     /// The changes to the restored state.
     pub fn options(&self) -> Options {
         Options {

@@ -499,3 +499,36 @@ fn a_removed_server_does_not_run_as_a_member_after_a_restart() {
     wait_for_reason(removed, "no member");
     recover(removed).failure();
 }
+
+#[test]
+fn a_cluster_that_is_restored_from_a_snapshot_continues_the_backup() {
+    let location = tempfile::tempdir().unwrap();
+    let backup_to = format!("--backup-to={}", location.path().display());
+    let [mut server] = servers(&["--cluster-size=1", &backup_to]);
+    let start = |server: &mut Member| {
+        server.restart();
+        server.wait_ready();
+        wait_until("a backup", || {
+            server.ctl(&["backup", "status"]).code == Some(0)
+        });
+    };
+    start(&mut server);
+    let snapshot = server.path("snapshot").display().to_string();
+    server.ctl(&["snapshot", "save", &snapshot]).success();
+    wipe(&mut server);
+    let restore = |flags: &[&str]| {
+        run(program("quorate")
+            .args(["util", "snapshot", "restore", &snapshot, "--alone"])
+            .args(flags)
+            .env("ETCD_DATA_DIR", server.data_dir())
+            .env("ETCD_JOIN", "127.0.0.1")
+            .env("ETCD_BACKUP_TO", location.path()))
+    };
+    assert!(restore(&[]).failure().contains("--new-generation"));
+    assert!(
+        restore(&["--new-generation"])
+            .success()
+            .contains("generation 2")
+    );
+    start(&mut server);
+}

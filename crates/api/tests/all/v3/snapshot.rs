@@ -79,6 +79,9 @@ fn restore(file: &Path, data_dir: &Path) {
         mark_compacted: false,
         without_auth: false,
         alone: false,
+        new_generation: false,
+        backup_key_file: None,
+        backup_to: String::new(),
         join: String::new(),
     };
     let command = UtilCommand::Snapshot(SnapshotCommand::Restore {
