@@ -89,9 +89,16 @@ pub fn run(command: &RestoreBackup) -> Done {
     ))
 }
 
-/// Returns `None` if the location has no restorable data. Creates a missing directory.
+/// Returns `None` if the location has no restorable data. A missing directory is an error: its
+/// file system may not be mounted (JOIN-6).
 pub(crate) fn survey(location: &Location) -> Result<Option<BackupEnd>, RestoreError> {
-    Ok(location.create()?.survey()?.map(|survey| BackupEnd {
+    let repository = location.open().map_err(|error| match error {
+        BackupError::File(_, ref cause) if cause.kind() == std::io::ErrorKind::NotFound => {
+            format!("{error}. Mount it, or create it if this is the first start").into()
+        }
+        error => RestoreError::from(error),
+    })?;
+    Ok(repository.survey()?.map(|survey| BackupEnd {
         generation: survey.generation.0,
         index: survey.index,
         activity: survey.activity,

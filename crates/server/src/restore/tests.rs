@@ -74,9 +74,12 @@ fn founders_agree_and_start_above_a_cluster_that_has_uploaded_nothing() {
 }
 
 #[test]
-fn a_missing_directory_has_no_restorable_data() {
+fn a_missing_directory_is_not_an_empty_location() {
     let directory = TempDir::new().unwrap();
     let url = directory.path().join("backup").display().to_string();
     let key_file = None;
-    assert_eq!(survey(&Location { url, key_file }).unwrap(), None);
+    let location = Location { url, key_file };
+    survey(&location).unwrap_err();
+    std::fs::create_dir(&location.url).unwrap();
+    assert_eq!(survey(&location).unwrap(), None);
 }

@@ -413,7 +413,11 @@ fn empty_servers_beside_a_backup_wait_unless_they_may_restore_it() {
         list.code == Some(0) && list.text.contains(&format!("to revision {revision}"))
     });
     servers.iter_mut().for_each(wipe);
+    let unmounted = servers[0].path("unmounted");
+    fs::rename(location.path(), &unmounted).unwrap();
     servers.iter_mut().for_each(Member::restart);
+    wait_for_reason(&servers[0], "Mount it");
+    fs::rename(unmounted, location.path()).unwrap();
     wait_for_reason(&servers[0], "--restore-if-empty");
     for server in &mut servers {
         server.flags.push("--restore-if-empty".to_owned());
