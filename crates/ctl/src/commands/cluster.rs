@@ -90,16 +90,26 @@ async fn resize(context: &Context, size: u32, timeout: Option<Duration>) -> Resu
     };
     // The members at the endpoints may be among those that are removed.
     let urls = before.members.iter().flat_map(|member| &member.client_urls);
+    let is_local = urls.clone().all(|url| url.contains("//localhost:"));
     let others = Vec::from_iter(urls.filter_map(|url| context.client.member(url).ok()));
-    let (began, mut fallbacks) = (Instant::now(), others.iter().cycle());
+    let began = Instant::now();
     loop {
         let mut status = context.inspect(MembersRequest {}).await;
-        if status.is_err()
-            && let Some(other) = fallbacks.next()
-        {
-            status = other.read(MembersRequest {}).await.or(status);
+        for other in &others {
+            if status.is_err() {
+                status = other.read(MembersRequest {}).await.or(status);
+            }
         }
         match status {
+            // The others may listen only on their own machines.
+            Err(failure) if is_local && failure.text.contains("To add it again") => {
+                return context.print.response(&response, |out| {
+                    out.line(format!(
+                        "The size is now {size}, and this member was removed. Before you stop \
+                         other servers, run `quoratectl cluster status` on one that stays"
+                    ))
+                });
+            }
             Ok(status) if status.size == size && voters(&status) == size as usize => {
                 return context
                     .print
