@@ -5,6 +5,7 @@
 //! data is the only authority that can be checked. The server writes the result to another file.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -42,6 +43,7 @@ pub(crate) fn request(path: &Path) -> Result<String, String> {
     // Not `replace_file`: the server may run as another user, and must be able to read it.
     let unfinished = path.join(REQUEST).with_extension("tmp");
     fs::write(&unfinished, cluster_id)
+        .and_then(|()| fs::set_permissions(&unfinished, fs::Permissions::from_mode(0o644)))
         .and_then(|()| fs::rename(unfinished, path.join(REQUEST)))
         .map_err(|error| format!("{}: {error}", path.display()))?;
     let began = Instant::now();
