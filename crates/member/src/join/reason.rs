@@ -10,9 +10,10 @@ pub enum WaitReason {
     Starting,
     #[error(
         "no member responds, and a new cluster forms only if all of its first {size} servers are \
-         empty, but there is no response from {missing}. Start them; with one DNS name in --join, \
-         the numbers in their names must begin at 0. If one has the only data that is left, then \
-         run `quorate util recover` beside it"
+         empty, but there is no response from {missing}. Start them, with the same join secret: the \
+         log has the error of each. With one DNS name in --join, the numbers in their names must \
+         begin at 0. If one has the only data that is left, then run `quorate util recover` beside \
+         it"
     )]
     SilentFounders { size: u32, missing: String },
     #[error(
@@ -38,7 +39,10 @@ pub enum WaitReason {
          and do not list a replica among the first of them"
     )]
     NoCluster,
-    #[error("waiting until all founders have agreed to form the same cluster")]
+    #[error(
+        "waiting until all founders have agreed to form the same cluster. If this lasts, check \
+         that --backup-to leads to the same data on all"
+    )]
     Agreeing,
     #[error("waiting until the members have elected a leader")]
     Electing,
