@@ -25,6 +25,7 @@ image:
   repository: localhost/quorate
   # Default: the version of the chart.
   tag: ""
+  digest: ""
   pullPolicy: IfNotPresent
   # Names of Secrets.
   pullSecrets: []

@@ -4,7 +4,7 @@
 automountServiceAccountToken: false
 # Otherwise a Service called etcd would set variables that begin with ETCD_.
 enableServiceLinks: false
-{{- if .Values.podSecurityContext.enabled }}
+{{- if (.Values.podSecurityContext).enabled }}
 securityContext: {{ omit .Values.podSecurityContext "enabled" | toJson }}
 {{- end }}
 {{- with concat (.Values.global.imagePullSecrets | default list) .Values.image.pullSecrets }}
@@ -26,10 +26,10 @@ imagePullSecrets:
 {{- with .Values.global.imageRegistry | default $image.registry -}}
 {{- $repository = print . "/" (trimPrefix "localhost/" $repository) -}}
 {{- end -}}
-image: {{ print $repository ":" ($image.tag | default .Chart.AppVersion) | quote }}
+image: {{ print $repository ":" ($image.tag | default .Chart.AppVersion) (empty $image.digest | ternary "" (print "@" $image.digest)) | quote }}
 imagePullPolicy: {{ $image.pullPolicy }}
 resources: {{ toJson .Values.resources }}
-{{- if .Values.containerSecurityContext.enabled }}
+{{- if (.Values.containerSecurityContext).enabled }}
 securityContext: {{ omit .Values.containerSecurityContext "enabled" | toJson }}
 {{- end }}
 {{- end }}

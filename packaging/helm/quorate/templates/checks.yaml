@@ -37,6 +37,9 @@
 {{- if and (or $rbac.rootPassword $rbac.existingSecret) $rbac.create (not (include "quorate.rootPassword" .)) }}
 {{- fail "auth.rbac.enabled=false turns authentication off, but a password is set: set auth.rbac.enabled=true" }}
 {{- end }}
+{{- if and (eq (toString $rbac.enabled) "true") (not $rbac.create) }}
+{{- fail "auth.rbac.create=false turns authentication off, but auth.rbac.enabled is true: set both alike" }}
+{{- end }}
 {{- /* The server drops it from its file, but clients get the password from a variable. */}}
 {{- with include "quorate.rootPassword" . | fromYaml }}
 {{- $password := and (not $rbac.existingSecret) $rbac.rootPassword | default (include "quorate.secretValue" (list $ .)) }}
