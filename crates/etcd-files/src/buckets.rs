@@ -4,7 +4,7 @@
 
 use bytes::{BufMut, Bytes};
 use prost::Message;
-use prost::encoding::{encoded_len_varint, key_len};
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 use quorate_proto::convert;
 use quorate_proto::etcdserverpb::AlarmMember;
 use quorate_proto::mvccpb::KeyValue;
@@ -138,18 +138,30 @@ pub fn key_value(
     version: &KeyVersion,
     values: &dyn Values,
 ) -> Result<Vec<u8>, ValueError> {
-    let mut message = KeyValue {
+    let mut out = Vec::with_capacity(key_value_bytes(key, version));
+    let mut head = KeyValue {
         key: Bytes::copy_from_slice(key),
         ..KeyValue::default()
     };
-    if version.count > 0 {
-        message.create_revision = version.create.to_wire();
-        message.mod_revision = version.revision.to_wire();
-        message.version = i64::try_from(version.count).unwrap_or(i64::MAX);
-        message.value = Bytes::copy_from_slice(&version.read(key, values)?);
-        message.lease = version.expiry.lease();
+    if version.count == 0 {
+        return Ok(head.encode_to_vec());
     }
-    Ok(message.encode_to_vec())
+    head.create_revision = version.create.to_wire();
+    head.mod_revision = version.revision.to_wire();
+    head.version = i64::try_from(version.count).unwrap_or(i64::MAX);
+    head.encode_raw(&mut out);
+    // Field by field, so that the value is copied once.
+    if !version.value.is_empty() {
+        encode_key(5, WireType::LengthDelimited, &mut out);
+        encode_varint(version.value.len() as u64, &mut out);
+        out.extend_from_slice(&version.read(key, values)?);
+    }
+    let tail = KeyValue {
+        lease: version.expiry.lease(),
+        ..KeyValue::default()
+    };
+    tail.encode_raw(&mut out);
+    Ok(out)
 }
 
 /// The length of [`key_value`], computed without reading the value.

@@ -164,12 +164,15 @@ impl Blobs {
 
 impl Write for Blobs {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.gathered.extend_from_slice(bytes);
-        while self.gathered.len() >= BLOB_BYTES {
-            let blob = self.gathered.split_to(BLOB_BYTES);
-            self.send_file(blob.freeze())?;
+        // A buffer of the exact size is never moved.
+        let room = BLOB_BYTES - self.gathered.len();
+        self.gathered.reserve(room);
+        let taken = &bytes[..bytes.len().min(room)];
+        self.gathered.extend_from_slice(taken);
+        if taken.len() == room {
+            self.flush()?;
         }
-        Ok(bytes.len())
+        Ok(taken.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -95,9 +95,8 @@ struct PageWriter<W> {
 impl<W: Write> PageWriter<W> {
     /// Writes a page without elements.
     fn single(&mut self, flags: u16, body: &[u8]) -> io::Result<()> {
-        let mut bytes = self.header(flags, 0, 1).to_vec();
-        bytes.extend_from_slice(body);
-        self.write(bytes, 1)
+        let bytes = self.header(flags, 0, 1);
+        self.write(&bytes, body, 1)
     }
 
     fn header(&self, flags: u16, count: u32, pages: u32) -> [u8; HEADER_BYTES] {
@@ -110,17 +109,22 @@ impl<W: Write> PageWriter<W> {
         header.encode()
     }
 
-    fn write(&mut self, mut bytes: Vec<u8>, pages: u32) -> io::Result<()> {
-        let page_bytes = pages as usize * PAGE_BYTES;
-        assert!(bytes.len() <= page_bytes, "a page fits its layout");
-        bytes.resize(page_bytes, 0);
+    fn write(&mut self, head: &[u8], body: &[u8], pages: u32) -> io::Result<()> {
+        let zeros = (pages as usize * PAGE_BYTES).checked_sub(head.len() + body.len());
+        let zeros = zeros.expect("a page fits its layout");
         self.next += u64::from(pages);
-        self.out.write_all(&bytes)
+        self.out.write_all(head)?;
+        self.out.write_all(body)?;
+        let mut pieces = (0..zeros).step_by(PAGE_BYTES);
+        pieces.try_for_each(|done| {
+            self.out
+                .write_all(&[0; PAGE_BYTES][..PAGE_BYTES.min(zeros - done)])
+        })
     }
 
     /// Writes a branch or a leaf.
     fn elements(&mut self, flags: u16, layout: PageLayout, page: &Elements) -> io::Result<()> {
-        let mut bytes = Vec::with_capacity(layout.pages as usize * PAGE_BYTES);
+        let mut bytes = Vec::with_capacity(HEADER_BYTES + page.elements.len() * ELEMENT_BYTES);
         bytes.extend_from_slice(&self.header(flags, layout.elements, layout.pages));
         for (number, element) in page.elements.iter().enumerate() {
             // Counts from the element itself.
@@ -133,8 +137,7 @@ impl<W: Write> PageWriter<W> {
             };
             bytes.extend(fields.iter().flat_map(|field| field.to_le_bytes()));
         }
-        bytes.extend_from_slice(&page.bytes);
-        self.write(bytes, layout.pages)
+        self.write(&bytes, &page.bytes, layout.pages)
     }
 }
 
@@ -244,8 +247,10 @@ impl<'a, W: Write> BucketWriter<'a, W> {
 
     fn close_leaf(&mut self, layout: PageLayout) -> io::Result<()> {
         self.leaf += 1;
-        let elements = std::mem::take(&mut self.open);
-        self.pages.elements(LEAF, layout, &elements)
+        self.pages.elements(LEAF, layout, &self.open)?;
+        self.open.elements.clear();
+        self.open.bytes.clear();
+        Ok(())
     }
 
     /// Writes one level of branches. The level `below` begins at the page `child`.
