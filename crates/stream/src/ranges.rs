@@ -94,12 +94,15 @@ fn insert<T>(link: &mut Link<T>, mut new: Box<RangeNode<T>>) {
     match link {
         // RANGES-2: descend while the nodes have greater weights.
         Some(node) if node.weight >= new.weight => {
+            // RANGES-3, without a look at the other subtree.
+            if new.range.end() > node.reach.end() {
+                node.reach = new.range.clone();
+            }
             let side = match new.range.cmp(&node.range) {
                 Ordering::Less => &mut node.left,
                 Ordering::Equal | Ordering::Greater => &mut node.right,
             };
             insert(side, new);
-            node.update_reach();
         }
         // The new node belongs here, and takes what was here as its two subtrees.
         _ => {

@@ -171,10 +171,10 @@ impl HttpBody for WatchBody {
         if this.call.is_none() {
             return Poll::Ready(None);
         }
-        let mut is_idle = false;
+        let (mut is_idle, mut has_worked) = (false, false);
         if this.end.is_none() && this.out.is_empty() {
             match this.work(context) {
-                Ok(next) => is_idle = next == Next::Wait,
+                Ok(next) => (is_idle, has_worked) = (next == Next::Wait, true),
                 Err(status) => this.end = Some(status),
             }
         }
@@ -184,7 +184,11 @@ impl HttpBody for WatchBody {
             }
             // Required by `WakesItself`.
             if !(is_idle && this.out.is_empty()) {
-                context.waker().wake_by_ref();
+                // A short chunk has used up the budget, so other clients come first.
+                match has_worked && chunk.len() < Limits::CHUNK_BYTES / 2 {
+                    true => this.waker.get(context).wake_by_ref(),
+                    false => context.waker().wake_by_ref(),
+                }
             }
             return Poll::Ready(Some(Ok(Frame::data(chunk))));
         }
@@ -195,7 +199,7 @@ impl HttpBody for WatchBody {
             return Poll::Ready(Some(Ok(Frame::trailers(unary::trailers(&status)))));
         }
         if !is_idle {
-            context.waker().wake_by_ref();
+            this.waker.get(context).wake_by_ref();
         }
         Poll::Pending
     }
