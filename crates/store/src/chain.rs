@@ -116,11 +116,13 @@ impl Expiry {
     pub const NONE: Self = Self(None);
 
     /// The lease or deadline.
+    #[inline]
     pub fn ends(&self) -> Option<&ExpiresBy> {
         self.0.as_deref()
     }
 
     /// The lease's id; 0 for none.
+    #[inline]
     pub fn lease(&self) -> i64 {
         match self.ends() {
             Some(ExpiresBy::Lease(id)) => *id,
@@ -171,6 +173,7 @@ impl KeyVersion {
     ///
     /// # Errors
     /// [`ValueError`].
+    #[inline]
     pub fn read<'a>(
         &'a self,
         key: &[u8],

@@ -17,6 +17,7 @@ pub struct Key(ThinArc<(), u8>);
 impl Deref for Key {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         &self.0.slice
     }

@@ -313,6 +313,7 @@ impl Store {
 
 impl Range {
     /// Whether a version is within the revision bounds.
+    #[inline]
     pub fn admits(&self, version: &KeyVersion) -> bool {
         within(version.revision, self.min_mod, self.max_mod)
             && within(version.create, self.min_create, self.max_create)

@@ -141,6 +141,7 @@ impl UnsyncedValue {
 
 impl Value {
     /// Whether `bytes` have the length and checksum of `at`.
+    #[inline]
     pub fn verifies(at: &ValueAt, bytes: &[u8]) -> bool {
         bytes.len() == at.len as usize && crc_fast::crc32_iscsi(bytes) == at.crc
     }
@@ -151,6 +152,7 @@ impl Value {
     }
 
     /// Length in bytes.
+    #[inline]
     pub fn len(&self) -> usize {
         match self {
             Self::Inline(bytes) => bytes.len(),
@@ -160,6 +162,7 @@ impl Value {
     }
 
     /// Whether it has no bytes.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

@@ -250,6 +250,7 @@ impl Fields {
     }
 
     /// Writes the buffered fields.
+    #[inline]
     fn put(&mut self, to: &mut BytesMut) {
         to.extend_from_slice(&self.bytes[..self.len]);
         self.len = 0;

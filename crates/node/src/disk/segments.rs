@@ -229,6 +229,7 @@ impl Reader<'_> {
     ///
     /// # Errors
     /// [`BytesError`]; a blocking reader returns only [`BytesError::Missing`].
+    #[inline]
     pub fn bytes(&self, span: ValueAt) -> Result<&[u8], BytesError> {
         let at = self.table.find(span.segment);
         let map = &self.table.mappings[at.map_err(|_| BytesError::Missing)?].map;
