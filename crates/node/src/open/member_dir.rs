@@ -134,6 +134,8 @@ impl MemberDir {
                 "moved the data of this server's earlier member aside; delete it when you no longer need it"
             );
             self.has_state = false;
+            // The old one still has the moved files open, under their names.
+            self.disk = FsDisk::open(&config.data_dir).map_err(LogError::from)?;
         }
         Ok(())
     }
