@@ -13,6 +13,7 @@ mod backup;
 mod beside;
 mod busy;
 mod cases;
+mod endurance;
 mod fill;
 mod logins;
 mod migrate;
@@ -75,9 +76,14 @@ struct Bench {
     /// Measure the work that could grow with the database, or make others wait, instead.
     ///
     /// Cases: keys-10k, keys-100k, keys-1m, keys-10m, replay, copy, expiry, revoke, election,
-    /// fan-out, watches, slow-disks.
+    /// fan-out, watches, slow-disks, replicas.
     #[arg(long, conflicts_with_all = ["save", "backup", "migrate"])]
     sizes: bool,
+    /// Update a large database for 20 minutes instead. Needs up to 100 GB of disk.
+    ///
+    /// Cases: pods (30 GB), small (10 M keys), cluster (three members of 8 GB).
+    #[arg(long, conflicts_with_all = ["save", "against", "backup", "migrate", "sizes"])]
+    endurance: bool,
     /// Run all loads on a server that was built with counters, for profile-guided optimisation.
     #[arg(long, hide = true, requires = "server")]
     train: bool,
@@ -169,9 +175,13 @@ impl Bench {
             migrate::measure(&server, &etcd)?;
             return Ok(());
         }
+        let divisor = if self.quick { 50 } else { 1 };
+        if self.endurance {
+            self.check_names(&Vec::from_iter(endurance::names()))?;
+            return endurance::measure(&self.dist_server()?, |case| self.wants(case), divisor);
+        }
         if self.sizes {
             self.check_names(&Vec::from_iter(sizes::names()))?;
-            let divisor = if self.quick { 50 } else { 1 };
             return sizes::measure(&self.programs()?, |case| self.wants(case), divisor);
         }
         self.check_names(&Vec::from_iter(cases().map(|(name, _)| name)))?;

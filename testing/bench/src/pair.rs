@@ -13,6 +13,7 @@ use quorate_load::{Generator, Keys, Report, Spread, Template, Until, Work, cpu};
 use super::cases::{HUNDRED, KEYS};
 use quorate_testkit::{Member, grpc, start_all};
 use quorate_tools::workspace;
+use serde_json::json;
 
 /// The quota is larger than any case needs. With the default `--bcrypt-cost` of 10, two cores
 /// cannot do 20 logins/s: each takes 50 ms of CPU time in etcd, and 80 ms in Quorate.
@@ -65,6 +66,24 @@ impl Side {
 
     pub(super) fn members_mut(&mut self) -> impl Iterator<Item = &mut Member> {
         self.others.iter_mut().chain([&mut self.member])
+    }
+
+    /// Replaces one of the other members, if there is any, by an empty one. Does not wait for it.
+    pub(super) fn replace_follower(&mut self) -> Result<()> {
+        let Some(old) = self.others.last_mut() else {
+            return Ok(());
+        };
+        let status = old.call("maintenance/status", json!({}));
+        let id = &status["header"]["member_id"];
+        self.member.call("cluster/member/remove", json!({"ID": id}));
+        old.kill();
+        std::fs::remove_dir_all(old.data_dir())?;
+        self.member
+            .call("cluster/member/add", json!({"peerURLs": [old.peer.url()]}));
+        old.flags
+            .push("--initial-cluster-state=existing".to_owned());
+        old.restart();
+        Ok(())
     }
 
     pub(super) fn connect(&self, spread: Spread, template: &Template) -> Result<Generator> {
