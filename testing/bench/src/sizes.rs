@@ -28,7 +28,7 @@ const PAGE_KEYS: i64 = 500;
 type Measure = fn(&mut Side, u32) -> Result<Rows>;
 
 /// Names, numbers of members, and sizes.
-const CASES: [(&str, usize, u32, Measure); 12] = [
+const CASES: [(&str, usize, u32, Measure); 13] = [
     ("keys-10k", 1, 10_000, many_keys),
     ("keys-100k", 1, 100_000, many_keys),
     ("keys-1m", 1, 1_000_000, many_keys),
@@ -41,6 +41,7 @@ const CASES: [(&str, usize, u32, Measure); 12] = [
     ("fan-out", 1, 5_000, waits::fan_out),
     ("watches", 1, 1_000_000, waits::many_watches),
     ("slow-disks", 3, 3_000, waits::slow_disks),
+    ("replicas", 1, 50_000, replicas),
 ];
 
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
@@ -181,21 +182,51 @@ fn copy(side: &mut Side, keys: u32) -> Result<Rows> {
     let before = side.cpu()?;
     side.discard("Maintenance/Snapshot", &[])?;
     let snapshot = (side.cpu()? - before).as_secs_f64();
-    let (old, mut new) = (&side.member, Member::new(&side.member.server, "new"));
-    let peer_urls = serde_json::json!({"peerURLs": [new.peer.url()]});
-    old.call("cluster/member/add", peer_urls);
-    new.initial_cluster = format!("{},new={}", old.initial_cluster, new.peer.url());
-    let mut flags = Vec::from_iter(old.flags.iter().map(String::as_str));
-    flags.push("--initial-cluster-state=existing");
     let began = Instant::now();
-    new.start(&flags);
-    new.wait_ready();
+    let _new = add_member(side, "new", false);
     Ok(vec![
         ("snapshot of values of 10 kB, CPU s", snapshot),
         (
             "until a new member with them is ready, s",
             began.elapsed().as_secs_f64(),
         ),
+    ])
+}
+
+/// Adds a member, and waits until it is ready. etcd and earlier builds lack replicas, and get a
+/// learner instead.
+fn add_member(side: &mut Side, name: &str, is_replica: bool) -> Member {
+    let (mut new, old) = (Member::new(&side.member.server, name), &mut side.member);
+    let member = serde_json::json!({"peerURLs": [new.peer.url()], "isLearner": is_replica});
+    old.call("cluster/member/add", member);
+    old.initial_cluster += &format!(",{name}={}", new.peer.url());
+    new.initial_cluster.clone_from(&old.initial_cluster);
+    new.variables.insert("ETCD_REPLICA", is_replica.to_string());
+    let mut flags = Vec::from_iter(old.flags.iter().map(String::as_str));
+    flags.push("--initial-cluster-state=existing");
+    new.start(&flags);
+    new.wait_ready();
+    new
+}
+
+/// The leader's CPU time for this many puts, without and with replicas.
+fn replicas(side: &mut Side, puts: u32) -> Result<Rows> {
+    const REPLICAS: u32 = 4;
+    side.member.flags.push(format!("--max-learners={REPLICAS}"));
+    side.member.restart();
+    side.member.wait_ready();
+    let cpu_us = |side: &Side| {
+        let before = side.cpu()?;
+        write_keys(side, put_random(VALUE_BYTES), puts)?;
+        anyhow::Ok((side.cpu()? - before).as_secs_f64() * 1e6 / f64::from(puts))
+    };
+    let alone = cpu_us(side)?;
+    let _replicas =
+        Vec::from_iter((0..REPLICAS).map(|at| add_member(side, &format!("r{at}"), true)));
+    let more = (cpu_us(side)? - alone) / f64::from(REPLICAS);
+    Ok(vec![
+        ("a put at the leader, CPU µs", alone),
+        ("more for each replica, CPU µs", more),
     ])
 }
 
