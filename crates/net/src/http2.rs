@@ -30,6 +30,7 @@ use std::task::{Context, Poll, Waker, ready};
 
 use axum_core::body::Body;
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use http::{Method, Response, StatusCode};
 use quorate_http2::{Connection, Event, Limits, Reason, Request};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -340,16 +341,17 @@ impl<H: Handler> Serving<H> {
     fn call(&mut self, stream: u32, method: H::Method, request: &Request, message: &[u8]) {
         let message = Bytes::copy_from_slice(message);
         let handler = &self.port.handler;
-        let call = || handler.call(method, request, self.client.as_ref(), message);
-        let Ok(called) = panics::catch(&self.port.counters, call) else {
-            let failed = Encoded::new(panics::response(true), true, false);
-            return self.start(stream, Box::pin(std::future::ready(failed)), true, None);
-        };
-        let answering = async move {
-            match called.await {
+        let call = || -> Answering {
+            let called = handler.call(method, request, self.client.as_ref(), message);
+            // Not an `async` block, which would have room for the large future twice.
+            Box::pin(called.map(|response| match response {
                 CallResponse::Message(message) => Encoded::Message(message),
                 CallResponse::Http(response) => Encoded::new(response, true, false),
-            }
+            }))
+        };
+        let Ok(answering) = panics::catch(&self.port.counters, call) else {
+            let failed = Encoded::new(panics::response(true), true, false);
+            return self.start(stream, Box::pin(std::future::ready(failed)), true, None);
         };
         let answering = self.in_turn(Some(method), answering);
         self.start(stream, answering, true, None);
@@ -380,18 +382,14 @@ impl<H: Handler> Serving<H> {
             let is_head = request.method() == Method::HEAD;
             Encoded::new(port.handler.respond(request).await, is_grpc, is_head)
         };
-        let answering = self.in_turn(H::method(head.path()), answering);
+        let answering = self.in_turn(H::method(head.path()), Box::pin(answering));
         self.start(stream, answering, is_grpc, sender);
     }
 
     /// Delays a write until there is room for its response.
-    fn in_turn(
-        &self,
-        method: Option<H::Method>,
-        handling: impl Future<Output = Encoded> + Send + 'static,
-    ) -> Answering {
+    fn in_turn(&self, method: Option<H::Method>, handling: Answering) -> Answering {
         if !method.is_some_and(H::is_write) {
-            return Box::pin(handling);
+            return handling;
         }
         let writes = self.writes.clone();
         Box::pin(async move { writes.admit(handling).await })
