@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use tokio::task::yield_now;
 
 /// Tasks that are woken before the thread looks for new input, and runs all that are ready.
-const BATCH: usize = 32;
+const BATCH: usize = 64;
 
 thread_local! {
     static PACER: RefCell<Option<Arc<Pacer>>> = const { RefCell::new(None) };
