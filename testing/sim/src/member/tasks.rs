@@ -74,6 +74,14 @@ impl SimMember {
                 let walk = Walk::begin(&mut self.state_machine);
                 let (response, position) = channel();
                 let (applied, _) = self.state_machine.applied();
+                for request in &self.requests {
+                    if let LogRequest::Persist(persist) = request {
+                        assert!(
+                            persist.entries.iter().all(|entry| entry.index > applied),
+                            "CONSENSUS-4: a checkpoint at {applied} has unsynced entries"
+                        );
+                    }
+                }
                 self.requests.push_back(LogRequest::PositionFor {
                     applied,
                     recent_bytes,
