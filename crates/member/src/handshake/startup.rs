@@ -47,10 +47,13 @@ impl Startup {
         self
     }
 
-    /// First makes the member a replica, before the leader could promote it.
+    /// First makes the member a replica, before the leader could promote it. Does nothing for a
+    /// forced member: that becomes the only voter, and must propose this first.
     #[must_use]
     pub fn becoming_replica(mut self) -> Self {
-        self.changes.push(MemberChange::BecomeReplica);
+        if !self.is_forced {
+            self.changes.push(MemberChange::BecomeReplica);
+        }
         self
     }
 

@@ -490,6 +490,11 @@ fn a_replica_serves_all_requests_without_a_vote_and_ends_watches_when_it_is_cut_
     voters.iter_mut().for_each(Member::kill);
     assert!(v3.text().contains("no leader"));
     assert_eq!(v2.message(), None);
+
+    // It is a survivor like any other.
+    recover(replica).success();
+    replica.put("written", "alone");
+    assert_eq!(replica.get("read").as_deref(), Some("after a wipe"));
 }
 
 #[test]
