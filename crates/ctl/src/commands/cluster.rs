@@ -1,5 +1,6 @@
 //! The size of a cluster that manages itself.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use quorate_client::failure::Failure;
@@ -90,7 +91,10 @@ async fn resize(context: &Context, size: u32, timeout: Option<Duration>) -> Resu
     };
     // The members at the endpoints may be among those that are removed.
     let urls = before.members.iter().flat_map(|member| &member.client_urls);
-    let is_local = urls.clone().all(|url| url.contains("//localhost:"));
+    let urls = BTreeSet::from_iter(urls);
+    let is_local = urls.iter().all(|url| url.contains("//localhost:"));
+    // If all members advertise one local URL, it leads to no other member.
+    let urls = urls.iter().filter(|_| !is_local || urls.len() > 1);
     let others = Vec::from_iter(urls.filter_map(|url| context.client.member(url).ok()));
     let began = Instant::now();
     loop {
