@@ -82,6 +82,10 @@ pub enum UtilCommand {
 
 /// A command of `quorate util snapshot`.
 #[derive(Clone, Debug, Eq, PartialEq, Subcommand)]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "there is one, for each run of the program"
+)]
 pub enum SnapshotCommand {
     /// Print the hash, the revision, the number of keys and the size of a snapshot.
     Status {
