@@ -191,7 +191,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::ExpiresDuringRenewal => (Members, 41),
         Bug::LeaseTimesNotLogged => (Members, 8),
         Bug::WritesWithoutCompare => (Members, 7),
-        Bug::IgnoresExpiredLease => (Members, 168),
+        Bug::IgnoresExpiredLease => (Members, 583),
         _ => (Members, 9),
     }
 }

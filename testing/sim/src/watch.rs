@@ -15,8 +15,8 @@ mod state;
 mod tree;
 
 use quorate_member::{Applied, Applier, Committed, Halt, Input, apply_batch};
-use quorate_store::Outcome;
-use quorate_store::command::RequestId;
+use quorate_store::command::{Operation, RequestId};
+use quorate_store::{Command, Outcome};
 use quorate_stream::Mark;
 
 use crate::rng::Rng;
@@ -197,10 +197,15 @@ struct Applying<'a> {
 impl Applier for Applying<'_> {
     fn apply(&mut self) -> Result<Applied, Halt> {
         self.world.state.is_locked = true;
-        let (batch, max_keys) = (
-            std::mem::take(&mut self.batch),
-            self.world.state.plan.slice_keys,
-        );
+        let batch = std::mem::take(&mut self.batch);
+        // The model is at the end of the batch, so the checks know no earlier permissions.
+        let changes_rights = batch.iter().any(|entry| {
+            Command::decode(&entry.data).is_ok_and(|it| matches!(it.operation, Operation::Auth(_)))
+        });
+        let max_keys = match changes_rights {
+            true => usize::MAX,
+            false => self.world.state.plan.slice_keys,
+        };
         let applied = self.world.state.apply(batch, max_keys);
         self.world.run_tasks(1);
         applied
