@@ -21,10 +21,7 @@ const LATE_MS: u64 = 1500;
 /// # Panics
 /// If the lease expires too late.
 pub fn abandoned_lease(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
-    let mut plan = plan.quiet();
-    // A simulated turn takes milliseconds. With a key for each, a member falls behind the load.
-    plan.sizes.slice_keys = 2_048;
-    let mut cluster = Cluster::new(plan, trace);
+    let mut cluster = Cluster::new(plan.quiet(), trace);
     let granted = |cluster: &Cluster| cluster.ledger.model.leases.contains_key(&ABANDONED);
     while !granted(&cluster) {
         cluster.step();

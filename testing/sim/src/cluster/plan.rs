@@ -112,7 +112,9 @@ impl ClusterPlan {
     }
 
     /// Changes the plan to three permanent members without faults.
-    pub fn quiet(self) -> Self {
+    pub fn quiet(mut self) -> Self {
+        // A simulated turn takes milliseconds. With a key for each, a member falls behind the load.
+        self.sizes.slice_keys = 2_048;
         Self {
             members: 3,
             newcomers: 0,

@@ -261,7 +261,9 @@ impl Cluster {
     /// refused that put.
     pub(super) fn check_divergence(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).expect("a member");
-        if let Some(member) = node.member.as_mut().filter(|member| member.has_diverged) {
+        let member = node.member.as_mut().filter(|member| member.has_diverged);
+        // The put may still wait behind a paused command.
+        if let Some(member) = member.filter(|member| !member.state_machine.store().is_paused()) {
             let expected = self.ledger.digest_at(member.state_machine.applied().0);
             let digest = member.state_machine.store().digest();
             member.has_diverged = expected.is_some_and(|expected| expected != digest);
