@@ -69,12 +69,7 @@ fn read_replicas_serve_behind_their_own_service() {
     let node = Node::start(Dns::Uncached);
     let release = Release::install(&node, "--set=readReplicas=2,auth.tls.enabled=true");
     let replicas = "--endpoints=https://quorate-replicas:2379";
-    let ctl = |arguments| {
-        let command = format!("quoratectl {replicas} {arguments}");
-        node.run(&format!(
-            "kubectl exec quorate-0 -- env -u ETCDCTL_ENDPOINTS {command}"
-        ))
-    };
+    let ctl = |arguments| release.ctl(0, &format!("{replicas} {arguments}"));
     ctl("put key value");
     assert!(release.ctl(1, "get key").contains("value"));
     release.upgrade("--reuse-values --set=readReplicas=3");
