@@ -107,11 +107,13 @@ impl Api {
         let left = self.node.leases().lease_left(id).await;
         let left = left.map_err(status::unavailable)?;
         // Checked last: otherwise a key attached in the meantime would be revealed.
-        self.permit(requester, |store, rights| {
-            let lease = store.leases().get(&id).filter(|_| keys);
-            lease.is_none_or(|lease| rights.may_read_lease(lease))
-        })
-        .await?;
+        let permit = || {
+            self.permit(requester, |store, rights| {
+                let lease = store.leases().get(&id).filter(|_| keys);
+                lease.is_none_or(|lease| rights.may_read_lease(lease))
+            })
+        };
+        permit().await?;
         let mut response = LeaseTimeToLiveResponse {
             header: self.latest_header(),
             id,
@@ -123,16 +125,18 @@ impl Api {
             let attached = |store: &Store| {
                 let lease = store.leases().get(&id).filter(|_| keys);
                 // JOB-1: a paused command may have detached some of them.
-                let is_whole = lease.is_none() || !store.is_paused();
+                let is_complete = lease.is_none() || !store.is_paused();
                 let keys = lease.into_iter().flat_map(|lease| &lease.keys);
                 let keys = keys.map(|key| Bytes::copy_from_slice(key));
-                is_whole.then(|| (store.revision(), keys.collect()))
+                is_complete.then(|| (store.revision(), keys.collect()))
             };
             let (revision, keys) = loop {
-                match self.view(attached).await {
-                    Some(attached) => break attached,
-                    None => self.linearize().await?,
+                if let Some(attached) = self.view(attached).await {
+                    break attached;
                 }
+                self.linearize().await?;
+                // The commands after the paused one may have attached keys.
+                permit().await?;
             };
             (response.header, response.keys) = (Some(self.header(revision)), keys);
         }
