@@ -46,11 +46,12 @@ impl Backlog {
         } = &mut *self.lock();
         for entry in applied {
             let location = entry.location.unwrap_or_default();
-            let at = ValueAt::of(location.segment, location.offset, &entry.data);
             if unsynced.remove(&entry.index).is_some() {
                 let position = entry.index.checked_sub(*first);
                 let known = position.and_then(|position| locations.get_mut(position as usize));
-                known.into_iter().for_each(|(_, known)| *known = at);
+                if let Some((_, at)) = known {
+                    (at.segment, at.offset) = (location.segment, location.offset);
+                }
                 continue;
             }
             if entry.index != *first + locations.len() as u64 {
@@ -65,6 +66,7 @@ impl Backlog {
             if entry.location.is_none() {
                 unsynced.insert(entry.index, entry.data.clone());
             }
+            let at = ValueAt::of(location.segment, location.offset, &entry.data);
             locations.push_back((entry.term, at));
         }
     }
