@@ -138,7 +138,6 @@ pub fn key_value(
     version: &KeyVersion,
     values: &dyn Values,
 ) -> Result<Vec<u8>, ValueError> {
-    let mut out = Vec::with_capacity(key_value_bytes(key, version));
     let mut head = KeyValue {
         key: Bytes::copy_from_slice(key),
         ..KeyValue::default()
@@ -149,6 +148,7 @@ pub fn key_value(
     head.create_revision = version.create.to_wire();
     head.mod_revision = version.revision.to_wire();
     head.version = i64::try_from(version.count).unwrap_or(i64::MAX);
+    let mut out = Vec::with_capacity(key_value_bytes(key, version));
     head.encode_raw(&mut out);
     // Field by field, so that the value is copied once.
     if !version.value.is_empty() {
