@@ -10,7 +10,7 @@ use quorate_log::{
     newest_checkpoint, segment_name,
 };
 use quorate_store::{
-    ClusterTime, Command, Cursor, Head, Loader, MemberInfo, Operation, Store, ValueError, Values,
+    ClusterTime, Command, Cursor, Head, Loader, MemberInfo, Store, ValueError, Values,
 };
 
 use crate::Halt;
@@ -280,10 +280,7 @@ impl<D> Opened<D> {
     ///
     /// [`MemberChange::Alone`]: quorate_store::MemberChange::Alone
     pub fn boot_alone(&mut self, settings: Settings) -> Boot {
-        let changes_members = |(entry, _): &(Entry, EntryAt)| {
-            let command = Command::decode(&entry.data);
-            command.is_ok_and(|command| matches!(command.operation, Operation::Member { .. }))
-        };
+        let changes_members = |(entry, _): &(Entry, EntryAt)| Command::changes_members(&entry.data);
         let entries = &mut self.recovered.entries;
         // `boot` then sees only these entries. The next append replaces the others on disk (LOG-2).
         if let Some(change) = entries.iter().position(changes_members) {
