@@ -45,9 +45,14 @@ pub fn with_cluster(
 
 /// Runs one round for each fault on the same cluster, with the default load.
 pub fn survive(setup: Setup, faults: &[Fault]) -> Result<()> {
+    survive_under(setup, faults, Load::default())
+}
+
+/// As [`survive`], with this load.
+pub fn survive_under(setup: Setup, faults: &[Fault], load: Load) -> Result<()> {
     with_cluster(setup, async |cluster, rng| {
         for fault in faults {
-            round(cluster, *fault, Load::default(), rng).await?;
+            round(cluster, *fault, load, rng).await?;
         }
         Ok(())
     })

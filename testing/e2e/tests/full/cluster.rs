@@ -79,12 +79,7 @@ fn eight_replicas_keep_the_promises_of_their_three_voters() -> Result<()> {
         v2_clients: 1,
         ..Load::default()
     };
-    with_cluster(setup, async |cluster, rng| {
-        for fault in faults {
-            chaos::round(cluster, fault, load, rng).await?;
-        }
-        Ok(())
-    })
+    chaos::survive_under(setup, &faults, load)
 }
 
 #[test]
