@@ -12,7 +12,7 @@ use zstd::zstd_safe::{CParameter, MAGICNUMBER};
 const LEVEL: i32 = 1;
 /// 8 MiB: two objects of the usual size.
 const WINDOW_LOG: u32 = 23;
-/// Less is not worth a frame, in bytes.
+/// Shorter content is not compressed, in bytes.
 const MIN_BYTES: usize = 256;
 /// The longest content, in bytes. Its lengths are `u32`.
 const MAX_BYTES: u64 = 1 << 32;

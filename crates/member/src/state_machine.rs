@@ -2,7 +2,7 @@
 //!
 //! A command that deletes many keys is applied in slices, and later entries wait in a queue.
 //!
-//! APPLY-1: a change of the members never waits in that queue. Raft would go on with a
+//! APPLY-1: a change of the members never waits in that queue. Raft would continue with a
 //!     configuration that is several committed changes old (RAFT-4).
 
 use std::collections::{BTreeMap, VecDeque};

@@ -46,7 +46,7 @@ impl Store {
     ) -> Result<Outcome, ValueError> {
         match self.apply_slice(command, position, values, &mut { usize::MAX })? {
             Sliced::Done(outcome) => Ok(outcome),
-            Sliced::Paused(_) => unreachable!("no command has so many keys"),
+            Sliced::Paused(_) => unreachable!("the budget is unlimited"),
         }
     }
 

@@ -64,7 +64,7 @@ pub struct ValueAt {
 }
 
 impl ValueAt {
-    /// Whether this stands for a [`Value::Unsynced`] in a row, and so cannot be read from the log.
+    /// Whether this is the placeholder for a [`Value::Unsynced`] in a row. The log cannot read it.
     pub fn is_unsynced(&self) -> bool {
         self.segment == LogPosition::UNSYNCED
     }

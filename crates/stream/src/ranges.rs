@@ -94,7 +94,7 @@ fn insert<T>(link: &mut Link<T>, mut new: Box<RangeNode<T>>) {
     match link {
         // RANGES-2: descend while the nodes have greater weights.
         Some(node) if node.weight >= new.weight => {
-            // RANGES-3, without a look at the other subtree.
+            // RANGES-3, without reading the other subtree.
             if new.range.end() > node.reach.end() {
                 node.reach = new.range.clone();
             }

@@ -31,7 +31,7 @@ pub fn mark_outdated(disk: &impl Disk, store: &Store) -> Result<(), LogError> {
 }
 
 /// Marks the directory of a removed member that has `--join`. After a restart, it would otherwise
-/// pass for a survivor, whose stale state is served, and may be recovered.
+/// be treated as a survivor, whose stale state is served, and may be recovered.
 ///
 /// # Errors
 /// Those of the disk.

@@ -142,7 +142,7 @@ pub fn consider(
             size.saturating_add(1)
         ),
         Err(Refusal::MemberExists) => format!(
-            "a member that is no replica has the name {name}. Choose another --name, or run \
+            "a member that is not a replica has the name {name}. Choose another --name, or run \
              `quoratectl member remove` for that member"
         ),
         Err(refusal) => refusal.to_string(),

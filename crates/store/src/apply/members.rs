@@ -18,7 +18,7 @@ impl Store {
     ///
     /// # Errors
     /// [`Refusal::NoClusterSize`], [`Refusal::NameRemoved`], [`Refusal::ClusterFull`];
-    /// [`Refusal::MemberExists`] if a replica has the name of a member that is none.
+    /// [`Refusal::MemberExists`] if a replica has the name of a member with another role.
     pub fn check_join(&self, name: &str, is_replica: bool) -> Result<Option<u64>, Refusal> {
         let size = self.size.as_ref().ok_or(Refusal::NoClusterSize)?;
         let namesake = self.members.values().find(|member| member.name == name);
