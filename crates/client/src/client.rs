@@ -307,10 +307,9 @@ impl Client {
         if let Some(connection) = &*self.connection.borrow() {
             return Ok(connection.clone());
         }
+        let (mut errors, mut is_running) = (Vec::new(), false);
         loop {
-            let mut errors = Vec::new();
-            let mut is_running = false;
-            for _ in &self.settings.endpoints {
+            for position in 0..self.settings.endpoints.len() {
                 let endpoint = &self.settings.endpoints[self.current.get()];
                 let dial_deadline = deadline.min(Instant::now() + self.settings.dial_timeout);
                 let connected = timeout_at(dial_deadline, self.connect(endpoint)).await;
@@ -339,7 +338,13 @@ impl Client {
                         is_running |=
                             reason.is_some() || error.kind() == io::ErrorKind::InvalidData;
                         let reason = reason.unwrap_or_else(|| error.to_string());
-                        errors.push(format!("{endpoint} ({reason})"));
+                        let error = format!("{endpoint} ({reason})");
+                        match errors.get_mut(position) {
+                            None => errors.push(error),
+                            // An attempt that the deadline has cut short has learned less.
+                            Some(_) if Instant::now() >= deadline => {}
+                            Some(earlier) => *earlier = error,
+                        }
                     }
                 }
                 self.disconnect();
