@@ -53,7 +53,7 @@ use self::hello::proof;
 pub use self::hello::{Hello, MISMATCH, PROTOCOL, PeerRefusal};
 pub use self::ids::{cluster_id, member_id, restored_cluster_id};
 pub use self::lineage::Lineage;
-pub use self::outdated::{OUTDATED_MARKER, is_outdated, mark_outdated, mark_removed};
+pub use self::outdated::{OUTDATED_MARKER, is_outdated, mark_outdated};
 pub use self::startup::Startup;
 use crate::clocks::{Monotonic, Now};
 use crate::consensus::Consensus;
@@ -139,6 +139,8 @@ pub struct Handshake {
     alive: BTreeMap<u64, Monotonic>,
     /// A peer has reported that the cluster has removed this member.
     is_removed: bool,
+    /// A peer has reported that it knows newer data of this directory.
+    is_outdated: bool,
     /// See [`Hello::is_duplex`].
     is_duplex: bool,
     /// Where peers were last seen. Without a quorum, the state cannot record new addresses.
@@ -166,6 +168,7 @@ impl Handshake {
             duplicates: BTreeMap::new(),
             alive: BTreeMap::new(),
             is_removed: false,
+            is_outdated: false,
             is_duplex: false,
             addresses: BTreeMap::new(),
         }
@@ -249,6 +252,21 @@ impl Handshake {
     /// Whether the cluster has removed this member, as far as it knows.
     pub fn is_removed(&self, store: &Store) -> bool {
         self.is_removed || store.removed().contains(&self.member)
+    }
+
+    /// Whether a member that its cluster has refused must call [`mark_outdated`].
+    pub fn is_refused_for_good(&self, store: &Store) -> bool {
+        if self.is_removed(store) {
+            // With `--join`, it would be treated as a survivor after a restart, whose stale state
+            // is served and may be recovered. Without, voters that do not know of its removal yet
+            // may need its vote.
+            return self.is_duplex;
+        }
+        // A directory that neither side records may be a restored one, which a cluster has refused
+        // that the operator is about to stop.
+        let own = store.members().get(&self.member);
+        let is_recorded = own.is_some_and(|own| own.storage.directory == self.storage.directory);
+        (is_recorded || self.is_outdated) && !planted!(ForgetsRefusal)
     }
 
     /// Begins an attempt to connect to `peer`.
@@ -410,7 +428,7 @@ impl Handshake {
     ) -> Reaction {
         let reaction = match status {
             _ if !dial.is_trusted => Reaction::Retry,
-            PeerRefusal::OUTDATED => dial.if_outdated,
+            PeerRefusal::OTHER_DIRECTORY | PeerRefusal::OUTDATED => dial.if_outdated,
             PeerRefusal::REMOVED => dial.if_removed,
             // etcd responds so, too. A new member would wait for it, and serve an empty store.
             PeerRefusal::UNKNOWN if has_never_had_leader(view.consensus) => Reaction::ProbeEtcd,
@@ -421,7 +439,10 @@ impl Handshake {
             (Reaction::ProbeLeader | Reaction::ProbeEtcd, Some(false)) => Reaction::Retry,
             (reaction, _) => reaction,
         };
-        self.is_removed |= reaction == Reaction::Stop && status == PeerRefusal::REMOVED;
+        if reaction == Reaction::Stop {
+            self.is_removed |= status == PeerRefusal::REMOVED;
+            self.is_outdated |= status == PeerRefusal::OUTDATED;
+        }
         reaction
     }
 

@@ -11,7 +11,7 @@ use std::time::Instant;
 use quorate_backup::Backlog;
 use quorate_log::{Disk as _, Identity, LogError};
 use quorate_member::handshake::{
-    Force, ForceFlag, Handshake, OUTDATED_MARKER, Startup, is_outdated, mark_outdated, mark_removed,
+    Force, ForceFlag, Handshake, OUTDATED_MARKER, Startup, is_outdated, mark_outdated,
 };
 use quorate_member::{Member, Opened, Settings, Sizes, StateLimits, Upkeep};
 use quorate_store::{Alarm, AlarmBy, AlarmKind, Requester};
@@ -329,16 +329,13 @@ impl Running {
         if let Some(backup) = self.backup {
             backup.stop().await;
         }
-        let (members, state) = (self.node.members(), self.node.state());
+        let (state, admission) = (self.node.state(), &self.node.peers().admission);
         let disk = state.segments.disk();
-        let has_join = !self.node.config().join_urls.is_empty();
-        let marked = match (members.is_expelled(), members.is_removed().await) {
-            (true, false) => state.view(|it| mark_outdated(disk, it.store())).await,
-            (true, true) if has_join => mark_removed(disk),
-            // Voters that do not know of its removal yet may need its vote.
-            (true, true) | (false, _) => Ok(()),
-        };
-        if let Err(error) = marked {
+        let is_final = state.view(|it| admission.handshake().is_refused_for_good(it.store()));
+        if self.node.members().is_expelled()
+            && is_final.await
+            && let Err(error) = mark_outdated(disk)
+        {
             tracing::error!(%error, "could not mark the data directory as outdated: do not start it again");
         }
         disk.note_if_moved();

@@ -105,8 +105,11 @@ pub enum PeerRefusal {
 impl PeerRefusal {
     /// The HTTP status for a caller that is not known. etcd responds with it to every hello.
     pub const UNKNOWN: u16 = 404;
-    /// The HTTP status for a caller whose directory has lost data.
-    pub const OUTDATED: u16 = 409;
+    /// The HTTP status for a caller whose directory is not the recorded one. Version 0.1.0 also
+    /// sends it in place of [`Self::OUTDATED`].
+    pub const OTHER_DIRECTORY: u16 = 409;
+    /// The HTTP status for a caller whose directory is a copy of the recorded one.
+    pub const OUTDATED: u16 = 424;
     /// The HTTP status for a caller that was removed.
     pub const REMOVED: u16 = 410;
 
@@ -118,10 +121,8 @@ impl PeerRefusal {
             Self::Duplicate => 423,
             Self::Unknown { .. } => Self::UNKNOWN,
             Self::Removed { .. } => Self::REMOVED,
-            Self::OtherDirectory
-            | Self::Outdated
-            | Self::RunningCopy
-            | Self::LogTruncated { .. } => Self::OUTDATED,
+            Self::OtherDirectory => Self::OTHER_DIRECTORY,
+            Self::Outdated | Self::RunningCopy | Self::LogTruncated { .. } => Self::OUTDATED,
         }
     }
 }

@@ -387,8 +387,7 @@ fn delete_at_the_compacted_revision_survives_every_copy() {
 #[test]
 fn a_refused_copy_stays_refused_when_it_is_restarted() {
     let [_first, _second, mut third] = quorate_testkit::cluster(&[]);
-    // The copy must know that its directory is recorded. Only a later entry stores that commit.
-    third.put("key", "before the copy");
+    // The copy may not know that its directory is recorded: only a later entry stores that commit.
     third.stop();
     let (data, copy) = (third.data_dir(), third.path("copy"));
     quorate_testkit::run(

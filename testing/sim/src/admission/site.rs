@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_log::{Config, Identity};
 use quorate_member::admission::QueueLimits;
 use quorate_member::handshake::{
-    Handshake, PeerUrls, Startup, cluster_id, is_outdated, mark_outdated, mark_removed,
+    Handshake, PeerUrls, Startup, cluster_id, is_outdated, mark_outdated,
 };
 use quorate_member::join::Joiner;
 use quorate_member::{Committed, StateMachine, has_no_state};
@@ -203,15 +203,11 @@ impl Site {
             host.fate != Fate::Runs || self.deployment.removed.contains(&host.identity().member),
             "HANDSHAKE-2, ADMISSION-1: host {index} stopped by itself: {reason}"
         );
-        if host
-            .process
-            .as_ref()
-            .is_some_and(|process| !process.handshake.is_removed(host.store()))
+        if let Some(process) = &host.process
+            && process.handshake.is_refused_for_good(host.store())
         {
             // The disk may be full.
-            let _ = mark_outdated(&host.node.disk, host.store());
-        } else if host.process.is_some() && host.server.is_some() {
-            let _ = mark_removed(&host.node.disk);
+            let _ = mark_outdated(&host.node.disk);
         }
         self.note(format_args!("host {index} stops: {reason}"));
         self.kill(index, NEVER);
