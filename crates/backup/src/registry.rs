@@ -16,6 +16,7 @@
 
 use quorate_planted::planted;
 
+use crate::catalog::Point;
 use crate::error::BackupError;
 use crate::generation::{Generation, REGISTRY};
 use crate::object::{Request, Response, name};
@@ -155,14 +156,7 @@ impl Repository {
         if let Some(own) = registrations.iter().rfind(|it| it.cluster_id == cluster_id) {
             return Ok(own.founding.generation);
         }
-        let is_successor = match registrations.last() {
-            Some(last) => last.cluster_id == old_id,
-            None => {
-                let stored = self.0.execute(Request::Get(owner::NAME.into()))?.object();
-                stored.is_none_or(|stored| owner::may_be_cluster(&stored, old_id))
-            }
-        };
-        match is_successor {
+        match self.is_last_cluster(&registrations, old_id)? {
             // It continues the revisions of a cluster that the location already knows.
             true => self.register_as(next, cluster_id, 0),
             false => Err(BackupError::OtherCluster),
@@ -192,6 +186,33 @@ impl Repository {
             }
         }
         self.register_as(next, cluster_id, revision)
+    }
+
+    /// The last moment that the cluster has uploaded, if it is the last cluster of this location,
+    /// and that moment can be restored.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub fn end_of_cluster(&self, cluster_id: u64) -> Result<Option<Point>, BackupError> {
+        let (registrations, next) = self.registrations()?;
+        if !self.is_last_cluster(&registrations, cluster_id)? {
+            return Ok(None);
+        }
+        let tail = self.generation(Generation(next.0 - 1)).tail()?;
+        Ok(tail.periods().pop().map(|(_, end)| end))
+    }
+
+    /// True also for a location that no cluster has used.
+    fn is_last_cluster(
+        &self,
+        registrations: &[Registration],
+        cluster_id: u64,
+    ) -> Result<bool, BackupError> {
+        if let Some(last) = registrations.last() {
+            return Ok(last.cluster_id == cluster_id);
+        }
+        let stored = self.0.execute(Request::Get(owner::NAME.into()))?.object();
+        Ok(stored.is_none_or(|stored| owner::may_be_cluster(&stored, cluster_id)))
     }
 
     fn register_as(

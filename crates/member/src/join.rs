@@ -33,7 +33,7 @@
 //! JOIN-6: founders restore a backup only if that was allowed, and no cluster writes to it.
 //! JOIN-7: while a quorum of disks survives, the cluster returns to its size without an operator.
 //! JOIN-8: of the survivors that respond, exactly one may be recovered. It has the newest log.
-//!     None may beside a leader.
+//!     None may beside a leader, or beside a backup with newer writes.
 //!
 //! `consensus::membership` shrinks a cluster, and `consensus::stop` delays a stop. Source:
 //! docs/decisions/016-join.md.
@@ -50,7 +50,7 @@ pub use self::joiner::{Backup, BackupPolicy, Directory, JoinSettings, Joiner, Pr
 pub use self::member::{consider, is_searching, member_status, note_status};
 pub use self::messages::{Application, ServerStatus, Standing, Verdict};
 pub use self::reason::WaitReason;
-pub use self::recovery::{RECOVERY_ADVICE, RecoveryRefusal, check_recovery};
+pub use self::recovery::{RECOVERY_ADVICE, RecoveryRefusal, check_backup, check_recovery};
 
 /// The largest size of a cluster. Each further voter slows down writes.
 pub const MAX_CLUSTER_SIZE: u32 = 15;

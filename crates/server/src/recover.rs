@@ -13,8 +13,9 @@ use quorate_log::Identity;
 use quorate_node::data_dir;
 use quorate_node::disk::{DirLock, FsDisk};
 
-/// Contains the id of the cluster, in hex.
+/// Contains the id of the cluster, in hex, and perhaps [`IGNORE_BACKUP`].
 pub(crate) const REQUEST: &str = "recover";
+pub(crate) const IGNORE_BACKUP: &str = " ignore-backup";
 /// The request, after a server has taken it. It stays until there is a result, also across a crash.
 pub(crate) const ACCEPTED: &str = "recover.accepted";
 pub(crate) const RESULT: &str = "recover.result";
@@ -27,7 +28,7 @@ const ACCEPT_TIMEOUT: Duration = Duration::from_secs(15);
 const RESTART_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Runs the command, and returns the text for the operator.
-pub(crate) fn request(path: &Path) -> Result<String, String> {
+pub(crate) fn request(path: &Path, ignores_backup: bool) -> Result<String, String> {
     data_dir::check(path)
         .map_err(|error| format!("{error}: run this beside a member that has data"))?;
     let disk = FsDisk::open(path).map_err(|error| error.to_string())?;
@@ -37,12 +38,17 @@ pub(crate) fn request(path: &Path) -> Result<String, String> {
             path.display()
         ));
     }
+    // It would take the result of the first command, and then act on the recovered cluster.
+    if path.join(ACCEPTED).exists() {
+        return Err("a recovery is in progress: see the server's log".to_owned());
+    }
     let _ = fs::remove_file(path.join(RESULT));
     let identity = Identity::load(&disk).map_err(|error| error.to_string())?;
-    let cluster_id = format!("{:x}", identity.map_or(0, |identity| identity.cluster));
+    let cluster_id = identity.map_or(0, |identity| identity.cluster);
+    let option = if ignores_backup { IGNORE_BACKUP } else { "" };
     // Not `replace_file`: the server may run as another user, and must be able to read it.
     let unfinished = path.join(REQUEST).with_extension("tmp");
-    fs::write(&unfinished, cluster_id)
+    fs::write(&unfinished, format!("{cluster_id:x}{option}"))
         .and_then(|()| fs::set_permissions(&unfinished, fs::Permissions::from_mode(0o644)))
         .and_then(|()| fs::rename(unfinished, path.join(REQUEST)))
         .map_err(|error| format!("{}: {error}", path.display()))?;

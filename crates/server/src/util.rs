@@ -50,9 +50,11 @@ fn execute(command: &UtilCommand) -> Done {
                 .map_err(Into::into)
                 .and_then(|database| restore(file, target, &database, None))
         }
-        UtilCommand::Recover { data_dir } => {
-            crate::recover::request(data_dir).map_or_else(|error| Err(error.into()), print)
-        }
+        UtilCommand::Recover {
+            data_dir,
+            ignore_backup,
+        } => crate::recover::request(data_dir, *ignore_backup)
+            .map_or_else(|error| Err(error.into()), print),
         UtilCommand::Import(command) => import(command),
         UtilCommand::Export { data_dir, file } => export(data_dir, file),
         UtilCommand::Certificates {

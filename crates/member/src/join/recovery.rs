@@ -30,6 +30,33 @@ pub enum RecoveryRefusal {
          members are lost, run `quorate util recover` beside {0}"
     )]
     NewerLog(String),
+    #[error(
+        "the backup has revision {backup}, and this member only {own}. To keep those writes, stop \
+         this server, move its data directory away, and restore the backup. To give them up, add \
+         --ignore-backup"
+    )]
+    NewerBackup { backup: u64, own: u64 },
+    #[error(
+        "the backup may be newer than this member, and cannot be read: {0}. To recover anyway, add \
+         --ignore-backup"
+    )]
+    UnreadableBackup(String),
+}
+
+/// JOIN-8. Compares the last log index and the revision of this member with those of its cluster's
+/// backup. Entries that changed no key are no reason to restore.
+///
+/// # Errors
+/// [`RecoveryRefusal::NewerBackup`].
+pub fn check_backup(
+    (own_index, own): (u64, u64),
+    (backup_index, backup): (u64, u64),
+) -> Result<(), RecoveryRefusal> {
+    // The member's log may have entries that it has not applied yet.
+    match backup_index > own_index && backup > own {
+        true => Err(RecoveryRefusal::NewerBackup { backup, own }),
+        false => Ok(()),
+    }
 }
 
 /// JOIN-8. `others` are the responses of one round, and `other_secret` is the URL of a server that

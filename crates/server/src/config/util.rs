@@ -32,11 +32,14 @@ pub enum UtilCommand {
     ///
     /// Run it beside the running server, which must have --join. The server restarts as a new
     /// cluster of one, and empty servers join it. Writes that only the other members had are lost.
-    /// It is refused if the other members have a leader.
+    /// It is refused if the other members have a leader, or if one of them or the backup is newer.
     Recover {
         /// The data directory of the server.
         #[arg(long, env = "ETCD_DATA_DIR")]
         data_dir: PathBuf,
+        /// Recover even if the backup has newer writes, or cannot be read.
+        #[arg(long)]
+        ignore_backup: bool,
     },
     /// Inspect or restore a snapshot, as saved by `etcdctl snapshot save`.
     #[command(subcommand)]

@@ -5,7 +5,7 @@ use std::fs;
 use std::time::Duration;
 
 use quorate_member::handshake::ForceFlag;
-use quorate_member::join::{RecoveryRefusal, check_recovery};
+use quorate_member::join::{RecoveryRefusal, Standing, check_backup, check_recovery};
 use quorate_net::tls::SECRETS_DIFFER;
 use quorate_node::Node;
 use quorate_node::disk::FsDisk;
@@ -13,11 +13,13 @@ use quorate_node::disk::FsDisk;
 use super::probe::Round;
 use super::wait::blocking;
 use crate::config::Config;
-use crate::recover::{ACCEPTED, DONE, REQUEST, RESULT};
+use crate::recover::{ACCEPTED, DONE, IGNORE_BACKUP, REQUEST, RESULT};
 use crate::restore;
 
 /// How often a member looks for a request.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Timeout for reading the backup's list. The command withdraws its request after 15 s.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Waits for a request that may act, and accepts it.
 pub(crate) async fn requested(config: &Config, node: &Node) {
@@ -28,13 +30,17 @@ pub(crate) async fn requested(config: &Config, node: &Node) {
         tokio::time::sleep(POLL_INTERVAL).await;
         // Not on this thread, which runs Raft: the disk may stall.
         let request = path.join(REQUEST);
-        if !tokio::task::spawn_blocking(move || request.exists())
-            .await
-            .unwrap_or(false)
-        {
+        let Ok(Ok(request)) = tokio::task::spawn_blocking(|| fs::read_to_string(request)).await
+        else {
             continue;
-        }
-        let reason = match check(node).await {
+        };
+        let (peers, backup) = tokio::join!(check(node), async {
+            match request.ends_with(IGNORE_BACKUP) {
+                true => Ok(()),
+                false => compare_with_backup(node).await,
+            }
+        });
+        let reason = match peers.and(backup) {
             Ok(()) if config.member.force_new_cluster => {
                 "restart this server without --force-new-cluster first".to_owned()
             }
@@ -65,6 +71,23 @@ pub(super) async fn check(node: &Node) -> Result<(), RecoveryRefusal> {
     check_recovery(&own, &others, other_secret.map(|(url, _)| &url[..]))
 }
 
+async fn compare_with_backup(node: &Node) -> Result<(), RecoveryRefusal> {
+    let own = node.members().server_status(None).await.standing;
+    let (Some(backup), Standing::Member { log_end, .. }) = (node.config().backup.clone(), own)
+    else {
+        return Ok(());
+    };
+    let cluster_id = node.cluster_id();
+    let end = blocking(move || backup.location.open()?.end_of_cluster(cluster_id));
+    let end = match tokio::time::timeout(BACKUP_TIMEOUT, end).await {
+        Ok(end) => end.map_err(|error| error.to_string()),
+        Err(_) => Err("its store does not respond".to_owned()),
+    };
+    let own = (log_end.1, node.reader().revision().get());
+    let end = end.map_err(RecoveryRefusal::UnreadableBackup)?;
+    end.map_or(Ok(()), |end| check_backup(own, (end.index, end.revision)))
+}
+
 /// Fails if the command has withdrawn its request.
 fn accept(config: &Config) -> Result<(), Box<dyn Error>> {
     let path = &config.member.data_dir;
@@ -85,7 +108,8 @@ pub(crate) async fn succeed(config: &Config, cluster_id: u64) {
     );
     if let Some(backup) = config.member.backup.clone() {
         let request = fs::read_to_string(config.member.data_dir.join(ACCEPTED));
-        let old_id = u64::from_str_radix(&request.unwrap_or_default(), 16).unwrap_or_default();
+        let request = request.unwrap_or_default();
+        let old_id = u64::from_str_radix(request.trim_end_matches(IGNORE_BACKUP), 16).unwrap_or(0);
         let begin = move || restore::begin_generation(&backup.location, old_id, cluster_id);
         let begun = blocking(begin).await;
         if let Err(error) = begun {

@@ -73,6 +73,16 @@ fn wait_for_reason(server: &Member, reason: &str) {
     wait_until("the reason in the log", || server.log().contains(reason));
 }
 
+#[track_caller]
+fn wait_for_backup(location: &Path, revision: i64) {
+    wait_until("a backup of the revision", || {
+        let list = run(program("quorate")
+            .args(["restore", "--list", "--from"])
+            .arg(location));
+        list.code == Some(0) && list.text.contains(&format!("to revision {revision}"))
+    });
+}
+
 fn wipe(server: &mut Member) {
     server.kill();
     fs::remove_dir_all(server.data_dir()).expect("a data directory");
@@ -222,6 +232,31 @@ fn a_recovery_is_refused_beside_a_newer_log_or_another_secret() {
     assert!(refusal.contains("q-1 has a newer log"), "{refusal}");
     recover(&servers[1]).success();
     assert_eq!(servers[1].get("key").as_deref(), Some("newer"));
+}
+
+/// JOIN-8.
+#[test]
+fn a_recovery_is_refused_beside_a_newer_backup_unless_it_is_ignored() {
+    let location = tempfile::tempdir().unwrap();
+    let backup_to = format!("--backup-to={}", location.path().display());
+    let mut servers = form::<3>(&["--election-timeout=500", &backup_to]);
+    assert!(servers[0].get("key").is_some());
+    servers[0].stop();
+    servers[1].put("key", "newer");
+    wait_for_backup(location.path(), servers[1].revision());
+    servers[1..].iter_mut().for_each(wipe);
+    servers[0].restart();
+    servers[0]
+        .process()
+        .wait_for_log("opened the data directory");
+    let refusal = recover(&servers[0]).failure();
+    assert!(refusal.contains("the backup has revision 3"), "{refusal}");
+    run(program("quorate")
+        .args(["util", "recover", "--ignore-backup", "--data-dir"])
+        .arg(servers[0].data_dir()))
+    .success();
+    servers[0].wait_ready();
+    assert_eq!(servers[0].get("key").as_deref(), Some("value"));
 }
 
 /// HANDSHAKE-3.
@@ -406,12 +441,7 @@ fn empty_servers_beside_a_backup_wait_unless_they_may_restore_it() {
     let location = tempfile::tempdir().unwrap();
     let mut servers = form::<3>(&[&format!("--backup-to={}", location.path().display())]);
     let revision = servers[0].revision();
-    wait_until("a backup of the key", || {
-        let list = run(program("quorate")
-            .args(["restore", "--list", "--from"])
-            .arg(location.path()));
-        list.code == Some(0) && list.text.contains(&format!("to revision {revision}"))
-    });
+    wait_for_backup(location.path(), revision);
     servers.iter_mut().for_each(wipe);
     let unmounted = servers[0].path("unmounted");
     fs::rename(location.path(), &unmounted).unwrap();
