@@ -16,7 +16,7 @@ use crate::disk::{Disk, DiskErrorKind, read_file, replace_file};
 use crate::error::{Corrupt, FORMAT_VERSION, LogError};
 use crate::journal::Config;
 use crate::position::SEGMENT_HEAD;
-use crate::reserve::{prepare_segment, with_reserve};
+use crate::reserve::{Batches, prepare_segment, with_reserve};
 use crate::segment::{list_segments, segment_name};
 use crate::window::Window;
 
@@ -82,7 +82,13 @@ impl Identity {
             incarnation: 1,
         };
         // IDENTITY-1: after a crash between these steps, `load` accepts the empty segment.
-        prepare_segment(disk, identity.directory, 1, config.segment_bytes)?;
+        prepare_segment(
+            disk,
+            identity.directory,
+            1,
+            config.segment_bytes,
+            Batches::Small,
+        )?;
         replace_file(disk, NAME, &identity.encode())?;
         Ok(identity)
     }

@@ -27,12 +27,14 @@ use crate::record::{
     encode_hard_state, encode_moved, encode_sealed,
 };
 use crate::replay::{Committed, Recovered, Replayed, replay};
-use crate::reserve::prepare_segment;
+use crate::reserve::{Batches, prepare_segment};
 use crate::salvage::salvage;
 use crate::segment::{check_segment, list_segments, longest_batch, seal_bytes, segment_name};
 
 /// A batch is written before it exceeds this size, unless a single record is longer. In bytes.
 const BATCH_TARGET: usize = 4 << 20;
+/// The mean size from which batches are [`Batches::Large`], in bytes.
+const LARGE_BATCH: usize = 256 << 10;
 const ZEROS_PER_WRITE: u32 = 1 << 20;
 
 /// Layout of a journal.
@@ -80,6 +82,8 @@ pub struct Journal<D> {
     batch: Vec<u8>,
     /// Whether the last batch on disk has no records, or only seals its segment.
     last_empty: bool,
+    /// A moving average over about the last eight batches, in bytes.
+    mean_batch: usize,
     /// Whether the next segment is ready for use.
     next_prepared: bool,
     poisoned: bool,
@@ -177,6 +181,7 @@ impl<D: Disk> Journal<D> {
             commit: recovered.hard.commit,
             batch: vec![0; BATCH_HEAD],
             last_empty: replayed.last_empty,
+            mean_batch: 0,
             next_prepared,
             poisoned: false,
             points: replayed.points,
@@ -343,6 +348,14 @@ impl<D: Disk> Journal<D> {
             .then_some(self.link.at.segment + 1)
     }
 
+    /// The size of the recent batches, for [`prepare_segment`].
+    pub fn batches(&self) -> Batches {
+        match self.mean_batch >= LARGE_BATCH {
+            true => Batches::Large,
+            false => Batches::Small,
+        }
+    }
+
     /// Notes that segment `number` was prepared, with the length in [`Journal::config`].
     pub fn set_prepared(&mut self, number: u32) {
         let next = self.link.at.segment + 1;
@@ -493,7 +506,8 @@ impl<D: Disk> Journal<D> {
         // Normally another thread has prepared it. The seal must not refer to a missing segment.
         if !self.next_prepared {
             self.poisoned = true;
-            prepare_segment(&self.disk, self.directory, next, self.config.segment_bytes)
+            let (bytes, batches) = (self.config.segment_bytes, self.batches());
+            prepare_segment(&self.disk, self.directory, next, bytes, batches)
                 .map_err(LogError::of_reserve)?;
             self.poisoned = false;
         }
@@ -534,6 +548,7 @@ impl<D: Disk> Journal<D> {
         self.link.advance(self.batch.len(), crc);
         self.durable = self.buffered;
         self.last_empty = empty;
+        self.mean_batch = (self.mean_batch * 7 + self.batch.len()) / 8;
         self.batch.truncate(BATCH_HEAD);
         // Release the memory of an unusually long record.
         self.batch.shrink_to(BATCH_TARGET);

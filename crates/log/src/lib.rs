@@ -151,6 +151,6 @@ pub use position::{EntryAt, Position};
 pub use read_checkpoint::{CheckpointReader, NewestCheckpoint, newest_checkpoint};
 pub use record::{CopiedValue, Entry, EntryKind, HardState, MAX_NUMBER};
 pub use replay::{CopyLocation, Recovered, Torn};
-pub use reserve::{RESERVE_SEGMENTS, Reserve, ReserveState, prepare_segment};
+pub use reserve::{Batches, RESERVE_SEGMENTS, Reserve, ReserveState, prepare_segment};
 pub use segment::{segment_name, segment_number};
 pub use verify::{CheckpointReport, Report, SegmentReport, verify};

@@ -49,6 +49,18 @@ pub struct ReserveState {
     pub is_low_on_space: bool,
 }
 
+/// The expected size of the batches in a new segment.
+///
+/// The first write to a block also updates the file's metadata, which makes a small sync twice as
+/// slow. Writing zeros in advance avoids that, but halves the disk's rate for large batches.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Batches {
+    /// Zeros are written to all blocks.
+    Small,
+    /// A new file is only allocated.
+    Large,
+}
+
 impl<D: Disk> Reserve<D> {
     /// `checkpoint_bytes` is the maximum length of a checkpoint; `is_low_on_space` says whether the
     /// disk was low on space when the member stopped. Nothing is reserved until [`Self::fill`].
@@ -90,7 +102,7 @@ impl<D: Disk> Reserve<D> {
     ///
     /// # Errors
     /// Those of the disk; [`DiskErrorKind::Full`] if the reserve is used up.
-    pub fn prepare(&mut self, number: u32) -> Result<(), DiskError> {
+    pub fn prepare(&mut self, number: u32, batches: Batches) -> Result<(), DiskError> {
         // While the disk is low on space, all spares are used first, and free space is left for a
         // checkpoint.
         let min_spares = if self.is_low_on_space {
@@ -99,7 +111,14 @@ impl<D: Disk> Reserve<D> {
             RESERVE_SEGMENTS
         };
         let (disk, directory) = (&self.disk, self.directory);
-        let prepared = prepare(disk, directory, number, self.segment_bytes, min_spares);
+        let prepared = prepare(
+            disk,
+            directory,
+            number,
+            self.segment_bytes,
+            batches,
+            min_spares,
+        );
         // The flag is only set here. `fill` clears it once there is space again.
         self.is_low_on_space |= match &prepared {
             Ok(had_room) => !had_room,
@@ -207,8 +226,16 @@ pub fn prepare_segment<D: Disk>(
     directory: DirectoryId,
     number: u32,
     segment_bytes: u32,
+    batches: Batches,
 ) -> Result<bool, DiskError> {
-    prepare(disk, directory, number, segment_bytes, RESERVE_SEGMENTS)
+    prepare(
+        disk,
+        directory,
+        number,
+        segment_bytes,
+        batches,
+        RESERVE_SEGMENTS,
+    )
 }
 
 /// As [`prepare_segment`], but allocates no space while there are more than `min_spares` spares.
@@ -217,6 +244,7 @@ fn prepare<D: Disk>(
     directory: DirectoryId,
     number: u32,
     segment_bytes: u32,
+    batches: Batches,
     min_spares: usize,
 ) -> Result<bool, DiskError> {
     let mut spare_files = spares(disk, segment_bytes)?;
@@ -224,6 +252,7 @@ fn prepare<D: Disk>(
     let extra = (spare_files.len() > min_spares)
         .then(|| spare_files.pop())
         .flatten();
+    let is_recycled = extra.is_some();
     let (spare, had_room) = match extra {
         Some(spare) => (spare, true),
         None => match add_spare(disk, segment_bytes) {
@@ -238,7 +267,9 @@ fn prepare<D: Disk>(
         },
     };
     // The file gets a segment's name only when it is complete and durable (LOG-4).
-    fill_segment(disk, &spare, directory, number, segment_bytes)?;
+    // Any spare that was not created just now may have old batches.
+    let writes_zeros = batches == Batches::Small || is_recycled || !had_room;
+    fill_segment(disk, &spare, directory, number, segment_bytes, writes_zeros)?;
     disk.rename(&spare, &segment_name(number))?;
     disk.sync_dir()?;
     Ok(had_room)
@@ -315,5 +346,25 @@ fn checkpoint_bytes<D: Disk>(disk: &D) -> Result<u64, DiskError> {
     match disk.len(CHECKPOINT_SPARE) {
         Err(error) if error.kind == DiskErrorKind::NotFound => Ok(0),
         other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::memory::MemoryDisk;
+    use crate::position::SEGMENT_HEAD;
+
+    #[test]
+    fn a_recycled_file_loses_its_old_batches_also_before_large_ones() {
+        let disk = MemoryDisk::default();
+        for name in ["1.spare", "2.spare"] {
+            disk.put(name, &[7; 1024]);
+        }
+        prepare_segment(&disk, DirectoryId([1; 16]), 5, 1024, Batches::Large).unwrap();
+        assert!(disk.len("2.spare").is_err(), "it was not recycled");
+        let mut content = [1; 1024];
+        disk.read_at(&segment_name(5), 0, &mut content).unwrap();
+        assert!(content[SEGMENT_HEAD as usize..].iter().all(|it| *it == 0));
     }
 }

@@ -59,7 +59,8 @@ pub(crate) fn list_segments<D: Disk>(disk: &D) -> Result<Vec<u32>, DiskError> {
     Ok(numbers)
 }
 
-/// Overwrites the file `name` with the empty segment `number`: zeros and a header, durable.
+/// Makes the file `name` the empty segment `number`: zeros and a header, durable. Without
+/// `writes_zeros`, the file must be newly allocated.
 ///
 /// # Errors
 /// Those of the disk.
@@ -69,6 +70,7 @@ pub(crate) fn fill_segment<D: Disk>(
     directory: DirectoryId,
     number: u32,
     segment_bytes: u32,
+    writes_zeros: bool,
 ) -> Result<(), DiskError> {
     assert!(number > 0, "a segment 0 would not be listed");
     assert!(
@@ -79,7 +81,7 @@ pub(crate) fn fill_segment<D: Disk>(
     // Writing all blocks now also means that later syncs need not update the file's metadata.
     let mut zeros = vec![0; ZEROS.min(segment_bytes) as usize];
     let mut offset = 0;
-    while offset < segment_bytes && !planted!(AcceptsOldBatches) {
+    while writes_zeros && offset < segment_bytes && !planted!(AcceptsOldBatches) {
         let count = zeros.len().min((segment_bytes - offset) as usize);
         disk.write_at(name, u64::from(offset), &zeros[..count])?;
         offset += u32::try_from(count).expect("no longer than the segment");

@@ -7,7 +7,8 @@
 use std::sync::mpsc::Sender;
 
 use quorate_log::{
-    CopiedValue, Disk, DiskError, Entry, EntryAt, HardState, Journal, LogError, Position, Reserve,
+    Batches, CopiedValue, Disk, DiskError, Entry, EntryAt, HardState, Journal, LogError, Position,
+    Reserve,
 };
 use quorate_planted::planted;
 
@@ -81,7 +82,7 @@ pub trait SegmentFiles {
 #[derive(Debug)]
 pub enum FileJob {
     /// Prepare this segment.
-    Prepare(u32),
+    Prepare(u32, Batches),
     /// Reuse or remove the files of these segments.
     Recycle(Vec<u32>),
     /// Reserve disk space for a checkpoint of this many bytes. Never shrinks the reserve.
@@ -95,7 +96,9 @@ impl FileJob {
     /// Those of the disk. Failed work is retried with the next job, or by the journal.
     pub fn run<D: Disk>(self, reserve: &mut Reserve<D>) -> Result<Option<u32>, DiskError> {
         let done = match self {
-            Self::Prepare(number) => reserve.prepare(number).map(|()| Some(number)),
+            Self::Prepare(number, batches) => {
+                reserve.prepare(number, batches).map(|()| Some(number))
+            }
             Self::Recycle(freed) => reserve.recycle(&freed).map(|()| None),
             Self::Reserve(bytes) => {
                 reserve.raise_checkpoint_bytes(bytes);
@@ -279,7 +282,8 @@ impl<D: Disk, F: SegmentFiles> LogWriter<D, F> {
         // The journal keeps asking until the segment is ready. Request it only once.
         if let Some(number) = next_segment.filter(|number| *number > self.requested) {
             self.requested = number;
-            self.files.send(FileJob::Prepare(number));
+            self.files
+                .send(FileJob::Prepare(number, self.journal.batches()));
         }
     }
 }

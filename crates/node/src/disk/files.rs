@@ -107,7 +107,7 @@ impl Files {
 impl SegmentFiles for Files {
     fn send(&mut self, job: FileJob) {
         match &job {
-            FileJob::Prepare(_) => {}
+            FileJob::Prepare(..) => {}
             FileJob::Recycle(freed) if freed.is_empty() => return,
             FileJob::Recycle(freed) => self.segments.unmap(freed),
             FileJob::Reserve(_) => self.filled = Instant::now(),

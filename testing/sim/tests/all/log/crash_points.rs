@@ -181,6 +181,43 @@ fn recovery_works_at_every_crash_point_when_one_batch_fills_a_segment() {
     cut_power_everywhere(&FULL_SEGMENTS);
 }
 
+/// JOURNAL-1, in segments that were only allocated.
+#[test]
+fn large_batches_get_segments_without_written_zeros_and_survive_every_crash() {
+    let config = Config {
+        segment_bytes: 4 << 20,
+    };
+    let steps = Vec::from_iter((1..=9).flat_map(|index| {
+        let hard = Some(HardState {
+            term: 1,
+            vote: 1,
+            commit: 0,
+        });
+        let (entries, commit) = (vec![entry(index, 1, 1 << 20)], 0);
+        let append = Step::Append {
+            hard,
+            entries,
+            commit,
+        };
+        [append, Step::Sync]
+    }));
+    let effects = |steps| {
+        let disk = SimDisk::new();
+        run(&disk, config, steps);
+        disk.effects()
+    };
+    let (opened, all) = (effects(&[]), effects(&steps));
+    assert!(all - opened < opened, "two more segments took {all}");
+    for effect in opened..all {
+        let disk = SimDisk::new();
+        disk.crash_at(effect);
+        let model = run(&disk, config, &steps);
+        let left = disk.survivors(crashes(effect)[4]);
+        let (_, found) = Member::open(&left, config).expect("recovery works");
+        check(&left, &found, &model);
+    }
+}
+
 /// After a failed disk operation, the journal is closed permanently, and everything it had
 /// acknowledged is still there.
 #[test]
