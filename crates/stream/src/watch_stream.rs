@@ -306,6 +306,8 @@ impl WatchStream {
                 Ok(Position::CaughtUp) => self.queue.remove(watcher),
                 // It goes to the end of the queue, so that a long replay does not delay others.
                 Ok(Position::Behind) => self.queue.push(id, watcher),
+                // It stays the first, so that only one watcher at a time holds many events.
+                Ok(Position::WithinRevision) => {}
                 Ok(Position::Compacted(revision)) => {
                     let reason = Content::Compacted(revision);
                     self.cancel(id, Revision::ZERO, reason, reading.output);

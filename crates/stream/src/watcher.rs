@@ -24,6 +24,8 @@ pub(crate) struct Watcher {
     pub(crate) start: Revision,
     /// Its number in the stream's queue, while it may have events to read.
     pub(crate) ticket: Option<NonZeroU64>,
+    /// What it has read of revision `next`, if that is too long for one step.
+    long_revision: Option<Box<LongRevision>>,
     /// Whether it reads the past, with many revisions in a response. After it has caught up once,
     /// each revision gets a response of its own.
     pub(crate) is_replaying: bool,
@@ -43,6 +45,8 @@ pub(crate) enum Position {
     CaughtUp,
     /// There is more history to read.
     Behind,
+    /// It has read a part of a long revision, and holds its events.
+    WithinRevision,
     /// Its next revision is gone, so it must be cancelled with this compact revision.
     Compacted(i64),
 }
@@ -69,6 +73,16 @@ struct EventBatch {
     header: Revision,
 }
 
+/// A revision that is read in several steps, and then sent as one response.
+#[derive(Default)]
+struct LongRevision {
+    batch: EventBatch,
+    /// The first change that was not read.
+    sub: u32,
+    /// Whether the events in `batch` have their previous pairs.
+    with_previous: bool,
+}
+
 impl Watcher {
     /// Creates a watcher in a store that is at revision `present`.
     pub(crate) fn new(options: &Create, registration: Registration, present: Revision) -> Self {
@@ -78,6 +92,7 @@ impl Watcher {
             next: start.unwrap_or(present.next()),
             start: start.unwrap_or(Revision::ZERO),
             ticket: None,
+            long_revision: None,
             is_replaying: start.is_some_and(|start| start <= present),
             is_quiet: true,
             progress_notify: options.progress_notify,
@@ -103,6 +118,11 @@ impl Watcher {
             let revision = gap_end.map_or(store.compacted(), Revision::to_wire);
             return Ok(Position::Compacted(revision));
         }
+        if let Some(mut long) = self.long_revision.take() {
+            let result = self.read_long_revision(&mut long, reading);
+            self.long_revision = (!matches!(result, Ok(Position::Behind))).then_some(long);
+            return result;
+        }
         // In a long history, the store searches by key, and may stop before the present.
         let (mut batch, mut visited) = (EventBatch::default(), 0);
         let (changes, last) =
@@ -125,6 +145,37 @@ impl Watcher {
         })
     }
 
+    fn read_long_revision(
+        &mut self,
+        long: &mut LongRevision,
+        reading: &mut Reading<'_, impl Output>,
+    ) -> Result<Position, ValueError> {
+        // After a compaction at this revision, some events would have previous pairs and some not.
+        let with_previous = self.sends_previous(self.next, reading.store);
+        if long.with_previous != with_previous {
+            *long = LongRevision {
+                with_previous,
+                ..LongRevision::default()
+            };
+        }
+        let (revision, sub) = (self.next, long.sub);
+        let from = quorate_store::Position { revision, sub };
+        let changes = reading.store.changes_from(from);
+        for change in changes.take_while(|change| change.revision == revision) {
+            long.sub = change.sub;
+            if reading.budget == 0 {
+                long.sub += u32::from(planted!(SkipsChangeOfLongRevision));
+                return Ok(Position::WithinRevision);
+            }
+            reading.budget = reading.budget.saturating_sub(1);
+            long.batch.extend(self.event(change, reading)?);
+        }
+        long.batch.end_revision(revision);
+        self.send(&mut long.batch, reading);
+        self.next = revision.next();
+        Ok(Position::Behind)
+    }
+
     /// Adds the events of complete revisions to `batch`. Returns the first revision that it left
     /// unread, if any.
     fn collect<'a>(
@@ -134,6 +185,7 @@ impl Watcher {
         reading: &mut Reading<'_, impl Output>,
     ) -> Result<Option<Revision>, ValueError> {
         let (mut revision, mut is_full, mut must_yield) = (Revision::ZERO, false, false);
+        let mut examined = 0;
         for change in changes {
             // Limits are checked only between revisions, so that none is split.
             if change.revision != revision {
@@ -143,12 +195,18 @@ impl Watcher {
                 }
                 revision = change.revision;
                 is_full = batch.is_full(reading);
-                must_yield = reading.budget == 0;
+                (must_yield, examined) = (reading.budget == 0, 0);
             }
             // A full batch waits for a watched key: if none follows, this batch ends the replay.
             if must_yield || is_full && self.watches(change) {
                 return Ok(Some(revision));
             }
+            if examined == reading.limits.changes {
+                batch.events.truncate(batch.complete);
+                self.long_revision = Some(Box::default());
+                return Ok(Some(revision));
+            }
+            examined += 1;
             reading.budget = reading.budget.saturating_sub(1);
             match self.event(change, reading) {
                 Ok(event) => batch.extend(event),
@@ -174,6 +232,11 @@ impl Watcher {
         change.kind == KeyKind::Key && self.registration.range().contains(&change.key)
     }
 
+    /// As in etcd, a previous pair that was compacted is left out.
+    fn sends_previous(&self, revision: Revision, store: &Store) -> bool {
+        self.prev_kv && revision.previous() >= store.oldest()
+    }
+
     /// Returns the event of a change, or `None` if the client does not want it.
     fn event(
         &self,
@@ -185,8 +248,7 @@ impl Watcher {
         }
         let event = reading.output.encode(EventSource {
             change,
-            // As in etcd, a previous pair that was compacted is left out.
-            with_previous: self.prev_kv && change.revision.previous() >= reading.store.oldest(),
+            with_previous: self.sends_previous(change.revision, reading.store),
             store: reading.store,
             values: reading.values,
         })?;

@@ -138,6 +138,8 @@ bugs! {
     // Watch streams and keep-alive streams.
     /// Every response of a replay has the latest revision in its header.
     HeaderRunsAhead,
+    /// A watcher continues one change too late in a revision that it reads in several steps.
+    SkipsChangeOfLongRevision,
     /// Watchers are not woken when a mirror skips revisions in a second copy.
     IgnoresHistoryGap,
     /// Watchers are not woken when another member's state replaces this member's.

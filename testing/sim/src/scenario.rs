@@ -90,6 +90,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::HeaderRunsAhead | Bug::ForgetsToListen => (Watches, 79),
         Bug::ProgressBeforeEvents | Bug::PublishesAfterUnlock => (Watches, 79),
         Bug::IgnoresReplacedState | Bug::ReadsUnpublishedState => (Watches, 247),
+        Bug::SkipsChangeOfLongRevision => (Watches, 0),
         Bug::IgnoresHistoryGap => (Watches, 63),
         Bug::IgnoresRightsChange => (Watches, 295),
         Bug::RespondsBeforeLeaseTable => (Members, 79),
