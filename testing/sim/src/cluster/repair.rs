@@ -105,18 +105,15 @@ pub fn quarantined_successor(plan: ClusterPlan, trace: Trace) -> (Trace, Cluster
         unreachable!("one of three leads")
     };
     cluster.miss_put_at(diverged, leader);
-    while !cluster
-        .member(diverged)
-        .is_some_and(SimMember::is_quarantined)
-    {
-        cluster.advance();
-    }
+    cluster.wait("a quarantine", |cluster| {
+        cluster
+            .member(diverged)
+            .is_some_and(SimMember::is_quarantined)
+    });
     cluster.network.cut_both((leader, behind));
     let put = cluster.propose(leader, &Operation::Put(workload::simple_put()));
     let put = put.expect("it leads");
-    while cluster.outcome_of(&put).is_none() {
-        cluster.advance();
-    }
+    cluster.wait("a put", |cluster| cluster.outcome_of(&put).is_some());
     cluster.crash(leader);
     let ends_ms = cluster.now_ms + 60_000;
     cluster.node(leader).starts_ms = ends_ms;
