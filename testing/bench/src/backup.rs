@@ -13,7 +13,7 @@ use super::cases::{HUNDRED, KEYS, VALUE_BYTES, put_random};
 use super::pair::{self, Side};
 use super::rounds::{self, Length};
 use quorate_testkit::minio::Minio;
-use quorate_testkit::{scratch, try_wait_for};
+use quorate_testkit::scratch;
 use quorate_tools::needs::MINIO;
 
 const URL: &str = "s3://backups/bench";
@@ -39,7 +39,8 @@ pub(super) fn measure(server: &Path, pairs: u32) -> Result<()> {
             .variables
             .extend(minio.variables().into_iter().chain(backup));
         side.member.restart();
-        await_backup(side)
+        side.member.wait_ready();
+        side.await_backup()
     };
     let mut sides = [
         Side::start(NOW, server, 1)?,
@@ -69,14 +70,6 @@ pub(super) fn measure(server: &Path, pairs: u32) -> Result<()> {
     quorate_tools::run(restore.envs(minio.variables()).current_dir(&dir))?;
     println!("  restore: {:.1?}", began.elapsed());
     Ok(())
-}
-
-fn await_backup(side: &Side) -> Result<()> {
-    try_wait_for("backup", Duration::from_secs(120), || {
-        // Rendering the metrics costs CPU time, too.
-        std::thread::sleep(Duration::from_millis(200));
-        Ok((side.metric("quorate_backup_revision") > 0.0).then_some(()))
-    })
 }
 
 fn puts(side: &Side, time: Duration) -> Result<quorate_load::Report> {

@@ -13,6 +13,7 @@ pub(super) const HUNDRED: Spread = Spread::single_clients(100);
 /// Keys that are written and read, in each API version.
 pub(super) const KEYS: u32 = 100_000;
 pub(super) const VALUE_BYTES: usize = 256;
+const POD_BYTES: usize = 6_000;
 /// Keys in a listing.
 const LISTED: u32 = 1_000;
 
@@ -100,6 +101,16 @@ pub(super) fn put() -> Template {
 /// Puts of random values.
 pub(super) fn put_random(value_bytes: usize) -> Template {
     put_of(vec![FILLER; value_bytes])
+}
+
+/// Puts of 6 kB: text that all values share, with a tenth of random bytes, as for ids and times.
+pub(super) fn put_pod() -> Template {
+    let field = |number| {
+        let name =
+            format!("\"f:spec.containers.env.{number:03}\":{{\"f:name\":{{}},\"f:value\":{{}}}},");
+        [name.repeat(3).as_bytes(), &[FILLER; 18]].concat()
+    };
+    put_of((0..).flat_map(field).take(POD_BYTES).collect())
 }
 
 pub(super) fn put_of(value: Vec<u8>) -> Template {

@@ -6,19 +6,17 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use quorate_load::{FILLER, Keys, Spread, Template, Until, Work};
-use quorate_testkit::{Member, os, scratch, try_wait_for};
-use quorate_tools::workspace;
+use quorate_load::{Keys, Spread, Template, Until, Work};
+use quorate_testkit::{os, scratch, try_wait_for};
 use serde_json::json;
 
-use super::cases::{VALUE_BYTES, put_of, put_random};
-use super::pair::{Side, fill_shuffled, run};
+use super::cases::{VALUE_BYTES, put_pod, put_random};
+use super::pair::{Side, fill_shuffled, megabytes, run};
 
-const POD_BYTES: usize = 6_000;
 const MINUTES: u32 = 20;
 /// As Kubernetes' API server.
 const COMPACTION_MINUTES: u32 = 5;
-/// For a start, and for a backup to catch up.
+/// For a start.
 const LIMIT: Duration = Duration::from_secs(3_600);
 
 struct Case {
@@ -58,16 +56,6 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
     CASES.iter().map(|case| case.name)
 }
 
-/// Text that all values share, with a tenth of random bytes, as for ids and times.
-fn put_pod() -> Template {
-    let field = |number| {
-        let name =
-            format!("\"f:spec.containers.env.{number:03}\":{{\"f:name\":{{}},\"f:value\":{{}}}},");
-        [name.repeat(3).as_bytes(), &[FILLER; 18]].concat()
-    };
-    put_of((0..).flat_map(field).take(POD_BYTES).collect())
-}
-
 /// Prints the figures of the chosen cases. Sizes and times are divided by `divisor`.
 pub(super) fn measure(server: &Path, is_chosen: impl Fn(&str) -> bool, divisor: u32) -> Result<()> {
     let mut cases = CASES.iter().filter(|case| is_chosen(case.name));
@@ -97,7 +85,7 @@ fn endure(server: &Path, case: &Case, divisor: u32) -> Result<()> {
     for minute in 1..=MINUTES {
         let report = run(&side, &mut generator, &work)?;
         println!(
-            "  {minute:6} {:8.0} {:8.1} {:11.0} {:10} {:9} {:10}",
+            "  {minute:6} {:8.0} {:8.1} {:11.0} {:10} {:9.0} {:10.0}",
             report.per_second(),
             report.latencies.quantile(0.99) as f64 / 1e6,
             report.latencies.max() as f64 / 1e6,
@@ -115,13 +103,7 @@ fn endure(server: &Path, case: &Case, divisor: u32) -> Result<()> {
         }
     }
 
-    let revision = side.member.revision() as f64;
-    try_wait_for("a complete backup", LIMIT, || {
-        std::thread::sleep(Duration::from_millis(200));
-        let mut members = side.members_mut();
-        let has_all = |it: &mut Member| it.metric("quorate_backup_revision") >= Some(revision);
-        Ok(members.any(has_all).then_some(()))
-    })?;
+    side.await_backup()?;
     for member in side.members_mut() {
         member.kill();
         let began = Instant::now();
@@ -153,12 +135,4 @@ fn restart_with(side: &mut Side, flags: &[String]) {
         member.restart();
         member.wait_ready();
     }
-}
-
-fn megabytes(dir: &Path) -> Result<u64> {
-    // Files come and go meanwhile.
-    let files = workspace::walk(dir)?
-        .into_iter()
-        .filter_map(|path| path.metadata().ok());
-    Ok(files.map(|file| file.len()).sum::<u64>() / 1_000_000)
 }

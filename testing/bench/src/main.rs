@@ -15,6 +15,7 @@ mod busy;
 mod cases;
 mod endurance;
 mod fill;
+mod growth;
 mod logins;
 mod migrate;
 mod pair;
@@ -75,8 +76,8 @@ struct Bench {
     migrate: bool,
     /// Measure the work that could grow with the database, or make others wait, instead.
     ///
-    /// Cases: keys-10k, keys-100k, keys-1m, keys-10m, replay, copy, expiry, revoke, election,
-    /// fan-out, watches, slow-disks, replicas.
+    /// Cases: keys-100k, keys-1m, replay, copy, expiry, revoke, watched, election, fan-out,
+    /// watches, slow-disks, replicas, backup.
     #[arg(long, conflicts_with_all = ["save", "backup", "migrate"])]
     sizes: bool,
     /// Update a large database for 20 minutes instead. Needs up to 100 GB of disk.
@@ -84,13 +85,16 @@ struct Bench {
     /// Cases: pods (30 GB), small (10 M keys), cluster (three members of 8 GB).
     #[arg(long, conflicts_with_all = ["save", "against", "backup", "migrate", "sizes"])]
     endurance: bool,
+    /// Measure the cost of requests from 10,000 to 10 M keys instead.
+    #[arg(long, conflicts_with_all = ["against", "only", "backup", "migrate", "sizes", "endurance"])]
+    growth: bool,
     /// Run all loads on a server that was built with counters, for profile-guided optimisation.
     #[arg(long, hide = true, requires = "server")]
     train: bool,
     /// Number of turns of each server with --against or --backup.
     #[arg(long, default_value_t = 20)]
     pairs: u32,
-    /// Write the figures to docs/performance.md and .svg.
+    /// Write the figures to docs/performance.md and .svg, or with --growth to docs/growth.svg.
     #[arg(long, conflicts_with = "only")]
     save: bool,
 }
@@ -179,6 +183,13 @@ impl Bench {
         if self.endurance {
             self.check_names(&Vec::from_iter(endurance::names()))?;
             return endurance::measure(&self.dist_server()?, |case| self.wants(case), divisor);
+        }
+        if self.growth {
+            let series = growth::measure(&self.dist_server()?, divisor)?;
+            if self.save {
+                std::fs::write(root().join("docs/growth.svg"), plot::growth_svg(&series))?;
+            }
+            return Ok(());
         }
         if self.sizes {
             self.check_names(&Vec::from_iter(sizes::names()))?;

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use quorate_load::{Generator, Keys, Report, Spread, Template, Until, Work, cpu};
 
 use super::cases::{HUNDRED, KEYS};
-use quorate_testkit::{Member, grpc, start_all};
+use quorate_testkit::{Member, grpc, start_all, try_wait_for};
 use quorate_tools::workspace;
 use serde_json::json;
 
@@ -115,6 +115,18 @@ impl Side {
         Ok(())
     }
 
+    /// Waits until the continuous backup has all writes.
+    pub(super) fn await_backup(&self) -> Result<()> {
+        let revision = Some(self.member.revision() as f64);
+        try_wait_for("a complete backup", Duration::from_secs(3_600), || {
+            // Rendering the metrics costs CPU time, too.
+            std::thread::sleep(Duration::from_millis(200));
+            let has_all = |it: &Member| it.metric("quorate_backup_revision") >= revision;
+            let mut members = self.others.iter().chain([&self.member]);
+            Ok(members.any(has_all).then_some(()))
+        })
+    }
+
     /// The time to receive the response of a method such as `KV/Range`, without decoding it.
     pub(super) fn discard(&self, method: &str, request: &[u8]) -> Result<Duration> {
         let (path, body) = (format!("/etcdserverpb.{method}"), grpc::framed(request));
@@ -164,6 +176,15 @@ pub(super) fn migration(from: &Side, to: &Side) -> Command {
         &to.member.url(),
     ]);
     command
+}
+
+/// The length of all files in a directory.
+pub(super) fn megabytes(dir: &Path) -> Result<f64> {
+    // Files come and go meanwhile.
+    let files = workspace::walk(dir)?
+        .into_iter()
+        .filter_map(|path| path.metadata().ok());
+    Ok(files.map(|file| file.len()).sum::<u64>() as f64 / 1e6)
 }
 
 /// The length of a file without the zeros at its end.

@@ -1,4 +1,4 @@
-//! Draws a bar chart.
+//! Draws the charts of docs/performance.md.
 
 use super::cases::CASES;
 use super::results::Results;
@@ -57,6 +57,48 @@ fn bar(ratio: f64, y: f64, colour: &str) -> String {
         LABEL_PX + width + 4.0,
         y + 9.0
     )
+}
+
+/// A title with its unit, and a figure for each number of keys.
+pub(super) type Series = (&'static str, Vec<(u32, f64)>);
+
+/// A line chart for each series, side by side. The vertical axes begin at 0.
+pub(super) fn growth_svg(series: &[Series]) -> String {
+    const WIDTH_PX: usize = 220;
+    const STEP_PX: usize = 50;
+    const AXIS_PX: f64 = 150.0;
+    let mut svg = format!(
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{}\" height=\"190\" \
+         font-family=\"sans-serif\" font-size=\"11\" text-anchor=\"middle\">\n\
+         <rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>\n",
+        series.len() * WIDTH_PX
+    );
+    for (number, (title, points)) in series.iter().enumerate() {
+        let max = points.iter().map(|point| point.1).fold(0.0, f64::max);
+        let (middle, mut line) = (number * WIDTH_PX + WIDTH_PX / 2, String::new());
+        let left = middle - (points.len() - 1) * STEP_PX / 2;
+        for (step, (keys, figure)) in points.iter().enumerate() {
+            let (x, y) = (left + step * STEP_PX, AXIS_PX - 105.0 * figure / max);
+            let keys = match keys {
+                1_000_000.. => format!("{} M", keys / 1_000_000),
+                _ => format!("{} k", keys / 1_000),
+            };
+            line += &format!("{x},{y:.0} ");
+            svg += &format!(
+                "<circle cx=\"{x}\" cy=\"{y:.0}\" r=\"3\" fill=\"#1f6f8b\"/>\
+                 <text x=\"{x}\" y=\"{y:.0}\" dy=\"-8\">{figure:.1}</text>\
+                 <text x=\"{x}\" y=\"166\">{keys}</text>\n"
+            );
+        }
+        svg += &format!(
+            "<polyline points=\"{line}\" fill=\"none\" stroke=\"#1f6f8b\"/>\n\
+             <path d=\"M{} {AXIS_PX}h180\" stroke=\"#888\"/>\
+             <text x=\"{middle}\" y=\"16\" font-weight=\"bold\">{title}</text>\
+             <text x=\"{middle}\" y=\"182\">keys</text>\n",
+            middle - 90
+        );
+    }
+    svg + "</svg>\n"
 }
 
 #[cfg(test)]

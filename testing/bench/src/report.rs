@@ -81,6 +81,11 @@ const FILL: &[(&str, &str, usize)] = &[
     ("restart_s", "restart after SIGTERM, s", 2),
 ];
 
+const GROWTH: &str = "\
+The server's CPU time while one database grows, from `cargo xtask bench --growth --save`. [size.md](size.md) has more on \
+large databases and requests.\n\n\
+![CPU time of requests from 10,000 to 10 million keys](growth.svg)\n";
+
 const EXPLAINED: &str = "\
 Each server runs as a single member, with the same flags and on the same disk. Only one of them is under load at a \
 time, in alternating rounds. The load generator is one thread on the same cores. It sends raw frames, on one \
@@ -200,7 +205,7 @@ impl<'a> Page<'a> {
         let date = output(Command::new("date").arg("+%F"))?;
         let text = format!(
             "# Performance\n\nThe last run of `cargo xtask bench --save`: Quorate, {}, beside {}; {}.\n\n\
-             ![Quorate's share of etcd's](performance.svg)\n\n{EXPLAINED}\n{}",
+             ![Quorate's share of etcd's](performance.svg)\n\n{GROWTH}\n{EXPLAINED}\n{}",
             self.subject,
             self.beside,
             date.trim(),

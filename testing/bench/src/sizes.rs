@@ -5,18 +5,18 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use quorate_load::Template;
+use quorate_load::{Keys, Pace, Template, Until, Work};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, PutRequest, RangeRequest, WatchCreateRequest,
 };
-use quorate_testkit::{Member, grpc, os};
+use quorate_testkit::{Member, grpc, os, scratch};
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use super::cases::{VALUE_BYTES, put_random};
-use super::pair::{Side, fill_shuffled};
+use super::cases::{HUNDRED, VALUE_BYTES, put_pod, put_random};
+use super::pair::{Side, fill_shuffled, megabytes, run};
 use super::results::Rows;
 use super::waits;
 
@@ -29,19 +29,19 @@ type Measure = fn(&mut Side, u32) -> Result<Rows>;
 
 /// Names, numbers of members, and sizes.
 const CASES: [(&str, usize, u32, Measure); 13] = [
-    ("keys-10k", 1, 10_000, many_keys),
     ("keys-100k", 1, 100_000, many_keys),
     ("keys-1m", 1, 1_000_000, many_keys),
-    ("keys-10m", 1, 10_000_000, many_keys),
     ("replay", 1, 5_000, replay),
     ("copy", 1, 200_000, copy),
     ("expiry", 1, 200_000, expiry),
     ("revoke", 1, 500_000, waits::revoke),
+    ("watched", 1, 1_000_000, waits::delete_watched),
     ("election", 3, 5_000_000, waits::delete_in_cluster),
     ("fan-out", 1, 5_000, waits::fan_out),
     ("watches", 1, 1_000_000, waits::many_watches),
     ("slow-disks", 3, 3_000, waits::slow_disks),
     ("replicas", 1, 50_000, replicas),
+    ("backup", 1, 60_000, backup),
 ];
 
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
@@ -91,33 +91,51 @@ fn write_keys(side: &Side, template: Template, count: u32) -> Result<()> {
 }
 
 fn many_keys(side: &mut Side, keys: u32) -> Result<Rows> {
-    const COUNTS: u32 = 100;
-    let (runtime, port) = (grpc::runtime()?, side.port());
-    let mut kv = runtime.block_on(async { grpc::kv(port) })?;
+    let runtime = grpc::runtime()?;
     write_keys(side, put_random(VALUE_BYTES), keys)?;
     let revision = side.member.revision();
-    let listed = runtime.block_on(cpu_s(side, list(&mut kv, revision, keys)))?;
-    let counted = runtime.block_on(cpu_s(side, async {
-        for _ in 0..COUNTS {
-            let request = RangeRequest {
-                count_only: true,
-                ..all_keys()
-            };
-            ensure!(kv.range(request).await?.into_inner().count == i64::from(keys));
-        }
-        Ok(())
-    }))?;
+    let listed = runtime.block_on(list_cpu_s(side, revision, keys, 1))?;
+    let counted = runtime.block_on(count_cpu_ms(side, keys))?;
     write_keys(side, put_random(VALUE_BYTES), keys)?;
-    let overwritten = runtime.block_on(cpu_s(side, list(&mut kv, revision, keys)))?;
+    let overwritten = runtime.block_on(list_cpu_s(side, revision, keys, 1))?;
     let memory = os::anonymous_kib(side.member.pid())? as f64 * 1024.0;
     let mut rows = vec![
         ("list in pages of 500, CPU s", listed),
         ("the same after all were overwritten, CPU s", overwritten),
-        ("count, CPU ms", counted * 1e3 / f64::from(COUNTS)),
+        ("count, CPU ms", counted),
         ("memory with two versions of each, MB", memory / 1e6),
     ];
     rows.extend(waits::delete(side)?);
     Ok(rows)
+}
+
+/// The server's CPU time for a count of all keys.
+pub(super) async fn count_cpu_ms(side: &Side, keys: u32) -> Result<f64> {
+    const COUNTS: u32 = 100;
+    let mut kv = grpc::kv(side.port())?;
+    let request = RangeRequest {
+        count_only: true,
+        ..all_keys()
+    };
+    let counts = async {
+        for _ in 0..COUNTS {
+            ensure!(kv.range(request.clone()).await?.into_inner().count == i64::from(keys));
+        }
+        Ok(())
+    };
+    Ok(cpu_s(side, counts).await? * 1e3 / f64::from(COUNTS))
+}
+
+/// The server's CPU time for a list of all keys: the mean of this many.
+pub(super) async fn list_cpu_s(side: &Side, revision: i64, keys: u32, lists: u32) -> Result<f64> {
+    let mut kv = grpc::kv(side.port())?;
+    let all = async {
+        for _ in 0..lists {
+            list(&mut kv, revision, keys).await?;
+        }
+        Ok(())
+    };
+    Ok(cpu_s(side, all).await? / f64::from(lists))
 }
 
 /// Lists all keys in pages, and checks the count of each.
@@ -227,6 +245,28 @@ fn replicas(side: &mut Side, puts: u32) -> Result<Rows> {
     Ok(vec![
         ("a put at the leader, CPU µs", alone),
         ("more for each replica, CPU µs", more),
+    ])
+}
+
+/// This many updates of 1,000 pods, at a fixed rate, with a backup to a directory.
+fn backup(side: &mut Side, puts: u32) -> Result<Rows> {
+    let (dir, put) = (scratch(), put_pod());
+    let flag = format!("--backup-to={}", dir.path().display());
+    side.member.flags.push(flag);
+    side.member.restart();
+    side.member.wait_ready();
+    let mut generator = side.connect(HUNDRED, &put)?;
+    let work = Work {
+        pace: Pace::Open(2_000),
+        ..Work::closed(put, Keys::Any(1_000), Until::Count(puts.into()))
+    };
+    let before = side.cpu()?;
+    run(side, &mut generator, &work)?;
+    side.await_backup()?;
+    let cpu_us = (side.cpu()? - before).as_secs_f64() * 1e6 / f64::from(puts);
+    Ok(vec![
+        ("backup, MB", megabytes(dir.path())?),
+        ("a put of a pod with its upload, CPU µs", cpu_us),
     ])
 }
 

@@ -76,6 +76,8 @@ async fn waits_beside(port: u16, work: impl Future<Output = Result<i64>>) -> Res
     let work = async {
         let (began, revision) = (Instant::now(), work.await?);
         took = began.elapsed();
+        // Watchers get their events before the compaction.
+        sleep(took).await;
         grpc::kv(port)?.compact(grpc::compaction(revision)).await?;
         Ok(())
     };
@@ -113,6 +115,19 @@ pub(super) fn delete(side: &Side) -> Result<Rows> {
         let response = grpc::kv(side.port())?.delete_range(request).await?;
         Ok(response.into_inner().header.context("no header")?.revision)
     }))
+}
+
+/// Deletes this many keys, which have a watcher.
+pub(super) fn delete_watched(side: &mut Side, keys: u32) -> Result<Rows> {
+    put_many(side, keys, 0)?;
+    let create = WatchCreateRequest {
+        key: "/bench/".into(),
+        range_end: "/bench0".into(),
+        ..WatchCreateRequest::default()
+    };
+    let runtime = grpc::runtime()?;
+    let _watcher = runtime.block_on(grpc::open_watch(side.port(), create, false))?;
+    delete(side)
 }
 
 /// Writes keys with empty values, in txns.
