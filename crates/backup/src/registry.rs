@@ -188,15 +188,15 @@ impl Repository {
         self.register_as(next, cluster_id, revision)
     }
 
-    /// The last moment that the cluster has uploaded, if it is the last cluster of this location,
-    /// and that moment can be restored.
+    /// The last restorable moment that the cluster has uploaded, if any.
     ///
     /// # Errors
-    /// Those of the store.
+    /// [`BackupError::OtherCluster`] if it is not the last cluster of this location. Those of the
+    /// store.
     pub fn end_of_cluster(&self, cluster_id: u64) -> Result<Option<Point>, BackupError> {
         let (registrations, next) = self.registrations()?;
         if !self.is_last_cluster(&registrations, cluster_id)? {
-            return Ok(None);
+            return Err(BackupError::OtherCluster);
         }
         let tail = self.generation(Generation(next.0 - 1)).tail()?;
         Ok(tail.periods().pop().map(|(_, end)| end))

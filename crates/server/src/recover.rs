@@ -9,15 +9,13 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use quorate_log::Identity;
 use quorate_node::data_dir;
 use quorate_node::disk::{DirLock, FsDisk};
 
-/// Contains the id of the cluster, in hex, and perhaps [`IGNORE_BACKUP`].
+/// Is empty, or contains [`IGNORE_BACKUP`]. The server removes it when it has decided.
 pub(crate) const REQUEST: &str = "recover";
-pub(crate) const IGNORE_BACKUP: &str = " ignore-backup";
-/// The request, after a server has taken it. It stays until there is a result, also across a crash.
-pub(crate) const ACCEPTED: &str = "recover.accepted";
+pub(crate) const IGNORE_BACKUP: &str = "ignore-backup";
+/// Stays until the next request, because several commands may wait for it.
 pub(crate) const RESULT: &str = "recover.result";
 /// Begins the result of a recovery that has succeeded.
 pub(crate) const DONE: &str = "recovered";
@@ -38,17 +36,11 @@ pub(crate) fn request(path: &Path, ignores_backup: bool) -> Result<String, Strin
             path.display()
         ));
     }
-    // It would take the result of the first command, and then act on the recovered cluster.
-    if path.join(ACCEPTED).exists() {
-        return Err("a recovery is in progress: see the server's log".to_owned());
-    }
     let _ = fs::remove_file(path.join(RESULT));
-    let identity = Identity::load(&disk).map_err(|error| error.to_string())?;
-    let cluster_id = identity.map_or(0, |identity| identity.cluster);
     let option = if ignores_backup { IGNORE_BACKUP } else { "" };
     // Not `replace_file`: the server may run as another user, and must be able to read it.
     let unfinished = path.join(REQUEST).with_extension("tmp");
-    fs::write(&unfinished, format!("{cluster_id:x}{option}"))
+    fs::write(&unfinished, option)
         .and_then(|()| fs::set_permissions(&unfinished, fs::Permissions::from_mode(0o644)))
         .and_then(|()| fs::rename(unfinished, path.join(REQUEST)))
         .map_err(|error| format!("{}: {error}", path.display()))?;
@@ -57,7 +49,6 @@ pub(crate) fn request(path: &Path, ignores_backup: bool) -> Result<String, Strin
         std::thread::sleep(POLL_INTERVAL);
         let result = fs::read_to_string(path.join(RESULT)).unwrap_or_default();
         if let Some(result) = result.strip_suffix('\n').map(str::to_owned) {
-            let _ = fs::remove_file(path.join(RESULT));
             return if result.starts_with(DONE) {
                 Ok(result)
             } else {
@@ -66,7 +57,8 @@ pub(crate) fn request(path: &Path, ignores_backup: bool) -> Result<String, Strin
         }
         if began.elapsed() > ACCEPT_TIMEOUT && fs::remove_file(path.join(REQUEST)).is_ok() {
             return Err("the server does not respond: it is not a member, or runs without --join. Nothing was changed. \
-                Without --join, restart it once with --force-new-cluster".to_owned());
+                Without --join, restart it once with --force-new-cluster. If it was removed and has the only data, \
+                stop it, and restore the snapshot that `quorate util export` makes of it".to_owned());
         }
     }
     Err("the server has not finished the recovery: see its log".to_owned())

@@ -149,7 +149,8 @@ pub(crate) fn begin_generation(
     old_id: u64,
     cluster_id: u64,
 ) -> Result<u64, RestoreError> {
-    Ok(location.create()?.register_recovered(old_id, cluster_id)?.0)
+    // A missing directory may only be unmounted.
+    Ok(location.open()?.register_recovered(old_id, cluster_id)?.0)
 }
 
 impl NewCluster {

@@ -116,7 +116,9 @@ enum End {
     Stopped,
     /// With `--join`: the cluster no longer accepts the data directory.
     Expelled,
-    /// With `--join`: the member starts again, to begin a recovery or after one was refused.
+    /// With `--join`: the member starts again as a new cluster.
+    Recover,
+    /// With `--join`: the member starts again, after a recovery was refused.
     Restart,
 }
 
@@ -151,18 +153,18 @@ async fn serve<'a>(
         stop,
         ready: Some(ready),
     };
-    let mut is_expelled = false;
-    loop {
-        match server.run_once(is_expelled).await? {
-            End::Stopped => return Ok(()),
-            end => is_expelled = end == End::Expelled,
-        }
+    recovery::report_interruption(&server.config);
+    let mut end = End::Restart;
+    while end != End::Stopped {
+        end = server.run_once(end).await?;
     }
+    Ok(())
 }
 
 impl Server<'_> {
     /// Finds or creates the member, and runs it.
-    async fn run_once(&mut self, is_expelled: bool) -> Result<End, ServeError> {
+    async fn run_once(&mut self, previous: End) -> Result<End, ServeError> {
+        let (is_expelled, is_recovery) = (previous == End::Expelled, previous == End::Recover);
         // Bind the ports first, so that a second server fails before it touches the data directory.
         let mut listeners = Listeners::bind(&self.config)?;
         let (mut settings, mut dir, tls) = open(&self.config)?;
@@ -183,7 +185,6 @@ impl Server<'_> {
             (dir, listeners) = (joined?, Listeners::bind(&self.config)?);
             Agreement::remove(dir.disk()).map_err(JoinError::from)?;
         }
-        let is_recovery = recovery::is_accepted(&self.config);
         settings.force_new_cluster |= is_recovery;
         let running = match start_in(&self.config, settings, dir, tls).await {
             Err(ServeError::Open(OpenError::Force(error))) if is_recovery => {
@@ -196,7 +197,7 @@ impl Server<'_> {
             }
             started => started?,
         };
-        self.run_member(running, listeners, is_recovery).await
+        self.run_member(running, listeners).await
     }
 
     /// Serves until the member stops, then stops its ports.
@@ -204,7 +205,6 @@ impl Server<'_> {
         &mut self,
         running: Running,
         listeners: Listeners,
-        is_recovery: bool,
     ) -> Result<End, ServeError> {
         let (config, node) = (&self.config, running.node.clone());
         let mut ports = Ports::new(
@@ -218,7 +218,7 @@ impl Server<'_> {
         ports.listen_member(Role::Peer, listeners.peers, &grpc);
         ports.listen_member(Role::Metrics, listeners.metrics, &grpc);
         let serving = async {
-            let mut publishing = pin!(publish(config, &running, is_recovery));
+            let mut publishing = pin!(publish(config, &running));
             let published = tokio::time::timeout(LEADER_WAIT_TIMEOUT, &mut publishing).await;
             let is_published = published.ok().transpose()?.is_some();
             if !is_published {
@@ -270,13 +270,13 @@ impl Server<'_> {
                 ServeError::Open(OpenError::Refused(..)) if has_join => Ok(End::Expelled),
                 error => Err(error),
             },
-            () = recovery::requested(config, &node), if has_join => Ok(End::Restart),
+            () = recovery::requested(config, &node), if has_join => Ok(End::Recover),
             never = join::search(&node), if has_join => match never {},
         };
         // The member may have ended for another reason while it waited for the quorum.
         let end = end.map(|end| if is_stopping { End::Stopped } else { end });
         node.cluster().hand_over().await;
-        if !matches!(end, Ok(End::Expelled | End::Restart)) {
+        if !matches!(end, Ok(End::Expelled | End::Recover)) {
             systemd::notify_stopping();
         }
         ports.stopping.send_replace(true);
@@ -328,11 +328,9 @@ pub async fn shutdown_signal() {
 ///
 /// # Errors
 /// [`ServeError`], also if the data is that of another cluster.
-async fn publish(config: &Config, running: &Running, is_recovery: bool) -> Result<(), ServeError> {
+async fn publish(config: &Config, running: &Running) -> Result<(), ServeError> {
     running.publish().await?;
-    if is_recovery {
-        recovery::succeed(config, running.node.cluster_id()).await;
-    }
+    recovery::finish(config, running.node.cluster_id()).await;
     if let Some(warning) = bootstrap::check_alone(config, &running.node).await? {
         tracing::warn!("{warning}");
     }

@@ -17,7 +17,7 @@ pub enum RecoveryRefusal {
     HasLeader(String),
     #[error(
         "{0} belongs to another cluster, which has a leader. To join it, stop this server, and \
-         empty its data directory"
+         move its data directory away: it may have data that the other cluster lacks"
     )]
     OtherCluster(String),
     #[error(
@@ -31,11 +31,17 @@ pub enum RecoveryRefusal {
     )]
     NewerLog(String),
     #[error(
-        "the backup has revision {backup}, and this member only {own}. To keep those writes, stop \
+        "the backup has writes up to revision {0}, and this member lacks some. To keep them, stop \
          this server, move its data directory away, and restore the backup. To give them up, add \
          --ignore-backup"
     )]
-    NewerBackup { backup: u64, own: u64 },
+    NewerBackup(u64),
+    #[error(
+        "the backup belongs to another cluster, which may have succeeded this member's. To keep \
+         its writes, stop this server, move its data directory away, and restore the backup. To \
+         give them up, add --ignore-backup"
+    )]
+    LaterCluster,
     #[error(
         "the backup may be newer than this member, and cannot be read: {0}. To recover anyway, add \
          --ignore-backup"
@@ -54,7 +60,7 @@ pub fn check_backup(
 ) -> Result<(), RecoveryRefusal> {
     // The member's log may have entries that it has not applied yet.
     match backup_index > own_index && backup > own {
-        true => Err(RecoveryRefusal::NewerBackup { backup, own }),
+        true => Err(RecoveryRefusal::NewerBackup(backup)),
         false => Ok(()),
     }
 }

@@ -1,9 +1,15 @@
 //! The server's side of `quorate util recover` ([`crate::recover`]).
+//!
+//! Only the process that has checked a request acts on it: after a crash, the other members may be
+//! back. If that crash came after the member took a new cluster id, it has no quorum until the
+//! command is repeated.
 
 use std::error::Error;
 use std::fs;
 use std::time::Duration;
 
+use quorate_backup::BackupError;
+use quorate_log::replace_file;
 use quorate_member::handshake::ForceFlag;
 use quorate_member::join::{RecoveryRefusal, Standing, check_backup, check_recovery};
 use quorate_net::tls::SECRETS_DIFFER;
@@ -13,9 +19,12 @@ use quorate_node::disk::FsDisk;
 use super::probe::Round;
 use super::wait::blocking;
 use crate::config::Config;
-use crate::recover::{ACCEPTED, DONE, IGNORE_BACKUP, REQUEST, RESULT};
+use crate::recover::{DONE, IGNORE_BACKUP, REQUEST, RESULT};
 use crate::restore;
 
+/// A file that exists from the first accepted request until the member has a leader. It contains
+/// the id of the cluster at that request, in hex.
+const OLD_CLUSTER: &str = "recover.cluster";
 /// How often a member looks for a request.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for reading the backup's list. The command withdraws its request after 15 s.
@@ -35,16 +44,16 @@ pub(crate) async fn requested(config: &Config, node: &Node) {
             continue;
         };
         let (peers, backup) = tokio::join!(check(node), async {
-            match request.ends_with(IGNORE_BACKUP) {
+            match request == IGNORE_BACKUP {
                 true => Ok(()),
-                false => compare_with_backup(node).await,
+                false => compare_with_backup(config, node).await,
             }
         });
         let reason = match peers.and(backup) {
             Ok(()) if config.member.force_new_cluster => {
                 "restart this server without --force-new-cluster first".to_owned()
             }
-            Ok(()) => match accept(config) {
+            Ok(()) => match accept(config, node.cluster_id()) {
                 Ok(()) => return,
                 Err(error) => format!("cannot take the request: {error}"),
             },
@@ -71,71 +80,89 @@ pub(super) async fn check(node: &Node) -> Result<(), RecoveryRefusal> {
     check_recovery(&own, &others, other_secret.map(|(url, _)| &url[..]))
 }
 
-async fn compare_with_backup(node: &Node) -> Result<(), RecoveryRefusal> {
+async fn compare_with_backup(config: &Config, node: &Node) -> Result<(), RecoveryRefusal> {
     let own = node.members().server_status(None).await.standing;
     let (Some(backup), Standing::Member { log_end, .. }) = (node.config().backup.clone(), own)
     else {
         return Ok(());
     };
-    let cluster_id = node.cluster_id();
-    let end = blocking(move || backup.location.open()?.end_of_cluster(cluster_id));
+    let (config, own_id) = (config.clone(), node.cluster_id());
+    let end = blocking(move || {
+        let cluster_id = old_cluster(&config).unwrap_or(own_id);
+        backup.location.open()?.end_of_cluster(cluster_id)
+    });
     let end = match tokio::time::timeout(BACKUP_TIMEOUT, end).await {
-        Ok(end) => end.map_err(|error| error.to_string()),
-        Err(_) => Err("its store does not respond".to_owned()),
+        Ok(Ok(end)) => end,
+        Ok(Err(BackupError::OtherCluster)) => return Err(RecoveryRefusal::LaterCluster),
+        Ok(Err(error)) => return Err(RecoveryRefusal::UnreadableBackup(error.to_string())),
+        Err(timeout) => return Err(RecoveryRefusal::UnreadableBackup(timeout.to_string())),
     };
     let own = (log_end.1, node.reader().revision().get());
-    let end = end.map_err(RecoveryRefusal::UnreadableBackup)?;
     end.map_or(Ok(()), |end| check_backup(own, (end.index, end.revision)))
 }
 
 /// Fails if the command has withdrawn its request.
-fn accept(config: &Config) -> Result<(), Box<dyn Error>> {
+fn accept(config: &Config, cluster_id: u64) -> Result<(), Box<dyn Error>> {
     let path = &config.member.data_dir;
-    ForceFlag::rearm(&FsDisk::open(path)?)?;
-    Ok(fs::rename(path.join(REQUEST), path.join(ACCEPTED))?)
+    let disk = FsDisk::open(path)?;
+    ForceFlag::rearm(&disk)?;
+    if old_cluster(config).is_none() {
+        replace_file(&disk, OLD_CLUSTER, format!("{cluster_id:x}").as_bytes())?;
+    }
+    Ok(fs::remove_file(path.join(REQUEST))?)
 }
 
-/// Whether the next start must force a new cluster.
-pub(crate) fn is_accepted(config: &Config) -> bool {
-    config.join.is_some() && config.member.data_dir.join(ACCEPTED).exists()
+fn old_cluster(config: &Config) -> Option<u64> {
+    let text = fs::read_to_string(config.member.data_dir.join(OLD_CLUSTER)).ok()?;
+    u64::from_str_radix(&text, 16).ok()
 }
 
-/// Lets the new cluster continue the backup, and informs the command.
-pub(crate) async fn succeed(config: &Config, cluster_id: u64) {
+/// Informs the command if an earlier process has not finished a recovery.
+pub(crate) fn report_interruption(config: &Config) {
+    if old_cluster(config).is_some() {
+        let text = "the server ended during the recovery. If it has no leader, repeat the command";
+        report(config, text);
+    }
+}
+
+/// Call it when the member has a leader. If it was recovered, lets its cluster continue the backup,
+/// and informs the command.
+pub(crate) async fn finish(config: &Config, cluster_id: u64) {
+    let Some(old_id) = old_cluster(config) else {
+        return;
+    };
     let mut text = format!(
         "{DONE}: this member now is the cluster {cluster_id:x}, and empty servers join it. A \
          server with data of the old cluster must be emptied first"
     );
-    if let Some(backup) = config.member.backup.clone() {
-        let request = fs::read_to_string(config.member.data_dir.join(ACCEPTED));
-        let request = request.unwrap_or_default();
-        let old_id = u64::from_str_radix(request.trim_end_matches(IGNORE_BACKUP), 16).unwrap_or(0);
+    let is_recovered = old_id != cluster_id;
+    if let Some(backup) = config.member.backup.clone().filter(|_| is_recovered) {
         let begin = move || restore::begin_generation(&backup.location, old_id, cluster_id);
-        let begun = blocking(begin).await;
-        if let Err(error) = begun {
+        if let Err(error) = blocking(begin).await {
             text += &format!(
                 ". The backup cannot continue in its location ({error}): choose an empty one"
             );
         }
     }
-    finish(config, &text);
+    // If it stays, the next start repeats these steps, which changes nothing.
+    let _ = fs::remove_file(config.member.data_dir.join(OLD_CLUSTER));
+    if is_recovered {
+        report(config, &text);
+    }
 }
 
 /// Informs the command that its request has no effect.
 pub(crate) fn refuse(config: &Config, reason: &str) {
-    finish(
+    let _ = fs::remove_file(config.member.data_dir.join(REQUEST));
+    report(
         config,
         &format!("refused, and nothing was changed: {reason}"),
     );
 }
 
-fn finish(config: &Config, text: &str) {
-    let path = &config.member.data_dir;
+fn report(config: &Config, text: &str) {
     tracing::warn!("quorate util recover: {text}");
-    let removed =
-        fs::remove_file(path.join(ACCEPTED)).or_else(|_| fs::remove_file(path.join(REQUEST)));
-    let synced = removed.and_then(|()| fs::File::open(path)?.sync_all());
-    if let Err(error) = synced.and_then(|()| fs::write(path.join(RESULT), format!("{text}\n"))) {
+    if let Err(error) = fs::write(config.member.data_dir.join(RESULT), format!("{text}\n")) {
         tracing::error!(%error, "could not write the result of the recovery");
     }
 }

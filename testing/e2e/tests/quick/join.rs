@@ -250,13 +250,41 @@ fn a_recovery_is_refused_beside_a_newer_backup_unless_it_is_ignored() {
         .process()
         .wait_for_log("opened the data directory");
     let refusal = recover(&servers[0]).failure();
-    assert!(refusal.contains("the backup has revision 3"), "{refusal}");
+    assert!(refusal.contains("writes up to revision 3"), "{refusal}");
+    let (data, copy) = (servers[0].data_dir(), servers[0].path("copy"));
+    copy_data(&data, &copy).unwrap();
     run(program("quorate")
         .args(["util", "recover", "--ignore-backup", "--data-dir"])
-        .arg(servers[0].data_dir()))
+        .arg(&data))
     .success();
     servers[0].wait_ready();
     assert_eq!(servers[0].get("key").as_deref(), Some("value"));
+
+    // The recovered cluster is lost, too, and a survivor of the first one appears.
+    wipe(&mut servers[0]);
+    fs::rename(copy, data).unwrap();
+    servers[0].restart();
+    servers[0].process().wait_for_log("opened the data");
+    let refusal = recover(&servers[0]).failure();
+    assert!(refusal.contains("backup belongs to another"), "{refusal}");
+}
+
+/// The other members may be back by then.
+#[test]
+fn a_recovery_that_a_crash_has_interrupted_does_not_act_at_the_next_start() {
+    let mut servers = form::<3>(&["--election-timeout=500"]);
+    let cluster_id = header(&servers[0], "cluster_id");
+    servers.iter_mut().for_each(Member::kill);
+    // As the server leaves it between accepting the request and its restart.
+    let accepted = servers[0].data_dir().join("recover.cluster");
+    fs::write(&accepted, format!("{cluster_id:x}")).unwrap();
+    servers[0].restart();
+    servers[0].process().wait_for_log("repeat the command");
+    servers[0].process().wait_for_log("opened the data");
+    servers[1..].iter_mut().for_each(Member::restart);
+    wait_complete(&mut servers);
+    assert_eq!(header(&servers[0], "cluster_id"), cluster_id);
+    wait_until("the end of the recovery", || !accepted.exists());
 }
 
 /// HANDSHAKE-3.
