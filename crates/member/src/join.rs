@@ -33,7 +33,7 @@
 //! JOIN-6: founders restore a backup only if that was allowed, and no cluster writes to it.
 //! JOIN-7: while a quorum of disks survives, the cluster returns to its size without an operator.
 //! JOIN-8: of the survivors that respond, exactly one may be recovered. It has the newest log.
-//!     None may beside a leader, or beside a backup with newer writes.
+//!     None may beside a leader, a member of another cluster, or a backup with newer writes.
 //!
 //! `consensus::membership` shrinks a cluster, and `consensus::stop` delays a stop. Source:
 //! docs/decisions/016-join.md.

@@ -21,6 +21,13 @@ pub enum RecoveryRefusal {
     )]
     OtherCluster(String),
     #[error(
+        "{0} has the data of another cluster, from before or after a recovery or restore. Either \
+         of the two may have writes that the other lacks: compare them with `quoratectl endpoint \
+         status`. Stop the server whose data you give up, move its data directory away, and \
+         recover the other one"
+    )]
+    OtherHistory(String),
+    #[error(
         "the server at {0} has another join secret, so its cluster may work. Give both the same \
          --join-secret-file, or stop that server"
     )]
@@ -88,6 +95,7 @@ pub fn check_recovery(
         panic!("only a member is recovered");
     };
     let mut newest = ((own_end, own_id), None);
+    let mut other_history = None;
     for ServerStatus { name, standing, .. } in [own].into_iter().chain(others) {
         let Standing::Member {
             cluster,
@@ -107,14 +115,19 @@ pub fn check_recovery(
             (true, false) if (log_end, member) > newest.0 => {
                 newest = ((log_end, member), Some(name))
             }
-            (_, false) => {}
+            (true, false) => {}
+            // The logs of two clusters cannot be compared.
+            (false, false) => other_history = Some(name),
         }
     }
+    if let Some(url) = other_secret {
+        return Err(RecoveryRefusal::OtherSecret(url.to_owned()));
+    }
     match (
-        other_secret,
+        other_history,
         newest.1.filter(|_| !planted!(RecoversOlderLog)),
     ) {
-        (Some(url), _) => Err(RecoveryRefusal::OtherSecret(url.to_owned())),
+        (Some(name), _) => Err(RecoveryRefusal::OtherHistory(name.clone())),
         (None, Some(name)) => Err(RecoveryRefusal::NewerLog(name.clone())),
         (None, None) => Ok(()),
     }

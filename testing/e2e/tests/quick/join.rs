@@ -201,7 +201,20 @@ fn two_empty_servers_form_no_cluster_and_one_command_recovers_the_third() {
     servers[0].process().wait_for_log("ready to serve");
     let refusal = recover(&servers[0]).failure();
     assert!(refusal.contains("belongs to another cluster"), "{refusal}");
+    // Also if that one has lost its quorum again.
+    wipe(&mut servers[1]);
+    servers[1].restart();
+    wait_until("a second voter", || {
+        let status = servers[2].ctl(&["cluster", "status"]);
+        status.text.contains("voters: 2 of 3")
+    });
+    servers[1].kill();
+    wait_until("a refusal for the other data", || {
+        let refusal = recover(&servers[0]).failure();
+        refusal.contains("q-2 has the data of another cluster")
+    });
     servers[..2].iter_mut().for_each(wipe);
+    recover(&servers[2]).success();
     servers[..2].iter_mut().for_each(Member::restart);
     wait_complete(&mut servers);
     assert_eq!(servers[0].get("key").as_deref(), Some("value"));
