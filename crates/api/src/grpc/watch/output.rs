@@ -11,7 +11,7 @@ use quorate_node::metrics::{Call, Metrics};
 use quorate_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use quorate_store::auth::Refusal;
 use quorate_store::{Auth, Requester, ValueError};
-use quorate_stream::{Content, CreateError, Event, EventSource, Limits, Output, Response};
+use quorate_stream::{Content, CreateError, Event, EventSource, Output, Response};
 use tonic::Status;
 
 use crate::grpc::event::EventCache;
@@ -138,7 +138,8 @@ impl Outgoing {
         let (messages, bytes, count) = self.added;
         self.added = (messages + 1, bytes + len, count + events.len());
         self.bytes += unary::PREFIX_BYTES + len;
-        let copied = len.min(head_len + Limits::CHUNK_BYTES);
+        let lengths = events.iter().map(|event| event.bytes.len());
+        let copied = head_len + lengths.take_while(|len| *len < SHARED_BYTES).sum::<usize>();
         self.buffer.reserve(unary::PREFIX_BYTES + copied);
         unary::put_prefix(&mut self.buffer, len);
         head.encode_raw(&mut self.buffer);
