@@ -90,8 +90,10 @@ impl Sending {
                 max_versions /= 2;
                 continue;
             }
+            let logged = rows.iter().flat_map(Item::logged);
             rows.iter()
-                .try_for_each(|row| row.write(state_machine.store(), values, out))?;
+                .try_for_each(|row| row.write(state_machine.store(), values, out))
+                .inspect_err(|_| logged.for_each(|(.., at)| values.prefetch(at)))?;
             // All values were readable: only now does the transfer advance.
             self.rows += rows.len() as u64;
             self.walk.cursor = cursor;

@@ -169,6 +169,13 @@ pub struct KeyVersion {
 }
 
 impl KeyVersion {
+    /// Calls [`Values::prefetch`] if the value is in the log.
+    pub fn prefetch(&self, values: &dyn Values) {
+        if let Value::Logged(at) = &self.value {
+            values.prefetch(at);
+        }
+    }
+
     /// Reads the value and checks its CRC. `key` is used for the error.
     ///
     /// # Errors

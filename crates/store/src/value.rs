@@ -176,6 +176,10 @@ pub trait Values {
     /// [`BytesError`].
     fn read<'a>(&'a self, at: &ValueAt) -> Result<Cow<'a, [u8]>, BytesError>;
 
+    /// Announces that a read which has failed with [`BytesError::NotResident`] also needs these
+    /// bytes when it is repeated, so that all can be loaded together.
+    fn prefetch(&self, _at: &ValueAt) {}
+
     /// Called for a value that is missing or corrupt.
     fn corrupt(&self, _value: &CorruptValue) {}
 }

@@ -20,12 +20,12 @@
 //! same lock of the state machine under which its place was found, because its segment may be freed
 //! afterwards.
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use memmap2::{MmapOptions, MmapRaw};
+use memmap2::{Advice, MmapOptions, MmapRaw};
 use quorate_log::{Disk, DiskError, segment_name, segment_number};
 use quorate_store::{BytesError, CorruptValue, ValueAt};
 use rustix::fs::OFlags;
@@ -34,7 +34,7 @@ use rustix::param::page_size;
 use super::{FsDisk, sigbus};
 use crate::unlocked::Unlocked;
 
-/// Minimum number of bytes to read when a span is fetched: as many as a page fault loads.
+/// Minimum number of bytes to read when a single span is fetched: as many as a page fault loads.
 const FETCH_BYTES: usize = 128 << 10;
 
 /// The mapped segments of a data directory.
@@ -95,7 +95,7 @@ impl Segments {
         Reader {
             table: self.table(),
             fetched: None,
-            cold: Cell::new(None),
+            cold: RefCell::default(),
             corrupt: RefCell::default(),
         }
     }
@@ -113,12 +113,28 @@ impl Segments {
         }
     }
 
-    /// Reads a span that a non-blocking reader needs from the disk, and loads the bytes after it
-    /// into memory. Unreadable bytes are missing from the result, which therefore fails its
-    /// checksum.
-    pub fn fetch(&self, cold: ValueAt) -> Vec<u8> {
+    /// Reads the spans that a non-blocking reader needs from the disk. Unreadable bytes are missing
+    /// from a result, which therefore fails its checksum.
+    pub fn fetch(&self, spans: &[ValueAt]) -> Vec<Vec<u8>> {
+        if let [span] = spans {
+            // The reader has not announced what it needs next. That often follows in the log.
+            return vec![self.read(*span, FETCH_BYTES)];
+        }
+        // All requests are queued at the disk before the first one is awaited.
+        for span in spans {
+            let table = self.table();
+            if let Ok(at) = table.find(span.segment) {
+                let (offset, len) = (span.offset as usize, span.len as usize);
+                // It is only a hint.
+                let _ = (table.mappings[at].map).advise_range(Advice::WillNeed, offset, len);
+            }
+        }
+        spans.iter().map(|span| self.read(*span, 0)).collect()
+    }
+
+    fn read(&self, cold: ValueAt, min_bytes: usize) -> Vec<u8> {
         let name = segment_name(cold.segment);
-        let mut bytes = vec![0; FETCH_BYTES.max(cold.len as usize)];
+        let mut bytes = vec![0; min_bytes.max(cold.len as usize)];
         let read = self.disk.read_at(&name, cold.offset.into(), &mut bytes);
         let count = read.unwrap_or_else(|error| {
             tracing::error!(%error, "cannot read a value");
@@ -217,7 +233,7 @@ pub struct Reader<'a> {
     table: RwLockReadGuard<'a, Table>,
     /// The loaded spans of a non-blocking reader; `None` for a blocking one.
     fetched: Option<&'a Fetched>,
-    cold: Cell<Option<ValueAt>>,
+    cold: RefCell<BTreeSet<ValueAt>>,
     corrupt: RefCell<Option<CorruptValue>>,
 }
 
@@ -245,7 +261,7 @@ impl Reader<'_> {
                 return Ok(bytes);
             }
             if !is_resident(map, offset, len) {
-                self.cold.set(Some(span));
+                self.cold.borrow_mut().insert(span);
                 return Err(BytesError::NotResident);
             }
         }
@@ -273,9 +289,9 @@ impl Reader<'_> {
         self.corrupt.take()
     }
 
-    /// The span that was last refused as [`BytesError::NotResident`].
-    pub fn cold(&self) -> Option<ValueAt> {
-        self.cold.get()
+    /// Returns the spans that were refused as [`BytesError::NotResident`], and clears them.
+    pub fn take_cold(&self) -> Vec<ValueAt> {
+        Vec::from_iter(self.cold.take())
     }
 }
 
@@ -427,15 +443,15 @@ mod tests {
         {
             let reader = segments.nonblocking_reader(Unlocked::for_test(), &fetched);
             assert_eq!(reader.bytes(warm).map(<[u8]>::len), Ok(66 * page_size()));
-            assert_eq!(reader.cold(), None);
+            assert_eq!(reader.take_cold(), []);
             assert_eq!(reader.bytes(over_the_edge), Err(BytesError::NotResident));
-            assert_eq!(reader.cold(), Some(over_the_edge));
+            assert_eq!(reader.take_cold(), [over_the_edge]);
             assert_eq!(
                 reader.bytes(span(1, 256 * page, 1)),
                 Err(BytesError::Missing)
             );
         }
-        fetched.insert(over_the_edge, segments.fetch(over_the_edge));
+        fetched.insert(over_the_edge, segments.fetch(&[over_the_edge]).remove(0));
         let expected = [vec![5; page_size()], vec![0]].concat();
         let reader = segments.nonblocking_reader(Unlocked::for_test(), &fetched);
         assert_eq!(reader.bytes(over_the_edge), Ok(&expected[..]));
@@ -444,7 +460,7 @@ mod tests {
             segments.reader(Unlocked::for_test()).bytes(span(3, 0, 1)),
             Ok(&[0][..])
         );
-        assert!(segments.fetch(span(9, 0, 1)).is_empty());
+        assert!(segments.fetch(&[span(9, 0, 1)])[0].is_empty());
     }
 
     #[test]

@@ -11,7 +11,9 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use quorate_net::long_read_turn;
 use quorate_store::command::{Range, SortTarget};
-use quorate_store::{Key, KeyRange, ReadError, Refusal, Revision, Row, Store, ValueError, Values};
+use quorate_store::{
+    Key, KeyRange, KeyVersion, ReadError, Refusal, Revision, Row, Store, ValueError, Values,
+};
 
 use super::access::Reader;
 use super::encoder::RangeEncoder;
@@ -148,7 +150,8 @@ impl<E: RangeEncoder> Pages<E> {
             }),
         };
         let (mut rows, mut last) = (0, None);
-        for (key, version) in candidates.take(PAGE_KEYS) {
+        let mut candidates = candidates.take(PAGE_KEYS);
+        while let Some((key, version)) = candidates.next() {
             if let Some(version) = version.filter(|version| self.range.admits(version)) {
                 let start = page.len();
                 if rows == max_rows || start >= PAGE_BYTES {
@@ -160,7 +163,13 @@ impl<E: RangeEncoder> Pages<E> {
                         page.truncate(start);
                         break;
                     }
-                    result => result?,
+                    Err(error) => {
+                        let versions = candidates.filter_map(|(_, version)| version);
+                        let versions = versions.filter(|version| self.range.admits(version));
+                        prefetch(versions.take(max_rows as usize - 1), values);
+                        return Err(error);
+                    }
+                    Ok(()) => {}
                 }
                 rows += 1;
             }
@@ -200,5 +209,17 @@ impl<E: RangeEncoder> Pages<E> {
             Ok(true)
         });
         measured.await
+    }
+}
+
+/// Announces the values that one page has room for.
+fn prefetch<'a>(versions: impl Iterator<Item = &'a KeyVersion>, values: &dyn Values) {
+    let mut bytes = 0;
+    for version in versions {
+        bytes += version.value.len();
+        if bytes > PAGE_BYTES {
+            break;
+        }
+        version.prefetch(values);
     }
 }

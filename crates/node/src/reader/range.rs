@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use quorate_net::{has_response_room, long_read_turn, response_room, thread_turn};
 use quorate_store::command::{Range, Txn};
-use quorate_store::{ReadError, Refusal, Requester, Revision, Store, TxnReply, Values};
+use quorate_store::{ReadError, Refusal, Requester, Revision, Row, Store, TxnReply, Values};
 
 use super::access::Reader;
 use super::encoder::RangeEncoder;
@@ -153,9 +153,9 @@ impl<E: RangeEncoder> RangeRead<'_, E> {
             } else {
                 max_bytes
             };
-            Ok(self
-                .encoder
-                .response(store.revision(), &rows, max, values)?)
+            let response = self.encoder.response(store.revision(), &rows, max, values);
+            let prefetch = |row: &Row<'_>| row.version.prefetch(values);
+            Ok(response.inspect_err(|_| rows.rows.iter().for_each(prefetch))?)
         });
         read.await
     }

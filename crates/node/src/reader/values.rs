@@ -17,6 +17,11 @@ impl Values for Reader<'_> {
         self.bytes(*at).map(Cow::Borrowed)
     }
 
+    fn prefetch(&self, at: &ValueAt) {
+        // It notes the span if that is not in memory.
+        let _ = self.bytes(*at);
+    }
+
     fn corrupt(&self, corrupt: &CorruptValue) {
         self.note(corrupt.clone());
     }
@@ -26,7 +31,9 @@ impl Values for Reader<'_> {
 #[derive(Default)]
 pub struct Waits {
     fetched: Fetched,
-    fetching: Option<(ValueAt, JoinHandle<Vec<u8>>)>,
+    /// The spans that `fetching` loads.
+    cold: Vec<ValueAt>,
+    fetching: Option<JoinHandle<Vec<Vec<u8>>>>,
     /// Fetches a corrupt value from other members.
     pub(super) repairing: Option<JoinHandle<bool>>,
 }
@@ -42,29 +49,26 @@ impl Waits {
         mut attempt: impl FnMut(&StateMachine, &dyn Values) -> Result<T, E>,
     ) -> Poll<Done<T, E>> {
         loop {
-            if let Some((span, fetching)) = &mut self.fetching {
-                // If the thread panicked, use an empty value, which fails the checksum.
-                let bytes = ready!(Pin::new(fetching).poll(context)).unwrap_or_default();
-                self.fetched.insert(*span, bytes);
+            if let Some(fetching) = &mut self.fetching {
+                // If the thread panicked, use empty values, which fail the checksum.
+                let values = ready!(Pin::new(fetching).poll(context)).unwrap_or_default();
+                let values = values.into_iter().chain(std::iter::repeat(Vec::new()));
+                self.fetched.extend(self.cold.drain(..).zip(values));
                 self.fetching = None;
             }
             let (result, cold, corrupt) = {
                 let (state_machine, values) =
                     state.read_with_values(Unlocked::of(context), &self.fetched);
                 let result = attempt(&state_machine, &values);
-                (result, values.cold(), values.take_corrupt())
+                (result, values.take_cold(), values.take_corrupt())
             };
-            match cold {
-                Some(span) if result.is_err() => {
-                    let segments = state.segments.clone();
-                    let fetching = spawn_blocking(move || segments.fetch(span));
-                    self.fetching = Some((span, fetching));
-                }
-                _ => {
-                    self.fetched.clear();
-                    return Poll::Ready((result, corrupt));
-                }
+            if result.is_ok() || cold.is_empty() {
+                self.fetched.clear();
+                return Poll::Ready((result, corrupt));
             }
+            let (segments, spans) = (state.segments.clone(), cold.clone());
+            self.fetching = Some(spawn_blocking(move || segments.fetch(&spans)));
+            self.cold = cold;
         }
     }
 }
@@ -132,6 +136,23 @@ mod tests {
         assert_eq!((result, tries), (Ok(50), 3));
         let (result, tries) = read(&state, &[at(1 << 20, 1)]);
         assert_eq!((result, tries), (Err(BytesError::Missing), 1));
+    }
+
+    #[test]
+    fn announced_values_are_loaded_together() {
+        let (_directory, state) = cold();
+        let spans = Vec::from_iter((0..2_000).map(|number| at(number * 500, 10)));
+        let (mut tries, mut waits) = (0, Waits::default());
+        let reading = poll_fn(|context| {
+            waits.poll(context, &state, |_, values| {
+                tries += 1;
+                let read = spans.iter().try_for_each(|at| values.read(at).map(drop));
+                read.inspect_err(|_| spans.iter().for_each(|at| values.prefetch(at)))
+            })
+        });
+        let runtime = tokio::runtime::Builder::new_current_thread().build();
+        let (result, _) = runtime.unwrap().block_on(reading);
+        assert_eq!((result, tries), (Ok(()), 2));
     }
 
     #[test]
