@@ -173,13 +173,12 @@ fn two_empty_servers_form_no_cluster_and_one_command_recovers_the_third() {
     );
     servers[2].restart();
     wait_for_reason(&servers[1], "the cluster of q-2 has no quorum");
-    let error = servers[1]
-        .ctl(&["--command-timeout=1s", "get", "key"])
-        .failure();
-    assert!(
-        error.contains("the cluster of q-2 has no quorum"),
-        "{error}"
-    );
+    wait_until("the reason in a client's error", || {
+        let output = servers[1].ctl(&["--command-timeout=1s", "get", "key"]);
+        output
+            .failure()
+            .contains("the cluster of q-2 has no quorum")
+    });
     let command = "quorate util recover";
     wait_until("advice in the status", || {
         servers[2]
@@ -259,9 +258,7 @@ fn a_recovery_is_refused_beside_a_newer_backup_unless_it_is_ignored() {
     wait_for_backup(location.path(), servers[1].revision());
     servers[1..].iter_mut().for_each(wipe);
     servers[0].restart();
-    servers[0]
-        .process()
-        .wait_for_log("opened the data directory");
+    servers[0].process().wait_for_log("no leader yet");
     let refusal = recover(&servers[0]).failure();
     assert!(refusal.contains("writes up to revision 3"), "{refusal}");
     let (data, copy) = (servers[0].data_dir(), servers[0].path("copy"));
@@ -277,7 +274,7 @@ fn a_recovery_is_refused_beside_a_newer_backup_unless_it_is_ignored() {
     wipe(&mut servers[0]);
     fs::rename(copy, data).unwrap();
     servers[0].restart();
-    servers[0].process().wait_for_log("opened the data");
+    servers[0].process().wait_for_log("no leader yet");
     let refusal = recover(&servers[0]).failure();
     assert!(refusal.contains("backup belongs to another"), "{refusal}");
 }
