@@ -31,7 +31,8 @@ pub enum WaitReason {
     DuplicateName(String),
     #[error(
         "no member responds, but {0} has the data of an earlier cluster. Start the members of that \
-         cluster, or empty that data directory to form a new one"
+         cluster. If they are lost, `quorate util export` saves that data for a restore. To form a \
+         new cluster without it, empty that data directory"
     )]
     FounderHasData(String),
     #[error(
@@ -50,7 +51,8 @@ pub enum WaitReason {
     NoQuorum(String),
     #[error(
         "the data directory belongs to cluster {0:x}, in which it is no longer a member, and no \
-         member of that cluster responds. Start them, or empty the directory"
+         member of that cluster responds. Start them. If they are lost, `quorate util export` \
+         saves this data for a restore. To give it up, empty the directory"
     )]
     NoMember(u64),
     #[error(

@@ -21,10 +21,10 @@ pub enum RecoveryRefusal {
     )]
     OtherCluster(String),
     #[error(
-        "{0} has the data of another cluster, from before or after a recovery or restore. Either \
-         of the two may have writes that the other lacks: compare them with `quoratectl endpoint \
-         status`. Stop the server whose data you give up, move its data directory away, and \
-         recover the other one"
+        "{0} has the data of another cluster, from before or after a recovery or restore. Keep the \
+         one that has served clients last; Raft indexes do not show which that is. Stop the other \
+         server, move its data directory away, and repeat the command. The guide to --join says \
+         how to compare them"
     )]
     OtherHistory(String),
     #[error(
