@@ -78,8 +78,11 @@ async fn waits_beside(port: u16, work: impl Future<Output = Result<i64>>) -> Res
         took = began.elapsed();
         // Watchers get their events before the compaction.
         sleep(took).await;
-        grpc::kv(port)?.compact(grpc::compaction(revision)).await?;
-        Ok(())
+        match grpc::kv(port)?.compact(grpc::compaction(revision)).await {
+            // The server has compacted by itself, because its history memory was full.
+            Err(status) if status.message().ends_with("has been compacted") => Ok(()),
+            result => Ok(result.map(drop)?),
+        }
     };
     let (_, reads, statuses, keep_alives) = tokio::try_join!(
         timed(&is_over, work),
