@@ -258,6 +258,8 @@ impl Cluster {
     /// Advances time: starts members, delivers frames, runs threads.
     fn advance(&mut self) {
         self.now_ms += self.rng.below(12);
+        // A script that waits in vain must fail, not hang. The longest runs take a few minutes.
+        assert!(self.now_ms < 3_600_000, "the script does not end");
         for id in self.ids() {
             let node = &self.nodes[&id];
             if node.member.is_none() && !node.is_gone && node.starts_ms <= self.now_ms {

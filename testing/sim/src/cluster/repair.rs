@@ -78,10 +78,11 @@ pub fn corrupt_leader(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) 
     while cluster.now_ms < until {
         cluster.go_on_quietly();
     }
-    while !cluster
-        .restarted(id)
-        .is_some_and(|member| member.is_quarantined())
-    {
+    // Only a value after the checkpoint leads to a quarantine, and some seeds have none.
+    for _ in 0..200 {
+        if (cluster.restarted(id)).is_some_and(|member| member.is_quarantined()) {
+            break;
+        }
         cluster.corrupt_value_of(id);
     }
     cluster.crash(id);

@@ -136,7 +136,12 @@ fn corrupt_values_and_log_records_are_replaced() {
 // REPAIR-2.
 #[test]
 fn a_log_that_is_corrupt_before_uncommitted_entries_is_replaced_without_writes() {
-    run_all(corrupt_leader, seeds(4));
+    let run = |seed| corrupt_leader(ClusterPlan::draw(seed), Trace::Silent).1;
+    let quarantined: u64 = seeds(8).map(|seed| run(seed).quarantined).sum();
+    assert!(
+        quarantined > threshold(2),
+        "only {quarantined} members were quarantined"
+    );
 }
 
 // REPAIR-1.
