@@ -153,21 +153,25 @@ async fn serve<'a>(
         stop,
         ready: Some(ready),
     };
-    recovery::report_interruption(&server.config);
-    let mut end = End::Restart;
-    while end != End::Stopped {
-        end = server.run_once(end).await?;
+    let mut end = None;
+    while end != Some(End::Stopped) {
+        end = Some(server.run_once(end).await?);
     }
     Ok(())
 }
 
 impl Server<'_> {
-    /// Finds or creates the member, and runs it.
-    async fn run_once(&mut self, previous: End) -> Result<End, ServeError> {
-        let (is_expelled, is_recovery) = (previous == End::Expelled, previous == End::Recover);
+    /// Finds or creates the member, and runs it. `previous` is `None` at the process's start.
+    async fn run_once(&mut self, previous: Option<End>) -> Result<End, ServeError> {
+        let is_expelled = previous == Some(End::Expelled);
+        let is_recovery = previous == Some(End::Recover);
         // Bind the ports first, so that a second server fails before it touches the data directory.
         let mut listeners = Listeners::bind(&self.config)?;
         let (mut settings, mut dir, tls) = open(&self.config)?;
+        // Only with the directory's lock: another server may be in the middle of a recovery.
+        if previous.is_none() {
+            recovery::report_interruption(&self.config);
+        }
         if let Some(join) = &self.config.join
             && let Some(directory) =
                 Directory::read(dir.disk(), is_expelled).map_err(JoinError::from)?
