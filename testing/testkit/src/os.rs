@@ -51,22 +51,28 @@ pub fn raise_open_files_limit() -> Result<()> {
     Ok(setrlimit(Resource::Nofile, limit)?)
 }
 
-/// Whether a process has a TCP connection on loopback from one port to another.
-pub fn has_connection(pid: u32, from: u16, to: u16) -> Result<bool> {
+/// Finds the process that has a TCP connection on loopback from one port to another.
+pub fn owner_of_connection(pids: &[u32], from: u16, to: u16) -> Result<Option<u32>> {
     if !HAS_PROC {
-        return portable::has_connection(pid, from, to);
+        for pid in pids {
+            if portable::has_connection(*pid, from, to)? {
+                return Ok(Some(*pid));
+            }
+        }
+        return Ok(None);
     }
+    // Under load, this file has many thousand lines.
     let table = fs::read_to_string("/proc/net/tcp").context("the kernel's table of sockets")?;
     let Some(inode) = socket_inode(&table, from, to) else {
-        return Ok(false);
+        return Ok(None);
     };
     let socket = PathBuf::from(format!("socket:[{inode}]"));
-    // The process may have ended.
-    let mut files = fs::read_dir(format!("/proc/{pid}/fd"))
-        .into_iter()
-        .flatten()
-        .flatten();
-    Ok(files.any(|file| fs::read_link(file.path()).is_ok_and(|target| target == socket)))
+    Ok(pids.iter().copied().find(|pid| {
+        // The process may have ended.
+        let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter();
+        (files.flatten().flatten())
+            .any(|file| fs::read_link(file.path()).is_ok_and(|target| target == socket))
+    }))
 }
 
 /// The columns of the table are: number, local address, remote address, state, queues, timer,
@@ -99,7 +105,7 @@ pub mod portable {
             .count())
     }
 
-    /// See [`super::has_connection`].
+    /// Whether a process has a TCP connection on loopback from one port to another.
     pub fn has_connection(pid: u32, from: u16, to: u16) -> Result<bool> {
         let name = format!("n127.0.0.1:{from}->127.0.0.1:{to}");
         Ok(lsof(pid, "-Fn")?.lines().any(|line| line == name))
@@ -204,14 +210,15 @@ impl Drop for Mount {
 mod tests {
     use std::net::{TcpListener, TcpStream};
 
-    use super::has_connection;
+    use super::owner_of_connection;
 
     #[test]
     fn a_connection_belongs_to_the_process_that_opened_it() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let [from, to] = [client.local_addr(), client.peer_addr()].map(|end| end.unwrap().port());
-        assert!(has_connection(std::process::id(), from, to).unwrap());
-        assert!(!has_connection(1, from, to).unwrap());
+        let own = std::process::id();
+        assert_eq!(owner_of_connection(&[1, own], from, to).unwrap(), Some(own));
+        assert_eq!(owner_of_connection(&[1], from, to).unwrap(), None);
     }
 }

@@ -87,14 +87,9 @@ impl Proxies {
     fn member_of(&self, stream: &TcpStream) -> Result<Option<Member>> {
         let pids = self.pids.lock().expect("no task panics with it").clone();
         let (from, to) = (stream.peer_addr()?.port(), stream.local_addr()?.port());
-        for (member, pid) in pids.into_iter().enumerate() {
-            if let Some(pid) = pid
-                && os::has_connection(pid, from, to)?
-            {
-                return Ok(Some(member));
-            }
-        }
-        Ok(None)
+        let running = Vec::from_iter(pids.iter().flatten().copied());
+        let owner = os::owner_of_connection(&running, from, to)?;
+        Ok(owner.and_then(|owner| pids.iter().position(|pid| *pid == Some(owner))))
     }
 }
 
