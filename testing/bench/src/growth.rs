@@ -1,6 +1,7 @@
 //! `--growth`: the CPU time of requests while one database grows from 10,000 to 10,000,000 keys.
 
 use std::path::Path;
+use std::slice;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -10,10 +11,14 @@ use quorate_testkit::grpc;
 use super::cases::{HUNDRED, VALUE_BYTES, put_random, range};
 use super::pair::{Side, fill, run};
 use super::plot::Series;
+use super::rounds::{Length, alternate};
 use super::sizes::{count_cpu_ms, list_cpu_s};
 
 const KEYS: [u32; 4] = [10_000, 100_000, 1_000_000, 10_000_000];
-const LOAD_TIME: Duration = Duration::from_secs(3);
+const LENGTH: Length = Length {
+    rounds: 1,
+    round: Duration::from_secs(3),
+};
 
 /// Prints and returns the figures. Sizes are divided by `divisor`.
 pub(super) fn measure(server: &Path, divisor: u32) -> Result<[Series; 4]> {
@@ -49,8 +54,9 @@ pub(super) fn measure(server: &Path, divisor: u32) -> Result<[Series; 4]> {
 
 fn cpu_us(side: &Side, template: Template, keys: u32) -> Result<f64> {
     let mut generator = side.connect(HUNDRED, &template)?;
-    let work = Work::closed(template, Keys::Any(keys), Until::Elapsed(LOAD_TIME));
-    let before = side.cpu()?;
-    let done = run(side, &mut generator, &work)?.done;
-    Ok((side.cpu()? - before).as_secs_f64() * 1e6 / done as f64)
+    let figures = alternate(slice::from_ref(side), LENGTH, |_, time| {
+        let work = Work::closed(template.clone(), Keys::Any(keys), Until::Elapsed(time));
+        run(side, &mut generator, &work)
+    })?;
+    Ok(figures[0]["cpu_us"])
 }

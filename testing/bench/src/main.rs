@@ -203,7 +203,7 @@ impl Bench {
             return Ok(());
         }
         let subject = match &self.server {
-            Some(path) => path.display().to_string(),
+            Some(path) => format!("`{}` at commit {}", path.display(), commit()?),
             None => format!("commit {}", commit()?),
         };
         let page = Page::new(&results, subject, &self.with)?;
