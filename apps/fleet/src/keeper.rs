@@ -157,7 +157,11 @@ pub(crate) fn keep() -> u8 {
     let Some(Event::Deadline(mut deadline)) = read_line().map(|line| Event::parse(&line)) else {
         return 255;
     };
-    let child = spawn(&launch);
+    // An agent that was paused may act on a lock that another machine holds by now.
+    let child = match deadline > now() {
+        true => spawn(&launch),
+        false => Err(io::Error::other("the machine's lease may have expired")),
+    };
     let error = child.as_ref().err().map(ToString::to_string);
     // If the agent has exited, the next read ends the command.
     let _ = writeln!(stdout(), "{}", error.unwrap_or_default().replace('\n', " "));

@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 
 use quorate_testkit::{
-    Member, Output, Process, Signal, cluster, program, run, wait_for, wait_until,
+    Member, Output, Process, Signal, cluster, program, run, scratch, wait_for, wait_until,
 };
 use serde_json::{Value, json};
 
@@ -172,6 +172,17 @@ fn a_changed_unit_is_not_reported_as_running_while_its_earlier_version_runs() {
     assert!(status.contains("(an earlier version)"), "{status}");
     fleet.processes[0].signal(Signal::CONT);
     start.wait().failure();
+}
+
+#[test]
+fn a_keeper_does_not_start_a_command_after_its_deadline() {
+    let dir = scratch();
+    let launch = json!({"command": ["/bin/sleep", "1000"], "environment": {}, "home": dir.path()});
+    let mut keeper = Process::spawn(program("quorate-fleet").arg("keep"));
+    keeper.write(&format!("{launch}\n1\n"));
+    let output = keeper.wait();
+    assert_eq!(output.code, Some(127), "{output:?}");
+    assert_eq!(output.text, "the machine's lease may have expired\n");
 }
 
 #[test]
