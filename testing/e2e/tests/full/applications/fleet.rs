@@ -3,6 +3,7 @@
 //!
 //! Each instance holds a kernel file lock for as long as its process lives. One that finds the lock
 //! taken records in a file that it runs twice, so the check does not rely on the fleet's reports.
+//! A second lock shows that the instance runs. The test probes only that one, as a probe takes it.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
@@ -23,8 +24,13 @@ const ENGINES: usize = 3;
 const UNITS: usize = 200;
 /// Generous, because the machine may be busy.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Holds the instance's lock for the lifetime of the process.
-const COMMAND: &str = r#"exec 9>"$0/${FLEET_INSTANCE%/*}.${FLEET_INSTANCE#*/}"; flock -n 9 || { echo "$FLEET_INSTANCE" >>"$0.twice"; exit; }; exec sleep 1000000"#;
+/// Holds the instance's locks for the lifetime of the process.
+const COMMAND: &str = r#"name=${FLEET_INSTANCE%/*}.${FLEET_INSTANCE#*/}
+exec 9>"$0.$name"
+flock -n 9 || { echo "$FLEET_INSTANCE" >>"$0.twice"; exit; }
+exec 8>"$0/$name"
+flock 8
+exec sleep 1000000"#;
 
 #[test]
 fn units_keep_their_instance_count_while_processes_are_killed() -> Result<()> {
