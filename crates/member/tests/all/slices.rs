@@ -20,9 +20,13 @@ fn entry(index: u64, operation: &Operation) -> Committed {
 }
 
 fn put(index: u64) -> Committed {
+    put_value(index, VALUE)
+}
+
+fn put_value(index: u64, value: &'static [u8]) -> Committed {
     let put = Put {
         key: index.to_string().into(),
-        value: Blob::new(Bytes::from_static(VALUE)),
+        value: Blob::new(Bytes::from_static(value)),
         lease: 0,
         prev_kv: false,
         ignore_value: false,
@@ -40,9 +44,13 @@ fn apply(state_machine: &mut StateMachine, batch: Vec<Committed>, max_keys: usiz
 fn before_deletion() -> (StateMachine, Vec<Committed>) {
     let mut state_machine = StateMachine::default();
     apply(&mut state_machine, (1..=KEYS).map(put).collect(), 1);
-    let (range, prev_kv) = (KeyRange::from_parts("0".into(), "\0".into()), false);
+    (state_machine, delete_all(false))
+}
+
+fn delete_all(prev_kv: bool) -> Vec<Committed> {
+    let range = KeyRange::from_parts("0".into(), "\0".into());
     let delete = Operation::DeleteRange(DeleteRange { range, prev_kv });
-    (state_machine, vec![entry(KEYS + 1, &delete)])
+    vec![entry(KEYS + 1, &delete)]
 }
 
 /// JOB-1, JOB-2.
@@ -68,6 +76,24 @@ fn a_deletion_is_invisible_until_its_last_slice_and_has_the_same_result() {
         unreachable!("it ends")
     });
     assert!(results.iter().all(|result| *result == results[2]));
+}
+
+#[test]
+fn large_previous_values_make_the_slices_of_a_deletion_shorter() {
+    let slices = [false, true].map(|prev_kv| {
+        let mut state_machine = StateMachine::default();
+        // Each counts as 50 keys. Without a location, it is read from memory.
+        let large = |index| Committed {
+            location: None,
+            ..put_value(index, &[0; 49 * 2_048])
+        };
+        apply(&mut state_machine, (1..=KEYS).map(large).collect(), 1);
+        let mut batch = delete_all(prev_kv);
+        batch[0].location = None;
+        let mut next = || apply(&mut state_machine, std::mem::take(&mut batch), 100);
+        (1..=KEYS).find(|_| !next().notice.is_paused)
+    });
+    assert_eq!(slices, [Some(KEYS / 100), Some(KEYS / 2)]);
 }
 
 /// APPLY-1.
