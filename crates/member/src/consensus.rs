@@ -15,6 +15,7 @@ mod hand_over;
 mod membership;
 mod reads;
 mod repair;
+mod replica;
 mod stall;
 mod stop;
 mod time;
@@ -29,6 +30,7 @@ use quorate_store::{ClusterTime, Command, MemberInfo, Role};
 
 use self::hand_over::HandOver;
 use self::reads::{Reads, Round};
+use self::replica::Lag;
 use self::stall::Stall;
 use self::stop::Stop;
 use crate::Halt;
@@ -84,6 +86,7 @@ pub struct Consensus {
     leases: LeaseClocks,
     next_deadline: Option<ClusterTime>,
     stall: Stall,
+    lag: Lag,
     hand_over: Option<HandOver>,
     stop: Option<Stop>,
     /// Number of `Expire` commands in flight.
@@ -157,6 +160,7 @@ impl Consensus {
             leases: LeaseClocks::new(&boot.leases, time),
             next_deadline: boot.next_deadline,
             stall: Stall::default(),
+            lag: Lag::default(),
             hand_over: None,
             stop: None,
             expiring: 0,
@@ -194,6 +198,7 @@ impl Consensus {
             term: self.raft.term(),
             committed: self.raft.committed(),
             applied: self.applied,
+            is_stalled: self.is_stalled(),
         }
     }
 
@@ -560,6 +565,7 @@ impl Consensus {
                     |round: &mut Round| round.number == number && round.leader == from;
                 if let Some(round) = self.reads.out.take_if(is_this_round) {
                     self.reads.confirm(round.own, index);
+                    self.reads.newest_index = Some(index);
                 }
             }
             Frame::ReadIndexRequest(_) => {}

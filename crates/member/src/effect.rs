@@ -203,6 +203,9 @@ pub struct Status {
     pub committed: u64,
     /// Index of the last applied entry.
     pub applied: u64,
+    /// This member is a replica, and has received no changes for four election timeouts although
+    /// there may be some.
+    pub is_stalled: bool,
 }
 
 /// The result of a keep-alive.

@@ -135,6 +135,11 @@ impl RawRaft {
         self.node.raft.raft_log.committed
     }
 
+    /// Index of the last entry that was passed on to be applied.
+    pub(crate) fn delivered(&self) -> u64 {
+        self.delivered
+    }
+
     pub(crate) fn last_index(&self) -> u64 {
         self.node.raft.raft_log.last_index()
     }

@@ -36,9 +36,9 @@ impl Cluster {
         let election = self.process.config().election_timeout;
         let leadership = AssertUnwindSafe(&self.leadership);
         // Under the lock, so that two threads do not record their leaders in the wrong order.
-        let is_new = self.member.with(|member| {
-            leadership.note(member.consensus().status().leader, Instant::now(), election)
-        });
+        let is_new = self
+            .member
+            .with(|member| leadership.note(member.consensus().status(), Instant::now(), election));
         if is_new {
             self.process.metrics().leader_changes.increment();
         }
@@ -111,14 +111,16 @@ impl Cluster {
         false
     }
 
-    /// Waits until there has been no leader for three election timeouts.
+    /// Waits until there has been no leader for three election timeouts, or a replica is stalled.
     pub fn leader_lost(self: &Arc<Self>) -> impl Future<Output = ()> + Send + 'static {
         let (cluster, mut is_lost) = (self.clone(), self.leadership.is_lost.subscribe());
         async move {
             // The sender lives as long as the member.
             while is_lost.wait_for(|is_lost| *is_lost).await.is_ok() {
                 // A leader may have been found since the last tick.
-                if cluster.status().leader.is_none() || is_lost.changed().await.is_err() {
+                let status = cluster.status();
+                if status.leader.is_none() || status.is_stalled || is_lost.changed().await.is_err()
+                {
                     return;
                 }
             }

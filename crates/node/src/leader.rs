@@ -4,6 +4,7 @@
 
 use std::time::{Duration, Instant};
 
+use quorate_member::Status;
 use tokio::sync::watch;
 
 use crate::mutex::Mutex;
@@ -15,7 +16,8 @@ const LEADER_LOST_TIMEOUTS: u32 = 3;
 #[derive(Default)]
 pub(super) struct Leadership {
     seen: Mutex<Seen>,
-    /// There has been no leader for [`LEADER_LOST_TIMEOUTS`] election timeouts.
+    /// There has been no leader for [`LEADER_LOST_TIMEOUTS`] election timeouts, or this member is a
+    /// stalled replica.
     pub(super) is_lost: watch::Sender<bool>,
 }
 
@@ -26,6 +28,7 @@ struct Seen {
     since: Option<Instant>,
     /// When the newest leader was first seen.
     found: Option<Instant>,
+    is_stalled: bool,
 }
 
 impl Leadership {
@@ -36,8 +39,8 @@ impl Leadership {
     }
 
     /// Records the current leader. Returns whether it is a new one.
-    pub(super) fn note(&self, leader: Option<u64>, now: Instant, election: Duration) -> bool {
-        let mut seen = self.seen.lock();
+    pub(super) fn note(&self, status: Status, now: Instant, election: Duration) -> bool {
+        let (mut seen, leader) = (self.seen.lock(), status.leader);
         let is_other = leader != seen.leader;
         if is_other || seen.since.is_none() {
             seen.since = Some(now);
@@ -48,8 +51,17 @@ impl Leadership {
             seen.found = Some(now);
         }
         let is_long = |since| now >= since + LEADER_LOST_TIMEOUTS * election;
-        let is_lost = leader.is_none() && seen.since.is_some_and(is_long);
+        let is_lost = status.is_stalled || leader.is_none() && seen.since.is_some_and(is_long);
+        let was_stalled = std::mem::replace(&mut seen.is_stalled, status.is_stalled);
         drop(seen);
+        match (was_stalled, status.is_stalled) {
+            (false, true) => tracing::warn!(
+                "this replica receives no changes, and ends its watches; check its disk, and its \
+                 connection to the leader in both directions"
+            ),
+            (true, false) => tracing::info!("this replica receives changes again"),
+            _ => {}
+        }
         self.is_lost
             .send_if_modified(|was| std::mem::replace(was, is_lost) != is_lost);
         is_found
@@ -69,11 +81,35 @@ mod tests {
 
     const ELECTION: Duration = Duration::from_secs(1);
 
+    fn status(leader: Option<u64>) -> Status {
+        Status {
+            leader,
+            term: 1,
+            committed: 1,
+            applied: 1,
+            is_stalled: false,
+        }
+    }
+
+    #[test]
+    fn a_stalled_replica_has_lost_the_leader_that_it_hears() {
+        let leadership = Leadership::default();
+        for is_stalled in [false, true, false] {
+            let status = Status {
+                is_stalled,
+                ..status(Some(1))
+            };
+            leadership.note(status, Instant::now(), ELECTION);
+            assert_eq!(*leadership.is_lost.borrow(), is_stalled);
+        }
+    }
+
     #[test]
     fn a_leader_is_lost_after_three_election_timeouts_without_one() {
         let (leadership, start) = (Leadership::default(), Instant::now());
         let look = |leader, ms| {
-            let is_found = leadership.note(leader, start + Duration::from_millis(ms), ELECTION);
+            let is_found =
+                leadership.note(status(leader), start + Duration::from_millis(ms), ELECTION);
             (is_found, *leadership.is_lost.borrow())
         };
         assert_eq!(look(None, 0), (false, false));
@@ -90,9 +126,9 @@ mod tests {
     fn only_requests_just_before_an_election_blame_the_lost_leader() {
         let (leadership, start) = (Leadership::default(), Instant::now());
         let found = start + Duration::from_secs(10);
-        leadership.note(Some(1), start, ELECTION);
-        leadership.note(None, start + Duration::from_secs(9), ELECTION);
-        leadership.note(Some(2), found, ELECTION);
+        leadership.note(status(Some(1)), start, ELECTION);
+        leadership.note(status(None), start + Duration::from_secs(9), ELECTION);
+        leadership.note(status(Some(2)), found, ELECTION);
         let blames = |ms| leadership.was_between(start + Duration::from_millis(ms), ELECTION);
         assert_eq!(
             [7_900, 8_100, 9_900, 10_100].map(blames),

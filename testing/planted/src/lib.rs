@@ -75,6 +75,8 @@ bugs! {
     CheckpointsUnsynced,
     /// A replica can be promoted.
     PromotesReplica,
+    /// A replica that hears the leader assumes that it receives all changes.
+    ReplicaTrustsHeartbeats,
     /// A resumed watcher skips one revision.
     SkipsRevision,
     /// A user's permissions are not checked again when the command is applied.

@@ -180,6 +180,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::AsksOneSuccessor => (Members, 152),
         Bug::ConcurrentChanges => (Members, 3),
         Bug::PromotesReplica => (Join, 247),
+        Bug::ReplicaTrustsHeartbeats => (Join, 247),
         Bug::SkipsPermissionCheck => (Members, 79),
         Bug::ShowsPausedCommand => (Members, 79),
         Bug::AppliesUncommitted => (Members, 793),

@@ -21,10 +21,7 @@ impl Consensus {
         if now.monotonic.0 >= self.next_tick {
             self.next_tick = now.monotonic.0 + self.tick_ms;
             self.raft.tick()?;
-            // It never campaigns, but its clients must learn that it is cut off.
-            if self.is_replica() {
-                self.raft.forget_silent_leader();
-            }
+            self.check_lag();
             self.check_disk_stall(now, out);
             self.advance_hand_over(now);
         }

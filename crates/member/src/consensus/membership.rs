@@ -74,12 +74,6 @@ impl Consensus {
         }
     }
 
-    /// Whether this member is a replica.
-    pub(super) fn is_replica(&self) -> bool {
-        let mut members = self.members.iter();
-        members.any(|member| member.id == self.member && member.role == Role::Replica)
-    }
-
     /// Removes the member with the highest name while the cluster is above its size. That is the
     /// one that a `StatefulSet` deletes first.
     pub(super) fn shrink(&mut self, now: Now) {

@@ -21,6 +21,10 @@ pub(super) struct Reads {
     pub(super) last: u64,
     /// Confirmed reads whose index is not applied yet.
     pub(super) confirmed: VecDeque<(u64, ReadId)>,
+    /// A replica wants a round even if no read waits (REPLICA-1).
+    pub(super) is_probe_due: bool,
+    /// The index of the leader's last response, until a replica has compared it with its own.
+    pub(super) newest_index: Option<u64>,
 }
 
 impl Reads {
@@ -63,7 +67,7 @@ impl Consensus {
         let reads = &mut self.reads;
         // A read that arrives during a round waits for the next one: the index of the running round
         // may be older than a write that the client has seen (CONSENSUS-3).
-        let has_reads = reads.own.is_some() || !reads.foreign.is_empty();
+        let has_reads = reads.own.is_some() || !reads.foreign.is_empty() || reads.is_probe_due;
         if reads.out.is_some() || !has_reads && self.unconfirmed.is_none() {
             return;
         }
@@ -81,6 +85,7 @@ impl Consensus {
         if leads && !self.raft.knows_commit() && !skips_confirmation || !leads && !has_reads {
             return;
         }
+        reads.is_probe_due = false;
         reads.last += 1;
         let number = reads.last;
         reads.out = Some(Round {

@@ -662,7 +662,7 @@ impl Site {
         self.heal();
     }
 
-    /// Two replicas join. One is wiped, and then cut off. Finally both disappear for good.
+    /// Two replicas join. One is wiped, muted, and then cut off. Finally both disappear for good.
     fn run_replicas(&mut self) {
         let (voters, cluster) = (self.servers(), self.cluster());
         let mut replicas = [SEATS, SEATS + 1].map(|seat| {
@@ -682,6 +682,15 @@ impl Site {
             let store = self.hosts[self.leader(cluster).expect("it has applied")].store();
             let counts = (store.voters().count(), store.learners().count());
             assert_eq!(counts, (self.size, 2), "MEMBERSHIP-5: voters and replicas");
+        }
+        let is_stalled = |site: &Self| site.hosts[replicas[0]].member().status().is_stalled;
+        self.muted = Some(replicas[0]);
+        self.wait("REPLICA-1: a replica that cannot send stalls", is_stalled);
+        self.muted = None;
+        self.wait("REPLICA-1: it recovers", |site| !is_stalled(site));
+        for _ in 0..10 {
+            self.run_for(1_000);
+            assert!(!is_stalled(self), "REPLICA-1: the cluster is only idle");
         }
         voters
             .iter()

@@ -301,6 +301,9 @@ impl Site {
 
     /// Sends a frame. Without a connection, it is lost.
     pub(super) fn send(&mut self, index: usize, peer: u64, frame: Bytes) {
+        if self.muted == Some(index) {
+            return;
+        }
         let at_ms = self.now_ms + self.rng.below(self.max_delay_ms + 1);
         let process = self.hosts[index].process_mut();
         let link = process.links.get_mut(&peer);

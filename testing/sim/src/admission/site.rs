@@ -68,6 +68,8 @@ pub(super) struct Site {
     pub(super) hosts: Vec<Host>,
     /// Pairs of hosts, the lower first, that cannot connect.
     pub(super) cuts: BTreeSet<(usize, usize)>,
+    /// A host whose frames are lost, although its connections stay open.
+    pub(super) muted: Option<usize>,
     pub(super) max_delay_ms: u64,
     pub(super) queue: QueueLimits,
     pub(super) responses: BTreeMap<u64, Response>,
@@ -92,6 +94,7 @@ impl Site {
             size,
             hosts: (0..size + SPARE_HOSTS).map(|_| Host::default()).collect(),
             cuts: BTreeSet::new(),
+            muted: None,
             max_delay_ms,
             queue: QueueLimits::new(max_requests, plan.segment_bytes as usize),
             responses: BTreeMap::new(),
