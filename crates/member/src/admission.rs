@@ -24,6 +24,8 @@
 //! ADMISSION-3: a refusal for space is linearizable, and does not count compacted versions.
 //! ADMISSION-4: as in etcd, the alarm is raised before the client learns of the refusal.
 //! ADMISSION-5: once space is freed, writes are admitted again without an operator.
+//! ADMISSION-6: the quota and the disk of a replica do not count. The voters raise the alarm once
+//!     its clients have overrun theirs.
 //!
 //! [`Upkeep`]: crate::Upkeep
 
@@ -83,8 +85,15 @@ impl SpaceCheck {
 
     /// Returns the next step. `is_disk_low`: only the reserve is left on this member's disk.
     #[inline]
-    pub fn advance(&mut self, limits: &StateLimits, store: &Store, is_disk_low: bool) -> SpaceStep {
-        let is_over_quota = limits.is_over_quota(store, self.growth_bytes);
+    pub fn advance(
+        &mut self,
+        own_id: u64,
+        limits: &StateLimits,
+        store: &Store,
+        is_disk_low: bool,
+    ) -> SpaceStep {
+        let is_full = [limits.is_over_quota(store, self.growth_bytes), is_disk_low];
+        let [is_over_quota, is_disk_low] = is_full.map(|it| it && !store.is_replica(own_id));
         // With the CORRUPT alarm, the write is refused for that reason when it is applied.
         let has_alarm = store.is_raised(AlarmKind::NoSpace) && !store.is_raised(AlarmKind::Corrupt);
         // A write that is larger than the whole quota raises no alarm: smaller ones may still fit.

@@ -8,6 +8,7 @@
 //!     is raised again only after another write was refused, or accepted by another member.
 //! UPKEEP-2: the leader clears the alarm of a member that it does not hear from, once the quota has
 //!     space. A member that returns and still has no space raises its alarm again.
+//! UPKEEP-3: a replica raises no alarm and compacts nothing, so that it can only fail alone.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -167,6 +168,9 @@ impl Upkeep {
         own_member: &Member,
         space: Space,
     ) -> Vec<Operation> {
+        if store.is_replica(self.own.member) {
+            return self.clear_alarm_of_replica(now.monotonic, store);
+        }
         let leads = own_member.consensus().leads();
         let is_silent = |member| leads && !own_member.consensus().heard_from(now, member);
         let now = now.monotonic;
@@ -194,6 +198,16 @@ impl Upkeep {
             .chain(orphaned)
             .chain(compaction)
             .collect()
+    }
+
+    /// UPKEEP-3. It may have raised one while it was still an ordinary learner.
+    fn clear_alarm_of_replica(&mut self, now: Monotonic, store: &Store) -> Vec<Operation> {
+        let (alarm, raise, by) = (self.own, false, AlarmBy::Member);
+        if store.alarms().get(&alarm) != Some(&by) || now < self.next_alarm {
+            return Vec::new();
+        }
+        self.next_alarm = after(now, INTERVAL_MS);
+        vec![Operation::Alarm { alarm, raise, by }]
     }
 
     /// UPKEEP-2. This includes an alarm that was logged after its member's removal.

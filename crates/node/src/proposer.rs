@@ -143,10 +143,10 @@ impl Proposer {
         let Some(mut check) = SpaceCheck::of(operation) else {
             return Ok(None);
         };
-        let space = &self.space;
+        let (space, own_id) = (&self.space, self.process.member_id());
         loop {
             let advanced = self.reader.view(|store| {
-                let step = check.advance(&space.limits, store, space.is_low_on_space());
+                let step = check.advance(own_id, &space.limits, store, space.is_low_on_space());
                 (step, store.revision())
             });
             let (step, revision) = advanced.await;

@@ -255,6 +255,11 @@ impl Store {
         &self.members
     }
 
+    /// Whether the member with this id is a read replica.
+    pub fn is_replica(&self, id: u64) -> bool {
+        (self.members.get(&id)).is_some_and(|member| member.role == Role::Replica)
+    }
+
     /// Ids of the voting members.
     pub fn voters(&self) -> impl Iterator<Item = u64> + '_ {
         let voting = self.members.values().filter(|m| m.role == Role::Voter);

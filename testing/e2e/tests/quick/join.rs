@@ -565,6 +565,37 @@ fn a_replica_serves_all_requests_without_a_vote_and_ends_watches_when_it_is_cut_
     assert_eq!(replica.get("read").as_deref(), Some("after a wipe"));
 }
 
+/// UPKEEP-3, ADMISSION-6.
+#[test]
+fn only_the_quota_of_the_voters_stops_writes_through_a_replica() {
+    let mut servers = servers::<4>(&["--quota-backend-bytes=200000"]);
+    let [voters @ .., replica] = &mut servers;
+    let flags = ["--replica", "--quota-backend-bytes=1000"];
+    replica.flags.extend(flags.map(str::to_owned));
+    voters.iter_mut().for_each(Member::restart);
+    wait_complete(voters);
+    replica.restart();
+    replica.wait_ready();
+    let value = "v".repeat(10_000);
+    for number in 0..5 {
+        replica.put(&format!("a{number}"), &value);
+        voters[0].put(&format!("b{number}"), &value);
+    }
+    assert_eq!(voters[0].ctl(&["alarm", "list"]).success(), "");
+
+    let mut keys = (0..).map(|number| format!("c{number}"));
+    wait_until("a refusal", || {
+        let put = replica.ctl(&["put", &keys.next().unwrap(), &value]);
+        put.text.contains("database space exceeded")
+    });
+    let alarms = voters[0].ctl(&["alarm", "list"]).success();
+    let id = header(replica, "member_id").to_string();
+    assert!(
+        alarms.contains("NOSPACE") && !alarms.contains(&id),
+        "{alarms}"
+    );
+}
+
 #[test]
 fn a_removed_server_does_not_run_as_a_member_after_a_restart() {
     let mut servers = form::<3>(&[]);

@@ -118,6 +118,7 @@ impl Site {
         let member = host.member_mut();
         let step = write.check.as_mut().map_or(SpaceStep::Admit, |check| {
             check.advance(
+                member.id,
                 &member.limits,
                 member.state_machine.store(),
                 member.is_low_on_space(),
