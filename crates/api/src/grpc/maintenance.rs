@@ -45,8 +45,13 @@ impl Api {
             MaintenanceMethod::HashKV => {
                 let HashKvRequest { revision } = decode(message)?;
                 let found = hash::keys(self.node.reader(), &self.hashes, revision).await?;
+                // Clients before etcd 3.6 learn only from the header which revision was hashed.
+                let header = match revision {
+                    0 => Some(self.header(found.revision)),
+                    _ => self.latest_header(),
+                };
                 framed(&HashKvResponse {
-                    header: self.latest_header(),
+                    header,
                     hash: found.crc,
                     compact_revision: found.compacted,
                     hash_revision: found.revision.to_wire(),

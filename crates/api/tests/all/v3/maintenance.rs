@@ -155,6 +155,26 @@ fn txn() -> TxnRequest {
 }
 
 #[test]
+fn the_header_of_the_latest_hash_has_its_revision_beside_writes() {
+    block_on(async {
+        let member = Member::start().await;
+        let (mut writer, mut client) = (Client::of(&member).await, Client::of(&member).await);
+        let value = "v".repeat(100_000);
+        let writes = tokio::spawn(async move {
+            for number in 0..200 {
+                writer.put(&number.to_string(), &value).await;
+            }
+        });
+        while !writes.is_finished() {
+            let hash = client.maintenance.hash_kv(HashKvRequest { revision: 0 });
+            let hash = hash.await.expect("a hash").into_inner();
+            assert_eq!(hash.header.expect("a header").revision, hash.hash_revision);
+        }
+        member.stop().await;
+    });
+}
+
+#[test]
 fn defragment_response_is_empty_and_hash_changes_with_the_state() {
     block_on(async {
         let member = Member::start().await;
