@@ -168,9 +168,9 @@ class Database:
         with self.without(*self.members):
             pass
 
-    def etcdctl(self, *words):
+    def etcdctl(self, *words, program="etcdctl"):
         """Retries, because the leader may be changing."""
-        command = ["etcdctl", "--endpoints", ",".join(self.urls), *self.client_flags, *words]
+        command = [program, "--endpoints", ",".join(self.urls), *self.client_flags, *words]
         return wait_for(f"result of etcdctl {words[0]}", lambda: run(*command, errors="replace"))
 
     def usage(self):

@@ -4,6 +4,7 @@ import base64
 import contextlib
 import itertools
 import json
+import os
 import pathlib
 import time
 
@@ -77,7 +78,7 @@ def basics(program):
     events = "/api/v1/namespaces/kinds/events"
     steps(api, every_kind)
     api.create(events, "expires", **KINDS["Event"])
-    steps(api, custom_resources, conflicts, finalizers, encryption, cached_lists, bookmarks, pages)
+    steps(api, custom_resources, decoding, conflicts, finalizers, encryption, cached_lists, bookmarks, pages)
     api.await_deletion(f"{events}/expires")
     return api
 
@@ -94,10 +95,64 @@ def life_cycle(api, path, body):
     created, path = api.call("POST", path, body), f"{path}/{body['metadata']['name']}"
     updated = api.call("PATCH", path, {"metadata": {"labels": {"updated": "yes"}, "finalizers": None}})
     assert version(updated) > version(created) and "updated" in api.call("GET", path)["metadata"]["labels"]
+    check_decoded(api, path)
     api.call("DELETE", f"{path}?propagationPolicy=Background")
     # Only a controller removes a namespace.
     if body["kind"] != "Namespace":
         api.await_deletion(path)
+
+
+def quoratectl(api, *words):
+    return api.database.etcdctl(*words, program=os.environ["QUORATECTL"])
+
+
+def decoded(api, revision, *options):
+    return quoratectl(api, "get", "/registry/", "--prefix", "--decode", "--print-value-only", *options, *flags(
+        rev=revision, min_mod_rev=revision, max_mod_rev=revision))
+
+
+def without_nulls(value):
+    if isinstance(value, dict):
+        return {name: without_nulls(child) for name, child in value.items() if child is not None}
+    return [without_nulls(child) for child in value] if isinstance(value, list) else value
+
+
+def check_decoded(api, path):
+    """`get --decode` prints what the API returns, apart from nulls: protobuf has no empty lists."""
+    served = api.call("GET", path)
+    text = decoded(api, version(served), "--show-managed-fields")
+    if served["kind"] == "Secret":
+        assert 'encrypted by provider "aescbc" with key "local"' in text, text
+        return
+    stored = yaml.safe_load(text)
+    if served["kind"] == "CustomResourceDefinition":
+        # The API no longer serves the version that it stores.
+        schema = served["spec"]["versions"][0]["schema"]
+        assert (stored["apiVersion"], stored["spec"]["validation"]) == ("apiextensions.k8s.io/v1beta1", schema), text
+        return
+    if served["apiVersion"] == "events.k8s.io/v1":
+        served = api.call("GET", path.replace("/apis/events.k8s.io/", "/api/"))
+    assert without_nulls(stored) == without_nulls(served), (stored, served)
+
+
+def decoding(api):
+    """Fields with a form of their own in JSON, and texts that YAML could take for something else."""
+    api.namespace("decoding")
+    kubectl("apply", "--namespace=decoding", f"--filename={pathlib.Path(__file__).with_name('decoded.yaml')}")
+    deployment = "/apis/apps/v1/namespaces/decoding/deployments/web"
+    for path in [deployment, "/api/v1/namespaces/decoding/configmaps/texts",
+                 "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/gadgets.example.net"]:
+        check_decoded(api, path)
+    printed = kubectl("get", "--namespace=decoding", "deployment/web", "--output=yaml")
+    text = decoded(api, version(api.call("GET", deployment)))
+    assert text == f"---\n{printed}", (text, printed)
+
+    kubectl("set", "image", "--namespace=decoding", "deployment/web", "web=web:2")
+    kubectl("scale", "--namespace=decoding", "deployment/web", "--replicas=0")
+    if "etcd" not in pathlib.Path(api.database.members[0].command[0]).name:
+        history = quoratectl(api, "history", "/registry/deployments/decoding/web")
+        for line in ["spec.replicas 3 → 0", "spec.template.spec.containers[web].image web:1 → web:2", "+kind: Deployment"]:
+            assert f"\n  {line}\n" in history, history
 
 
 def every_kind(api):

@@ -7,6 +7,7 @@ mod book;
 mod ci;
 mod dist;
 mod fuzz;
+mod kubernetes_schema;
 mod pgo;
 mod release;
 mod setup;
@@ -55,6 +56,8 @@ enum Task {
     Packages(tiers::Tests),
     /// Build the documentation as a book for browsers, in target/book.
     Book,
+    /// Generate the table of the fields of Kubernetes' objects, from the version that tests use.
+    KubernetesSchema,
     /// Start clean Debian systems in a network of their own, to try the packages.
     Systems {
         /// How many.
@@ -79,6 +82,7 @@ fn main() -> Result<()> {
             setup::install(&release::NEEDS).and_then(|()| tests.run("release"))
         }
         Task::Book => book::build().map(|page| println!("{}", page.display())),
+        Task::KubernetesSchema => kubernetes_schema::run(),
         Task::Systems { count } => {
             quorate_tools::needs::CONTAINERS.install()?;
             let mut systems = cargo(&["run", "--package=quorate-interop", &count.to_string()]);

@@ -10,6 +10,7 @@ use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser};
 use quorate_client::client::Client;
 use quorate_client::failure::Failure;
 use quorate_client::settings::{flags_from_variables, with_global_flags};
+use quorate_kubernetes::View;
 
 use crate::commands;
 use crate::context::{Context, Globals};
@@ -43,12 +44,19 @@ impl Cli {
             settings,
             write_out,
             hex,
+            decode,
+            show_secrets,
+            show_managed_fields,
         } = self.globals;
         let simple = Printer::new(Format::Simple, hex);
         if let Some(done) = self.command.run_locally(&simple, command) {
             return done;
         }
-        let print = Printer::new(Format::parse(&write_out)?, hex);
+        let view = View {
+            secrets: show_secrets,
+            managed_fields: show_managed_fields,
+        };
+        let print = Printer::new(Format::parse(&write_out)?, hex).with_view(view, decode)?;
         let client = Client::new(settings.resolve().await?)?;
         self.command.run(&Context { client, print }).await
     }

@@ -24,6 +24,15 @@ pub(crate) struct Globals {
     /// Print keys and values in hex.
     #[arg(long)]
     pub(crate) hex: bool,
+    /// Print Kubernetes' objects as YAML. `history` and `undo` always do.
+    #[arg(long)]
+    pub(crate) decode: bool,
+    /// Do not hide the data of decoded Secrets.
+    #[arg(long)]
+    pub(crate) show_secrets: bool,
+    /// Do not leave out the managedFields of decoded objects.
+    #[arg(long)]
+    pub(crate) show_managed_fields: bool,
 }
 
 /// The environment of a command.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use prost::Name;
+use quorate_kubernetes::{Error, View, decode};
 use quorate_proto::mvccpb::KeyValue;
 use unicode_width::UnicodeWidthStr as _;
 
@@ -36,11 +37,32 @@ impl Format {
 pub(crate) struct Printer {
     pub(crate) format: Format,
     hex: bool,
+    /// What is shown of Kubernetes' objects.
+    view: View,
+    /// Values are decoded even where etcdctl prints bytes.
+    decodes: bool,
 }
 
 impl Printer {
     pub(crate) fn new(format: Format, hex: bool) -> Self {
-        Self { format, hex }
+        Self {
+            format,
+            hex,
+            view: View::default(),
+            decodes: false,
+        }
+    }
+
+    pub(crate) fn with_view(self, view: View, decodes: bool) -> Result<Self, Failure> {
+        if decodes && self.format != Format::Simple {
+            let text = "--decode prints YAML, and is only for `--write-out=simple`";
+            return Err(Failure::arguments(text));
+        }
+        Ok(Self {
+            view,
+            decodes,
+            ..self
+        })
     }
 
     /// Prints a response. `simple` writes the human-readable form.
@@ -53,7 +75,7 @@ impl Printer {
             Format::Simple => {
                 let mut text = Text {
                     bytes: Vec::new(),
-                    hex: self.hex,
+                    printer: *self,
                 };
                 simple(&mut text);
                 self.bytes(&text.bytes)
@@ -121,7 +143,7 @@ impl Printer {
 /// Human-readable output.
 pub(crate) struct Text {
     bytes: Vec<u8>,
-    hex: bool,
+    printer: Printer,
 }
 
 impl Text {
@@ -137,7 +159,7 @@ impl Text {
 
     /// A key or a value on its own line, verbatim or in hex.
     pub(crate) fn raw(&mut self, raw: &[u8]) {
-        match self.hex {
+        match self.printer.hex {
             true => {
                 let digits = raw.iter().map(|byte| format!("\\x{byte:02x}"));
                 self.bytes.extend(digits.collect::<String>().bytes());
@@ -149,8 +171,31 @@ impl Text {
 
     pub(crate) fn pair(&mut self, pair: &KeyValue) {
         self.raw(&pair.key);
-        self.raw(&pair.value);
+        self.value(pair);
     }
+
+    /// A value as [`Self::raw`] does, or with `--decode` a Kubernetes object as a YAML document.
+    pub(crate) fn value(&mut self, pair: &KeyValue) {
+        let Some(object) = self.printer.decodes.then(|| decode(&pair.value)).flatten() else {
+            return self.raw(&pair.value);
+        };
+        match object.and_then(|object| object.yaml(pair.mod_revision, self.view())) {
+            Ok(yaml) => self.bytes.extend(["---\n", &yaml].concat().bytes()),
+            Err(error) => self.line(format_args!("# {}", undecoded(&error, &pair.value))),
+        }
+    }
+
+    pub(crate) fn view(&self) -> View {
+        self.printer.view
+    }
+}
+
+/// Describes a value from Kubernetes that cannot be shown.
+pub(crate) fn undecoded(error: &Error, value: &[u8]) -> String {
+    format!(
+        "a Kubernetes object of {}, {error}",
+        size(value.len() as u64)
+    )
 }
 
 /// Aligned columns with headings.

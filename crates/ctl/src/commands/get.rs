@@ -65,7 +65,7 @@ impl Get {
             print.response(response, |out| {
                 match (self.count_only, self.print_value_only) {
                     (true, _) => out.line(response.count),
-                    (false, true) => response.kvs.iter().for_each(|kv| out.raw(&kv.value)),
+                    (false, true) => response.kvs.iter().for_each(|kv| out.value(kv)),
                     (false, false) => simple(out, response),
                 }
             })

@@ -1,18 +1,22 @@
 use std::ffi::OsString;
 
 use quorate_client::failure::Failure;
+use quorate_kubernetes::{Error, Object, View, decode};
 use quorate_proto::inspect::{HistoryRequest, HistoryResponse, Version};
 use quorate_proto::time::rfc1123;
 use similar::{ChangeTag, TextDiff};
 
 use crate::arguments::bytes;
 use crate::context::Context;
-use crate::print::{Text, key, size};
+use crate::print::{Text, key, size, undecoded};
 
 /// Values up to this length are compared, in bytes.
 const MAX_COMPARED: usize = 64 << 10;
 /// Maximum number of changed lines that are printed for a version.
 const MAX_LINES: usize = 40;
+/// Maximum length of a line about a Kubernetes object. One field can hold a whole file.
+const MAX_LINE_CHARS: usize = 1_000;
+const SAME: &str = "  (the same value)";
 
 /// Print the versions of a key that are not compacted, the newest first, with what each has
 /// changed.
@@ -86,16 +90,63 @@ fn show(out: &mut Text, version: &Version, previous: Option<&Version>) {
         line += &format!(", lease {:x}", version.lease);
     }
     out.line(line);
-    let before = previous.map_or(&[][..], |previous| &previous.value);
-    changes(before, &version.value)
-        .iter()
-        .for_each(|line| out.line(line));
+    show_changes(out, previous, Some(version));
+}
+
+/// Prints what differs between two versions of a key.
+pub(super) fn show_changes(out: &mut Text, before: Option<&Version>, after: Option<&Version>) {
+    let lines = object_changes(before, after, out.view());
+    let lines = lines.unwrap_or_else(|| changes(value(before), value(after)));
+    lines.iter().for_each(|line| out.line(line));
+}
+
+fn value(version: Option<&Version>) -> &[u8] {
+    version.map_or(&[], |version| &version.value)
+}
+
+/// The fields that differ, or the YAML of an object that is created or deleted. `None` unless a
+/// value is from Kubernetes: its text must not be compared, because that would print Secrets.
+fn object_changes(
+    before: Option<&Version>,
+    after: Option<&Version>,
+    view: View,
+) -> Option<Vec<String>> {
+    let yaml = |object: Object, version: Option<&Version>, sign| {
+        let yaml = object.yaml(version.map_or(0, |version| version.revision), view)?;
+        Ok(yaml.lines().map(|line| format!("{sign}{line}")).collect())
+    };
+    let fields = |old: Object, new: Object| {
+        let changes = new.changes_since(&old, view)?;
+        Ok(changes.iter().map(ToString::to_string).collect())
+    };
+    let (lines, subject): (Result<Vec<_>, Error>, _) =
+        match [before, after].map(|version| decode(value(version))) {
+            [None, None] => return None,
+            _ if value(before) == value(after) => return Some(vec![SAME.to_owned()]),
+            [Some(Ok(old)), Some(Ok(new))] => (fields(old, new), after),
+            [_, Some(new)] => (new.and_then(|new| yaml(new, after, '+')), after),
+            [Some(old), None] => (old.and_then(|old| yaml(old, before, '-')), before),
+        };
+    let mut lines =
+        lines.unwrap_or_else(|error| vec![format!("({})", undecoded(&error, value(subject)))]);
+    if lines.is_empty() {
+        lines.push("(only managedFields or the encoding differ)".to_owned());
+    }
+    if lines.len() > MAX_LINES {
+        let more = lines.split_off(MAX_LINES).len();
+        lines.push(format!("(and {more} more lines: see get --decode --rev)"));
+    }
+    let indent = |line: &String| match line.char_indices().nth(MAX_LINE_CHARS) {
+        Some((end, _)) => format!("  {}…", &line[..end]),
+        None => format!("  {line}"),
+    };
+    Some(lines.iter().map(indent).collect())
 }
 
 /// The lines that differ between two values, or a summary.
-pub(super) fn changes(before: &[u8], after: &[u8]) -> Vec<String> {
+fn changes(before: &[u8], after: &[u8]) -> Vec<String> {
     if before == after && !before.is_empty() {
-        return vec!["  (the same value)".to_owned()];
+        return vec![SAME.to_owned()];
     }
     let summary = |reason: &str| vec![format!("  ({reason}, {})", size(after.len() as u64))];
     let (Ok(old), Ok(new)) = (str::from_utf8(before), str::from_utf8(after)) else {
@@ -140,6 +191,48 @@ mod tests {
         );
         let longest = vec![b'x'; MAX_COMPARED + 1];
         assert_eq!(changes(b"", &longest), ["  (too long to compare, 66 kB)"]);
+    }
+
+    fn object_lines(before: &str, after: &str) -> Vec<String> {
+        let [before, after] = [before, after].map(|value| Version {
+            value: value.to_owned().into(),
+            revision: 7,
+            ..Version::default()
+        });
+        object_changes(Some(&before), Some(&after), View::default()).unwrap()
+    }
+
+    fn secret(data: &str) -> String {
+        format!(r#"{{"apiVersion":"v1","kind":"Secret","data":{{{data}}}}}"#)
+    }
+
+    /// DECODE-3.
+    #[test]
+    fn a_secret_is_not_printed_as_text_whatever_it_is_compared_with() {
+        let (old, new) = (secret(r#""a":"old""#), secret(r#""a":"new""#));
+        assert_eq!(
+            object_lines(&old, &new),
+            ["  data.a (hidden) → (hidden, changed)"]
+        );
+        for other in ["", "text", "k8s:enc:aescbc:v1:key:", &old[..old.len() - 1]] {
+            for lines in [object_lines(&new, other), object_lines(other, &new)] {
+                let text = lines.concat();
+                assert!(!text.contains("old") && !text.contains("new"), "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn objects_far_beyond_the_limits_are_cut() {
+        let keys = (0..100 * MAX_LINES).map(|number| format!(r#""{number}":"""#));
+        let lines = object_lines(&secret(""), &secret(&Vec::from_iter(keys).join(",")));
+        assert_eq!(
+            lines[MAX_LINES..],
+            ["  (and 3960 more lines: see get --decode --rev)"]
+        );
+        let key = "é".repeat(100 * MAX_LINE_CHARS);
+        let lines = object_lines(&secret(""), &secret(&format!(r#""{key}":"""#)));
+        assert_eq!(lines[0].chars().count(), MAX_LINE_CHARS + 3);
     }
 
     #[test]

@@ -1,9 +1,9 @@
 use std::io::{BufRead as _, IsTerminal as _, Write as _, stderr, stdin};
 
 use quorate_client::failure::Failure;
-use quorate_proto::inspect::{KeyDifference, UndoRequest, UndoResponse, Version};
+use quorate_proto::inspect::{KeyDifference, UndoRequest, UndoResponse};
 
-use super::history::changes;
+use super::history::show_changes;
 use crate::arguments::Keys;
 use crate::context::Context;
 use crate::print::{Format, Text, key};
@@ -175,11 +175,7 @@ fn show(out: &mut Text, difference: &KeyDifference) {
         line += &format!("; changed again by revision {}", difference.changed_again);
     }
     out.line(line);
-    let value = |version: Option<&Version>| version.map(|version| version.value.clone());
-    let [now, before] = [now, before].map(|version| value(version.as_ref()).unwrap_or_default());
-    changes(&now, &before)
-        .iter()
-        .for_each(|line| out.line(line));
+    show_changes(out, now.as_ref(), before.as_ref());
 }
 
 fn count(number: i64, one: &str, more: &str) -> String {

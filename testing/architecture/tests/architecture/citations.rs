@@ -71,6 +71,10 @@ impl Checker<'_> {
         while let Some(citation) = self.citation.captures(cited) {
             let path = &citation["path"];
             cited = &cited[citation.get_match().end()..];
+            // An API version of Kubernetes.
+            if path.starts_with("apps/v1") {
+                continue;
+            }
             let Some(target) = self.resolve(file, path) else {
                 missing.push(path.to_owned());
                 continue;

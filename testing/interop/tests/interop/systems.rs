@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use quorate_testkit::os::use_own_network;
-use quorate_testkit::{server, soak_time};
+use quorate_testkit::{program_path, server, soak_time};
 use quorate_tools::needs::{
     APSCHEDULER, COREDNS, ETCD, KUBERNETES, MILVUS, Need, OPENSSL, POSTGRES, SEAWEEDFS, SYSTEMS,
     TRAEFIK, VAULT, needs,
@@ -28,6 +28,7 @@ fn run(scenario: &str, programs: &Path) {
         .arg("-uB")
         .arg(root().join("testdata/systems/run.py"));
     script.arg(scenario).arg(server()).current_dir(&dir);
+    script.env("QUORATECTL", program_path("quoratectl"));
     if soak_time().is_some() || scenario == "kubernetes-migration" {
         script.arg(std::env::var_os("QUORATE_ETCD").map_or(etcd, PathBuf::from));
     } else {

@@ -1,0 +1,59 @@
+//! Converts Kubernetes' CBOR to the JSON of its API.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use cbor4ii::core::Value as Cbor;
+use cbor4ii::core::dec::Decode as _;
+use cbor4ii::core::error::DecodeError;
+use cbor4ii::core::utils::SliceReader;
+use serde_json::Value;
+
+use crate::error::{Error, descend};
+use crate::protobuf::{binary, number};
+
+/// Marks bytes that JSON has as base64. Source: RFC 8949, 3.4.5.2.
+const BASE64_TAG: u64 = 22;
+
+/// Decodes the item that follows the magic bytes.
+pub(crate) fn decode(bytes: &[u8]) -> Result<Value, Error> {
+    match Cbor::decode(&mut SliceReader::new(bytes)) {
+        Ok(item) => convert(item, 0),
+        Err(DecodeError::DepthOverflow { .. }) => Err(Error::TooDeep),
+        Err(DecodeError::Eof { .. }) => Err(Error::damaged("CBOR", "it ends too early")),
+        Err(_) => Err(Error::damaged("CBOR", "an item is invalid")),
+    }
+}
+
+fn convert(item: Cbor, depth: usize) -> Result<Value, Error> {
+    Ok(match item {
+        Cbor::Null => Value::Null,
+        Cbor::Bool(value) => value.into(),
+        Cbor::Integer(value) => json_integer(value),
+        Cbor::Float(value) => number(value),
+        Cbor::Text(text) => text.into(),
+        // Kubernetes writes text as bytes.
+        Cbor::Bytes(bytes) => str::from_utf8(&bytes).map_or_else(|_| binary(&bytes), Value::from),
+        Cbor::Tag(tag, item) => match *item {
+            Cbor::Bytes(bytes) if tag == BASE64_TAG => STANDARD.encode(bytes).into(),
+            item => convert(item, descend(depth)?)?,
+        },
+        Cbor::Array(items) => {
+            let depth = descend(depth)?;
+            let items = items.into_iter().map(|item| convert(item, depth));
+            items.collect::<Result<_, _>>()?
+        }
+        Cbor::Map(entries) => {
+            let depth = descend(depth)?;
+            let entry = |(key, value)| match convert(key, depth)? {
+                Value::String(key) => Ok((key, convert(value, depth)?)),
+                _ => Err(Error::damaged("CBOR", "a key is not text")),
+            };
+            entries.into_iter().map(entry).collect::<Result<_, _>>()?
+        }
+        _ => return Err(Error::damaged("CBOR", "an item has no form in JSON")),
+    })
+}
+
+fn json_integer(value: i128) -> Value {
+    serde_json::Number::from_i128(value).map_or_else(|| value.to_string().into(), Value::Number)
+}

@@ -1,0 +1,143 @@
+//! Compares two objects by field.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde_json::Value;
+
+use crate::error::{Error, MAX_TEXT_BYTES};
+use crate::yaml;
+
+/// The fields that identify an item of a list, as Kubernetes' merge keys do. The first one that is
+/// a unique string in all items counts.
+const MERGE_KEYS: [&str; 3] = ["name", "type", "manager"];
+
+/// A field that differs. It prints as `spec.replicas 3 → 0`, with `(none)` for a missing side.
+#[derive(Debug, Eq, PartialEq)]
+pub struct Change {
+    /// For example `spec.containers[web].image`, `spec.finalizers[0]` or `data["a.conf"]`.
+    pub path: String,
+    /// The value as YAML on one line; `None` if the field was added.
+    pub before: Option<String>,
+    /// Likewise; `None` if the field was removed.
+    pub after: Option<String>,
+}
+
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [before, after] = [&self.before, &self.after].map(|it| it.as_deref());
+        let [before, after] = [before, after].map(|it| it.unwrap_or("(none)"));
+        write!(f, "{} {before} → {after}", self.path)
+    }
+}
+
+/// A value before and after; `None` where it is missing.
+type Pair<'a> = [Option<&'a Value>; 2];
+
+/// Returns the fields without children that differ.
+pub(crate) fn changes(before: &Value, after: &Value) -> Result<Vec<Change>, Error> {
+    let mut comparison = Comparison::default();
+    comparison.compare([Some(before), Some(after)])?;
+    Ok(comparison.changes)
+}
+
+#[derive(Default)]
+struct Comparison {
+    path: String,
+    changes: Vec<Change>,
+    /// The size of the paths in `changes`.
+    bytes: usize,
+}
+
+impl Comparison {
+    fn compare(&mut self, pair: Pair<'_>) -> Result<(), Error> {
+        if pair[0] == pair[1] {
+            return Ok(());
+        }
+        let children = [entries(pair), items(pair)].concat();
+        // An empty object or list that gets children has no change of its own.
+        let is_container = |value: &&Value| value.is_object() || value.is_array();
+        let is_leaf = |value: &&Value| children.is_empty() || !is_container(value);
+        let [before, after] = pair.map(|value| value.filter(is_leaf).map(yaml::scalar));
+        if before != after {
+            self.bytes += self.path.len();
+            if self.bytes > MAX_TEXT_BYTES {
+                return Err(Error::TooLarge);
+            }
+            let path = self.path.trim_start_matches('.').to_owned();
+            (self.changes).push(Change {
+                path,
+                before,
+                after,
+            });
+        }
+        let length = self.path.len();
+        for (step, pair) in children {
+            self.path += &step;
+            self.compare(pair)?;
+            self.path.truncate(length);
+        }
+        Ok(())
+    }
+}
+
+fn is_simple(name: &str) -> bool {
+    let is_simple = |c: char| c.is_ascii_alphanumeric() || "-_#".contains(c);
+    !name.is_empty() && name.chars().all(is_simple)
+}
+
+/// Pairs the entries of objects, each with its step of the path.
+fn entries(pair: Pair<'_>) -> Vec<(String, Pair<'_>)> {
+    let maps = pair.map(|value| value?.as_object());
+    let names = BTreeSet::from_iter(maps.iter().flatten().flat_map(|map| map.keys()));
+    let entry = |name: &String| {
+        let step = match is_simple(name) {
+            true => format!(".{name}"),
+            false => format!("[{}]", yaml::quoted(name)),
+        };
+        (step, maps.map(|map| map?.get(name)))
+    };
+    names.into_iter().map(entry).collect()
+}
+
+/// Pairs the items of lists by a merge key, so that an insertion does not change all later items.
+/// Pairs them by position if they have none, or if their order has changed.
+fn items(pair: Pair<'_>) -> Vec<(String, Pair<'_>)> {
+    let lists = pair.map(|value| value.and_then(Value::as_array).map_or(&[][..], |it| it));
+    MERGE_KEYS
+        .into_iter()
+        .find_map(|key| items_by_key(lists, key))
+        .unwrap_or_else(|| {
+            let item = |at| (format!("[{at}]"), lists.map(|list| list.get(at)));
+            (0..lists[0].len().max(lists[1].len())).map(item).collect()
+        })
+}
+
+fn items_by_key<'a>(lists: [&'a [Value]; 2], key: &str) -> Option<Vec<(String, Pair<'a>)>> {
+    let names = |list: &'a [Value]| {
+        let names: Option<Vec<_>> = list.iter().map(|item| item.get(key)?.as_str()).collect();
+        let names = names?;
+        let set = BTreeSet::from_iter(names.iter().copied());
+        (set.len() == names.len()).then_some((names, set))
+    };
+    let ((old, old_set), (new, new_set)) = (names(lists[0])?, names(lists[1])?);
+    let (mut old, mut new) = (
+        old.into_iter().zip(lists[0]).peekable(),
+        new.into_iter().zip(lists[1]).peekable(),
+    );
+    let mut items = Vec::new();
+    loop {
+        let (name, pair) = if let Some(it) = old.next_if(|it| !new_set.contains(it.0)) {
+            (it.0, [Some(it.1), None])
+        } else if let Some(it) = new.next_if(|it| !old_set.contains(it.0)) {
+            (it.0, [None, Some(it.1)])
+        } else {
+            match old.next().zip(new.next()) {
+                Some((old, new)) if old.0 == new.0 => (old.0, [Some(old.1), Some(new.1)]),
+                Some(_) => return None,
+                None => return Some(items),
+            }
+        };
+        items.push((format!("[{}]", yaml::string(name)), pair));
+    }
+}

@@ -1,0 +1,34 @@
+//! Decodes the objects that Kubernetes' API server stores, and compares them by field. No I/O.
+//!
+//! The first bytes of a value select the format, never its key: one resource can hold protobuf,
+//! JSON and CBOR. [`decode`] turns each into the JSON that the API returns for the stored version.
+//!
+//! ```
+//! use quorate_kubernetes::{View, decode};
+//!
+//! let value = br#"{"apiVersion":"example.com/v1","kind":"Widget","metadata":{"name":"a"}}"#;
+//! let object = decode(value).expect("it is from Kubernetes")?;
+//! let yaml = object.yaml(7, View::default())?;
+//! assert!(yaml.ends_with("metadata:\n  name: a\n  resourceVersion: \"7\"\n"));
+//! # Ok::<(), quorate_kubernetes::Error>(())
+//! ```
+//!
+//! - DECODE-1: no input causes a panic. Depth, memory and output are bounded.
+//! - DECODE-2: kinds and fields that the schema lacks are shown by number, never dropped.
+//! - DECODE-3: no output has the data of a Secret, unless the [`View`] asks for it.
+//!
+//! There is no encoder, on purpose. Protobuf omits some zeros and gives others a meaning, so a
+//! decoded object must never be written back.
+
+mod cbor;
+mod difference;
+mod error;
+mod object;
+mod protobuf;
+mod schema;
+mod wire;
+mod yaml;
+
+pub use difference::Change;
+pub use error::Error;
+pub use object::{Object, View, decode};

@@ -1,0 +1,223 @@
+//! Formats, limits and differences. The interop tests compare every kind with a real API server.
+
+use quorate_kubernetes::{Error, Object, View, decode};
+use serde_json::{Value, json};
+
+fn varint(mut value: usize) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    while value >= 128 {
+        bytes.push(value as u8 | 128);
+        value >>= 7;
+    }
+    bytes.push(value as u8);
+    bytes
+}
+
+/// Encodes a field of protobuf that has a length.
+fn field(number: usize, content: impl AsRef<[u8]>) -> Vec<u8> {
+    let content = content.as_ref();
+    [&varint(number << 3 | 2), &varint(content.len()), content].concat()
+}
+
+fn protobuf(api_version: &str, kind: &str, object: &[u8]) -> Vec<u8> {
+    let names = [field(1, api_version), field(2, kind)].concat();
+    [b"k8s\0", &field(1, names)[..], &field(2, object)].concat()
+}
+
+/// A Deployment with a name, a creation time, `replicas: 0` and an empty `paused`.
+fn deployment() -> Vec<u8> {
+    let metadata = [field(1, "web"), field(2, ""), field(8, [8, 60, 16, 0])];
+    let object = [field(1, metadata.concat()), field(2, [8, 0, 56, 0])];
+    protobuf("apps/v1", "Deployment", &object.concat())
+}
+
+fn yaml(value: &[u8]) -> Result<String, Error> {
+    let object = decode(value).expect("it is from Kubernetes")?;
+    object.yaml(7, View::default())
+}
+
+fn object(kind: &str, mut fields: Value) -> Object {
+    (fields["apiVersion"], fields["kind"]) = ("v1".into(), kind.into());
+    let object = decode(fields.to_string().as_bytes()).expect("it is from Kubernetes");
+    object.expect("it is valid")
+}
+
+fn changes(kind: &str, before: Value, after: Value, view: View) -> Vec<String> {
+    let changes = object(kind, after).changes_since(&object(kind, before), view);
+    let changes = changes.expect("they are small");
+    changes.iter().map(ToString::to_string).collect()
+}
+
+#[test]
+fn a_zero_is_shown_only_where_it_has_a_meaning() {
+    let expected = r#"apiVersion: apps/v1
+kind: Deployment
+metadata:
+  creationTimestamp: "1970-01-01T00:01:00Z"
+  name: web
+  resourceVersion: "7"
+spec:
+  replicas: 0
+"#;
+    assert_eq!(yaml(&deployment()).unwrap(), expected);
+}
+
+/// DECODE-2.
+#[test]
+fn unknown_kinds_and_fields_are_shown_by_number() {
+    let object = [field(1, field(1, "web")), field(2, "a"), field(2, [255])].concat();
+    let expected = "'#1':\n  '#1': web\n'#2':\n- a\n- (base64) /w==\n";
+    let text = yaml(&protobuf("apps.example.com/v1", "Deployment", &object)).unwrap();
+    assert!(text.starts_with(expected), "{text}");
+
+    // A new field, a known one with another type, and both in a volume, whose source is flat.
+    let volume = [field(99, "outer"), field(2, field(99, "inner")), vec![8, 1]];
+    let pod = protobuf("v1", "Pod", &field(2, field(1, volume.concat())));
+    let expected = "  volumes:\n  - '#1': 1\n    '#99': outer\n    (#2)#99: inner\n";
+    assert!(yaml(&pod).unwrap().ends_with(expected));
+}
+
+#[test]
+fn cbor_has_text_as_bytes_and_short_floats() {
+    let value =
+        b"\xd9\xd9\xf7\xa4\x4aapiVersion\x42v1\x44kind\x41W\x41f\xf9\x3e\x00\x41b\xd6\x41\xff";
+    let expected = "apiVersion: v1\nb: /w==\nf: 1.5\nkind: W\n";
+    assert_eq!(yaml(value).unwrap(), expected);
+}
+
+#[test]
+fn json_keeps_integers_beyond_the_precision_of_floats() {
+    let text = yaml(b"{\"a\":9007199254740993,\"apiVersion\":\"v1\",\"kind\":\"W\"}\n");
+    assert!(text.unwrap().starts_with("a: 9007199254740993\n"));
+}
+
+#[test]
+fn an_encrypted_value_names_its_provider_and_key() {
+    let error = yaml(b"k8s:enc:kms:v2:vault\x1b:\xff:\0").unwrap_err();
+    let expected = r#"encrypted by provider "kms" with key "vault\u{1b}""#;
+    assert_eq!(error.to_string(), expected);
+}
+
+#[test]
+fn values_of_other_programs_are_left_alone() {
+    for value in ["", "k8s", "text", "{", "[1]", r#"{"kind":"cat"}"#] {
+        assert!(decode(value.as_bytes()).is_none(), "{value}");
+    }
+}
+
+/// DECODE-1.
+#[test]
+fn damage_is_reported_and_causes_no_panic() {
+    let json = br#"{"apiVersion":"v1","kind":"W","a":[1,"b"]}"#.to_vec();
+    let cbor = b"\xd9\xd9\xf7\xa3\x4aapiVersion\x42v1\x44kind\x41W\x41a\x82\x01\x41b".to_vec();
+    for value in [deployment(), json, cbor] {
+        let cut = yaml(&value[..value.len() - 1]);
+        assert!(matches!(cut, Err(Error::Damaged { .. })), "{cut:?}");
+        let original = decode(&value).unwrap().unwrap();
+        for (at, byte) in (0..value.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
+            let mut changed = value.clone();
+            changed[at] = byte;
+            if let Some(Ok(object)) = decode(&changed) {
+                object.yaml(1, View::default()).unwrap();
+                object.changes_since(&original, View::default()).unwrap();
+            }
+        }
+    }
+}
+
+/// DECODE-1.
+#[test]
+fn nesting_far_beyond_the_limit_is_refused() {
+    const LEVELS: usize = 5_000;
+    let nest = |number| (0..LEVELS).fold(Vec::new(), |inner, _| field(number, inner));
+    // spec.validation.openAPIV3Schema.not.not…
+    let definition = field(2, field(5, field(1, nest(28))));
+    let group = "apiextensions.k8s.io/v1beta1";
+    for value in [
+        protobuf(group, "CustomResourceDefinition", &definition),
+        format!(r#"{{"kind":"W","a":{}"#, "[".repeat(LEVELS)).into_bytes(),
+        [&b"\xd9\xd9\xf7"[..], &[0x81; LEVELS], &[0]].concat(),
+    ] {
+        assert_eq!(yaml(&value), Err(Error::TooDeep));
+    }
+    // Without a schema, the rest need not be a message.
+    assert!(
+        yaml(&protobuf("v9", "W", &nest(1)))
+            .unwrap()
+            .contains("(base64)")
+    );
+}
+
+/// DECODE-1.
+#[test]
+fn values_and_texts_far_beyond_the_limits_are_refused() {
+    let large = protobuf("v1", "ConfigMap", &field(9, vec![0; 40 << 20]));
+    assert_eq!(yaml(&large), Err(Error::TooLarge));
+
+    let indented = (0..120).fold(json!(vec![0; 1_000_000]), |inner, _| json!({"a": inner}));
+    let text = object("W", indented).yaml(1, View::default());
+    assert_eq!(text, Err(Error::TooLarge));
+    let long_paths = object("W", json!({"k".repeat(1 << 20): vec![0; 100_000]}));
+    let changes = long_paths.changes_since(&object("W", json!({})), View::default());
+    assert_eq!(changes, Err(Error::TooLarge));
+}
+
+/// DECODE-3.
+#[test]
+fn the_data_of_a_secret_is_hidden_until_it_is_asked_for() {
+    let secret = |text: &str| {
+        let annotations = json!({"kubectl.kubernetes.io/last-applied-configuration": text});
+        let data = json!({"same": "private", "key": text});
+        json!({"data": data, "future": [text], "metadata": {"annotations": annotations}})
+    };
+    let (old, new) = (secret("private 1"), secret("private 2"));
+    for secrets in [false, true] {
+        let view = View {
+            secrets,
+            ..View::default()
+        };
+        let text = object("Secret", old.clone()).yaml(1, view).unwrap();
+        assert_eq!(text.matches("private").count(), 4 * usize::from(secrets));
+        let changes = changes("Secret", old.clone(), new.clone(), view);
+        assert_eq!(changes.len(), 3);
+        assert!(changes.iter().all(|it| it.contains("private") == secrets));
+    }
+}
+
+#[test]
+fn managed_fields_are_shown_on_request() {
+    let [old, new] = [1, 2]
+        .map(|time| json!({"metadata": {"managedFields": [{"manager": "kubectl", "time": time}]}}));
+    let mut view = View::default();
+    assert!(changes("W", old.clone(), new.clone(), view).is_empty());
+    view.managed_fields = true;
+    let expected = ["metadata.managedFields[kubectl].time 1 → 2"];
+    assert_eq!(changes("W", old, new, view), expected);
+}
+
+#[test]
+fn items_are_matched_by_name_unless_their_order_has_changed() {
+    let list =
+        |names: &[&str]| json!({"l": Vec::from_iter(names.iter().map(|it| json!({"name": it})))});
+    let changes = |before, after| changes("W", list(before), list(after), View::default());
+    let expected = ["l[a].name a → (none)", "l[c].name (none) → c"];
+    assert_eq!(changes(&["a", "b"], &["c", "b"]), expected);
+    let expected = ["l[0].name a → b", "l[1].name b → a"];
+    assert_eq!(changes(&["a", "b"], &["b", "a"]), expected);
+    assert_eq!(changes(&["a"], &["a", "a"]), ["l[1].name (none) → a"]);
+}
+
+#[test]
+fn empty_values_and_changes_of_type_are_differences() {
+    let before = json!({"a": {}, "b": 1, "c": {}, "d.e": "1"});
+    let after = json!({"a": [], "b": {"x": 1}, "c": {"x": null}, "d.e": 1, "f": {}});
+    let expected = [
+        "a {} → []",
+        "b 1 → (none)",
+        "b.x (none) → 1",
+        "c.x (none) → null",
+        r#"["d.e"] "1" → 1"#,
+        "f (none) → {}",
+    ];
+    assert_eq!(changes("W", before, after, View::default()), expected);
+}
