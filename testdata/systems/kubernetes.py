@@ -130,6 +130,9 @@ def check_decoded(api, path):
         schema = served["spec"]["versions"][0]["schema"]
         assert (stored["apiVersion"], stored["spec"]["validation"]) == ("apiextensions.k8s.io/v1beta1", schema), text
         return
+    if served["kind"] in ["APIService", "VolumeAttributesClass"] or served["apiVersion"] == "resource.k8s.io/v1":
+        # The stored version is a beta that is not served, but it has the same fields.
+        stored["apiVersion"] = stored["apiVersion"].partition("beta")[0]
     if served["apiVersion"] == "events.k8s.io/v1":
         served = api.call("GET", path.replace("/apis/events.k8s.io/", "/api/"))
     assert without_nulls(stored) == without_nulls(served), (stored, served)
