@@ -9,7 +9,7 @@ use cbor4ii::core::utils::SliceReader;
 use serde_json::Value;
 
 use crate::error::{Error, descend};
-use crate::protobuf::{binary, number};
+use crate::protobuf::{number, text_or_base64};
 
 /// Marks bytes that JSON has as base64. Source: RFC 8949, 3.4.5.2.
 const BASE64_TAG: u64 = 22;
@@ -32,7 +32,7 @@ fn convert(item: Cbor, depth: usize) -> Result<Value, Error> {
         Cbor::Float(value) => number(value),
         Cbor::Text(text) => text.into(),
         // Kubernetes writes text as bytes.
-        Cbor::Bytes(bytes) => str::from_utf8(&bytes).map_or_else(|_| binary(&bytes), Value::from),
+        Cbor::Bytes(bytes) => text_or_base64(&bytes),
         Cbor::Tag(tag, item) => match *item {
             Cbor::Bytes(bytes) if tag == BASE64_TAG => STANDARD.encode(bytes).into(),
             item => convert(item, descend(depth)?)?,

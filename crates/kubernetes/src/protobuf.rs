@@ -201,12 +201,16 @@ fn unknown(content: Content<'_>, depth: usize) -> Value {
             // It may be in a list, which is one more level.
             _ => match message("", bytes, depth + 1) {
                 Ok(object) => object.into(),
-                Err(_) => str::from_utf8(bytes).map_or_else(|_| binary(bytes), Value::from),
+                Err(_) => text_or_base64(bytes),
             },
         },
     }
 }
 
-pub(crate) fn binary(bytes: &[u8]) -> Value {
-    format!("(base64) {}", STANDARD.encode(bytes)).into()
+/// Returns bytes as text if they are UTF-8, otherwise as base64 with a mark.
+pub(crate) fn text_or_base64(bytes: &[u8]) -> Value {
+    match str::from_utf8(bytes) {
+        Ok(text) => text.into(),
+        Err(_) => format!("(base64) {}", STANDARD.encode(bytes)).into(),
+    }
 }
