@@ -1,7 +1,7 @@
 //! Two values as Kubernetes stores them: each is printed or refused, and they can be compared.
 #![no_main]
 
-use quorate_kubernetes::{View, decode};
+use quorate_kubernetes::{Summary, View, decode};
 
 /// The beginnings of values, so that most inputs get past the envelope.
 const HEADS: [&[u8]; 5] = [
@@ -22,8 +22,10 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     for object in first.iter().chain(&second) {
         let yaml = object.yaml(1, View::default()).unwrap_or_default();
         assert!(!yaml.contains(|c: char| c.is_control() && c != '\n'));
+        let _ = (object.is_generated(), object.manifest(true));
     }
     if let Some((first, second)) = first.zip(second) {
-        let _ = second.changes_since(&first, View::default());
+        let summary = Summary::of(Some(&first), &second);
+        assert!(!summary.text.contains(char::is_control));
     }
 });

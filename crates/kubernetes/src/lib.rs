@@ -21,14 +21,21 @@
 //! decoded object must never be written back.
 
 mod cbor;
+mod definition;
 mod difference;
 mod error;
+mod key;
+mod manifest;
 mod object;
 mod protobuf;
 mod schema;
+mod summary;
 mod wire;
 mod yaml;
 
 pub use difference::Change;
 pub use error::Error;
-pub use object::{Object, View, decode};
+pub use key::{DEFAULT_ROOT, ObjectKey};
+pub use manifest::{Manifest, Omission};
+pub use object::{Object, View, decode, is_object};
+pub use summary::Summary;

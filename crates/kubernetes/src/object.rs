@@ -13,10 +13,10 @@ const CBOR: &[u8] = b"\xd9\xd9\xf7";
 const ENCRYPTED: &[u8] = b"k8s:enc:";
 /// The API server's JSON begins with one of these, unless a custom resource has an earlier key.
 const JSON: [&[u8]; 2] = [br#"{"apiVersion":""#, br#"{"kind":""#];
-/// Maximum length of the header of an encrypted value, in bytes.
+/// How much of a value is searched for its format or its encryption key, in bytes.
 const MAX_HEADER_BYTES: usize = 256;
 /// `kubectl apply` copies the whole manifest into this annotation.
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+pub(crate) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// What is shown of an object. The default is the least.
 #[derive(Clone, Copy, Debug, Default)]
@@ -29,7 +29,11 @@ pub struct View {
 
 /// An object as the API returns it in its stored version.
 #[derive(Debug)]
-pub struct Object(Map<String, Value>);
+pub struct Object {
+    /// A JSON object, whose `apiVersion` and `kind` are strings.
+    pub(crate) fields: Value,
+    pub(crate) is_protobuf: bool,
+}
 
 /// Decodes a stored value. Returns `None` if it is not from Kubernetes.
 ///
@@ -39,12 +43,10 @@ pub fn decode(value: &[u8]) -> Option<Result<Object, Error>> {
     if let Some(header) = value.strip_prefix(ENCRYPTED) {
         return Some(Err(encrypted(header)));
     }
-    let is_marked = [PROTOBUF, CBOR, JSON[0], JSON[1]].map(|magic| value.starts_with(magic));
-    let is_marked = is_marked.contains(&true);
     let decoded = if value.len() > MAX_VALUE_BYTES {
         Err(Error::TooLarge)
     } else if let Some(envelope) = value.strip_prefix(PROTOBUF) {
-        return Some(protobuf::decode(envelope).map(Object));
+        return Some(protobuf::decode(envelope).map(|map| Object::new(map, true)));
     } else if let Some(item) = value.strip_prefix(CBOR) {
         cbor::decode(item)
     } else if value.starts_with(b"{") {
@@ -53,13 +55,27 @@ pub fn decode(value: &[u8]) -> Option<Result<Object, Error>> {
         return None;
     };
     match decoded {
-        Ok(Value::Object(map)) if is_object(&map) => Some(Ok(Object(map))),
+        Ok(Value::Object(map)) if has_kind(&map) => Some(Ok(Object::new(map, false))),
         Ok(_) => None,
-        Err(error) => is_marked.then_some(Err(error)),
+        Err(error) => is_marked(value).then_some(Err(error)),
     }
 }
 
-fn is_object(map: &Map<String, Value>) -> bool {
+/// Whether [`decode`] returns `Some`. It parses only JSON and CBOR.
+pub fn is_object(value: &[u8]) -> bool {
+    value.starts_with(PROTOBUF) || decode(value).is_some()
+}
+
+/// Whether a value that cannot be decoded is from Kubernetes.
+fn is_marked(value: &[u8]) -> bool {
+    let head = &value[..value.len().min(MAX_HEADER_BYTES)];
+    let has = |name: &[u8]| head.windows(name.len()).any(|it| it == name);
+    // Other programs' JSON begins with `kind`, too.
+    let is_json = JSON.iter().any(|start| head.starts_with(start)) && has(br#""apiVersion":""#);
+    is_json || head.starts_with(PROTOBUF) || head.starts_with(CBOR)
+}
+
+fn has_kind(map: &Map<String, Value>) -> bool {
     let has_text = |name| map.get(name).is_some_and(Value::is_string);
     has_text("apiVersion") && has_text("kind")
 }
@@ -80,6 +96,23 @@ fn encrypted(header: &[u8]) -> Error {
 }
 
 impl Object {
+    fn new(fields: Map<String, Value>, is_protobuf: bool) -> Self {
+        Self {
+            fields: fields.into(),
+            is_protobuf,
+        }
+    }
+
+    /// Returns the kind, such as `Deployment`.
+    pub fn kind(&self) -> &str {
+        self.fields["kind"].as_str().unwrap_or_default()
+    }
+
+    /// Whether its deletion was requested, and waits for finalizers or a grace period.
+    pub fn is_terminating(&self) -> bool {
+        !self.fields["metadata"]["deletionTimestamp"].is_null()
+    }
+
     /// Returns the YAML that `kubectl get -o yaml` prints, with long lines unfolded.
     ///
     /// `revision` is the key's mod revision, which the API calls `resourceVersion`.
@@ -107,18 +140,18 @@ impl Object {
 
     /// Returns what the view shows. Hidden values that differ from those in `before` say so.
     fn visible(&self, view: View, before: Option<&Self>) -> Value {
-        let mut object = self.0.clone();
-        if !view.secrets && self.is_secret() {
+        let mut object = self.fields.as_object().cloned().unwrap_or_default();
+        if !view.secrets && self.kind() == "Secret" {
             // Fields that we do not know are hidden, too (DECODE-3).
             let public = ["apiVersion", "kind", "metadata", "type", "immutable"];
             let private = object.iter_mut();
             for (name, value) in private.filter(|(name, _)| !public.contains(&name.as_str())) {
-                hide(value, before.and_then(|before| before.0.get(name)));
+                hide(value, before.and_then(|before| before.fields.get(name)));
             }
             let pointer = format!("/annotations/{}", LAST_APPLIED.replace('/', "~1"));
             let metadata = object.get_mut("metadata");
             if let Some(value) = metadata.and_then(|it| it.pointer_mut(&pointer)) {
-                let before = before.and_then(|before| before.0.get("metadata"));
+                let before = before.and_then(|before| before.fields.get("metadata"));
                 hide(value, before.and_then(|it| it.pointer(&pointer)));
             }
         }
@@ -127,10 +160,6 @@ impl Object {
             it.remove("managedFields");
         }
         Value::Object(object)
-    }
-
-    fn is_secret(&self) -> bool {
-        self.0.get("kind").is_some_and(|kind| kind == "Secret")
     }
 }
 

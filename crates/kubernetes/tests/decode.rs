@@ -1,6 +1,6 @@
 //! Formats, limits and differences. The interop tests compare every kind with a real API server.
 
-use quorate_kubernetes::{Error, Object, View, decode};
+use quorate_kubernetes::{Error, Object, Omission, Summary, View, decode, is_object};
 use serde_json::{Value, json};
 
 fn varint(mut value: usize) -> Vec<u8> {
@@ -96,13 +96,25 @@ fn an_encrypted_value_names_its_provider_and_key() {
     let error = yaml(b"k8s:enc:kms:v2:vault\x1b:\xff:\0").unwrap_err();
     let expected = r#"encrypted by provider "kms" with key "vault\u{1b}""#;
     assert_eq!(error.to_string(), expected);
+    let endless = yaml(&[&b"k8s:enc:"[..], &[b'a'; 100_000]].concat());
+    assert!(endless.unwrap_err().to_string().len() < 400);
 }
 
 #[test]
 fn values_of_other_programs_are_left_alone() {
-    for value in ["", "k8s", "text", "{", "[1]", r#"{"kind":"cat"}"#] {
+    for value in [
+        "",
+        "k8s",
+        "text",
+        "{",
+        "[1]",
+        r#"{"kind":"cat"}"#,
+        r#"{"kind":"c"#,
+    ] {
         assert!(decode(value.as_bytes()).is_none(), "{value}");
+        assert!(!is_object(value.as_bytes()), "{value}");
     }
+    assert!(is_object(&deployment()) && is_object(b"k8s:enc:"));
 }
 
 /// DECODE-1.
@@ -120,6 +132,8 @@ fn damage_is_reported_and_causes_no_panic() {
             if let Some(Ok(object)) = decode(&changed) {
                 object.yaml(1, View::default()).unwrap();
                 object.changes_since(&original, View::default()).unwrap();
+                Summary::of(Some(&original), &object);
+                let _ = object.manifest(true);
             }
         }
     }
@@ -135,7 +149,11 @@ fn nesting_far_beyond_the_limit_is_refused() {
     let group = "apiextensions.k8s.io/v1beta1";
     for value in [
         protobuf(group, "CustomResourceDefinition", &definition),
-        format!(r#"{{"kind":"W","a":{}"#, "[".repeat(LEVELS)).into_bytes(),
+        format!(
+            r#"{{"kind":"W","apiVersion":"v1","a":{}"#,
+            "[".repeat(LEVELS)
+        )
+        .into_bytes(),
         [&b"\xd9\xd9\xf7"[..], &[0x81; LEVELS], &[0]].concat(),
     ] {
         assert_eq!(yaml(&value), Err(Error::TooDeep));
@@ -220,4 +238,203 @@ fn empty_values_and_changes_of_type_are_differences() {
         "f (none) → {}",
     ];
     assert_eq!(changes("W", before, after, View::default()), expected);
+}
+
+fn summary(kind: &str, before: Value, after: Value) -> Summary {
+    Summary::of(Some(&object(kind, before)), &object(kind, after))
+}
+
+#[test]
+fn a_summary_begins_with_the_spec_and_leaves_out_derived_fields() {
+    let version = |number: u32| {
+        let metadata = json!({"generation": number, "labels": {"a": number}});
+        json!({"metadata": metadata, "spec": {"replicas": number}, "status": {"ready": number}})
+    };
+    let text = "spec.replicas 3 → 0, status.ready 3 → 0, metadata.labels.a 3 → 0";
+    assert_eq!(summary("W", version(3), version(0)).text, text);
+    let created = Summary::of(None, &object("W", version(3)));
+    assert_eq!(created.text, "created W");
+    let terminating = json!({"metadata": {"deletionTimestamp": "now"}});
+    let text = summary("W", version(3), terminating).text;
+    assert_eq!(text, "deletion requested");
+    let [old, new] = ["old", "new"].map(|text| json!({"data": {"a": text}}));
+    let text = summary("Secret", old, new).text;
+    assert_eq!(text, "data.a (hidden) → (hidden, changed)");
+}
+
+#[test]
+fn a_summary_far_beyond_the_limits_is_one_short_line() {
+    let long = "é\n".repeat(10_000);
+    let text = summary("W", json!({}), json!({long.clone(): long})).text;
+    assert!(text.chars().count() < 300 && !text.contains('\n'));
+    let text = summary("W", json!({}), json!({"a": vec![1; 10_000]})).text;
+    assert!(text.ends_with("a[2] (none) → 1, and 9997 more"), "{text}");
+}
+
+#[test]
+fn only_a_new_renewal_time_is_a_renewal() {
+    let lease = |holder, time| json!({"spec": {"holderIdentity": holder, "renewTime": time}});
+    assert!(summary("Lease", lease("a", 1), lease("a", 2)).is_renewal);
+    assert!(!summary("Lease", lease("a", 1), lease("b", 2)).is_renewal);
+    assert!(!summary("W", lease("a", 1), lease("a", 2)).is_renewal);
+}
+
+#[test]
+fn the_manager_is_the_latest_owner_of_a_changed_field() {
+    let version = |times: [&str; 2], replicas, image| {
+        let containers = json!({r#"k:{"name":"web"}"#: {"f:image": {}}});
+        let entries = json!([
+            {"manager": "scaler", "time": times[0], "fieldsV1": {"f:replicas": {}}},
+            {"manager": "helm", "time": times[1], "fieldsV1": {"f:containers": containers}},
+        ]);
+        let containers = json!([{"name": "web", "image": image}]);
+        let metadata = json!({"managedFields": entries});
+        json!({"metadata": metadata, "replicas": replicas, "containers": containers})
+    };
+    let manager = |after| summary("W", version(["1", "1"], 3, "a"), after).manager;
+    assert_eq!(manager(version(["2", "1"], 0, "a")), "scaler");
+    // Within the same second, no entry changes.
+    assert_eq!(manager(version(["1", "1"], 0, "a")), "scaler");
+    assert_eq!(manager(version(["1", "1"], 3, "b")), "helm");
+    assert_eq!(manager(version(["1", "1"], 0, "b")), "");
+    let mut labelled = version(["1", "1"], 3, "a");
+    labelled["metadata"]["labels"] = json!({"a": "b"});
+    assert_eq!(manager(labelled), "");
+}
+
+#[test]
+fn the_search_for_a_manager_ends_after_a_limited_number_of_fields() {
+    let version = |last: u32| {
+        let names = (10_000..40_000).map(|at| (format!("f:{at}"), json!({})));
+        let entry = json!({"manager": "m", "time": "1", "fieldsV1": Value::from_iter(names)});
+        json!({"metadata": {"managedFields": [entry]}, "39999": last})
+    };
+    assert_eq!(summary("W", version(1), version(2)).manager, "");
+}
+
+fn manifest(kind: &str, fields: Value) -> (String, String) {
+    let manifest = object(kind, fields).manifest(true).unwrap();
+    (manifest.yaml, manifest.warnings.join("\n"))
+}
+
+/// MANIFEST-1.
+#[test]
+fn a_manifest_has_no_fields_of_the_server() {
+    let (yaml, warnings) = manifest(
+        "Service",
+        json!({
+            "metadata": {
+                "name": "web", "namespace": "shop", "uid": "1", "managedFields": [{}],
+                "annotations": {"kubectl.kubernetes.io/last-applied-configuration": "{}"},
+                "finalizers": ["orphan", "example.com/keep"],
+                "ownerReferences": [{"kind": "App", "name": "shop"}],
+            },
+            "spec": {
+                "clusterIP": "10.0.0.9", "clusterIPs": ["10.0.0.9"],
+                "ports": [{"port": 80, "nodePort": 30080}],
+            },
+            "status": {},
+        }),
+    );
+    let expected = "apiVersion: v1
+kind: Service
+metadata:
+  finalizers:
+  - example.com/keep
+  name: web
+  namespace: shop
+spec:
+  ports:
+  - port: 80
+";
+    assert_eq!(yaml, expected);
+    assert!(warnings.contains("instead of 30080") && warnings.contains("App shop"));
+    let (headless, _) = manifest("Service", json!({"spec": {"clusterIP": "None"}}));
+    assert!(headless.contains("clusterIP: None"));
+    let claim = json!({"spec": {"volumeName": "pv-1"}});
+    let (yaml, warnings) = manifest("PersistentVolumeClaim", claim);
+    assert!(yaml.contains("pv-1") && warnings.contains("Pending until volume pv-1"));
+}
+
+#[test]
+fn a_job_keeps_only_a_manual_selector() {
+    let job = |is_manual| {
+        let template = json!({"metadata": {"labels": {"controller-uid": "uid-1", "a": "b"}}});
+        let selector = json!({"matchLabels": {"controller-uid": "uid-1"}});
+        let spec = json!({"manualSelector": is_manual, "selector": selector, "template": template});
+        manifest("Job", json!({"spec": spec})).0
+    };
+    assert!(!job(false).contains("uid-1") && job(false).contains("a: b"));
+    assert_eq!(job(true).matches("uid-1").count(), 2);
+}
+
+/// MANIFEST-2.
+#[test]
+fn an_object_with_hidden_or_unknown_fields_has_no_manifest() {
+    let secret = object("Secret", json!({"data": {"a": "b"}}));
+    assert_eq!(secret.manifest(false).unwrap_err(), Omission::Secret);
+    assert!(secret.manifest(true).unwrap().yaml.contains("a: b"));
+    let with_unknown_field_in = |number| {
+        let value = protobuf("apps/v1", "Deployment", &field(number, field(99, "x")));
+        decode(&value).unwrap().unwrap().manifest(false)
+    };
+    let omission = Omission::UnknownField("spec.#99".into());
+    assert_eq!(with_unknown_field_in(2).unwrap_err(), omission);
+    // The status is not part of a manifest.
+    assert!(with_unknown_field_in(3).is_ok());
+    assert!(manifest("W", json!({"#99": 1})).0.contains("#99"));
+}
+
+#[test]
+fn a_definition_is_converted_to_v1() {
+    let stored = json!({
+        "apiVersion": "apiextensions.k8s.io/v1beta1",
+        "kind": "CustomResourceDefinition",
+        "spec": {
+            "version": "v1",
+            "versions": [{"name": "v1"}],
+            "preserveUnknownFields": false,
+            "validation": {"openAPIV3Schema": {"type": "object"}},
+            "additionalPrinterColumns": [{"JSONPath": ".spec.size"}],
+            "conversion": {"webhookClientConfig": {"url": "u"}, "conversionReviewVersions": ["v1"]},
+        },
+    });
+    let expected = "apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+spec:
+  conversion:
+    webhook:
+      clientConfig:
+        url: u
+      conversionReviewVersions:
+      - v1
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .spec.size
+    name: v1
+    schema:
+      openAPIV3Schema:
+        type: object
+";
+    let object = decode(stored.to_string().as_bytes()).unwrap().unwrap();
+    assert_eq!(object.manifest(false).unwrap().yaml, expected);
+}
+
+#[test]
+fn objects_that_controllers_create_are_recognised() {
+    let is_generated = |kind, metadata| object(kind, json!({"metadata": metadata})).is_generated();
+    let owned = |is_controller| json!({"ownerReferences": [{"controller": is_controller}]});
+    assert!(is_generated("Pod", owned(true)) && !is_generated("Pod", owned(false)));
+    assert!(is_generated("Event", json!({})));
+    assert!(is_generated("ServiceAccount", json!({"name": "default"})));
+    let annotated = json!({"name": "default", "annotations": {"role": "a"}});
+    assert!(!is_generated("ServiceAccount", annotated));
+    assert!(!is_generated("Endpoints", json!({"name": "external"})));
+}
+
+#[test]
+fn a_long_key_is_marked_as_a_key() {
+    let key = "a".repeat(100_000);
+    let (yaml, _) = manifest("W", json!({key.clone(): 1}));
+    assert!(yaml.starts_with(&format!("? {key}\n: 1\n")));
 }

@@ -1,0 +1,261 @@
+//! Turns a stored object into a manifest with which `kubectl apply` creates it again.
+//!
+//! MANIFEST-1: a manifest has no field that the API server or a controller sets or allocates.
+//! MANIFEST-2: an object gets a complete manifest or none. A field is never dropped because it is
+//!     unknown or hidden.
+//!
+//! Source: the behaviour of Kubernetes 1.34.3; docs/decisions/019-flight-recorder.md.
+
+use serde_json::{Value, json};
+
+use crate::error::Error;
+use crate::object::{LAST_APPLIED, Object};
+use crate::{definition, yaml};
+
+/// Kinds that record a state of the cluster, and that its components write again.
+const GENERATED_KINDS: [&str; 12] = [
+    "CSINode",
+    "CSIStorageCapacity",
+    "CertificateSigningRequest",
+    "Event",
+    "IPAddress",
+    "Lease",
+    "LeaseCandidate",
+    "Node",
+    "PodCertificateRequest",
+    "RangeAllocation",
+    "StorageVersion",
+    "VolumeAttachment",
+];
+const SERVER_ANNOTATIONS: [&str; 10] = [
+    LAST_APPLIED,
+    "batch.kubernetes.io/job-tracking",
+    "deployment.kubernetes.io/revision",
+    "deprecated.daemonset.template.generation",
+    "kubernetes.io/service-account.uid",
+    "pv.kubernetes.io/bind-completed",
+    "pv.kubernetes.io/bound-by-controller",
+    "volume.beta.kubernetes.io/storage-provisioner",
+    "volume.kubernetes.io/selected-node",
+    "volume.kubernetes.io/storage-provisioner",
+];
+const SERVER_FINALIZERS: [&str; 7] = [
+    "customresourcecleanup.apiextensions.k8s.io",
+    "batch.kubernetes.io/job-tracking",
+    "foregroundDeletion",
+    "kubernetes.io/pv-protection",
+    "kubernetes.io/pvc-protection",
+    "orphan",
+    "service.kubernetes.io/load-balancer-cleanup",
+];
+const JOB_LABELS: [&str; 4] = [
+    "batch.kubernetes.io/controller-uid",
+    "batch.kubernetes.io/job-name",
+    "controller-uid",
+    "job-name",
+];
+/// Versions that are stored, but not served by default. Their `v1` has the same fields.
+const STORED_BETAS: [&str; 3] = [
+    "apiregistration.k8s.io/v1beta1",
+    "resource.k8s.io/v1beta2",
+    "storage.k8s.io/v1beta1",
+];
+
+/// An object for `kubectl apply`.
+#[derive(Debug)]
+pub struct Manifest {
+    /// One YAML document.
+    pub yaml: String,
+    /// What the operator should know before applying it.
+    pub warnings: Vec<String>,
+}
+
+/// Why an object has no manifest.
+#[derive(Debug, Eq, PartialEq, thiserror::Error)]
+pub enum Omission {
+    /// It is a Secret, and Secrets were not requested.
+    #[error("Secrets are printed only on request (--show-secrets)")]
+    Secret,
+    /// MANIFEST-2.
+    #[error("it has a field that Kubernetes 1.34 does not have ({0}): see `get --decode --rev`")]
+    UnknownField(String),
+    /// It cannot be read, or its manifest is too large.
+    #[error(transparent)]
+    Undecodable(#[from] Error),
+}
+
+impl Object {
+    /// Whether Kubernetes or a controller creates this object again without a manifest.
+    pub fn is_generated(&self) -> bool {
+        let metadata = &self.fields["metadata"];
+        let name = metadata["name"].as_str().unwrap_or_default();
+        let has_any = |fields: &[&str]| fields.iter().any(|it| !self.fields[it].is_null());
+        let has_details = ["labels", "annotations"].map(|it| !metadata[it].is_null());
+        self.owners().any(|owner| owner["controller"] == true)
+            || match self.built_in_kind() {
+                "ConfigMap" => name == "kube-root-ca.crt",
+                "ServiceAccount" => {
+                    name == "default"
+                        && !has_details.contains(&true)
+                        && !has_any(&["imagePullSecrets", "automountServiceAccountToken"])
+                }
+                // Those of an API server have no name.
+                "Endpoints" => {
+                    let manager = &metadata["labels"]["endpoints.kubernetes.io/managed-by"];
+                    name.is_empty() || manager == "endpoint-controller"
+                }
+                kind => GENERATED_KINDS.contains(&kind),
+            }
+    }
+
+    /// Returns the manifest, in a version that the API server serves.
+    ///
+    /// # Errors
+    /// [`Omission`].
+    pub fn manifest(&self, with_secrets: bool) -> Result<Manifest, Omission> {
+        if self.built_in_kind() == "Secret" && !with_secrets {
+            return Err(Omission::Secret);
+        }
+        let mut object = self.fields.clone();
+        remove(&mut object, &["status"]);
+        clean_metadata(&mut object);
+        let mut warnings = Vec::from_iter(clean_spec(self.built_in_kind(), &mut object));
+        // Only protobuf has fields without names. In JSON, `#1` is a name like any other.
+        if let Some(path) = unknown_field(&object).filter(|_| self.is_protobuf) {
+            return Err(Omission::UnknownField(path));
+        }
+        let version = self.fields["apiVersion"].as_str().unwrap_or_default();
+        if let (true, Some((group, _))) = (STORED_BETAS.contains(&version), version.split_once('/'))
+        {
+            object["apiVersion"] = format!("{group}/v1").into();
+        } else if version == "apiextensions.k8s.io/v1beta1" {
+            definition::convert_to_v1(&mut object);
+        }
+        warnings.extend(self.owners().map(|owner| {
+            let [kind, name] = ["kind", "name"].map(|it| yaml::scalar(&owner[it]));
+            format!("it no longer belongs to {kind} {name}, whose UID may have changed")
+        }));
+        let yaml = yaml::document(&object)?;
+        Ok(Manifest { yaml, warnings })
+    }
+
+    fn owners(&self) -> impl Iterator<Item = &Value> {
+        let owners = self.fields["metadata"]["ownerReferences"].as_array();
+        owners.into_iter().flatten()
+    }
+
+    /// Returns the kind, or an empty text for a custom resource, whose kind may have any name.
+    fn built_in_kind(&self) -> &str {
+        let version = self.fields["apiVersion"].as_str().unwrap_or_default();
+        let group = version.split_once('/').map_or("", |(group, _)| group);
+        match !group.contains('.') || group.ends_with(".k8s.io") {
+            true => self.kind(),
+            false => "",
+        }
+    }
+}
+
+/// Removes fields of an object. Does nothing to other values.
+fn remove(object: &mut Value, names: &[&str]) {
+    if let Value::Object(map) = object {
+        map.retain(|name, _| !names.contains(&name.as_str()));
+    }
+}
+
+/// Removes fields of the object at a JSON pointer, if there is one.
+fn remove_at(root: &mut Value, pointer: &str, names: &[&str]) {
+    if let Some(object) = root.pointer_mut(pointer) {
+        remove(object, names);
+    }
+}
+
+fn clean_metadata(object: &mut Value) {
+    remove_at(object, "/metadata/annotations", &SERVER_ANNOTATIONS);
+    if let Some(Value::Array(finalizers)) = object.pointer_mut("/metadata/finalizers") {
+        finalizers.retain(|name| !SERVER_FINALIZERS.iter().any(|known| name == known));
+    }
+    if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
+        let names = ["name", "namespace", "labels", "annotations", "finalizers"];
+        let is_empty = |value: &Value| *value == json!({}) || *value == json!([]);
+        metadata.retain(|name, value| names.contains(&name.as_str()) && !is_empty(value));
+    }
+}
+
+/// Removes what was allocated for this instance of the object. Returns a warning.
+fn clean_spec(kind: &str, object: &mut Value) -> Option<String> {
+    match kind {
+        "Namespace" => remove(object, &["spec"]),
+        "Pod" => {
+            let assigned = ["nodeName", "ephemeralContainers", "overhead"];
+            remove_at(object, "/spec", &assigned);
+            remove_at(object, "/spec", &["priority", "preemptionPolicy"]);
+        }
+        "Service" => return clean_service(object.get_mut("spec")?),
+        "Job" => {
+            if object["spec"]["manualSelector"] != true {
+                remove_at(object, "/spec", &["selector"]);
+                remove_at(object, "/metadata/labels", &JOB_LABELS);
+                remove_at(object, "/spec/template/metadata/labels", &JOB_LABELS);
+            }
+            return Some("the Job runs again, even if it had finished".into());
+        }
+        "Secret" if object["type"] == "kubernetes.io/service-account-token" => {
+            remove(object, &["data"]);
+            return Some("it gets a new token: the old one is no longer valid".into());
+        }
+        "PersistentVolume" => {
+            remove_at(object, "/spec/claimRef", &["uid", "resourceVersion"]);
+            return Some("the manifest has no data: check that the storage still exists".into());
+        }
+        "PersistentVolumeClaim" => return Some(claim_warning(&object["spec"]["volumeName"])),
+        "StatefulSet" if !object["spec"]["volumeClaimTemplates"].is_null() => {
+            return Some("it gets empty volumes unless its claims exist first".into());
+        }
+        _ => {}
+    }
+    None
+}
+
+fn clean_service(spec: &mut Value) -> Option<String> {
+    // `None` is a choice of the user: the Service is headless.
+    if spec["clusterIP"] != "None" {
+        remove(spec, &["clusterIP", "clusterIPs"]);
+    }
+    remove(spec, &["healthCheckNodePort"]);
+    let mut node_ports = Vec::new();
+    for port in spec.get_mut("ports")?.as_array_mut()? {
+        node_ports.extend(port["nodePort"].as_u64().map(|number| number.to_string()));
+        remove(port, &["nodePort"]);
+    }
+    let old = node_ports.join(", ");
+    (!old.is_empty()).then(|| format!("it gets new node ports instead of {old}"))
+}
+
+/// The claim keeps the name of its volume. Without it, the application would start on an empty one.
+fn claim_warning(volume: &Value) -> String {
+    match volume.is_string() {
+        false => "the claim had no volume, and gets an empty one".into(),
+        true => format!(
+            "the claim stays Pending until volume {} is free: if the volume still exists, remove \
+             its spec.claimRef.uid. If not, its data is lost: remove spec.volumeName from the \
+             manifest to get an empty volume",
+            yaml::scalar(volume)
+        ),
+    }
+}
+
+/// Returns the path of a field that the decoder has named by its number.
+fn unknown_field(value: &Value) -> Option<String> {
+    let is_number = |name: &str| {
+        let number = name.rsplit_once('#').map(|(_, it)| it.parse::<u64>());
+        name.starts_with(['#', '(']) && matches!(number, Some(Ok(_)))
+    };
+    match value {
+        Value::Array(items) => items.iter().find_map(unknown_field),
+        Value::Object(map) => map.iter().find_map(|(name, value)| match is_number(name) {
+            true => Some(name.escape_debug().to_string()),
+            false => unknown_field(value).map(|path| format!("{}.{path}", name.escape_debug())),
+        }),
+        _ => None,
+    }
+}
