@@ -30,6 +30,7 @@ tests:
       - {series: 'quorate_quarantined{job="quorate", instance="a"}', values: '1x300'}
       - {series: 'quorate_values_repaired_total{job="quorate", instance="a"}', values: '0x290 1x10'}
       - {series: 'quorate_states_rebuilt_total{job="quorate", instance="a"}', values: '0x300'}
+      - {series: 'quorate_audit_lines_lost_total{job="quorate", instance="a"}', values: '0x290 1x10'}
       - {series: 'quorate_backup_enabled{job="quorate", instance="a"}', values: '1x300'}
       - {series: 'quorate_backup_failing{job="quorate", instance="a"}', values: '1x300'}
       - {series: 'quorate_backup_timestamp_seconds{job="quorate", instance="a"}', values: '60x300'}
@@ -56,6 +57,7 @@ tests:
           - {labels: '{alertname="QuorateMemberQuarantined"}', value: 1}
           - {labels: '{alertname="QuorateCorruptionRepaired"}', value: 1}
           - {labels: '{alertname="QuorateCertificateExpires"}', value: 1}
+          - {labels: '{alertname="QuorateAuditLinesLost"}', value: 1}
           - {labels: '{alertname="QuorateBackupOld"}', value: 1}
           - {labels: '{alertname="QuorateBackupFailing"}', value: 1}
 

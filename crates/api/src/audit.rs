@@ -1,5 +1,6 @@
 //! Logs security events: failed logins, changes of users, roles and members, snapshots, and changes
-//! in the console. All APIs use the same fields.
+//! in the console. All APIs use the same fields. An event can also get a line in the audit log
+//! ([`quorate_node::audit`]), which is not rate-limited.
 //!
 //! AUDIT-1: an event has one line of bounded length, with user, address and outcome, also if the
 //!     client disconnects before the outcome is known. It never has a value or a password.
@@ -15,6 +16,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use quorate_net::CONNECTION;
+use quorate_node::Node;
+use quorate_node::audit::{Client, Verdict};
 use quorate_store::Requester;
 
 use limiter::{Decision, Limiter, WINDOW};
@@ -51,6 +54,10 @@ pub(crate) struct AuditEntry {
     address: Option<SocketAddr>,
     common_name: Option<Arc<str>>,
     request: String,
+    /// Whether the event gets a line in the server's log.
+    is_security_event: bool,
+    /// Present if it gets a line in this member's audit log.
+    audited: Option<(Node, Client)>,
     is_finished: bool,
 }
 
@@ -67,8 +74,25 @@ impl AuditEntry {
             address: address.map(|from| SocketAddr::new(from.ip().to_canonical(), from.port())),
             common_name: connection.and_then(|connection| connection.common_name.get().cloned()),
             request: String::new(),
+            is_security_event: true,
+            audited: None,
             is_finished: false,
         }
+    }
+
+    /// Also adds the event to the audit log, if `node` has one.
+    pub(crate) fn with_audit_log(mut self, node: &Node) -> Self {
+        if node.process().audit_log().is_some() {
+            let client = Client::new(self.source.name(), &Requester::Anonymous);
+            self.audited = Some((node.clone(), client));
+        }
+        self
+    }
+
+    /// Adds the event only to the audit log.
+    pub(crate) fn only_audit_log(mut self, node: &Node) -> Self {
+        self.is_security_event = false;
+        self.with_audit_log(node)
     }
 
     /// Sets the user. `is_authenticated` is false if the store refuses all of this user's requests.
@@ -116,6 +140,10 @@ impl AuditEntry {
 
     fn log(&mut self, outcome: Outcome<'_>) {
         self.is_finished = true;
+        self.add_to_audit_log(outcome);
+        if !self.is_security_event {
+            return;
+        }
         match outcome {
             Outcome::Done => self.write(format_args!("ok"), true),
             Outcome::ComparisonFailed => {
@@ -132,14 +160,24 @@ impl AuditEntry {
         }
     }
 
-    fn write(&self, outcome: fmt::Arguments<'_>, is_done: bool) {
-        let api = match self.source {
-            Source::Grpc => "grpc",
-            Source::Gateway => "gateway",
-            Source::ConsoleRead | Source::ConsoleChange => "console",
-            Source::V2 => "v2",
-            Source::Peer => "peer",
+    fn add_to_audit_log(&mut self, outcome: Outcome<'_>) {
+        let Some((node, mut client)) = self.audited.take() else {
+            return;
         };
+        let verdict = match outcome {
+            Outcome::Done | Outcome::ComparisonFailed => Verdict::Done,
+            Outcome::Unknown(reason) if self.is_authenticated => Verdict::Unknown(reason),
+            Outcome::Refused(reason) | Outcome::Unknown(reason) => Verdict::Refused(reason),
+        };
+        client.set_user(&self.user);
+        if let Some(log) = node.process().audit_log() {
+            let revision = node.reader().revision();
+            log.call(&client, self.call, &self.request, revision, verdict);
+        }
+    }
+
+    fn write(&self, outcome: fmt::Arguments<'_>, is_done: bool) {
+        let api = self.source.name();
         let name = self.common_name.as_ref();
         let common_name = name.map(|name| excerpt(format_args!("{name}"), MAX_FIELD_BYTES));
         let address = self.address.map(|address| address.to_string());

@@ -64,7 +64,7 @@ pub(crate) async fn respond(
     let refusal = refusal(console, client_ip(), request);
     let mut response = match (refusal, path.strip_prefix("/ui")) {
         (Some((status, reason)), Some(call)) if call.starts_with("/v3/") => {
-            refuse_call(call, status, reason)
+            refuse_call(gateway, call, status, reason)
         }
         (Some((status, reason)), _) => web::text_response(status, reason),
         (None, Some(call)) if call.starts_with("/v3/") => {
@@ -139,8 +139,14 @@ fn is_local(client: Option<IpAddr>, request: &Request<Body>) -> bool {
 }
 
 /// Logs a call that the console does not pass on, and returns its response.
-fn refuse_call(path: &str, status: StatusCode, reason: &'static str) -> Response<Body> {
-    let mut entry = AuditEntry::new(Source::ConsoleRead, "ConsoleCall");
+fn refuse_call(
+    gateway: &Gateway,
+    path: &str,
+    status: StatusCode,
+    reason: &'static str,
+) -> Response<Body> {
+    let entry = AuditEntry::new(Source::ConsoleRead, "ConsoleCall");
+    let mut entry = entry.with_audit_log(&gateway.api.node);
     entry.describe(format_args!("{path}"));
     entry.finish(Outcome::Refused(reason.trim_end()));
     web::text_response(status, reason)
@@ -163,7 +169,7 @@ async fn call(
     if !is_read && console != Console::Write {
         let reason =
             "the console only reads: start this member with --console=write to allow changes\n";
-        return refuse_call(path, StatusCode::FORBIDDEN, reason);
+        return refuse_call(gateway, path, StatusCode::FORBIDDEN, reason);
     }
     let source = match is_read {
         true => Source::ConsoleRead,

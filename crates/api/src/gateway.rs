@@ -119,7 +119,7 @@ pub(crate) fn fuzz(pick: u8, piece: u8, text: &[u8]) {
 
 /// The gateway in front of a member's services.
 pub(crate) struct Gateway {
-    api: Api,
+    pub(crate) api: Api,
 }
 
 impl Gateway {

@@ -43,6 +43,7 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 
 use crate::audit::Source;
+use quorate_node::audit::Client;
 use quorate_node::{Node, RangeLimits, Unavailable};
 
 pub(crate) use admission::caller;
@@ -137,8 +138,14 @@ impl Api {
         request_bytes: usize,
         operation: Operation,
     ) -> Result<(ResponseHeader, Reply), Status> {
-        limits::check_request(request_bytes, self.node.config()).map_err(status::refused)?;
-        let proposed = self.node.proposer().propose(requester, operation).await;
+        let (api, proposer) = (self.source.name(), self.node.proposer());
+        if let Err(refusal) = limits::check_request(request_bytes, self.node.config()) {
+            if let Some(log) = self.node.process().audit_log() {
+                log.refuse(Client::new(api, requester), operation, &refusal.to_string());
+            }
+            return Err(status::refused(refusal));
+        }
+        let proposed = proposer.propose_for_client(api, requester, operation).await;
         let Outcome { revision, result } = proposed.map_err(status::unavailable)?;
         let reply = result.map_err(status::refused)?;
         Ok((self.header(revision), reply))

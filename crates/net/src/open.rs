@@ -42,6 +42,7 @@ pub struct OpenConnection {
     pub id: u64,
     /// A connection to a Unix socket has port 0.
     pub address: SocketAddr,
+    address_text: OnceLock<String>,
     /// Whether its listener is on a loopback address or a Unix socket.
     pub has_loopback_listener: bool,
     /// When it was accepted.
@@ -69,6 +70,7 @@ impl OpenConnection {
         Arc::new(Self {
             id,
             address,
+            address_text: OnceLock::new(),
             has_loopback_listener,
             since: SystemTime::now(),
             received_bytes: Counter::default(),
@@ -81,6 +83,13 @@ impl OpenConnection {
             stage: Stage::new(),
             task: OnceLock::new(),
         })
+    }
+
+    /// The address for logs: that of an IPv4 client is not mapped to IPv6.
+    pub fn address_text(&self) -> &str {
+        let (ip, port) = (self.address.ip().to_canonical(), self.address.port());
+        self.address_text
+            .get_or_init(|| SocketAddr::new(ip, port).to_string())
     }
 
     /// Number of requests that have begun.

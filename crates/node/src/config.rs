@@ -75,6 +75,19 @@ pub struct Config {
     pub watch_progress_interval: Duration,
     /// Continuous backups; `None`: disabled.
     pub backup: Option<BackupConfig>,
+    /// The audit log; `None`: disabled.
+    pub audit: Option<AuditConfig>,
+}
+
+/// The settings of the audit log.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct AuditConfig {
+    /// The file.
+    pub path: PathBuf,
+    /// Only writes to keys with one of these prefixes are logged. Empty: all writes.
+    pub prefixes: Vec<String>,
+    /// Size at which the file is rotated. `None`: never.
+    pub max_bytes: Option<u64>,
 }
 
 /// The settings of continuous backups.

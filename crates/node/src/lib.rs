@@ -19,6 +19,7 @@
 
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
+pub mod audit;
 pub mod auth;
 mod backup;
 mod cluster;

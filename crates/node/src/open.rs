@@ -18,6 +18,7 @@ use quorate_store::{Alarm, AlarmBy, AlarmKind, Requester};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
+use crate::audit::AuditLog;
 use crate::auth::Identities;
 use crate::backup::BACKLOG_ENTRIES;
 use crate::backup::thread::BackupThread;
@@ -90,6 +91,11 @@ impl Running {
                 WipeAdvice::new(&config.data_dir),
             ));
         }
+        let audit_log = config.audit.as_ref().map(|audit| {
+            let path = audit.path.display().to_string();
+            AuditLog::open(audit).map_err(|error| OpenError::AuditLog { path, error })
+        });
+        let audit_log = audit_log.transpose()?.map(Arc::new);
         // Half of the memory is expected to cache the log. The other half is for the index and for
         // requests.
         let resident_bytes = quorate_os::memory_limit_bytes() / 2;
@@ -207,7 +213,7 @@ impl Running {
         let space = Space::new(disk.clone(), limits, config_of_journal, reserved);
         let identities = Arc::new(Identities::load(&config, state_machine.store().auth())?);
         let (space, inbox) = (Arc::new(space), Arc::new(Inbox::new()));
-        let process = Arc::new(Process::new(config, identity, times));
+        let process = Arc::new(Process::new(config, identity, times, audit_log));
         let (queue, requests) = LogQueue::new();
         let state = Arc::new(State::new(
             state_machine,

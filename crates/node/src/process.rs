@@ -7,11 +7,12 @@ use quorate_log::Identity;
 use quorate_member::{Monotonic, Now};
 use quorate_store::{StorageId, UnixMs};
 
+use crate::audit::AuditLog;
 use crate::config::Config;
 use crate::metrics::{DiskTimes, Metrics};
 use crate::trace::Tracer;
 
-/// One run of a member. It has no locks.
+/// One run of a member. It takes none of the locks of LOCKS-1.
 pub struct Process {
     config: Config,
     identity: Identity,
@@ -20,10 +21,16 @@ pub struct Process {
     metrics: Arc<Metrics>,
     disk_times: DiskTimes,
     tracer: Option<Tracer>,
+    audit_log: Option<Arc<AuditLog>>,
 }
 
 impl Process {
-    pub(crate) fn new(config: Config, identity: Identity, disk_times: DiskTimes) -> Self {
+    pub(crate) fn new(
+        config: Config,
+        identity: Identity,
+        disk_times: DiskTimes,
+        audit_log: Option<Arc<AuditLog>>,
+    ) -> Self {
         Self {
             identity,
             started: Instant::now(),
@@ -31,6 +38,7 @@ impl Process {
             metrics: Arc::default(),
             disk_times,
             tracer: config.trace_requests.then(Tracer::new),
+            audit_log,
             config,
         }
     }
@@ -70,6 +78,11 @@ impl Process {
     /// Creates the spans of requests, if they are traced.
     pub fn tracer(&self) -> Option<&Tracer> {
         self.tracer.as_ref()
+    }
+
+    /// The audit log, if it is enabled.
+    pub fn audit_log(&self) -> Option<&Arc<AuditLog>> {
+        self.audit_log.as_ref()
     }
 
     /// Durations of disk syncs.

@@ -10,8 +10,11 @@ use std::time::Instant;
 use quorate_member::admission::{SpaceCheck, SpaceStep};
 use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::{Outcome, Refusal, Requester, Store};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use crate::audit::{AuditLog, Client, LeaseKeys, PendingWrite, Write};
 use crate::cluster::Cluster;
 use crate::error::{MAX_RESPONSE_BYTES, MAX_TXN_KEYS, TIMED_OUT, TimeoutCause, Unavailable};
 use crate::inbox::Inbox;
@@ -20,6 +23,7 @@ use crate::process::{Process, wall_clock};
 use crate::reader::Reader;
 use crate::space::Space;
 use crate::state::State;
+use crate::waiters::ProposalResult;
 
 /// Number and size of the unanswered proposals.
 #[derive(Clone, Copy, Debug)]
@@ -43,9 +47,42 @@ pub struct Proposer {
     pub(crate) reader: Arc<Reader>,
 }
 
+/// What [`Proposer::submit`] did with a write.
+enum Submitted {
+    Refused(Outcome),
+    /// With its deadline.
+    Queued(oneshot::Receiver<ProposalResult>, Instant),
+}
+
+/// A queued write that gets a line in the audit log. If this is dropped, because the client has
+/// disconnected, a task waits for the outcome instead (AUDITLOG-3).
+struct Audited(Option<(PendingWrite, oneshot::Receiver<ProposalResult>)>);
+
+impl Audited {
+    async fn receive(mut self) -> (PendingWrite, ProposalResult) {
+        let (_, receiver) = self.0.as_mut().expect("it is taken only below");
+        let result = receiver.await.unwrap_or(Err(TIMED_OUT));
+        let (pending, _) = self.0.take().expect("it is taken only here");
+        (pending, result)
+    }
+}
+
+impl Drop for Audited {
+    fn drop(&mut self) {
+        if let Some((pending, receiver)) = self.0.take()
+            && let Ok(runtime) = Handle::try_current()
+        {
+            runtime.spawn(async move {
+                let result = receiver.await.unwrap_or(Err(TIMED_OUT));
+                pending.finish(result.as_ref().map(|(outcome, _)| outcome));
+            });
+        }
+    }
+}
+
 impl Proposer {
-    /// Proposes a write on behalf of a client or, with [`Requester::Member`], of this member
-    /// itself.
+    /// Proposes a write that gets no line in the audit log: one of this member itself, with
+    /// [`Requester::Member`], or an administrative call that the API logs.
     ///
     /// # Errors
     /// [`Unavailable`]; after [`Unavailable::TimedOut`] or [`Unavailable::Stopped`] the write may
@@ -55,23 +92,81 @@ impl Proposer {
         requester: &Requester,
         operation: Operation,
     ) -> Result<Outcome, Unavailable> {
+        match self.submit(requester, &operation).await? {
+            Submitted::Refused(outcome) => Ok(outcome),
+            Submitted::Queued(receiver, deadline) => {
+                let result = receiver.await.unwrap_or(Err(TIMED_OUT));
+                self.conclude(result, deadline).await
+            }
+        }
+    }
+
+    /// Proposes a write of the client that this task serves, and adds it to the audit log. `api`
+    /// names the API that the client uses.
+    ///
+    /// # Errors
+    /// As [`Self::propose`].
+    pub async fn propose_for_client(
+        &self,
+        api: &'static str,
+        requester: &Requester,
+        operation: Operation,
+    ) -> Result<Outcome, Unavailable> {
+        match self.process.audit_log() {
+            None => self.propose(requester, operation).await,
+            // Boxed to keep the future small while there is no audit log.
+            Some(log) => Box::pin(self.propose_audited(log, api, requester, operation)).await,
+        }
+    }
+
+    async fn propose_audited(
+        &self,
+        log: &Arc<AuditLog>,
+        api: &'static str,
+        requester: &Requester,
+        operation: Operation,
+    ) -> Result<Outcome, Unavailable> {
+        let write = Write::new(Client::new(api, requester), operation);
+        let mut pending = PendingWrite::new(log.clone(), write);
+        if let Operation::LeaseRevoke { id } = pending.write.operation {
+            pending.write.lease_keys = self.reader.view(|store| LeaseKeys::of(store, id)).await;
+        }
+        let result = match self.submit(requester, &pending.write.operation).await {
+            Ok(Submitted::Queued(receiver, deadline)) => {
+                let received;
+                (pending, received) = Audited(Some((pending, receiver))).receive().await;
+                self.conclude(received, deadline).await
+            }
+            Ok(Submitted::Refused(outcome)) => Ok(outcome),
+            Err(error) => Err(error),
+        };
+        pending.finish(result.as_ref());
+        result
+    }
+
+    /// Checks a write, and queues it for the driver.
+    async fn submit(
+        &self,
+        requester: &Requester,
+        operation: &Operation,
+    ) -> Result<Submitted, Unavailable> {
         self.state.admit()?;
         // A write without permission needs no log entry.
         if let Err(refusal) = self
             .reader
-            .permits(|store| store.permit(requester, &operation))
+            .permits(|store| store.permit(requester, operation))
             .await?
         {
-            return Ok(Outcome {
+            return Ok(Submitted::Refused(Outcome {
                 revision: self.state.revision(),
                 result: Err(refusal.into()),
-            });
+            }));
         }
         self.reader
-            .view(|store| check_size(store, &operation))
+            .view(|store| check_size(store, operation))
             .await?;
-        if let Some(outcome) = self.refuse_for_space(&operation).await? {
-            return Ok(outcome);
+        if let Some(outcome) = self.refuse_for_space(operation).await? {
+            return Ok(Submitted::Refused(outcome));
         }
         let deadline = self.process.deadline();
         let (result, is_first) = {
@@ -83,7 +178,7 @@ impl Proposer {
             if !self
                 .space
                 .queue
-                .admits(&operation, requests, bytes, inbox.others)
+                .admits(operation, requests, bytes, inbox.others)
             {
                 self.process.metrics().requests_refused.increment();
                 return Err(Unavailable::TooManyRequests);
@@ -93,7 +188,7 @@ impl Proposer {
                 incarnation: self.process.incarnation(),
                 counter: inbox.waiters.next_counter(),
             };
-            let proposal = Proposal::requested_by(requester, id, wall_clock(), &operation);
+            let proposal = Proposal::requested_by(requester, id, wall_clock(), operation);
             if proposal.len() > self.space.longest_entry {
                 return Err(Unavailable::TooLarge);
             }
@@ -105,8 +200,17 @@ impl Proposer {
         if is_first {
             self.inbox.request_turn();
         }
+        Ok(Submitted::Queued(result, deadline))
+    }
+
+    /// Traces a write that was applied, or counts and explains its failure.
+    async fn conclude(
+        &self,
+        result: ProposalResult,
+        deadline: Instant,
+    ) -> Result<Outcome, Unavailable> {
         let began = || deadline - self.process.request_timeout();
-        match result.await.unwrap_or(Err(TIMED_OUT)) {
+        match result {
             Ok((outcome, times)) => {
                 if let (Some(tracer), Some(times)) = (self.process.tracer(), times) {
                     tracer.write(began(), &times);

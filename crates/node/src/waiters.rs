@@ -16,7 +16,7 @@ use super::trace::WriteTimes;
 use crate::error::{TIMED_OUT, Unavailable};
 
 /// The times are present if requests are traced.
-type ProposalResult = Result<(Outcome, Option<Arc<WriteTimes>>), Unavailable>;
+pub(super) type ProposalResult = Result<(Outcome, Option<Arc<WriteTimes>>), Unavailable>;
 
 struct Slot {
     sender: Option<oneshot::Sender<ProposalResult>>,

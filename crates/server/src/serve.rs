@@ -287,6 +287,10 @@ impl Server<'_> {
         node.cluster().finish_writes().await;
         running.stop().await;
         ports.drain().await;
+        // Last, so that the requests that the stop has failed have their lines.
+        if let Some(log) = node.process().audit_log() {
+            log.close().await;
+        }
         end
     }
 }

@@ -9,6 +9,7 @@
 //! request or lost data.
 
 mod against;
+mod audit;
 mod backup;
 mod beside;
 mod busy;
@@ -71,6 +72,9 @@ struct Bench {
     /// Measure the cost and the lag of backups, and a restore, instead.
     #[arg(long, conflicts_with_all = ["save", "against", "only"])]
     backup: bool,
+    /// Measure the cost of the audit log instead.
+    #[arg(long, conflicts_with_all = ["save", "against", "only", "backup", "migrate", "sizes", "endurance", "growth"])]
+    audit: bool,
     /// Measure a migration of a million keys from etcd instead.
     #[arg(long, conflicts_with_all = ["save", "against", "only", "backup"])]
     migrate: bool,
@@ -91,7 +95,7 @@ struct Bench {
     /// Run all loads on a server that was built with counters, for profile-guided optimisation.
     #[arg(long, hide = true, requires = "server")]
     train: bool,
-    /// Number of turns of each server with --against or --backup.
+    /// Number of turns of each server with --against, --audit or --backup.
     #[arg(long, default_value_t = 20)]
     pairs: u32,
     /// Write the figures to docs/performance.md and .svg, or with --growth to docs/growth.svg.
@@ -173,6 +177,9 @@ impl Bench {
         if self.backup {
             backup::measure(&self.release_server()?, self.pairs)?;
             return Ok(());
+        }
+        if self.audit {
+            return audit::measure(&self.release_server()?, self.pairs);
         }
         if self.migrate {
             let [(_, etcd), (_, server)] = self.programs()?;

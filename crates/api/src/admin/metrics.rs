@@ -50,6 +50,7 @@ fn render(mut out: Text, node: &Node) -> String {
     range_times(&mut out, node.metrics());
     disk(&mut out, node);
     backup(&mut out, node);
+    audit(&mut out, node);
     watches_and_leases(&mut out, node);
     limits(&mut out, node);
     tls(&mut out, node);
@@ -99,6 +100,13 @@ fn backup(out: &mut Text, node: &Node) {
     let [complete_s, copied_s] = [status.complete_at, status.copied_at].map(|ms| ms as f64 / 1e3);
     out.gauge("quorate_backup_timestamp_seconds", complete_s);
     out.gauge("quorate_backup_full_copy_timestamp_seconds", copied_s);
+}
+
+fn audit(out: &mut Text, node: &Node) {
+    let log = node.process().audit_log();
+    let (written, lost) = log.map_or((0, 0), |log| (log.written_lines(), log.lost_lines()));
+    out.counter("quorate_audit_lines_written_total", written);
+    out.counter("quorate_audit_lines_lost_total", lost);
 }
 
 /// A member without peers has only the first of these metrics.

@@ -12,3 +12,16 @@ pub(crate) enum Source {
     V2,
     Peer,
 }
+
+impl Source {
+    /// The value of the field `api` in logs.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Grpc => "grpc",
+            Self::Gateway => "gateway",
+            Self::ConsoleRead | Self::ConsoleChange => "console",
+            Self::V2 => "v2",
+            Self::Peer => "peer",
+        }
+    }
+}

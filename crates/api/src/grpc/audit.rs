@@ -1,15 +1,19 @@
 //! Logs the calls that are security events, and describes their requests for [`crate::audit`].
+//!
+//! In the audit log, a write gets its line where it is proposed. Only one that is refused for its
+//! credentials gets it here.
 
 use bytes::Bytes;
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, Value};
 use quorate_node::auth::Caller;
 use quorate_proto::etcdserverpb::{AuthenticateRequest, TxnResponse};
-use quorate_proto::method::{AuthMethod, KvMethod, Method, UnaryMethod};
+use quorate_proto::inspect::UndoRequest;
+use quorate_proto::method::{AuthMethod, InspectMethod, KvMethod, Method, UnaryMethod};
 use quorate_store::Store;
 use tonic::{Code, Status};
 
-use super::policy::Policy;
+use super::policy::{Effect, Policy};
 use super::response::UnaryResponse;
 use super::unary::PREFIX_BYTES;
 use super::{Api, descriptor};
@@ -37,6 +41,7 @@ const LOGGED: &[&str] = &[
     "targetID",
     "to_revision",
     "user",
+    "version",
 ];
 
 impl Api {
@@ -55,7 +60,7 @@ impl Api {
         let name = Method::Unary(method).name();
         if method == UnaryMethod::Auth(AuthMethod::Authenticate) {
             let request = AuthenticateRequest::decode(message.clone()).unwrap_or_default();
-            let mut entry = AuditEntry::new(self.source, name);
+            let mut entry = AuditEntry::new(self.source, name).with_audit_log(&self.node);
             entry.set_claimed_user(&request.name);
             let response = self.dispatch(method, caller, message).await;
             match &response {
@@ -66,11 +71,18 @@ impl Api {
             }
             return response;
         }
-        let mut entry = self.begin_audit(name, caller).await;
-        let input = descriptor(Method::Unary(method)).input();
-        if let Ok(request) = DynamicMessage::decode(input, message.clone()) {
-            describe(&mut entry, "", &request);
-        }
+        let entry = AuditEntry::new(self.source, name);
+        let entry = if Policy::of(Method::Unary(method)).is_audited && !is_preview(method, &message)
+        {
+            entry.with_audit_log(&self.node)
+        } else if self.source == Source::ConsoleChange {
+            entry
+        } else {
+            entry.discard();
+            return self.dispatch(method, caller, message).await;
+        };
+        let mut entry = self.begin_audit(entry, caller).await;
+        describe_request(&mut entry, Method::Unary(method), message.clone());
         let response = self.dispatch(method, caller, message).await;
         let is_txn = method == UnaryMethod::Kv(KvMethod::Txn);
         entry.finish(match &response {
@@ -81,9 +93,8 @@ impl Api {
         response
     }
 
-    /// Starts the entry of a call. The user is found now, because the call may end the login.
-    pub(super) async fn begin_audit(&self, call: &'static str, caller: &Caller) -> AuditEntry {
-        let mut entry = AuditEntry::new(self.source, call);
+    /// Sets the user of a call before it is executed, because the call may end the login.
+    pub(super) async fn begin_audit(&self, mut entry: AuditEntry, caller: &Caller) -> AuditEntry {
         // Another member may have processed the login just now. The call itself reports an error.
         if !self.identify(&mut entry, caller).await && self.requester(caller).await.is_ok() {
             self.identify(&mut entry, caller).await;
@@ -93,9 +104,33 @@ impl Api {
 
     /// Logs a call that was refused before its message was read.
     pub(super) async fn audit_unread(&self, method: Method, caller: &Caller, status: &Status) {
-        if self.is_audited(method) {
-            let mut entry = AuditEntry::new(self.source, method.name());
+        let (policy, entry) = (Policy::of(method), || {
+            AuditEntry::new(self.source, method.name())
+        });
+        let is_change = policy.effect != Effect::Read;
+        let mut entry = match self.is_audited(method) {
+            true => entry().with_audit_log(&self.node),
+            false if is_change => entry().only_audit_log(&self.node),
+            false => return,
+        };
+        self.identify(&mut entry, caller).await;
+        entry.finish(Outcome::Refused(status.message()));
+    }
+
+    /// Adds a write to the audit log that was refused for its credentials.
+    pub(super) async fn audit_unauthorized(
+        &self,
+        method: Method,
+        caller: &Caller,
+        message: Bytes,
+        status: &Status,
+    ) {
+        let (policy, log) = (Policy::of(method), self.node.process().audit_log());
+        // A security event has its entry already.
+        if log.is_some() && policy.effect != Effect::Read && !policy.is_audited {
+            let mut entry = AuditEntry::new(self.source, method.name()).only_audit_log(&self.node);
             self.identify(&mut entry, caller).await;
+            describe_request(&mut entry, method, message);
             entry.finish(Outcome::Refused(status.message()));
         }
     }
@@ -125,6 +160,18 @@ fn has_failed(response: &UnaryResponse) -> bool {
         return false;
     };
     TxnResponse::decode(message.slice(PREFIX_BYTES..)).is_ok_and(|txn| !txn.succeeded)
+}
+
+/// Whether a call only shows what an undo would write.
+fn is_preview(method: UnaryMethod, message: &Bytes) -> bool {
+    method == UnaryMethod::Inspect(InspectMethod::Undo)
+        && UndoRequest::decode(message.clone()).is_ok_and(|undo| undo.shown_revision <= 0)
+}
+
+fn describe_request(entry: &mut AuditEntry, method: Method, message: Bytes) {
+    if let Ok(request) = DynamicMessage::decode(descriptor(method).input(), message) {
+        describe(entry, "", &request);
+    }
 }
 
 /// Adds the fields of a request that are [`LOGGED`], with their paths.

@@ -15,6 +15,7 @@ use tonic::Status;
 use super::messages::{self, Responses};
 use super::unary::{decode, framed};
 use super::{Api, encode, hash, snapshot, status};
+use crate::audit::AuditEntry;
 use crate::version;
 use quorate_node::Unavailable;
 use quorate_node::auth::Caller;
@@ -131,7 +132,8 @@ impl Api {
 
     /// Sends a snapshot of the store.
     pub(super) async fn snapshot(&self, caller: &Caller) -> Result<Responses, Status> {
-        let entry = self.begin_audit("Snapshot", caller).await;
+        let entry = AuditEntry::new(self.source, "Snapshot").with_audit_log(&self.node);
+        let entry = self.begin_audit(entry, caller).await;
         Ok(messages::framed(snapshot::stream(self, entry)?))
     }
 

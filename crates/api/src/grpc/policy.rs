@@ -194,11 +194,11 @@ const fn maintenance(method: MaintenanceMethod) -> Policy {
         M::Status => read(User, &["maintenance/status"])
             .requires(Nothing)
             .on_learner(),
-        M::Defragment => other(Root, &["maintenance/defragment"]),
+        M::Defragment => privileged(&["maintenance/defragment"]),
         M::Hash => other(Root, &["maintenance/hash"]).requires(AllKeys),
         M::HashKV => other(Root, &["maintenance/hashkv"]).requires(AllKeys),
         M::MoveLeader => privileged(&["maintenance/transfer-leadership"]),
-        M::Downgrade => other(Root, &["maintenance/downgrade"]),
+        M::Downgrade => privileged(&["maintenance/downgrade"]),
     }
 }
 
@@ -254,7 +254,8 @@ const fn inspect(method: InspectMethod) -> Policy {
         InspectMethod::Usage => read(Keys, &["inspect/usage"]).requires(AllKeys),
         InspectMethod::Writes => read(Keys, &["inspect/writes"]).requires(AllKeys),
         InspectMethod::History => read(Keys, &["inspect/history"]).requires(AllKeys),
-        InspectMethod::Undo => other(Keys, &["inspect/undo"]).requires(AllKeys),
+        // A preview is not logged.
+        InspectMethod::Undo => other(Keys, &["inspect/undo"]).requires(AllKeys).audited(),
         InspectMethod::Backups => other(Root, &["inspect/backups"]),
     }
 }

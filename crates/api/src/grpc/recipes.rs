@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
+use quorate_net::CONNECTION;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, ResponseHeader};
 use quorate_proto::method::{ElectionMethod, LockMethod};
 use quorate_proto::mvccpb::KeyValue;
@@ -185,7 +186,7 @@ impl Api {
         let (new, mut contender) = (is_new.then_some(lease), contender(lease));
         let (mut sender, receiver) = oneshot::channel();
         let (api, caller) = (self.clone(), caller.clone());
-        tokio::spawn(async move {
+        spawn_for_client(async move {
             let renewing = async {
                 let Some(lease) = new else {
                     return pending::<Infallible>().await;
@@ -355,6 +356,14 @@ impl Api {
             .await;
             notifications.clear();
         }
+    }
+}
+
+/// Spawns a task whose writes have the address of this task's client in the audit log.
+fn spawn_for_client(task: impl Future<Output = ()> + Send + 'static) {
+    match CONNECTION.try_with(Clone::clone) {
+        Ok(connection) => drop(tokio::spawn(CONNECTION.scope(connection, task))),
+        Err(_) => drop(tokio::spawn(task)),
     }
 }
 

@@ -193,7 +193,14 @@ impl Api {
         caller: &Caller,
         message: Bytes,
     ) -> Result<UnaryResponse, Status> {
-        let requester = self.authorize(Method::Unary(method), caller).await?;
+        let requester = match self.authorize(Method::Unary(method), caller).await {
+            Ok(requester) => requester,
+            Err(status) => {
+                let method = Method::Unary(method);
+                Box::pin(self.audit_unauthorized(method, caller, message, &status)).await;
+                return Err(status);
+            }
+        };
         // All but KV are boxed, to keep the future of the frequent calls small.
         let response = match method {
             UnaryMethod::Kv(method) => return self.kv(method, requester, message).await,

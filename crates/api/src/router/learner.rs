@@ -41,7 +41,7 @@ pub(super) async fn add(node: &Node, headers: &HeaderMap) -> Response<Body> {
     if is_permitted && exists {
         return peer_members(node, &Method::GET).await;
     }
-    let mut entry = AuditEntry::new(Source::Peer, "MemberAdd");
+    let mut entry = AuditEntry::new(Source::Peer, "MemberAdd").with_audit_log(node);
     entry.set_requester(&Requester::Anonymous, is_permitted);
     entry.describe(format_args!("peerURLs={texts:?}"));
     let added = match is_permitted {

@@ -21,6 +21,7 @@ use super::params::Params;
 use super::request::read_form;
 use super::response::{Content, KeysResponse, failure, found};
 use super::{render, watch};
+use crate::audit::{self, AuditEntry, Source};
 use crate::web::form::{Form, FormError};
 use crate::web::login::{self, Credentials};
 use crate::web::method_not_allowed;
@@ -70,7 +71,23 @@ async fn admit_long(node: &Node, credentials: &Credentials, key: &[u8]) -> Resul
         return Ok(());
     }
     let requester = identify(node, credentials, false).await?;
-    access::may_write(node, &requester, key, false).await
+    let permitted = access::may_write(node, &requester, key, false).await;
+    if let Err(error) = &permitted {
+        // The kind of the write is in its body.
+        let mut entry = AuditEntry::new(Source::V2, "Write").only_audit_log(node);
+        entry.set_requester(&requester, false);
+        entry.describe(format_args!("key={}", key.escape_ascii()));
+        entry.finish(audit::Outcome::Refused(&reason(error)));
+    }
+    permitted
+}
+
+/// The reason for a refusal before a write was proposed, for the audit log.
+fn reason(error: &Error) -> String {
+    match error.code {
+        Code::Unauthorized => "permission denied".to_owned(),
+        _ => String::from_utf8_lossy(&error.cause).into_owned(),
+    }
 }
 
 async fn identify(
@@ -133,8 +150,29 @@ async fn perform(node: &Node, request: KeysRequest) -> Result<KeysResponse, Erro
     let Some(op) = operation(method, &params) else {
         return get(node, &by, &path, &params).await;
     };
-    access::may_write(node, &by.requester, key, params.recursive).await?;
-    write(node, &by, tree::Request { path, op }, &params).await
+    let request = tree::Request { path, op };
+    if let Err(error) = admit_write(node, &by, &request, params.recursive).await {
+        if let Some(log) = node.process().audit_log() {
+            let client = quorate_node::audit::Client::new(Source::V2.name(), &by.requester);
+            log.refuse(client, Operation::Tree(request), &reason(&error));
+        }
+        return Err(error);
+    }
+    write(node, &by, request, &params).await
+}
+
+/// Checks the permission and the size of a write.
+async fn admit_write(
+    node: &Node,
+    by: &Client<'_>,
+    request: &tree::Request,
+    recursive: bool,
+) -> Result<(), Error> {
+    access::may_write(node, &by.requester, by.path, recursive).await?;
+    if request.size_bytes() as u64 > node.config().max_request_bytes {
+        return Err(Error::invalid_form(FormError::TooLarge));
+    }
+    Ok(())
 }
 
 /// Returns the write that a request asks for; `None` for methods that read.
@@ -173,13 +211,10 @@ async fn write(
     request: tree::Request,
     params: &Params,
 ) -> Result<KeysResponse, Error> {
-    if request.size_bytes() as u64 > node.config().max_request_bytes {
-        return Err(Error::invalid_form(FormError::TooLarge));
-    }
     let kind = WriteKind::from(&request.op);
     let proposed = node
         .proposer()
-        .propose(&by.requester, Operation::Tree(request))
+        .propose_for_client(Source::V2.name(), &by.requester, Operation::Tree(request))
         .await;
     let outcome = proposed.map_err(unavailable)?;
     node.metrics().tree.wrote(kind, outcome.result.is_ok());

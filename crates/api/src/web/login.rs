@@ -53,7 +53,7 @@ pub(crate) async fn requester(
 ) -> Result<Requester, IdentifyError> {
     let requester = identify(node, credentials, is_local).await;
     let refuse = |reason: &str| {
-        login_entry("Authenticate", credentials).finish(Outcome::Refused(reason));
+        login_entry(node, "Authenticate", credentials).finish(Outcome::Refused(reason));
     };
     match &requester {
         Err(IdentifyError::Token) => refuse(LOGIN_FAILED),
@@ -67,8 +67,8 @@ pub(crate) async fn requester(
 }
 
 /// Starts a log entry with the user that the client claims to be.
-fn login_entry(call: &'static str, credentials: &Credentials) -> AuditEntry {
-    let mut entry = AuditEntry::new(Source::V2, call);
+fn login_entry(node: &Node, call: &'static str, credentials: &Credentials) -> AuditEntry {
+    let mut entry = AuditEntry::new(Source::V2, call).with_audit_log(node);
     if let Some((name, _)) = credentials.authorization.as_deref().and_then(basic) {
         entry.set_claimed_user(&name);
     }
@@ -156,7 +156,7 @@ pub(crate) async fn root_change(
     call: &'static str,
     target: &str,
 ) -> Result<(Requester, AuditEntry), Response<Body>> {
-    let mut entry = login_entry(call, &credentials);
+    let mut entry = login_entry(node, call, &credentials);
     if !target.is_empty() {
         entry.describe(format_args!("name={target:?}"));
     }

@@ -23,6 +23,14 @@ pub enum OpenError {
         /// The system's error.
         error: io::Error,
     },
+    /// The file of the audit log cannot be opened.
+    #[error("cannot open the audit log {path}: {error}; its directory must exist and be writable")]
+    AuditLog {
+        /// Its path.
+        path: String,
+        /// The system's error.
+        error: io::Error,
+    },
     /// The data directory cannot be used, or another process has locked it.
     #[error(transparent)]
     Locked(#[from] LockError),

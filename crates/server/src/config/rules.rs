@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_member::join::{JoinSettings, MAX_CLUSTER_SIZE};
 use quorate_net::tls::{self, TlsVersion, Transport};
 use quorate_net::{ListenUrl, Url, UrlError};
+use quorate_node::config::AuditConfig;
 use quorate_proto::duration;
 use tracing::Level;
 
@@ -101,6 +102,7 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
         trace_requests: traces.is_some(),
         watch_progress_interval: progress_interval(settings)?,
         backup: backup::read(settings)?,
+        audit: audit(settings)?,
     };
     let mut config = Config {
         member,
@@ -221,6 +223,25 @@ fn join(settings: &mut Settings, urls: &[Url]) -> Result<Option<Join>, SettingEr
 
 fn bindable(urls: Vec<Url>) -> Result<Vec<ListenUrl>, UrlError> {
     urls.into_iter().map(ListenUrl::from_url).collect()
+}
+
+/// Returns `None` if the audit log is disabled.
+fn audit(settings: &mut Settings) -> Result<Option<AuditConfig>, SettingError> {
+    let Some(path) = settings.optional("audit-log") else {
+        settings.warn_without("audit-log", &["audit-log-prefixes", "audit-log-max-bytes"]);
+        return Ok(None);
+    };
+    let max_bytes = match settings.get("audit-log-max-bytes") {
+        0 => None,
+        // Kubernetes' flag for this is in megabytes. Its values would keep only a few lines.
+        1..1_048_576 => return invalid("--audit-log-max-bytes must be 0 or at least 1048576"),
+        bytes => Some(bytes),
+    };
+    Ok(Some(AuditConfig {
+        path,
+        prefixes: settings.list("audit-log-prefixes"),
+        max_bytes,
+    }))
 }
 
 /// The heartbeat interval and the election timeout.

@@ -274,6 +274,12 @@ pub(super) const GROUPS: [(&str, &[Flag]); 9] = [
         flag("log-format", Choice(&["json", "console"]), "json", "json, or console for lines with tabs."),
         flag("logger", Choice(&["zap", "capnslog"]), "zap",
             "Accepted for compatibility; both values select the same logger."),
+        flag("audit-log", File, "",
+            "A file for one line of JSON about each write and each administrative call that this member receives."),
+        flag("audit-log-prefixes", List, "",
+            "Add only writes to keys with these prefixes to the audit log, separated by commas. Default: all writes."),
+        flag("audit-log-max-bytes", Uint, "104857600",
+            "Size at which the audit log is rotated: at least 1048576, or 0 for never. Nine older files are kept."),
         flag("listen-metrics-urls", Urls, "", "Additional URLs for /metrics and /health."),
         flag("warning-unary-request-duration", Duration, "300ms",
             "Log requests that take at least this long, with the step that delayed them.")

@@ -180,6 +180,12 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the certificate --{{ $labels.flag }} of {{ $labels.instance }} expires within 30 days"
           action: Replace the file; from a file of authorities, remove those that are no longer used. The member reads it again by itself.
+      - alert: QuorateAuditLinesLost
+        expr: increase(quorate_audit_lines_lost_total{job=~".*(etcd|quorate).*"}[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: {{ $labels.instance }} could not write lines of its audit log"
+          action: Requests are still served. Check the disk of --audit-log; the member's log has the cause.
       - alert: QuorateBackupOld
         expr: |
           time() - max by (job) (quorate_backup_timestamp_seconds{job=~".*(etcd|quorate).*"}

@@ -1,6 +1,7 @@
 //! Who may do what: guests, web pages, the console, long requests, and the log of security events.
 
 mod audit;
+mod audit_log;
 mod pages;
 mod requests;
 

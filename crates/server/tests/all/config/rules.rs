@@ -59,6 +59,17 @@ fn the_default_is_one_member_on_localhost() {
 }
 
 #[test]
+fn the_audit_log_is_off_by_default_and_its_size_is_in_bytes() {
+    assert_eq!(served("").member.audit, None);
+    let audit = |flags: &str| served(&format!("--audit-log=a {flags}")).member.audit;
+    let filtered = audit("--audit-log-prefixes=/b/,/a/").unwrap();
+    assert_eq!(filtered.prefixes, ["/b/", "/a/"]);
+    assert_eq!(filtered.max_bytes, Some(100 << 20));
+    assert_eq!(audit("--audit-log-max-bytes=0").unwrap().max_bytes, None);
+    assert_refused("--audit-log=a --audit-log-max-bytes=100", "at least");
+}
+
+#[test]
 fn the_usual_flags_for_one_member_are_accepted() {
     let config = served(
         "--name m1 --listen-client-urls http://127.0.0.1:21379,http://[::1]:21379 \

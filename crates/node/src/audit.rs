@@ -1,0 +1,163 @@
+//! The audit log: one line of JSON for each write and each administrative call of a client.
+//!
+//! The task that serves a request formats its line ([`mod@line`], [`mod@write`]) and appends it to
+//! a buffer ([`queue`]). A thread moves the buffer to the file ([`mod@file`]). Writes get their
+//! line in [`crate::Proposer::propose_for_client`], all other calls in `quorate_api`.
+//!
+//! AUDITLOG-1: a line never has a value or a password, and its length is bounded.
+//! AUDITLOG-2: no request waits for the file. A line that cannot be written is counted, and the
+//!     next lines that are written are preceded by the number of lost ones.
+//! AUDITLOG-3: a write that was proposed has a line with its outcome, also if its client
+//!     disconnects before the response.
+//! AUDITLOG-4: the files have only complete lines, and exceed their size limit only for a single
+//!     longer line.
+//!
+//! Format: docs/guide/audit-log.md.
+
+mod file;
+mod line;
+mod queue;
+mod write;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_store::{Operation, Outcome, Revision};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::config::AuditConfig;
+use crate::error::Unavailable;
+use file::RotatedFile;
+use line::Line;
+pub use line::{Client, Verdict};
+use queue::Queue;
+pub(crate) use write::{LeaseKeys, Write};
+
+/// Timeout for writing the last lines when the member stops.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Accepts lines for the audit log.
+pub struct AuditLog {
+    prefixes: Vec<String>,
+    queue: Arc<Queue>,
+    /// Closed when the thread has ended.
+    ended: watch::Receiver<()>,
+}
+
+impl AuditLog {
+    /// Opens the file, and starts the thread that writes it.
+    pub(crate) fn open(config: &AuditConfig) -> io::Result<Self> {
+        let mut file = RotatedFile::open(config.path.clone(), config.max_bytes)?;
+        let queue = Arc::<Queue>::default();
+        let (end, ended) = watch::channel(());
+        let lines = queue.clone();
+        let builder = std::thread::Builder::new().name("audit-log".to_owned());
+        builder.spawn(move || {
+            lines.drain(|lines| file.append(lines));
+            drop(end);
+        })?;
+        Ok(Self {
+            prefixes: config.prefixes.clone(),
+            queue,
+            ended,
+        })
+    }
+
+    /// Waits until the remaining lines are written, unless the file blocks. Later lines are lost.
+    pub async fn close(&self) {
+        self.queue.close();
+        let mut ended = self.ended.clone();
+        if timeout(CLOSE_TIMEOUT, ended.changed()).await.is_err() {
+            tracing::error!("the file of the audit log blocks: its last lines are lost");
+        }
+    }
+
+    /// Logs a call that is not a proposed write. `request` describes it, without values and
+    /// passwords. `revision` is the store's revision after the call.
+    pub fn call(
+        &self,
+        client: &Client,
+        call: &str,
+        request: &str,
+        revision: Revision,
+        verdict: Verdict<'_>,
+    ) {
+        let mut line = Line::begin(client, call);
+        if !request.is_empty() {
+            line.text("request", &quorate_net::redact(request));
+        }
+        self.queue.push(&line.end(revision, verdict));
+    }
+
+    /// Logs a write that was refused before it could be proposed.
+    pub fn refuse(&self, client: Client, operation: Operation, reason: &str) {
+        let write = Write::new(client, operation);
+        self.push(&write, None, Verdict::Refused(reason));
+    }
+
+    /// Number of lines that were written since the start.
+    pub fn written_lines(&self) -> u64 {
+        self.queue.written_lines.get()
+    }
+
+    /// Number of lines that were lost since the start (AUDITLOG-2).
+    pub fn lost_lines(&self) -> u64 {
+        self.queue.lost_lines.get()
+    }
+
+    fn push(&self, write: &Write, outcome: Option<&Outcome>, verdict: Verdict<'_>) {
+        if let Some(line) = write.line(&self.prefixes, outcome, verdict) {
+            self.queue.push(&line);
+        }
+    }
+}
+
+impl Drop for AuditLog {
+    fn drop(&mut self) {
+        self.queue.close();
+    }
+}
+
+/// A write whose outcome is not known yet. Dropping it logs an unknown outcome.
+pub(crate) struct PendingWrite {
+    log: Arc<AuditLog>,
+    pub(crate) write: Write,
+    is_finished: bool,
+}
+
+impl PendingWrite {
+    pub(crate) fn new(log: Arc<AuditLog>, write: Write) -> Self {
+        Self {
+            log,
+            write,
+            is_finished: false,
+        }
+    }
+
+    /// Logs the write.
+    pub(crate) fn finish(mut self, result: Result<&Outcome, &Unavailable>) {
+        self.is_finished = true;
+        let (log, write) = (&self.log, &self.write);
+        match result {
+            Ok(outcome) => match &outcome.result {
+                Ok(_) => log.push(write, Some(outcome), Verdict::Done),
+                Err(refusal) => log.push(write, None, Verdict::Refused(&refusal.to_string())),
+            },
+            Err(error @ (Unavailable::TimedOut(_) | Unavailable::Stopped)) => {
+                log.push(write, None, Verdict::Unknown(&error.to_string()));
+            }
+            Err(error) => log.push(write, None, Verdict::Refused(&error.to_string())),
+        }
+    }
+}
+
+impl Drop for PendingWrite {
+    fn drop(&mut self) {
+        if !self.is_finished {
+            let verdict = Verdict::Unknown("the request was cancelled");
+            self.log.push(&self.write, None, verdict);
+        }
+    }
+}
