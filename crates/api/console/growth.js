@@ -1,22 +1,27 @@
 // The page Growth: which keys take the space, which ones are written, and when the quota will be
-// full.
+// full. Kubernetes' objects are also grouped by kind and by namespace.
 
 import { call } from "./api.js";
 import { fromBase64, fromUrl, toBase64, toUrl } from "./bytes.js";
 import { cluster, self } from "./cluster.js";
-import { duration, measured, number, size } from "./format.js";
+import { duration, measured, number, plural, size } from "./format.js";
 import { Bar, Failure, Heading, KeyLink, Table } from "./parts.js";
 import { useLive, useStore } from "./state.js";
 import { Bytes } from "./text.js";
-import { html } from "./vendor/preact.js";
+import { html, useState } from "./vendor/preact.js";
 
 const DAY = 86_400;
 /** A forecast needs changes of so many seconds, or so many changes. */
 const MIN_SECONDS = 300;
 const MIN_CHANGES = 50_000;
 
-async function load(prefix, signal) {
-  const request = { prefix: toBase64(prefix), limit: 200 };
+/** The API server's default prefix. */
+const KUBERNETES = "/registry/";
+/** Rows of the tables beside that of prefixes. */
+const TOP = 10;
+
+async function load(prefix, signal, grouping = "BY_PREFIX") {
+  const request = { prefix: toBase64(prefix), grouping, limit: 200 };
   const [usage, writes] = await Promise.all([
     call("/v3/inspect/usage", request, signal),
     call("/v3/inspect/writes", { ...request, since_revision: 1 }, signal),
@@ -82,19 +87,66 @@ function Path({ prefix }) {
     </nav>`;
 }
 
-const columns = (total, seconds) => [
-  {
-    name: "Prefix",
-    cell: ({ name }) => (name.endsWith("/")
-      ? html`<a class="key" href="#/growth/${toUrl(name)}"><${Bytes} bytes=${name} /></a>` : html`<${KeyLink} bytes=${name} />`),
-  },
+const rate = (count, seconds) => (seconds > 0 ? measured(count / seconds) : number(count));
+
+const PREFIX = {
+  name: "Prefix",
+  cell: ({ name }) => (name.endsWith("/")
+    ? html`<a class="key" href="#/growth/${toUrl(name)}"><${Bytes} bytes=${name} /></a>` : html`<${KeyLink} bytes=${name} />`),
+};
+const KIND = { name: "Kind", cell: ({ name }) => html`<span class="key"><${Bytes} bytes=${name} /></span>` };
+const NAMESPACE = {
+  name: "Namespace",
+  cell: (group) => (group.name ? KIND.cell(group) : html`<span class="quiet">without a namespace</span>`),
+};
+
+const columns = (first, { total, seconds }) => [
+  first,
   { name: "Share", cell: (group) => html`<${Bar} part=${group.total_bytes / total.total_bytes} isFull=${false} />` },
   { name: "Total", cell: (group) => size(group.total_bytes), kind: "number" },
   { name: "Current values", cell: (group) => size(group.value_bytes), kind: "number" },
   { name: "History", cell: (group) => size(group.history_bytes), kind: "number" },
   { name: "Keys", cell: (group) => number(group.keys), kind: "number" },
-  { name: "Writes/s", cell: ({ writes }) => (seconds > 0 ? measured(writes / seconds) : number(writes)), kind: "number" },
+  { name: "Writes/s", cell: ({ writes }) => rate(writes, seconds), kind: "number" },
 ];
+
+/** The space of Kubernetes' objects by kind or by namespace. Shows nothing without objects. */
+function Objects({ grouping, column }) {
+  const { data, error } = useLive((signal) => load(KUBERNETES, signal, grouping), []);
+  const [showsAll, setShowsAll] = useState(false);
+  if (!data?.groups.length) return html`<${Failure} error=${error} />`;
+  const title = `Kubernetes objects by ${column.name.toLowerCase()}`;
+  const rows = showsAll ? data.groups : data.groups.slice(0, TOP);
+  return html`
+    <section>
+      <h2>${title}</h2>
+      <${Table} label=${title} columns=${columns(column, data)} rows=${rows} id=${({ name }) => name} />
+      ${rows.length < data.groups.length
+    ? html`<p><button onClick=${() => setShowsAll(true)}>Show ${data.groups.length - rows.length} more</button></p>`
+    : data.more && html`<p class="quiet">Only the ${rows.length} largest are shown.</p>`}
+    </section>`;
+}
+
+/** The keys with most changes. Shows nothing unless a key has changed more than once. */
+function MostWritten({ prefix }) {
+  const request = { prefix: toBase64(prefix), grouping: "BY_KEY", limit: TOP, since_revision: 1 };
+  const { data, error } = useLive((signal) => call("/v3/inspect/writes", request, signal), [prefix]);
+  const rows = (data?.groups ?? []).filter(({ count }) => Number(count) > 1);
+  if (!rows.length) return html`<${Failure} error=${error} />`;
+  const seconds = (Number(data.last_at ?? 0) - Number(data.first_at ?? 0)) / 1000;
+  const written = [
+    { name: "Key", cell: ({ name }) => html`<${KeyLink} bytes=${fromBase64(name)} />` },
+    { name: "Share", cell: ({ count }) => html`<${Bar} part=${count / data.total.count} isFull=${false} />` },
+    { name: "Writes", cell: ({ count }) => number(count), kind: "number" },
+    { name: "Writes/s", cell: ({ count }) => rate(Number(count), seconds), kind: "number" },
+  ];
+  return html`
+    <section>
+      <h2>Written most often</h2>
+      <${Table} label="Written most often" columns=${written} rows=${rows} id=${({ name }) => name} />
+      <p class="quiet">Of the last ${plural(data.total.count, "write")}. Each adds a version to the history.</p>
+    </section>`;
+}
 
 export function Growth({ rest }) {
   const prefix = fromUrl(rest);
@@ -110,7 +162,11 @@ export function Growth({ rest }) {
     <${Path} prefix=${prefix} />
     <${Failure} error=${error} />
     ${data && html`
-      <${Table} label="Space by prefix" columns=${columns(data.total, data.seconds)} rows=${data.groups} id=${({ name }) => name}
+      <${Table} label="Space by prefix" columns=${columns(PREFIX, data)} rows=${data.groups} id=${({ name }) => name}
         empty="There are no keys here." />
-      ${data.more && html`<p class="quiet">Only the ${data.groups.length} largest are shown.</p>`}`}`;
+      ${data.more && html`<p class="quiet">Only the ${data.groups.length} largest are shown.</p>`}
+      ${KUBERNETES.startsWith(prefix) && html`
+        <${Objects} grouping="BY_KIND" column=${KIND} />
+        <${Objects} grouping="BY_NAMESPACE" column=${NAMESPACE} />`}
+      <${MostWritten} prefix=${prefix} />`}`;
 }

@@ -86,6 +86,23 @@ def test_every_page_has_content(page):
         expect(page.locator(".failure")).to_have_count(0)
 
 
+def test_growth_groups_kubernetes_objects(page):
+    for number in range(12):
+        put(f"/registry/configmaps/team-{number}/settings", "x")
+    put("/registry/example.com/widgets/shop/big", "x" * 100_000)
+    for _ in range(5):
+        put("/registry/minions/busy", "x")
+    page.goto(HOME + "#/growth//registry/")
+    rows = lambda name: page.get_by_role("table", name=name).locator("tbody tr")
+    expect(rows("by kind").locator("td:first-child")).to_have_text(["widgets.example.com", "configmaps", "nodes"])
+    expect(rows("by namespace").nth(0)).to_contain_text("shop")
+    expect(rows("by namespace").nth(1)).to_contain_text("without a namespace")
+    page.get_by_role("button", name="Show 4 more").click()
+    expect(rows("by namespace")).to_have_count(14)
+    expect(rows("Written most often").get_by_role("link")).to_have_text(["/registry/minions/busy"])
+    call("kv/deleterange", key="/registry/", range_end="/registry0")
+
+
 def test_a_million_keys_are_never_loaded_at_once(page):
     go(page, "Keys")
     received = []

@@ -5,6 +5,7 @@ mod bad_input;
 mod conformance;
 mod damage;
 mod doctor;
+mod du;
 mod faults;
 mod fleet;
 mod join;

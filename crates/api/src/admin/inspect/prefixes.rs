@@ -1,15 +1,18 @@
-//! Space and recent changes of keys, grouped by prefix.
+//! Space and recent changes of keys, grouped by prefix, or by the kind or namespace of Kubernetes'
+//! objects. These are taken from the keys: no value is read.
 //!
 //! Keys and changes are read in pieces, between which other requests are served. Meanwhile, the
 //! state may change: the sums are approximate. Keys are searched for delimiters between these
 //! steps.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use quorate_kubernetes::{DEFAULT_ROOT, ObjectKey};
 use quorate_node::Pace;
 use quorate_proto::inspect::{
-    Usage, UsageRequest, UsageResponse, Writes, WritesRequest, WritesResponse,
+    Grouping, Usage, UsageRequest, UsageResponse, Writes, WritesRequest, WritesResponse,
 };
 use quorate_recipes::prefix_end;
 use quorate_store::{Key, KeyKind, KeyRange, KeyVersion, Position, Requester, Revision, Store};
@@ -26,7 +29,7 @@ const PIECE: usize = 2_048;
 /// Number of changes that are counted by default, and the most that a client can request.
 const CHANGES: usize = 10_000;
 const MAX_CHANGES: usize = 100_000;
-/// Maximum number of groups of changes. A single command can delete a million keys.
+/// Maximum number of groups in a [`Sums`]. A single command can delete a million keys.
 const MAX_GROUPS: usize = 100_000;
 /// Maximum total length of their names, in bytes.
 const MAX_GROUP_BYTES: usize = 16 << 20;
@@ -35,11 +38,13 @@ const MAX_DELIMITER_BYTES: usize = 64;
 /// Maximum number of segments in the name of a group.
 const MAX_DEPTH: i64 = 1_000;
 
-/// Assigns keys to groups: a prefix, and the next segments of the key.
+/// Assigns the keys with a prefix to groups, by default by their next segments.
 pub(super) struct Groups {
     prefix: Bytes,
     delimiter: String,
     depth: usize,
+    grouping: Grouping,
+    kubernetes_root: String,
 }
 
 impl Groups {
@@ -63,6 +68,43 @@ impl Groups {
                 false => delimiter,
             },
             depth: usize::try_from(depth).unwrap_or(0).max(1),
+            grouping: Grouping::ByPrefix,
+            kubernetes_root: String::new(),
+        })
+    }
+
+    /// Sets the grouping, from the fields of a request.
+    ///
+    /// # Errors
+    /// If it is unknown.
+    fn by(mut self, grouping: i32, kubernetes_root: &str) -> Result<Self, Status> {
+        let unknown = |_| Status::invalid_argument(format!("the grouping {grouping} is unknown"));
+        self.grouping = Grouping::try_from(grouping).map_err(unknown)?;
+        let root = Some(kubernetes_root).filter(|root| !root.is_empty());
+        self.kubernetes_root = root.unwrap_or(DEFAULT_ROOT).trim_end_matches('/').into();
+        if !self.is_in_key_order() && self.prefix.is_empty() {
+            self.prefix = format!("{}/", self.kubernetes_root).into();
+        }
+        Ok(self)
+    }
+
+    /// Whether the keys of each group follow one another.
+    fn is_in_key_order(&self) -> bool {
+        match self.grouping {
+            Grouping::ByPrefix | Grouping::ByKey => true,
+            Grouping::ByKind | Grouping::ByNamespace => false,
+        }
+    }
+
+    /// The name of a key's group; `None` if it belongs to none.
+    fn group<'a>(&self, key: &'a [u8]) -> Option<Cow<'a, [u8]>> {
+        let key = Some(key).filter(|key| key.starts_with(&self.prefix))?;
+        let object = || ObjectKey::parse(&self.kubernetes_root, key);
+        Some(match self.grouping {
+            Grouping::ByPrefix => self.name(key)?.into(),
+            Grouping::ByKey => key.into(),
+            Grouping::ByKind => object()?.qualified_resource().into_bytes().into(),
+            Grouping::ByNamespace => object()?.namespace.unwrap_or_default().as_bytes().into(),
         })
     }
 
@@ -75,8 +117,8 @@ impl Groups {
         KeyRange::from_parts(start, prefix_end(&self.prefix))
     }
 
-    /// The group of a key: all of the key if it has too few segments. Returns `None` for a key
-    /// without the prefix.
+    /// The prefix and the next segments of a key: all of the key if it has too few segments.
+    /// Returns `None` for a key without the prefix.
     pub(super) fn name<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
         let delimiter = self.delimiter.as_bytes();
         let mut rest = key.strip_prefix(&self.prefix[..])?;
@@ -94,12 +136,48 @@ impl Groups {
     }
 }
 
-/// The sums of [`Api::usage`]. Keys come in order, so the keys of a group follow one another.
+/// A sum for each group, with a limit on their number and on the length of their names.
+#[derive(Default)]
+struct Sums<T> {
+    by_name: HashMap<Bytes, T>,
+    /// Total length of the names.
+    name_bytes: usize,
+    /// There were more than [`MAX_GROUPS`] or [`MAX_GROUP_BYTES`].
+    has_overflowed: bool,
+}
+
+impl<T: Default> Sums<T> {
+    /// Changes the sum of a group, unless it is new and there is no room for it.
+    fn update(&mut self, name: &[u8], add: impl FnOnce(&mut T)) {
+        if let Some(sum) = self.by_name.get_mut(name) {
+            add(sum);
+        } else if self.by_name.len() < MAX_GROUPS && self.name_bytes < MAX_GROUP_BYTES {
+            self.name_bytes += name.len();
+            let name = Bytes::copy_from_slice(name);
+            add(self.by_name.entry(name).or_default());
+        } else {
+            self.has_overflowed = true;
+        }
+    }
+
+    /// Returns the sums, sorted by name.
+    fn into_sorted(self) -> Vec<(Bytes, T)> {
+        let mut sums = Vec::from_iter(self.by_name);
+        sums.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
+        sums
+    }
+}
+
+/// The sums of [`Api::usage`].
 struct Measured {
     groups: Groups,
+    /// The group of the last key, if the keys of a group follow one another. There may be millions
+    /// of such groups, so only the largest are kept.
     current: Usage,
-    total: Usage,
     largest: Largest<Usage>,
+    /// All groups, otherwise.
+    scattered: Sums<Usage>,
+    total: Usage,
     /// All keys with the prefix were read.
     is_complete: bool,
 }
@@ -113,25 +191,21 @@ impl Measured {
         Self {
             groups,
             current: Usage::default(),
-            total,
             largest: Largest::new(limit),
+            scattered: Sums::default(),
+            total,
             is_complete: false,
         }
     }
 
     /// Adds a version of a key. `value_bytes` is `None` unless it is the key's current version.
     fn add(&mut self, key: &Key, quota_bytes: u64, value_bytes: Option<usize>) {
-        let Some(name) = self.groups.name(key) else {
-            self.is_complete = true;
+        let Some(name) = self.groups.group(key) else {
+            self.is_complete = !key.starts_with(&self.groups.prefix);
             return;
         };
-        if self.current.name != name {
-            self.end_group();
-            // Shares the memory of the key: thousands of long names may be kept.
-            self.current.name = Bytes::from_owner(key.clone()).slice(..name.len());
-        }
         let bytes = encode::count(quota_bytes);
-        for sum in [&mut self.current, &mut self.total] {
+        let add = |sum: &mut Usage| {
             sum.total_bytes += bytes;
             if let Some(value_bytes) = value_bytes {
                 sum.keys += 1;
@@ -139,7 +213,17 @@ impl Measured {
             } else {
                 sum.history_bytes += bytes;
             }
+        };
+        add(&mut self.total);
+        if !self.groups.is_in_key_order() {
+            return self.scattered.update(&name, add);
         }
+        if self.current.name != *name {
+            self.end_group();
+            // Shares the memory of the key: thousands of long names may be kept.
+            self.current.name = Bytes::from_owner(key.clone()).slice(..name.len());
+        }
+        add(&mut self.current);
     }
 
     fn end_group(&mut self) {
@@ -148,44 +232,58 @@ impl Measured {
             self.largest.add(group.total_bytes.unsigned_abs(), || group);
         }
     }
+
+    fn into_response(mut self) -> UsageResponse {
+        self.end_group();
+        let has_overflowed = self.scattered.has_overflowed;
+        for (name, sum) in self.scattered.into_sorted() {
+            let weight = sum.total_bytes.unsigned_abs();
+            self.largest.add(weight, || Usage { name, ..sum });
+        }
+        let (mut groups, mut more) = self.largest.into_items();
+        more |= truncate_list(&mut groups);
+        UsageResponse {
+            header: None,
+            groups,
+            total: Some(self.total),
+            more: more || has_overflowed,
+            grouping: self.groups.grouping.into(),
+        }
+    }
 }
 
 /// The sums of [`Api::writes`].
 struct Counted {
     groups: Groups,
-    counts: HashMap<Bytes, u64>,
-    /// Total length of the names in `counts`.
-    name_bytes: usize,
+    counts: Sums<u64>,
     total: u64,
     /// Wall-clock times of the first and the last change.
     times: Option<(u64, u64)>,
-    /// There were more than [`MAX_GROUPS`] or [`MAX_GROUP_BYTES`].
-    has_overflowed: bool,
 }
 
 impl Counted {
+    fn new(groups: Groups) -> Self {
+        Self {
+            groups,
+            counts: Sums::default(),
+            total: 0,
+            times: None,
+        }
+    }
+
     fn add(&mut self, key: &Key, wall_ms: u64) {
-        let Some(name) = self.groups.name(key) else {
+        let Some(name) = self.groups.group(key) else {
             return;
         };
         self.total += 1;
         let first = self.times.map_or(wall_ms, |(first, _)| first);
         self.times = Some((first, wall_ms));
-        if let Some(count) = self.counts.get_mut(name) {
-            *count += 1;
-        } else if self.counts.len() < MAX_GROUPS && self.name_bytes < MAX_GROUP_BYTES {
-            self.name_bytes += name.len();
-            self.counts.insert(Bytes::copy_from_slice(name), 1);
-        } else {
-            self.has_overflowed = true;
-        }
+        self.counts.update(&name, |count| *count += 1);
     }
 
     fn into_response(self, limit: usize) -> WritesResponse {
-        let mut largest = Largest::new(limit);
-        let mut counts = Vec::from_iter(self.counts);
-        counts.sort_unstable();
-        for (name, count) in counts {
+        let (mut largest, has_overflowed) = (Largest::new(limit), self.counts.has_overflowed);
+        for (name, count) in self.counts.into_sorted() {
             largest.add(count, || Writes {
                 name,
                 count: encode::count(count),
@@ -200,9 +298,10 @@ impl Counted {
                 name: self.groups.prefix,
                 count: encode::count(self.total),
             }),
-            more: more || self.has_overflowed,
+            more: more || has_overflowed,
             first_at,
             last_at,
+            grouping: self.groups.grouping.into(),
             ..WritesResponse::default()
         }
     }
@@ -216,6 +315,7 @@ impl Api {
         request: UsageRequest,
     ) -> Result<Bytes, Status> {
         let groups = Groups::new(request.prefix, request.delimiter, request.depth)?;
+        let groups = groups.by(request.grouping, &request.kubernetes_root)?;
         let range = groups.range();
         self.permit_read(requester, &range).await?;
         let mut after = Some((Key::from(&groups.prefix[..]), Revision::ZERO));
@@ -244,14 +344,9 @@ impl Api {
             }
             measured.is_complete |= !more;
         }
-        measured.end_group();
-        let (mut groups, mut more) = measured.largest.into_items();
-        more |= truncate_list(&mut groups);
         Ok(framed(&UsageResponse {
             header: Some(self.header(last)),
-            groups,
-            total: Some(measured.total),
-            more,
+            ..measured.into_response()
         }))
     }
 
@@ -262,19 +357,13 @@ impl Api {
         request: WritesRequest,
     ) -> Result<Bytes, Status> {
         let groups = Groups::new(request.prefix, request.delimiter, request.depth)?;
+        let groups = groups.by(request.grouping, &request.kubernetes_root)?;
         let range = groups.range();
         self.permit_read(requester, &range).await?;
         let since = request.since_revision;
         let bounds = |store: &Store| (first_counted(store, since), store.revision());
         let (first, latest) = self.view(bounds).await;
-        let mut counted = Counted {
-            groups,
-            counts: HashMap::new(),
-            name_bytes: 0,
-            total: 0,
-            times: None,
-            has_overflowed: false,
-        };
+        let mut counted = Counted::new(groups);
         let mut next = Some(Position::start_of(first));
         while let Some(at) = next {
             let step = self.node.reader().view_in_turn(|store| changes(store, at));
@@ -356,6 +445,21 @@ mod tests {
     }
 
     #[test]
+    fn namespaces_beyond_the_limit_count_only_in_the_total() {
+        let groups = Groups::new(Bytes::new(), String::new(), 1).unwrap();
+        let groups = groups.by(Grouping::ByNamespace.into(), "").unwrap();
+        let mut measured = Measured::new(groups, 10 * MAX_GROUPS);
+        for number in 0..5 * MAX_GROUPS {
+            let key = Key::from(format!("/registry/pods/{number}/a").into_bytes());
+            measured.add(&key, 1, Some(1));
+        }
+        assert_eq!(measured.scattered.by_name.len(), MAX_GROUPS);
+        let response = measured.into_response();
+        assert!(response.more);
+        assert_eq!(response.total.unwrap().keys, 5 * MAX_GROUPS as i64);
+    }
+
+    #[test]
     fn long_delimiters_and_great_depths_are_refused() {
         let new = |bytes, depth| Groups::new(Bytes::new(), "a".repeat(bytes), depth).map(drop);
         assert!(new(MAX_DELIMITER_BYTES, MAX_DEPTH).is_ok());
@@ -367,18 +471,12 @@ mod tests {
 
     #[test]
     fn the_names_of_counted_groups_and_the_response_are_limited_in_bytes() {
-        let mut counted = Counted {
-            groups: Groups::new(Bytes::new(), String::new(), 1).unwrap(),
-            counts: HashMap::new(),
-            name_bytes: 0,
-            total: 0,
-            times: None,
-            has_overflowed: false,
-        };
+        let mut counted = Counted::new(Groups::new(Bytes::new(), String::new(), 1).unwrap());
         for byte in b'A'..=b'Z' {
             counted.add(&Key::from(vec![byte; 1 << 20]), 0);
         }
-        assert_eq!((counted.name_bytes, counted.total), (MAX_GROUP_BYTES, 26));
+        let name_bytes = counted.counts.name_bytes;
+        assert_eq!((name_bytes, counted.total), (MAX_GROUP_BYTES, 26));
         let response = counted.into_response(LIMIT);
         assert_eq!((response.groups.len(), response.more), (2, true));
     }
