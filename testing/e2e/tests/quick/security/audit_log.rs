@@ -224,8 +224,11 @@ fn auditlog_3_a_write_is_logged_after_its_client_has_left_and_at_a_stop() {
     follower.signal(Signal::STOP);
     let body = put("/a").to_string();
     drop(begin_write(&leader, "POST /v3/kv/put", &body));
-    wait_until("the end of the connection", || {
-        leader.metric("quorate_client_connections") == Some(1.0)
+    let cancelled = r#"grpc_server_handled_total{grpc_code="Canceled",grpc_method="Put","#;
+    wait_until("the cancellation of the call", || {
+        let metrics = leader.http("GET", "/metrics", &[], "").text();
+        let mut samples = metrics.lines();
+        samples.any(|sample| sample.starts_with(cancelled) && sample.ends_with(" 1"))
     });
     follower.signal(Signal::CONT);
     let line = wait_for("the line", || lines(&path).pop());
