@@ -63,6 +63,11 @@ impl<B: Bounds> Histogram<B> {
         buckets.map(|bucket| bucket.load(Relaxed)).sum()
     }
 
+    /// The number of durations in each bucket, which are one more than the bounds.
+    pub fn counts(&self) -> impl Iterator<Item = u64> {
+        self.buckets.iter().map(|bucket| bucket.load(Relaxed))
+    }
+
     /// The number of durations.
     pub fn count(&self) -> u64 {
         self.buckets.iter().map(|bucket| bucket.load(Relaxed)).sum()

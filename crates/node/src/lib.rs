@@ -7,8 +7,8 @@
 //! ```text
 //! driver                              passes input to the `Member`, and performs its effects
 //! Peers    Members                    connections of other members; changes of the members
-//! Inspector                           this member's status
-//! Logins   Leases   Backups
+//! Inspector  Activity                 this member's status; its recent events and load
+//! Logins   Leases   Backups  Clients
 //! Proposer                            writes
 //! Reader                              reads
 //! State    Cluster   Hubs      Links  the store; the `Member`; watchers; queues for other members
@@ -19,9 +19,11 @@
 
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
+mod activity;
 pub mod audit;
 pub mod auth;
 mod backup;
+mod clients;
 mod cluster;
 pub mod config;
 pub mod data_dir;
@@ -33,6 +35,7 @@ mod inspect;
 mod leader;
 mod leases;
 mod links;
+pub mod list;
 mod login;
 mod member;
 mod members;
@@ -57,7 +60,9 @@ mod unlocked;
 mod waiters;
 mod wire;
 
+pub use activity::{Activity, NoAnswer};
 pub use backup::Backups;
+pub use clients::Clients;
 pub use cluster::Cluster;
 pub use config::Config;
 pub use error::{MAX_RESPONSE_BYTES, MAX_TXN_KEYS, TimeoutCause, Unavailable};

@@ -22,6 +22,7 @@ use quorate_metrics::{Counter, Doubling, Histogram};
 pub use applied::Applied;
 pub use call::Call;
 pub use calls::Calls;
+pub(crate) use calls::buckets;
 pub use last_long::LastLong;
 pub use peers::{Peer, Peers};
 pub use series::{Outcomes, StepBounds, StepTimes};

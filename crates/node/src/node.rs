@@ -8,8 +8,10 @@ use quorate_member::handshake::Handshake;
 use quorate_net::tls::Tls;
 use quorate_stream::Hubs;
 
+use crate::activity::Activity;
 use crate::auth::Identities;
 use crate::backup::Backups;
+use crate::clients::Clients;
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::inbox::Inbox;
@@ -47,6 +49,7 @@ struct Parts {
     peers: Arc<Peers>,
     backups: Arc<Backups>,
     inspector: Arc<Inspector>,
+    activity: Arc<Activity>,
     slow_requests: Arc<SlowRequests>,
 }
 
@@ -144,6 +147,21 @@ impl Node {
             tls: tls.clone(),
             backups: backups.clone(),
         });
+        let watches = Arc::<Hubs>::default();
+        let activity = Arc::new(Activity {
+            process: process.clone(),
+            state: state.clone(),
+            cluster: cluster.clone(),
+            links: links.clone(),
+            backups: backups.clone(),
+            clients: Clients {
+                process: process.clone(),
+                state: state.clone(),
+                hubs: watches.clone(),
+            },
+            events: Default::default(),
+            samples: Default::default(),
+        });
         let slow_requests = Arc::new(SlowRequests {
             process: process.clone(),
             cluster: cluster.clone(),
@@ -175,6 +193,7 @@ impl Node {
             reader: reader.clone(),
             leases: leases.clone(),
             inspector: inspector.clone(),
+            activity: activity.clone(),
             incoming: Mutex::default(),
         });
         Self(Arc::new(Parts {
@@ -183,13 +202,14 @@ impl Node {
             cluster,
             reader,
             proposer,
-            watches: Arc::default(),
+            watches,
             leases,
             logins,
             members,
             peers,
             backups,
             inspector,
+            activity,
             slow_requests,
         }))
     }
@@ -252,6 +272,16 @@ impl Node {
     /// The status of this member and of others.
     pub fn inspector(&self) -> &Arc<Inspector> {
         &self.0.inspector
+    }
+
+    /// The recent events and load of this member and of others.
+    pub fn activity(&self) -> &Arc<Activity> {
+        &self.0.activity
+    }
+
+    /// The connections and watches of this member's clients.
+    pub fn clients(&self) -> &Clients {
+        &self.0.activity.clients
     }
 
     /// Logs slow requests.

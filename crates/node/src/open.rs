@@ -264,6 +264,7 @@ impl Running {
         };
         let (stop, stopping) = oneshot::channel();
         let driver = tokio::spawn(driver.run(stopping));
+        tokio::spawn(node.activity().clone().record(node.closed()));
         Ok(Self {
             backup: BackupThread::start(node.backups()),
             node,

@@ -246,6 +246,10 @@ const fn inspect(method: InspectMethod) -> Policy {
     match method {
         InspectMethod::Members => read(Root, &["inspect/members"]).requires(Nothing),
         InspectMethod::Resize => privileged(&["inspect/resize"]),
+        InspectMethod::Activity => read(Root, &["inspect/activity"])
+            .requires(Nothing)
+            .may_wait(),
+        InspectMethod::BackupPeriods => read(Root, &["inspect/backup/periods"]),
         InspectMethod::Clients => read(Root, &["inspect/clients"]).requires(Nothing),
         InspectMethod::CloseClient => privileged(&["inspect/client/close"]).requires(Nothing),
         InspectMethod::Watches => read(Root, &["inspect/watches"]).requires(Nothing),

@@ -1,6 +1,7 @@
 //! Tests what a member reports about itself and its cluster: `/metrics`, `/health`, `/livez`,
 //! `/readyz`, `/v2/stats/store`, `/debug/vars`, `/config/local/log` and the Inspect service.
 
+mod activity;
 mod client;
 mod cluster;
 mod inspect;

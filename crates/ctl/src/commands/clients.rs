@@ -1,48 +1,86 @@
+use std::cmp::Reverse;
+
 use quorate_client::failure::Failure;
-use quorate_proto::inspect::{Client, ClientsRequest, CloseClientRequest};
+use quorate_client::note;
+use quorate_proto::inspect::{ActivityRequest, Client, CloseClientRequest, MemberActivity};
 use quorate_proto::time::rfc1123;
 
 use crate::arguments::number;
 use crate::context::Context;
 use crate::print::{Row, size};
 
-/// Print the connections of clients to a member, those with the most requests first.
+/// Print the connections of clients to all members, those with the most requests first.
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct Clients {
     #[command(subcommand)]
     action: Option<Action>,
-    /// The number of connections.
-    #[arg(long, default_value_t = 100)]
-    limit: i64,
+    /// The number of connections of each member.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
 }
 
 #[derive(clap::Subcommand)]
 enum Action {
     /// Close a connection. Its requests are cancelled, and the client may connect again.
     Close {
-        /// The id from the list of the same member.
+        /// The id from the list.
         id: String,
+        /// The name or id of the member that has the connection. Required if there are several.
+        #[arg(long)]
+        member: Option<String>,
     },
 }
 
 impl Clients {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        if let Some(Action::Close { id }) = self.action {
-            let text = format!("Client {id} closed");
-            let id = number(&id, 10)?.unsigned_abs();
-            let response = context.inspect(CloseClientRequest { id }).await?;
-            return context.print.response(&response, |out| out.line(text));
+        if let Some(Action::Close { id, member }) = self.action {
+            return close(context, &id, member.as_deref()).await;
         }
-        let response = context.inspect(ClientsRequest { limit: self.limit });
-        let response = response.await?;
-        context.print.columns(&response, &response.clients, row)
+        let request = ActivityRequest {
+            clients: self.limit,
+            ..ActivityRequest::default()
+        };
+        let response = context.inspect(request).await?;
+        let mut clients = Vec::new();
+        for member in &response.members {
+            let own = member.clients.iter().cloned();
+            clients.extend(own.map(|client| (member.name.clone(), client)));
+        }
+        clients.sort_by_key(|(_, client)| Reverse(client.requests));
+        context.print.columns(&response, &clients, row)?;
+        for member in response.members.iter().filter(|one| !one.error.is_empty()) {
+            note!("{} {}: its clients are missing", member.name, member.error);
+        }
+        Ok(())
     }
 }
 
-fn row(client: &Client) -> Row {
+async fn close(context: &Context, id: &str, member: Option<&str>) -> Result<(), Failure> {
+    let id = number(id, 10)?.unsigned_abs();
+    let members = context.inspect(ActivityRequest::default()).await?.members;
+    // Each member numbers its own connections, so an id alone could close the wrong one.
+    let is_selected = |one: &&MemberActivity| {
+        member.is_none_or(|name| name == one.name || name == format!("{:x}", one.id))
+    };
+    let [member] = Vec::from_iter(members.iter().filter(is_selected))[..] else {
+        let names = members
+            .iter()
+            .map(|one| format!("{} ({:x})", one.name, one.id));
+        let names = Vec::from_iter(names).join(", ");
+        let text = format!("select the member of client {id} with --member: one of {names}");
+        return Err(Failure::arguments(text));
+    };
+    let member_id = member.id;
+    let response = context.inspect(CloseClientRequest { id, member_id });
+    let (response, text) = (response.await?, format!("Client {id} closed"));
+    context.print.response(&response, |out| out.line(text))
+}
+
+fn row((member, client): &(String, Client)) -> Row {
     let tls = if client.is_tls { " TLS" } else { "" };
     vec![
+        ("MEMBER", member.clone()),
         ("ID", client.id.to_string()),
         ("ADDRESS", address(client)),
         ("USER", user(client)),

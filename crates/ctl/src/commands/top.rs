@@ -4,21 +4,21 @@ use std::time::{Duration, Instant};
 
 use quorate_client::failure::Failure;
 use quorate_proto::duration;
-use quorate_proto::inspect::{ClientsRequest, Writes, WritesRequest};
+use quorate_proto::inspect::{
+    ActivityRequest, Client, MemberActivity, MethodCalls, Writes, WritesRequest,
+};
 use serde_json::json;
 
 use super::clients;
 use crate::context::Context;
-use crate::metrics::{Metrics, quantile};
+use crate::metrics::quantile;
 use crate::print::{Format, columns, key, size};
 
-/// Number of clients whose rates are calculated.
-const CLIENTS: i64 = 10_000;
+/// Number of clients of each member whose rates are calculated.
+const CLIENTS: u32 = 10_000;
 
-/// Print the requests of a member, its busiest clients and the prefixes with most writes, every two
-/// seconds.
-///
-/// Shows the first endpoint.
+/// Print the requests of all members, the busiest clients and the prefixes with most writes, every
+/// two seconds.
 #[derive(clap::Args)]
 pub(crate) struct Top {
     /// Print once, after the first interval.
@@ -35,21 +35,22 @@ pub(crate) struct Top {
     depth: i64,
 }
 
-/// The counters of a member at one time.
+/// The counters of all members at one time.
 struct Sample {
     taken: Instant,
     revision: i64,
-    metrics: Metrics,
-    clients: Vec<quorate_proto::inspect::Client>,
+    members: Vec<MemberActivity>,
     /// Since the previous sample.
     writes: Vec<Writes>,
 }
 
 /// Rates between two samples.
+#[derive(Default)]
 struct Rates {
-    endpoint: String,
     revision: i64,
-    clients: usize,
+    clients: i64,
+    /// The names of the members that are not included, and why.
+    missing: Vec<(String, String)>,
     requests: Vec<Request>,
     busiest: Vec<Busy>,
     writes: Vec<(String, f64)>,
@@ -57,6 +58,7 @@ struct Rates {
 
 #[derive(Default)]
 struct Request {
+    member: String,
     name: String,
     per_s: f64,
     /// The bound of the latency's bucket, if the member reports latencies.
@@ -65,7 +67,8 @@ struct Request {
 
 #[derive(Default)]
 struct Busy {
-    client: quorate_proto::inspect::Client,
+    member: String,
+    client: Client,
     requests_per_s: f64,
     received_per_s: f64,
     sent_per_s: f64,
@@ -73,16 +76,11 @@ struct Busy {
 
 impl Top {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let endpoint = &context.client.settings.endpoints[0];
-        let member = Context {
-            client: context.client.member(endpoint)?,
-            print: context.print,
-        };
-        let mut before = self.sample(&member, 0).await?;
+        let mut before = self.sample(context, 0).await?;
         loop {
             tokio::time::sleep(self.interval).await;
-            let now = self.sample(&member, before.revision).await?;
-            let rates = self.rates(endpoint, &before, &now);
+            let now = self.sample(context, before.revision).await?;
+            let rates = Rates::between(&before, &now, self.limit);
             before = now;
             let text = match context.print.format {
                 Format::Simple => rates.text(),
@@ -102,97 +100,118 @@ impl Top {
         }
     }
 
-    async fn sample(&self, member: &Context, since_revision: i64) -> Result<Sample, Failure> {
+    async fn sample(&self, context: &Context, since_revision: i64) -> Result<Sample, Failure> {
+        let request = ActivityRequest {
+            clients: CLIENTS,
+            methods: true,
+            ..ActivityRequest::default()
+        };
+        let members = context.inspect(request).await?.members;
         let taken = Instant::now();
-        let clients = member.inspect(ClientsRequest { limit: CLIENTS }).await?;
         let request = WritesRequest {
             since_revision,
             depth: self.depth,
             limit: self.limit as i64,
             ..WritesRequest::default()
         };
-        let writes = member.inspect(request).await?;
+        let writes = context.inspect(request).await?;
         Ok(Sample {
             taken,
             revision: writes.header.map_or(0, |header| header.revision),
-            metrics: Metrics::parse(&member.client.get("/metrics").await?),
-            clients: clients.clients,
+            members,
             writes: writes.groups,
         })
     }
-
-    fn rates(&self, endpoint: &str, before: &Sample, now: &Sample) -> Rates {
-        let elapsed_s = (now.taken - before.taken).as_secs_f64();
-        let known: BTreeMap<_, _> = before
-            .clients
-            .iter()
-            .map(|client| (client.id, client))
-            .collect();
-        let busiest = now.clients.iter().map(|client| {
-            let before = known.get(&client.id);
-            let rate = |count: fn(&quorate_proto::inspect::Client) -> u64| {
-                let past = before.map_or(0, |before| count(before));
-                count(client).saturating_sub(past) as f64 / elapsed_s
-            };
-            Busy {
-                client: client.clone(),
-                requests_per_s: rate(|client| client.requests),
-                received_per_s: rate(|client| client.received_bytes),
-                sent_per_s: rate(|client| client.sent_bytes),
-            }
-        });
-        let mut busiest = Vec::from_iter(busiest);
-        busiest.sort_by(|a, b| b.requests_per_s.total_cmp(&a.requests_per_s));
-        busiest.truncate(self.limit);
-        let writes = now.writes.iter();
-        Rates {
-            endpoint: endpoint.to_owned(),
-            revision: now.revision,
-            clients: now.clients.len(),
-            requests: requests(&before.metrics, &now.metrics, elapsed_s),
-            busiest,
-            writes: writes
-                .map(|group| (key(&group.name), group.count as f64 / elapsed_s))
-                .collect(),
-        }
-    }
 }
 
-/// The rate of each kind of request, the most frequent first.
-fn requests(before: &Metrics, now: &Metrics, elapsed_s: f64) -> Vec<Request> {
-    let mut all = Vec::new();
-    for (name, label, api) in [
-        ("grpc_server_started_total", "grpc_method", ""),
-        ("etcd_http_received_total", "method", "v2 "),
-    ] {
-        let past = before.by(name, label);
-        for (method, count) in now.by(name, label) {
-            let count = count - past.get(method).unwrap_or(&0.0);
-            if count > 0.0 {
-                all.push(Request {
-                    name: format!("{api}{method}"),
-                    per_s: count / elapsed_s,
-                    p99_s: p99_s(before, now, method),
-                });
-            }
+/// The rates of a member's clients.
+fn busy(before: &MemberActivity, now: &MemberActivity, elapsed_s: f64) -> Vec<Busy> {
+    let known = BTreeMap::from_iter(before.clients.iter().map(|client| (client.id, client)));
+    let clients = now.clients.iter().map(|client| {
+        let before = known.get(&client.id);
+        let rate = |count: fn(&Client) -> u64| {
+            let past = before.map_or(0, |before| count(before));
+            count(client).saturating_sub(past) as f64 / elapsed_s
+        };
+        Busy {
+            member: now.name.clone(),
+            client: client.clone(),
+            requests_per_s: rate(|client| client.requests),
+            received_per_s: rate(|client| client.received_bytes),
+            sent_per_s: rate(|client| client.sent_bytes),
         }
-    }
-    all.sort_by(|a, b| b.per_s.total_cmp(&a.per_s));
-    all
+    });
+    clients.collect()
 }
 
-fn p99_s(before: &Metrics, now: &Metrics, method: &str) -> Option<f64> {
-    let read = |metrics: &Metrics| {
-        metrics.buckets("grpc_server_handling_seconds", &[("grpc_method", method)])
-    };
-    let (past, mut buckets) = (read(before), read(now));
-    for ((_, count), (_, past)) in buckets.iter_mut().zip(past) {
-        *count -= past;
-    }
-    quantile(&buckets, 0.99)
+/// The rate of each kind of request to a member.
+fn requests(before: &MemberActivity, now: &MemberActivity, elapsed_s: f64) -> Vec<Request> {
+    let never_called = MethodCalls::default();
+    let requests = now.methods.iter().map(|calls| {
+        let past = before.methods.iter().find(|past| past.name == calls.name);
+        let past = past.unwrap_or(&never_called);
+        Request {
+            member: now.name.clone(),
+            name: calls.name.clone(),
+            per_s: calls.count.saturating_sub(past.count) as f64 / elapsed_s,
+            p99_s: p99_s(past, calls),
+        }
+    });
+    requests.filter(|request| request.per_s > 0.0).collect()
+}
+
+fn p99_s(before: &MethodCalls, now: &MethodCalls) -> Option<f64> {
+    let mut total = 0.0;
+    let buckets = now.durations.iter().enumerate().map(|(at, bucket)| {
+        let past = before.durations.get(at).map_or(0, |past| past.count);
+        total += bucket.count.saturating_sub(past) as f64;
+        match bucket.bound_us {
+            0 => (f64::INFINITY, total),
+            bound_us => (bound_us as f64 / 1e6, total),
+        }
+    });
+    quantile(&Vec::from_iter(buckets), 0.99)
 }
 
 impl Rates {
+    fn between(before: &Sample, now: &Sample, limit: usize) -> Self {
+        let mut rates = Self {
+            revision: now.revision,
+            ..Self::default()
+        };
+        for member in &now.members {
+            rates.add(
+                before.members.iter().find(|past| past.id == member.id),
+                member,
+            );
+        }
+        rates.requests.sort_by(|a, b| b.per_s.total_cmp(&a.per_s));
+        let busiest = &mut rates.busiest;
+        busiest.sort_by(|a, b| b.requests_per_s.total_cmp(&a.requests_per_s));
+        busiest.truncate(limit);
+        let elapsed_s = (now.taken - before.taken).as_secs_f64();
+        let rate = |group: &Writes| (key(&group.name), group.count as f64 / elapsed_s);
+        rates.writes = now.writes.iter().map(rate).collect();
+        rates
+    }
+
+    fn add(&mut self, before: Option<&MemberActivity>, now: &MemberActivity) {
+        // The counters of a member that has restarted began at zero again.
+        let before = before.filter(|past| past.error.is_empty() && past.uptime_ms <= now.uptime_ms);
+        let Some(before) = before.filter(|_| now.error.is_empty()) else {
+            let reason = match &now.error[..] {
+                "" => "has only just begun to answer",
+                error => error,
+            };
+            self.missing.push((now.name.clone(), reason.to_owned()));
+            return;
+        };
+        let elapsed_s = (now.uptime_ms - before.uptime_ms).max(1) as f64 / 1e3;
+        self.clients += now.client_count;
+        self.requests.extend(requests(before, now, elapsed_s));
+        self.busiest.extend(busy(before, now, elapsed_s));
+    }
+
     fn text(&self) -> String {
         let total: f64 = self.requests.iter().map(|request| request.per_s).sum();
         let requests = columns(&self.requests, |request| {
@@ -202,6 +221,7 @@ impl Rates {
                 Some(bound) => format!("<= {} ms", bound * 1e3),
             };
             vec![
+                ("MEMBER", request.member.clone()),
                 ("REQUEST", request.name.clone()),
                 ("PER SECOND", rate(request.per_s)),
                 ("P99", latency),
@@ -209,6 +229,7 @@ impl Rates {
         });
         let clients = columns(&self.busiest, |busy| {
             vec![
+                ("MEMBER", busy.member.clone()),
                 ("CLIENT", busy.client.id.to_string()),
                 ("ADDRESS", clients::address(&busy.client)),
                 ("USER", clients::user(&busy.client)),
@@ -221,9 +242,11 @@ impl Rates {
         let writes = columns(&self.writes, |(name, per_s)| {
             vec![("WRITES/S", rate(*per_s)), ("PREFIX", name.clone())]
         });
+        let missing = self.missing.iter();
+        let missing = missing.map(|(name, reason)| format!("{name} {reason}: not included\n"));
+        let missing = String::from_iter(missing);
         format!(
-            "{}: {} requests/s, {} clients, revision {}\n\n{requests}\n{clients}\n{writes}",
-            self.endpoint,
+            "{} requests/s, {} clients, revision {}\n{missing}\n{requests}\n{clients}\n{writes}",
             rate(total),
             self.clients,
             self.revision,
@@ -232,10 +255,16 @@ impl Rates {
 
     fn json(&self) -> String {
         let requests = self.requests.iter().map(|request| {
-            json!({"method": request.name, "per_s": request.per_s, "p99_s": request.p99_s})
+            json!({
+                "member": request.member,
+                "method": request.name,
+                "per_s": request.per_s,
+                "p99_s": request.p99_s,
+            })
         });
         let clients = self.busiest.iter().map(|busy| {
             json!({
+                "member": busy.member,
                 "id": busy.client.id,
                 "address": busy.client.address,
                 "user": busy.client.user,
@@ -247,8 +276,10 @@ impl Rates {
         });
         let writes = self.writes.iter();
         let writes = writes.map(|(name, per_s)| json!({"prefix": name, "per_s": per_s}));
+        let missing = self.missing.iter();
+        let missing = missing.map(|(name, reason)| json!({"member": name, "reason": reason}));
         json!({
-            "endpoint": self.endpoint,
+            "missing": Vec::from_iter(missing),
             "revision": self.revision,
             "client_count": self.clients,
             "requests": Vec::from_iter(requests),
@@ -267,23 +298,51 @@ fn rate(per_s: f64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorate_proto::inspect::Bucket;
+
     use super::*;
+
+    fn member(uptime_ms: u64, puts: u64, slow: u64) -> MemberActivity {
+        let calls = |name: &str, count, durations: &[(u64, u64)]| MethodCalls {
+            name: name.to_owned(),
+            count,
+            durations: Vec::from_iter(
+                (durations.iter()).map(|&(bound_us, count)| Bucket { bound_us, count }),
+            ),
+        };
+        MemberActivity {
+            uptime_ms,
+            methods: vec![
+                calls("Put", puts, &[(10_000, puts - slow), (0, slow)]),
+                calls("Range", 5, &[]),
+                calls("v2 GET", slow, &[]),
+            ],
+            ..MemberActivity::default()
+        }
+    }
 
     #[test]
     fn rates_and_latencies_cover_the_interval_since_the_last_sample() {
-        let sample = |puts: u64, slow: u64| {
-            let (fast, all) = (puts - slow, puts);
-            Metrics::parse(&format!(
-                "grpc_server_started_total{{grpc_method=\"Put\"}} {puts}\n\
-                 grpc_server_started_total{{grpc_method=\"Range\"}} 5\n\
-                 etcd_http_received_total{{method=\"GET\"}} {slow}\n\
-                 grpc_server_handling_seconds_bucket{{grpc_method=\"Put\",le=\"0.01\"}} {fast}\n\
-                 grpc_server_handling_seconds_bucket{{grpc_method=\"Put\",le=\"1\"}} {all}\n"
-            ))
+        let mut rates = Rates::default();
+        rates.add(Some(&member(7_000, 1_000, 500)), &member(9_000, 1_200, 501));
+        let rows = rates.requests.iter();
+        let rows = rows.map(|r| (&r.name[..], r.per_s, r.p99_s));
+        assert!(rows.eq([("Put", 100.0, Some(0.01)), ("v2 GET", 0.5, None)]));
+    }
+
+    #[test]
+    fn a_member_without_two_samples_of_one_run_has_no_rates() {
+        let down = MemberActivity {
+            error: "did not answer".to_owned(),
+            ..MemberActivity::default()
         };
-        let requests = requests(&sample(1_000, 500), &sample(1_200, 501), 2.0);
-        let rows = requests.iter().map(|r| (&r.name[..], r.per_s, r.p99_s));
-        let expected = [("Put", 100.0, Some(0.01)), ("v2 GET", 0.5, None)];
-        assert!(rows.eq(expected));
+        let (older, now) = (member(9_000, 1, 0), member(1_000, 50, 0));
+        let mut rates = Rates::default();
+        for before in [None, Some(&down), Some(&older)] {
+            rates.add(before, &now);
+        }
+        rates.add(Some(&now), &down);
+        assert!(rates.requests.is_empty());
+        assert_eq!((rates.missing.len(), &rates.missing[3].1), (4, &down.error));
     }
 }

@@ -1,6 +1,6 @@
 //! Requests to other members outside the log. Only the leader knows the remaining time of a lease
 //! and can renew it; any member may have an intact copy of a value that is corrupt here; and each
-//! reports its status to operators.
+//! reports its status and activity to operators.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -16,6 +16,8 @@ pub(crate) enum RequestKind {
     LeaseTime = 2,
     Value = 3,
     Status = 4,
+    Activity = 5,
+    CloseClient = 6,
 }
 
 impl RequestKind {
@@ -26,6 +28,8 @@ impl RequestKind {
             Self::LeaseTime,
             Self::Value,
             Self::Status,
+            Self::Activity,
+            Self::CloseClient,
         ];
         kinds.into_iter().find(|kind| *kind as u8 == code)
     }

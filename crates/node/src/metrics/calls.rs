@@ -3,6 +3,7 @@
 use std::array::from_fn;
 
 use quorate_metrics::{Bounds, Counter, Doubling, Histogram, Text};
+use quorate_proto::inspect::{Bucket, MethodCalls};
 use quorate_proto::method::Kind::{self, BidiStream, ServerStream, Unary};
 use quorate_proto::method::{
     KvMethod, LeaseMethod, MaintenanceMethod, Method, StreamMethod, UnaryMethod,
@@ -69,6 +70,20 @@ impl Calls {
         self.0.iter().map(|counts| counts.started.get()).sum()
     }
 
+    /// The methods that were called, with their counters.
+    pub(crate) fn called(&self) -> impl Iterator<Item = (Method, MethodCalls)> {
+        let called = Method::ALL.into_iter().zip(&self.0);
+        let called = called.filter(|(_, counts)| counts.started.get() > 0);
+        called.map(|(method, counts)| {
+            let calls = MethodCalls {
+                name: method.name().to_owned(),
+                count: counts.started.get(),
+                durations: buckets(&counts.times),
+            };
+            (method, calls)
+        })
+    }
+
     pub fn render(&self, out: &mut Text) {
         let started = |counts: &Counts, _| counts.started.get();
         self.family(out, "grpc_server_started_total", started);
@@ -120,6 +135,18 @@ impl Calls {
             out.sample(&labels(method), value(counts, method.kind()));
         }
     }
+}
+
+/// The sum of histograms, as the API has it.
+pub(crate) fn buckets<B: Bounds>(histograms: &[Histogram<B>]) -> Vec<Bucket> {
+    let bounds = B::US.iter().copied().chain([0]);
+    let mut buckets = Vec::from_iter(bounds.map(|bound_us| Bucket { bound_us, count: 0 }));
+    for histogram in histograms {
+        for (bucket, count) in buckets.iter_mut().zip(histogram.counts()) {
+            bucket.count += count;
+        }
+    }
+    buckets
 }
 
 fn labels(method: Method) -> [(&'static str, &'static str); 3] {

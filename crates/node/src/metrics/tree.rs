@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_metrics::{Counter, Text};
+use quorate_proto::inspect::MethodCalls;
 use quorate_store::tree::Op;
 
 use super::Outcomes;
@@ -60,6 +61,17 @@ impl TreeCounts {
 
     pub fn requests(&self) -> u64 {
         self.received.iter().map(Counter::get).sum()
+    }
+
+    /// The methods that were called, with their counters.
+    pub(crate) fn called(&self) -> impl Iterator<Item = MethodCalls> {
+        let methods = HTTP_METHODS.iter().zip(&self.received);
+        let methods = methods.map(|(name, count)| MethodCalls {
+            name: format!("v2 {name}"),
+            count: count.get(),
+            durations: Vec::new(),
+        });
+        methods.filter(|calls| calls.count > 0)
     }
 
     /// Counts a request that was answered with an error.

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 
 use super::admission::Admission;
 use super::connect::Connected;
+use crate::activity::Activity;
 use crate::inbox::Inbox;
 use crate::inspect::Inspector;
 use crate::leases::Leases;
@@ -33,6 +34,7 @@ pub struct Peers {
     pub(crate) reader: Arc<Reader>,
     pub(crate) leases: Arc<Leases>,
     pub(crate) inspector: Arc<Inspector>,
+    pub(crate) activity: Arc<Activity>,
     pub(crate) incoming: Mutex<Incoming>,
 }
 
@@ -122,6 +124,10 @@ impl Peers {
         let (number, code) = (read.u64().ok()?, read.u8().ok()?);
         let response = match RequestKind::from_code(code) {
             Some(RequestKind::Status) => self.inspector.encoded_status().await,
+            Some(RequestKind::Activity) => Some(self.activity.respond(read.rest())?),
+            Some(RequestKind::CloseClient) => {
+                Some(self.activity.respond_to_close(read.u64().ok()?).await)
+            }
             Some(RequestKind::Value) => {
                 let revision = Revision::from_wire(read.u64().ok()?.try_into().ok()?)?;
                 self.reader.intact_value(read.bytes().ok()?, revision).await

@@ -1,5 +1,6 @@
 //! Tests with real processes that `cargo test` runs: they are short, and need only our programs.
 
+mod activity;
 mod backup;
 mod bad_input;
 mod conformance;

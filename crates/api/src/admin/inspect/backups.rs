@@ -5,7 +5,9 @@ use quorate_backup::{BackupError, Point};
 use quorate_backup_io::Location;
 use quorate_net::redact;
 use quorate_node::Node;
-use quorate_proto::inspect::{BackupCopy, BackupPeriod, BackupsRequest, BackupsResponse};
+use quorate_proto::inspect::{
+    BackupCopy, BackupPeriod, BackupPeriodsResponse, BackupsRequest, BackupsResponse,
+};
 use tokio::sync::Semaphore;
 use tonic::Status;
 
@@ -15,6 +17,16 @@ use crate::grpc::Api;
 static TURN: Semaphore = Semaphore::const_new(1);
 
 impl Api {
+    /// Answers `BackupPeriods`.
+    pub(super) async fn backup_periods(&self) -> Result<BackupPeriodsResponse, Status> {
+        let listing = self.backups(BackupsRequest { verify: false }).await?;
+        Ok(BackupPeriodsResponse {
+            header: listing.header,
+            periods: listing.periods,
+            copies: listing.copies,
+        })
+    }
+
     /// Answers `Backups`.
     pub(super) async fn backups(&self, request: BackupsRequest) -> Result<BackupsResponse, Status> {
         let Some(config) = self.node.config().backup.clone() else {

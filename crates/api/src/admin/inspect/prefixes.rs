@@ -11,6 +11,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use quorate_kubernetes::{DEFAULT_ROOT, ObjectKey};
 use quorate_node::Pace;
+use quorate_node::list::Largest;
 use quorate_proto::inspect::{
     Grouping, Usage, UsageRequest, UsageResponse, Writes, WritesRequest, WritesResponse,
 };
@@ -18,7 +19,6 @@ use quorate_recipes::prefix_end;
 use quorate_store::{Key, KeyKind, KeyRange, KeyVersion, Position, Requester, Revision, Store};
 use tonic::Status;
 
-use super::largest::Largest;
 use super::{limit, truncate_list};
 use crate::grpc::unary::framed;
 use crate::grpc::{Api, encode};

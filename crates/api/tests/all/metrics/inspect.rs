@@ -141,7 +141,8 @@ fn clients_and_their_watches_are_listed_and_can_be_closed() {
             (client.id, 6, 0)
         );
 
-        let mut close = async |id| inspect.close_client(CloseClientRequest { id }).await;
+        let request = |id| CloseClientRequest { id, member_id: 0 };
+        let mut close = async |id| inspect.close_client(request(id)).await;
         close(client.id).await.expect("it is open");
         let gone = close(client.id).await.expect_err("it is closed");
         assert!(events.next().await.expect("an error").is_err());
@@ -150,7 +151,7 @@ fn clients_and_their_watches_are_listed_and_can_be_closed() {
         let own = own.expect("the clients").into_inner();
         assert_eq!((own.count, own.clients.len()), (1, 1));
         let id = own.clients[0].id;
-        let refused = inspect.close_client(CloseClientRequest { id }).await;
+        let refused = inspect.close_client(request(id)).await;
         assert_eq!(refused.expect_err("its own").code(), Code::InvalidArgument);
         member.stop().await;
     });
@@ -436,7 +437,7 @@ fn users_see_the_keys_that_they_may_read_and_only_root_sees_clients() {
                 .await
                 .map(drop),
             inspect
-                .close_client(by(&ann, CloseClientRequest { id: 1 }))
+                .close_client(by(&ann, CloseClientRequest::default()))
                 .await
                 .map(drop),
         ];

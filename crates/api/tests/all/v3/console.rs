@@ -110,6 +110,18 @@ fn console_2_reads_unless_writes_are_allowed() {
 }
 
 #[test]
+fn console_2_the_periods_of_the_backup_are_a_read_but_its_verification_is_not() {
+    block_on(async {
+        let member = start(Console::Read).await;
+        let periods = send(&member, "POST /ui/v3/inspect/backup/periods", "{}").await;
+        assert!(periods.contains("writes no backups"), "{periods}");
+        let verify = send(&member, "POST /ui/v3/inspect/backups", r#"{"verify":true}"#).await;
+        assert_eq!(status(&verify), "403", "{verify}");
+        member.stop().await;
+    });
+}
+
+#[test]
 fn console_3_refuses_what_it_could_not_log() {
     block_on(async {
         let member = start(Console::Write).await;

@@ -1,9 +1,35 @@
-//! Finds the largest of many items without keeping all of them.
+//! Limits the lists that operators request, in items and in bytes.
 
 use std::cmp::Reverse;
 
+use prost::Message;
+
+/// The most items that a client can request.
+const MAX_LIMIT: usize = 10_000;
+/// A list of names, groups or watches ends once it has this many bytes.
+pub const MAX_LIST_BYTES: usize = 2 << 20;
+
+/// The limit that a client asks for; 0 or less means `default`.
+pub fn limit(requested: i64, default: usize) -> usize {
+    match usize::try_from(requested) {
+        Ok(limit) if limit > 0 => limit.min(MAX_LIMIT),
+        _ => default,
+    }
+}
+
+/// Removes the items after the first [`MAX_LIST_BYTES`]. Returns whether there were any.
+pub fn truncate_list(items: &mut Vec<impl Message>) -> bool {
+    let (count, mut bytes) = (items.len(), 0);
+    items.retain(|item| {
+        let has_room = bytes < MAX_LIST_BYTES;
+        bytes += item.encoded_len();
+        has_room
+    });
+    items.len() < count
+}
+
 /// The items with the greatest weights. Of items with equal weights, the first ones stay.
-pub(super) struct Largest<T> {
+pub struct Largest<T> {
     limit: usize,
     items: Vec<(u64, T)>,
     /// The smallest weight of the first `limit` items, once there were more.
@@ -12,7 +38,7 @@ pub(super) struct Largest<T> {
 
 impl<T> Largest<T> {
     /// Keeps up to `limit` items; not 0.
-    pub(super) fn new(limit: usize) -> Self {
+    pub fn new(limit: usize) -> Self {
         Self {
             limit,
             items: Vec::new(),
@@ -21,7 +47,7 @@ impl<T> Largest<T> {
     }
 
     /// Adds an item, which is created only if it may stay.
-    pub(super) fn add(&mut self, weight: u64, item: impl FnOnce() -> T) {
+    pub fn add(&mut self, weight: u64, item: impl FnOnce() -> T) {
         if self.min_weight.is_some_and(|min| weight <= min) {
             return;
         }
@@ -32,7 +58,7 @@ impl<T> Largest<T> {
     }
 
     /// Returns the items, largest first, and whether there were more.
-    pub(super) fn into_items(mut self) -> (Vec<T>, bool) {
+    pub fn into_items(mut self) -> (Vec<T>, bool) {
         self.cut();
         let items = self.items.into_iter().map(|(_, item)| item);
         (items.collect(), self.min_weight.is_some())

@@ -1,0 +1,229 @@
+//! Records what this member sees and how busy it is, and collects the same from the other members.
+//!
+//! One task looks at the member a few times a second, so requests do no work for this. `events` and
+//! `samples` decide what to record; they have no I/O. Nothing is written to the disk: after a
+//! restart, only the other members know what happened before.
+//!
+//! The messages between members are those of the API, so different versions can read them.
+
+mod events;
+mod merge;
+mod samples;
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use prost::Message as _;
+use quorate_member::StateMachine;
+use quorate_proto::inspect::{ActivityRequest, ActivityResponse, MemberActivity};
+use quorate_proto::method::{Method, UnaryMethod};
+use quorate_store::codec::Write as _;
+
+use crate::backup::Backups;
+use crate::clients::Clients;
+use crate::cluster::Cluster;
+use crate::links::{Links, RequestKind};
+use crate::list::limit;
+use crate::metrics::buckets;
+use crate::mutex::Mutex;
+use crate::process::{Process, wall_clock};
+use crate::state::State;
+use events::{EventLog, Observation, name_of};
+use samples::{Samples, Totals};
+
+/// The time between two observations. A state that is shorter may cause no event.
+const OBSERVATION_INTERVAL: Duration = Duration::from_millis(250);
+/// How long to wait for another member.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why another member has not served a request. The text follows the member's name.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+pub enum NoAnswer {
+    /// It is down or slow, or it is not a member. It may have received the request.
+    #[error("did not answer")]
+    Unreachable,
+    /// It does not know the request.
+    #[error("runs an older version that does not support this")]
+    OlderVersion,
+}
+
+/// The recent events and load of the members.
+pub struct Activity {
+    pub(crate) process: Arc<Process>,
+    pub(crate) state: Arc<State>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) links: Arc<Links>,
+    pub(crate) backups: Arc<Backups>,
+    pub(crate) clients: Clients,
+    pub(crate) events: Mutex<EventLog>,
+    pub(crate) samples: Mutex<Samples>,
+}
+
+impl Activity {
+    /// The activity of all members, without a header. Waits at most two seconds for the others.
+    pub async fn of_cluster(&self, request: ActivityRequest) -> ActivityResponse {
+        let names = self.state.view(|state_machine| {
+            let members = state_machine.store().members().values();
+            Vec::from_iter(members.map(|member| (member.id, name_of(member))))
+        });
+        let members = names.await.into_iter().map(async |(id, name)| {
+            let activity = self.of_member(id, request).await;
+            let activity = activity.unwrap_or_else(|error| MemberActivity {
+                error: error.to_string(),
+                ..MemberActivity::default()
+            });
+            MemberActivity {
+                id,
+                name,
+                ..activity
+            }
+        });
+        let mut members = join_all(members).await;
+        members.sort_by(|a, b| a.name.cmp(&b.name));
+        ActivityResponse {
+            header: None,
+            events: merge::take_events(&mut members, request.events as usize),
+            members,
+            clock: wall_clock().0,
+        }
+    }
+
+    /// Closes the connection of a client to a member. Returns whether it was open.
+    ///
+    /// # Errors
+    /// [`NoAnswer`] from another member.
+    pub async fn close_client(&self, member: u64, client: u64) -> Result<bool, NoAnswer> {
+        if member == self.process.member_id() {
+            let connections = &self.process.metrics().network.connections;
+            return Ok(connections.close(client).await);
+        }
+        let mut request = Vec::new();
+        request.u64(client);
+        let response = self.ask(member, RequestKind::CloseClient, &request).await?;
+        Ok(response[..] == [1])
+    }
+
+    /// Serves [`Self::close_client`] of another member.
+    pub(crate) async fn respond_to_close(&self, client: u64) -> Bytes {
+        let connections = &self.process.metrics().network.connections;
+        vec![u8::from(connections.close(client).await)].into()
+    }
+
+    /// Serves [`Self::of_cluster`] of another member; `None` if the request is malformed.
+    pub(crate) fn respond(&self, request: Bytes) -> Option<Bytes> {
+        let request = ActivityRequest::decode(request).ok()?;
+        Some(self.own(request).encode_to_vec().into())
+    }
+
+    /// Records events and samples until the member is `closed`.
+    pub(crate) async fn record(self: Arc<Self>, closed: impl Future<Output = ()>) {
+        let mut closed = pin!(closed);
+        loop {
+            let observation = self.state.view(|state_machine| self.observe(state_machine));
+            let observation = observation.await;
+            self.events.lock().observe(observation);
+            let (_, uptime) = self.process.started();
+            if self.samples.lock().is_due(uptime) {
+                let totals = self.totals(uptime);
+                self.samples.lock().add(wall_clock(), totals);
+            }
+            tokio::select! {
+                () = &mut closed => return,
+                () = tokio::time::sleep(OBSERVATION_INTERVAL) => {}
+            }
+        }
+    }
+
+    async fn of_member(
+        &self,
+        member: u64,
+        request: ActivityRequest,
+    ) -> Result<MemberActivity, NoAnswer> {
+        if member == self.process.member_id() {
+            return Ok(self.own(request));
+        }
+        let request = request.encode_to_vec();
+        let response = self.ask(member, RequestKind::Activity, &request).await?;
+        MemberActivity::decode(response).map_err(|_| NoAnswer::Unreachable)
+    }
+
+    async fn ask(&self, member: u64, kind: RequestKind, request: &[u8]) -> Result<Bytes, NoAnswer> {
+        if !self.links.is_up(member) {
+            return Err(NoAnswer::Unreachable);
+        }
+        let deadline = Instant::now() + TIMEOUT;
+        match self.links.request(member, kind, request, deadline).await {
+            None => Err(NoAnswer::Unreachable),
+            Some(response) if response.is_empty() => Err(NoAnswer::OlderVersion),
+            Some(response) => Ok(response),
+        }
+    }
+
+    fn own(&self, request: ActivityRequest) -> MemberActivity {
+        let mut own = MemberActivity {
+            // Never 0, so the message is not empty like the response of an older version.
+            id: self.process.member_id(),
+            uptime_ms: self.process.now().monotonic.0,
+            ..MemberActivity::default()
+        };
+        own.samples = self.samples.lock().newest(request.samples as usize);
+        own.events = self.events.lock().newest(request.events as usize);
+        if let limit @ 1.. = limit(request.clients.into(), 0) {
+            (own.clients, own.client_count) = self.clients.connections(limit);
+        }
+        if let limit @ 1.. = limit(request.watches.into(), 0) {
+            (own.watches, own.watch_count) = self.clients.watches(limit);
+        }
+        if request.methods {
+            let metrics = self.process.metrics();
+            let v3 = metrics.calls.called().map(|(_, calls)| calls);
+            own.methods = v3.chain(metrics.tree.called()).collect();
+        }
+        own
+    }
+
+    fn observe(&self, state_machine: &StateMachine) -> Observation {
+        let (store, status) = (state_machine.store(), self.cluster.status());
+        let metrics = self.process.metrics();
+        let links = self.links.states().into_iter();
+        Observation {
+            at: wall_clock(),
+            member: self.process.member_id(),
+            storage: self.process.storage_id(),
+            leader: status.leader.map(|leader| (leader, status.term)),
+            is_leader_lost: *self.cluster.leadership.is_lost.borrow(),
+            members: store.members().clone(),
+            alarms: store.alarms().keys().copied().collect(),
+            links: links.map(|link| (link.member, link.is_up)).collect(),
+            quarantine: self.state.quarantine(),
+            values_repaired: metrics.values_repaired.get(),
+            states_received: self.state.state_number(),
+            disk_stalls: metrics.disk_stalls.get(),
+            backup: self.backups.backup_status().unwrap_or_default(),
+        }
+    }
+
+    fn totals(&self, uptime: Duration) -> Totals {
+        let (metrics, log) = (self.process.metrics(), &self.process.disk_times().log);
+        let mut totals = Totals {
+            uptime,
+            requests: metrics.tree.requests(),
+            request_times: Vec::new(),
+            sync_times: buckets(std::slice::from_ref(&log.syncs)),
+            watches: self.clients.watch_count(),
+        };
+        for (method, calls) in metrics.calls.called() {
+            // Otherwise an open console would plot its own requests.
+            if !matches!(method, Method::Unary(UnaryMethod::Inspect(_))) {
+                totals.requests += calls.count;
+            }
+            if matches!(method, Method::Unary(UnaryMethod::Kv(_))) {
+                totals.add_request_times(&calls.durations);
+            }
+        }
+        totals
+    }
+}

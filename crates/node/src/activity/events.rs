@@ -1,0 +1,418 @@
+//! Finds events by comparing each observation of this member with the previous one.
+//!
+//! The text of an event identifies it among the events of all members (`merge`), so it names
+//! nothing that differs between the members that see it.
+//!
+//! EVENTS-1: a member that catches up after its start reports no old changes as new ones.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use quorate_member::Quarantine;
+use quorate_proto::inspect::{BackupStatus, ClusterEvent};
+use quorate_store::{Alarm, AlarmKind, MemberInfo, Role, StorageId, UnixMs};
+
+use crate::quarantine::describe;
+
+const MAX_EVENTS: usize = 1_000;
+/// Longer texts are cut: they may contain URLs, and the errors of an object store.
+const MAX_TEXT_BYTES: usize = 500;
+
+/// What a member sees at one time.
+#[derive(Clone, Default)]
+pub(super) struct Observation {
+    pub(super) at: UnixMs,
+    /// The id of this member.
+    pub(super) member: u64,
+    pub(super) storage: StorageId,
+    /// The leader and its term.
+    pub(super) leader: Option<(u64, u64)>,
+    pub(super) is_leader_lost: bool,
+    pub(super) members: BTreeMap<u64, MemberInfo>,
+    pub(super) alarms: BTreeSet<Alarm>,
+    /// Whether the link to each peer is up.
+    pub(super) links: BTreeMap<u64, bool>,
+    pub(super) quarantine: Option<Quarantine>,
+    pub(super) values_repaired: u64,
+    pub(super) states_received: u64,
+    pub(super) disk_stalls: u64,
+    pub(super) backup: BackupStatus,
+}
+
+impl Observation {
+    /// Whether the state contains this member's start, and thus everything before it.
+    fn has_caught_up(&self) -> bool {
+        let own = self.members.get(&self.member);
+        own.is_some_and(|own| own.storage == self.storage)
+    }
+}
+
+/// The newest [`MAX_EVENTS`] events.
+#[derive(Default)]
+pub(crate) struct EventLog {
+    events: VecDeque<ClusterEvent>,
+    last: Observation,
+    /// Peers whose link was up, and is down now.
+    lost_peers: BTreeSet<u64>,
+}
+
+impl EventLog {
+    /// Records what has changed since the last call.
+    pub(super) fn observe(&mut self, mut now: Observation) {
+        let last = std::mem::take(&mut self.last);
+        // A member that leads again may find a copy that it has reported already.
+        if now.backup.copied_at == 0 {
+            now.backup.copied_at = last.backup.copied_at;
+        }
+        let mut found = Vec::new();
+        if last.storage != now.storage {
+            found.push(start(now.member, now.storage));
+        }
+        // EVENTS-1
+        if last.has_caught_up() {
+            found.extend(membership(&last, &now));
+            found.extend(alarms(&last, &now));
+        }
+        found.extend(self.connections(&last, &now));
+        found.extend(leadership(&last, &now));
+        found.extend(repairs(&last, &now));
+        found.extend(backup(&last, &now));
+        for mut event in found {
+            if event.at == 0 {
+                event.at = now.at.0;
+            }
+            let member = [&now, &last].map(|seen| seen.members.get(&event.member_id));
+            event.member_name = member[0].or(member[1]).map(name_of).unwrap_or_default();
+            if self.events.len() == MAX_EVENTS {
+                self.events.pop_front();
+            }
+            self.events.push_back(event);
+        }
+        self.last = now;
+    }
+
+    /// The newest `count` events, the oldest first.
+    pub(super) fn newest(&self, count: usize) -> Vec<ClusterEvent> {
+        let skipped = self.events.len().saturating_sub(count);
+        self.events.range(skipped..).cloned().collect()
+    }
+
+    fn connections(&mut self, last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
+        let mut found = Vec::new();
+        self.lost_peers.retain(|peer| now.links.contains_key(peer));
+        for (peer, is_up) in &now.links {
+            if *is_up && self.lost_peers.remove(peer) {
+                found.push(event("member", *peer, "is reachable again"));
+            } else if !is_up && last.links.get(peer) == Some(&true) {
+                self.lost_peers.insert(*peer);
+                found.push(problem("member", *peer, "became unreachable"));
+            }
+        }
+        found
+    }
+}
+
+/// The name of a member, or its id until it has one.
+pub(super) fn name_of(member: &MemberInfo) -> String {
+    match &member.name[..] {
+        "" => format!("{:x}", member.id),
+        name => name.to_owned(),
+    }
+}
+
+fn event(topic: &str, member_id: u64, text: &str) -> ClusterEvent {
+    ClusterEvent {
+        topic: topic.to_owned(),
+        member_id,
+        text: text[..text.floor_char_boundary(MAX_TEXT_BYTES)].to_owned(),
+        ..ClusterEvent::default()
+    }
+}
+
+fn problem(topic: &str, member_id: u64, text: &str) -> ClusterEvent {
+    ClusterEvent {
+        is_problem: true,
+        ..event(topic, member_id, text)
+    }
+}
+
+fn unique(topic: &str, member_id: u64, text: &str) -> ClusterEvent {
+    ClusterEvent {
+        is_unique: true,
+        ..event(topic, member_id, text)
+    }
+}
+
+fn start(member: u64, storage: StorageId) -> ClusterEvent {
+    let text = match storage.incarnation {
+        0 | 1 => "started for the first time".to_owned(),
+        number => format!("restarted (start number {number})"),
+    };
+    unique("restart", member, &text)
+}
+
+fn membership(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
+    let mut found = Vec::new();
+    for (id, member) in &now.members {
+        let role = match member.role {
+            Role::Voter => "voter",
+            Role::Learner | Role::Joining => "learner",
+            Role::Replica => "replica",
+        };
+        let before = last.members.get(id);
+        match before {
+            None => found.push(unique("member", *id, "was added to the cluster")),
+            Some(before) if before.role != member.role => {
+                found.push(unique("member", *id, &format!("became a {role}")));
+            }
+            Some(_) => {}
+        }
+        if before.is_some_and(|before| before.peer_urls != member.peer_urls) {
+            let text = format!("moved to {}", member.peer_urls.join(", "));
+            found.push(event("member", *id, &text));
+        }
+        // Other members remember a start when this one has restarted again.
+        if member.storage != before.map(|before| before.storage).unwrap_or_default() {
+            found.push(start(*id, member.storage));
+        }
+    }
+    for id in last.members.keys() {
+        if !now.members.contains_key(id) {
+            found.push(unique("member", *id, "was removed from the cluster"));
+        }
+    }
+    found
+}
+
+fn alarms(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
+    let changed = last.alarms.symmetric_difference(&now.alarms);
+    let events = changed.map(|alarm| {
+        let name = match alarm.kind {
+            AlarmKind::NoSpace => "NOSPACE",
+            AlarmKind::Corrupt => "CORRUPT",
+        };
+        match now.alarms.contains(alarm) {
+            true => problem("alarm", alarm.member, &format!("has the alarm {name}")),
+            false => {
+                let text = format!("no longer has the alarm {name}");
+                event("alarm", alarm.member, &text)
+            }
+        }
+    });
+    events.collect()
+}
+
+fn leadership(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
+    let mut found = Vec::new();
+    if now.disk_stalls > last.disk_stalls {
+        let text = "had a disk stall while it was the leader";
+        found.push(problem("election", now.member, text));
+    }
+    if let Some((leader, term)) = now.leader.filter(|_| now.leader != last.leader) {
+        let text = format!("became the leader in term {term}");
+        found.push(unique("election", leader, &text));
+    }
+    match (last.is_leader_lost, now.is_leader_lost) {
+        (false, true) => found.push(problem("election", now.member, "has no leader")),
+        (true, false) => found.push(event("election", now.member, "has a leader again")),
+        (false, false) | (true, true) => {}
+    }
+    found
+}
+
+fn repairs(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
+    let (own, mut found) = (now.member, Vec::new());
+    if let (None, Some(reason)) = (last.quarantine, now.quarantine) {
+        let text = format!("stopped serving clients: {}", describe(reason));
+        found.push(problem("repair", own, &text));
+    }
+    if now.states_received > last.states_received {
+        found.push(event("repair", own, "received the state of another member"));
+    }
+    if last.quarantine.is_some() && now.quarantine.is_none() {
+        found.push(event("repair", own, "serves clients again"));
+    }
+    if let count @ 1.. = now.values_repaired - last.values_repaired {
+        let values = if count == 1 { "value" } else { "values" };
+        let text = format!("repaired {count} corrupt {values} from another member");
+        found.push(problem("repair", own, &text));
+    }
+    found
+}
+
+fn backup(last: &Observation, now: &Observation) -> Vec<ClusterEvent> {
+    let (own, mut found) = (now.member, Vec::new());
+    let (before, backup) = (&last.backup, &now.backup);
+    // A member that no longer leads forgets its error.
+    let leads = now.leader.is_some_and(|(leader, _)| leader == own);
+    if before.error.is_empty() && !backup.error.is_empty() {
+        let text = format!("cannot write the backup: {}", backup.error);
+        found.push(problem("backup", own, &text));
+    } else if leads && !before.error.is_empty() && backup.error.is_empty() {
+        found.push(event("backup", own, "writes the backup again"));
+    }
+    // A new leader finds the last copy of the old one, which has the same time.
+    if backup.copied_at != before.copied_at {
+        found.push(ClusterEvent {
+            at: backup.copied_at,
+            ..event("backup", 0, "added a full copy to the backup")
+        });
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn storage(incarnation: u64) -> StorageId {
+        StorageId {
+            directory: 7,
+            incarnation,
+        }
+    }
+
+    fn member(id: u64, incarnation: u64) -> MemberInfo {
+        MemberInfo {
+            id,
+            name: format!("m{id}"),
+            storage: storage(incarnation),
+            ..MemberInfo::default()
+        }
+    }
+
+    /// Member 1 of two, which has restarted and not caught up yet.
+    struct Observer(EventLog, Observation);
+
+    impl Observer {
+        fn start() -> Self {
+            let first = Observation {
+                member: 1,
+                storage: storage(2),
+                members: BTreeMap::from([(1, member(1, 1)), (2, member(2, 1))]),
+                links: BTreeMap::from([(2, false)]),
+                ..Observation::default()
+            };
+            let mut observer = Self(EventLog::default(), first);
+            observer.expect(|_| (), &["m1 restarted (start number 2)"]);
+            observer
+        }
+
+        fn caught_up() -> Self {
+            let mut observer = Self::start();
+            observer.expect(|now| drop(now.members.insert(1, member(1, 2))), &[]);
+            observer
+        }
+
+        /// Checks the events that a change causes. A problem ends with "!".
+        #[track_caller]
+        fn expect(&mut self, change: impl FnOnce(&mut Observation), expected: &[&str]) {
+            change(&mut self.1);
+            self.0.events.clear();
+            self.0.observe(self.1.clone());
+            self.0.observe(self.1.clone());
+            let texts = self.0.events.iter().map(|event| {
+                let mark = if event.is_problem { "!" } else { "" };
+                format!("{} {}{mark}", event.member_name, event.text)
+            });
+            assert_eq!(Vec::from_iter(texts), expected);
+        }
+    }
+
+    const ALARM: Alarm = Alarm {
+        member: 2,
+        kind: AlarmKind::NoSpace,
+    };
+
+    #[test]
+    fn events_1_changes_before_the_start_are_not_reported() {
+        let replay = |now: &mut Observation| {
+            now.members.insert(3, member(3, 1));
+            now.alarms.insert(ALARM);
+        };
+        Observer::start().expect(replay, &[]);
+        let expected = [
+            "m3 was added to the cluster",
+            "m3 started for the first time",
+            "m2 has the alarm NOSPACE!",
+        ];
+        Observer::caught_up().expect(replay, &expected);
+    }
+
+    #[test]
+    fn changes_of_members_and_their_connections_are_events() {
+        let mut observer = Observer::caught_up();
+        let link = |is_up| move |now: &mut Observation| now.links = BTreeMap::from([(2, is_up)]);
+        observer.expect(link(true), &[]);
+        observer.expect(link(false), &["m2 became unreachable!"]);
+        observer.expect(link(true), &["m2 is reachable again"]);
+        let changed = MemberInfo {
+            role: Role::Replica,
+            peer_urls: vec!["http://b".into()],
+            ..member(2, 5)
+        };
+        let expected = [
+            "m2 became a replica",
+            "m2 moved to http://b",
+            "m2 restarted (start number 5)",
+        ];
+        observer.expect(|now| drop(now.members.insert(2, changed)), &expected);
+        let expected = ["m2 was removed from the cluster"];
+        observer.expect(|now| drop(now.members.remove(&2)), &expected);
+    }
+
+    #[test]
+    fn elections_and_repairs_are_events() {
+        let mut observer = Observer::caught_up();
+        let expected = ["m2 became the leader in term 4"];
+        observer.expect(|now| now.leader = Some((2, 4)), &expected);
+        observer.expect(|now| now.leader = None, &[]);
+        observer.expect(|now| now.is_leader_lost = true, &["m1 has no leader!"]);
+        let expected = ["m1 had a disk stall while it was the leader!"];
+        observer.expect(|now| now.disk_stalls = 1, &expected);
+        let expected = ["m1 repaired 3 corrupt values from another member!"];
+        observer.expect(|now| now.values_repaired = 3, &expected);
+        let reason = Quarantine::Differs { index: 9 };
+        let text = format!("m1 stopped serving clients: {}!", describe(reason));
+        observer.expect(|now| now.quarantine = Some(reason), &[&text]);
+        let expected = [
+            "m1 received the state of another member",
+            "m1 serves clients again",
+        ];
+        let rebuild = |now: &mut Observation| (now.quarantine, now.states_received) = (None, 1);
+        observer.expect(rebuild, &expected);
+    }
+
+    #[test]
+    fn a_backup_that_fails_is_one_event_until_the_leader_writes_it_again() {
+        let mut observer = Observer::caught_up();
+        let error = |text: &'static str| |now: &mut Observation| now.backup.error = text.into();
+        observer.expect(error("full"), &["m1 cannot write the backup: full!"]);
+        observer.expect(error("still full"), &[]);
+        observer.expect(error(""), &[]);
+        let expected = ["m1 became the leader in term 2"];
+        observer.expect(|now| now.leader = Some((1, 2)), &expected);
+        observer.expect(error("full"), &["m1 cannot write the backup: full!"]);
+        observer.expect(error(""), &["m1 writes the backup again"]);
+        let expected = [" added a full copy to the backup"];
+        observer.expect(|now| now.backup.copied_at = 77, &expected);
+        assert_eq!(observer.0.events[0].at, 77);
+        observer.expect(|now| now.backup.copied_at = 0, &[]);
+        observer.expect(|now| now.backup.copied_at = 77, &[]);
+    }
+
+    #[test]
+    fn only_the_newest_events_are_kept_and_long_texts_are_cut() {
+        let Observer(mut log, mut now) = Observer::caught_up();
+        for term in 1..=20 * MAX_EVENTS as u64 {
+            now.leader = Some((2, term));
+            log.observe(now.clone());
+        }
+        now.backup.error = "€".repeat(100 * MAX_TEXT_BYTES);
+        log.observe(now);
+        let all = log.newest(usize::MAX);
+        assert_eq!(all.len(), MAX_EVENTS);
+        assert_eq!(all[0].text, "became the leader in term 19002");
+        let length = log.newest(1)[0].text.len();
+        assert!((MAX_TEXT_BYTES - 2..=MAX_TEXT_BYTES).contains(&length));
+    }
+}
