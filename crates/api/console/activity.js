@@ -1,83 +1,78 @@
-// Measures how busy this member is, from its metrics, as long as the page is open.
+// How busy the members were during the last hour, which each of them records.
 
-import { metrics, own } from "./api.js";
-import { store } from "./state.js";
+import { call } from "./api.js";
+import { latency, measured } from "./format.js";
+import { Failure, Missing } from "./parts.js";
+import { Plots } from "./plot.js";
+import { useLive } from "./state.js";
+import { html, useRef, useState } from "./vendor/preact.js";
 
-/** Seconds between measurements, and how many are kept: five minutes. */
-export const EVERY = 2;
-export const CAPACITY = 150;
+/** Seconds between the samples of a member, and how many it keeps. */
+const EVERY = 5;
+const CAPACITY = 720;
+const PERIODS = [[5, "5 minutes"], [15, "15 minutes"], [60, "1 hour"]];
 
-/**
- * The last measurements: requests per second, latencies of requests and disk syncs in seconds,
- * watchers; or `null`.
- */
-export const activity = store([]);
+const seconds = (us) => (us ? us / 1e6 : null);
 
-const HANDLED = /^grpc_server_handled_total\{|^etcd_http_received_total/;
-const WATCHERS = ["etcd_debugging_mvcc_watcher_total", "etcd_debugging_store_watchers"];
-const REQUESTS = /^grpc_server_handling_seconds_bucket\{.*grpc_service="etcdserverpb.KV",grpc_type="unary",le="([^"]+)"/;
-const SYNCS = /^etcd_disk_wal_fsync_duration_seconds_bucket\{le="([^"]+)"/;
-
-let last = null;
-
-/** Adds up the buckets of histograms by their upper bounds. */
-function buckets(values, pattern) {
-  const sums = new Map();
-  for (const [name, value] of values) {
-    const bound = pattern.exec(name)?.[1];
-    if (bound) sums.set(bound, (sums.get(bound) ?? 0) + value);
-  }
-  return sums;
-}
+/** Title and format of each plot, and the value of a sample; `null` if nothing was measured. */
+const PLOTS = [
+  ["Requests per second", measured, ({ requests = 0, duration_ms: ms }) => (1000 * requests) / ms],
+  ["Reads and writes, 99th percentile", latency, (sample) => seconds(sample.request_p99_us)],
+  ["Disk sync, 99th percentile", latency, (sample) => seconds(sample.sync_p99_us)],
+  ["Watches", measured, ({ watches = 0 }) => watches],
+];
 
 /**
- * The duration below which 99 % of what was measured since the last time stayed; null if there was
- * nothing.
+ * Adds the samples since the `last` response to it. So the page keeps the line of a member that
+ * stops, although the member forgets it.
  */
-function slowest(now, before) {
-  const counts = [...now].map(([bound, count]) =>
-    [bound === "+Inf" ? Infinity : Number(bound), count - (before.get(bound) ?? 0)]);
-  counts.sort(([a], [b]) => a - b);
-  const total = counts.at(-1)?.[1] ?? 0;
-  if (total <= 0) return null;
-  let [lower, below] = [0, 0];
-  for (const [bound, count] of counts) {
-    if (count >= 0.99 * total) {
-      return bound === Infinity ? lower : lower + (bound - lower) * ((0.99 * total - below) / (count - below));
-    }
-    [lower, below] = [bound, count];
-  }
-  return null;
+async function load(last, signal) {
+  const request = (samples) => call("/v3/inspect/activity", { samples }, signal);
+  const before = (id) => last?.members.find((member) => member.id === id);
+  const loadedAt = Date.now();
+  const missed = last ? Math.ceil(Math.abs(loadedAt - last.loadedAt) / 1000 / EVERY) + 1 : CAPACITY;
+  let response = await request(Math.min(missed, CAPACITY));
+  const isBack = ({ id, error }) => !error && (!before(id) || before(id).error);
+  if (last && response.members?.some(isBack)) response = await request(CAPACITY);
+  const members = (response.members ?? []).map(({ samples = [], ...member }) => {
+    const fresh = samples.map((sample) => ({ ...sample, at: Number(sample.at) }));
+    const older = (before(member.id)?.samples ?? []).filter(({ at }) => at < (fresh[0]?.at ?? Infinity));
+    return { ...member, samples: [...older, ...fresh].slice(-CAPACITY) };
+  });
+  return { members, loadedAt, clock: Number(response.clock) };
 }
 
-function total(values) {
-  let sum = 0;
-  for (const [name, value] of values) if (HANDLED.test(name)) sum += value;
-  return sum;
-}
-
-export async function measure(signal) {
-  const point = { rate: null, latency: null, sync: null, watchers: null };
-  try {
-    const values = await metrics(signal);
-    const now = {
-      at: performance.now(),
-      total: total(values),
-      own: own.calls,
-      requests: buckets(values, REQUESTS),
-      syncs: buckets(values, SYNCS),
-    };
-    point.watchers = WATCHERS.reduce((sum, name) => sum + (values.get(name) ?? 0), 0);
-    if (last && now.total >= last.total) {
-      const others = now.total - last.total - (now.own - last.own);
-      point.rate = Math.max(0, others) / ((now.at - last.at) / 1000);
-      point.latency = slowest(now.requests, last.requests);
-      point.sync = slowest(now.syncs, last.syncs);
-    }
-    last = now;
-  } catch (error) {
-    if (signal.aborted) throw error;
-    last = null;
-  }
-  activity.set((old) => [...old, point].slice(-CAPACITY));
+/** The plots of all members, or of the one with the id `only`. */
+export function Activity({ only }) {
+  const last = useRef(null);
+  const { data, error } = useLive(async (signal) => (last.current = await load(last.current, signal)), [], EVERY);
+  const [chosen, setChosen] = useState(null);
+  if (!data) return html`<section><h2>Activity</h2><${Failure} error=${error} /></section>`;
+  const members = data.members.map((member, colour) => ({ ...member, colour })).filter(({ id }) => !only || id === only);
+  // Unless the user chooses, the shortest period that shows all samples.
+  const oldest = Math.min(...members.map(({ samples }) => samples[0]?.at ?? Infinity));
+  const minutes = chosen ?? PERIODS.find(([length]) => data.clock - oldest <= length * 60_000)?.[0] ?? 60;
+  const from = data.clock - minutes * 60_000;
+  const plots = PLOTS.map(([title, format, valueOf]) => ({
+    title,
+    format,
+    lines: members.map(({ name, colour, samples }) => {
+      // The clock of another member may be ahead.
+      const points = samples.map((sample) => ({ at: Math.min(sample.at, data.clock), value: valueOf(sample) }));
+      return { name, colour, points: points.filter(({ at, value }) => at >= from && value !== null) };
+    }),
+  }));
+  return html`
+    <section>
+      <div class="toolbar titled">
+        <h2>Activity</h2>
+        <div class="choice" role="group" aria-label="Period">
+          ${PERIODS.map(([length, name]) => html`
+            <button aria-pressed=${String(length === minutes)} onClick=${() => setChosen(length)}>${name}</button>`)}
+        </div>
+      </div>
+      <${Failure} error=${error} />
+      <${Plots} plots=${plots} from=${from} to=${data.clock} />
+      <${Missing} members=${members} />
+    </section>`;
 }

@@ -1,21 +1,30 @@
-// Calls to the member that serves this page. The token of a login exists only in this module's
-// memory.
+// Calls to the member that serves this page. The token of a login is in the session storage of the
+// tab, so that a reload keeps it. The password is never stored.
 
 import { store } from "./state.js";
+
+const LOGIN = "login";
+
+/** The login from before a reload. A browser may forbid the storage. */
+function storedLogin() {
+  try {
+    return JSON.parse(sessionStorage.getItem(LOGIN)) ?? {};
+  } catch {
+    return {};
+  }
+}
 
 /**
  * The user that is logged in, if any, and whether a login is needed now. `isInPlace`: the page was
  * already in use, so it keeps its content, and calls wait for the login.
  */
-export const session = store({ user: null, needsLogin: false, isInPlace: false });
+export const session = store({ user: storedLogin().user ?? null, needsLogin: false, isInPlace: false });
 /** Whether this member allows changes by the console. A restart can change it. */
 export const access = store(document.documentElement.dataset.access === "write");
 /** Whether this member answered the last call, and since when not. */
 export const connection = store({ lostAt: null });
-/** Number of calls by this page, which the plots leave out. */
-export const own = { calls: 0 };
 
-let token = null;
+let token = storedLogin().token ?? null;
 /** Whether the page has shown any data since the last logout. */
 let isInUse = false;
 
@@ -28,6 +37,16 @@ class CallError extends Error {
   }
 }
 
+function setToken(next, user) {
+  token = next;
+  try {
+    if (token) sessionStorage.setItem(LOGIN, JSON.stringify({ user, token }));
+    else sessionStorage.removeItem(LOGIN);
+  } catch {
+    // The login then ends with the page.
+  }
+}
+
 const LOGIN_ERRORS = /invalid auth token|user name is empty|auth: token/;
 
 /**
@@ -36,7 +55,7 @@ const LOGIN_ERRORS = /invalid auth token|user name is empty|auth: token/;
  */
 function expire(used) {
   if (token !== used || session.get().needsLogin) return;
-  token = null;
+  setToken(null);
   session.set(({ user }) => ({ user, needsLogin: true, isInPlace: isInUse }));
 }
 
@@ -74,7 +93,6 @@ async function send(path, request, signal) {
 async function post(path, request, signal) {
   const headers = { "Content-Type": "application/json" };
   if (token) headers.Authorization = token;
-  own.calls += 1;
   let response;
   try {
     response = await fetch(`/ui${path}`, { method: "POST", headers, body: JSON.stringify(request), signal });
@@ -126,23 +144,13 @@ export async function* stream(path, request = {}, signal = undefined) {
 }
 
 export async function logIn(name, password) {
-  ({ token } = await call("/v3/auth/authenticate", { name, password }));
+  const login = await call("/v3/auth/authenticate", { name, password });
+  setToken(login.token, name);
   session.set({ user: name, needsLogin: false, isInPlace: false });
 }
 
 export function logOut() {
-  token = null;
+  setToken(null);
   isInUse = false;
   session.set({ user: null, needsLogin: true, isInPlace: false });
-}
-
-/** The values of `/metrics` as a map from the name with its labels. */
-export async function metrics(signal) {
-  const response = await fetch("/metrics", { signal });
-  if (!response.ok) throw new CallError(await response.text(), { status: response.status });
-  const lines = (await response.text()).split("\n").filter((line) => line && !line.startsWith("#"));
-  return new Map(lines.map((line) => {
-    const space = line.lastIndexOf(" ");
-    return [line.slice(0, space), Number(line.slice(space + 1))];
-  }));
 }

@@ -1,13 +1,16 @@
 // The page Backup: the state of the continuous backup, and a snapshot of all keys, users and
 // leases.
 
-import { stream } from "./api.js";
+import { call, stream } from "./api.js";
 import { fromBase64, toArray } from "./bytes.js";
-import { backupProblems, cluster, nameOf } from "./cluster.js";
-import { duration, size } from "./format.js";
-import { Bar, Failure, Heading, Problems, save } from "./parts.js";
-import { useStore } from "./state.js";
+import { backupProblems, cluster, nameOf, self } from "./cluster.js";
+import { date, duration, number, size } from "./format.js";
+import { Bar, Failure, Heading, Problems, save, Table } from "./parts.js";
+import { useLive, useStore } from "./state.js";
 import { html, useRef, useState } from "./vendor/preact.js";
+
+/** Seconds between two listings of the backup. An object store charges for each. */
+const EVERY = 30;
 
 async function download(signal, onProgress) {
   // Browsers keep large blobs on disk, so a long snapshot does not need as much memory.
@@ -32,6 +35,28 @@ function summary({ members, isPartial }) {
   if (!Number(backup.complete_at ?? 0)) return `${target} The backup is not complete yet.`;
   const age = duration((Number(clock) - Number(backup.complete_at)) / 1000);
   return `${target} The last complete upload was ${age} ago, up to revision ${backup.revision}.`;
+}
+
+const PERIOD_COLUMNS = [
+  { name: "From", cell: (period) => html`<time class="date">${date(period.first_at ?? 0)}</time>` },
+  { name: "To", cell: (period) => html`<time class="date">${date(period.last_at ?? 0)}</time>` },
+  { name: "Length", cell: (period) => duration((Number(period.last_at ?? 0) - Number(period.first_at ?? 0)) / 1000), kind: "number" },
+  { name: "Revisions", cell: (period) => `${number(period.first_revision)} to ${number(period.last_revision)}`, kind: "number" },
+];
+
+function Periods() {
+  const { data, error } = useLive((signal) => call("/v3/inspect/backup/periods", {}, signal), [], EVERY);
+  const { periods = [], copies = [] } = data ?? {};
+  const newest = copies.at(-1);
+  return html`
+    <h2>What it can restore</h2>
+    <${Failure} error=${error} />
+    ${data && html`<${Table} label="Periods" columns=${PERIOD_COLUMNS} rows=${periods.toReversed()} empty="Nothing yet: the first full copy is not complete." />`}
+    ${newest && html`
+      <p class="facts-line">
+        <span>Every revision within a period can be restored${periods.length > 1 ? ", but none between two periods" : ""}.</span>
+        <span>${copies.length > 1 ? `Newest of ${number(copies.length)} full copies` : "Full copy"}: ${date(newest.taken_at)}, ${size(newest.bytes)}</span>
+      </p>`}`;
 }
 
 export function Backup() {
@@ -64,6 +89,7 @@ export function Backup() {
     <section>
       <h2>Continuous backup</h2>
       <p>${known.members && summary(known)}</p>
+      ${self(known)?.status?.backup && html`<${Periods} />`}
       <h2>Restore a snapshot</h2>
       <p>Create a member with the data of the snapshot. For a cluster, do this once for each member.</p>
       <pre class="value">quorate util snapshot restore ${saved?.name ?? "FILE"} --data-dir DIR</pre>

@@ -1,39 +1,58 @@
-// The page Clients: connections to this member, and what they watch.
+// The page Clients: connections to all members, and what they watch.
 
 import { call } from "./api.js";
 import { fromBase64, prefixEnd } from "./bytes.js";
-import { cluster, nameOf, self } from "./cluster.js";
 import { measured, number, plural, size } from "./format.js";
-import { attempt, confirm, Failure, Heading, mayWrite, say, Table, Time } from "./parts.js";
-import { useLive, useStore } from "./state.js";
+import { attempt, confirm, Failure, Heading, mayWrite, MemberLink, Missing, say, Table, Time } from "./parts.js";
+import { useLive } from "./state.js";
 import { Bytes } from "./text.js";
 import { html, useRef } from "./vendor/preact.js";
 
 const EVERY = 3;
+/** The number of connections and of watches of each member. */
+const LIMIT = 500;
 
-/** Adds the requests per second since the last call. `last` has the earlier counts by id. */
-async function loadClients(last, signal) {
-  const response = await call("/v3/inspect/clients", { limit: 500 }, signal);
+/** Each member numbers its own connections. */
+const keyOf = (member, id) => `${member.id}/${id}`;
+
+/** Adds the requests per second since the last call. `last` has the earlier counts by key. */
+async function load(last, signal) {
+  const { members = [] } = await call("/v3/inspect/activity", { clients: LIMIT, watches: LIMIT }, signal);
   const now = performance.now();
-  const clients = (response.clients ?? []).map((client) => {
-    const before = last.current.get(client.id);
-    const requests = Number(client.requests ?? 0);
-    return { ...client, rate: before && (requests - before.requests) / ((now - before.now) / 1000) };
-  });
-  last.current = new Map(clients.map(({ id, requests = 0 }) => [id, { requests: Number(requests), now }]));
-  return { clients, count: response.count ?? 0 };
+  const clients = members.flatMap((member) => (member.clients ?? []).map((client) => {
+    const [key, requests] = [keyOf(member, client.id), Number(client.requests ?? 0)];
+    const before = last.current.get(key);
+    const rate = requests >= before?.requests ? (requests - before.requests) / ((now - before.now) / 1000) : undefined;
+    return { ...client, member, key, requests, rate };
+  }));
+  last.current = new Map(clients.map(({ key, requests }) => [key, { requests, now }]));
+  const addresses = new Map(clients.map(({ key, address }) => [key, address || "Unix socket"]));
+  const watches = members.flatMap((member) => (member.watches ?? []).map((watch) => (
+    { ...watch, member, behind: Number(watch.behind ?? 0), address: addresses.get(keyOf(member, watch.client_id)) })));
+  clients.sort((a, b) => b.requests - a.requests);
+  watches.sort((a, b) => b.behind - a.behind);
+  return { members, clients, watches };
 }
 
-async function close({ id, address }, reload) {
+function summary({ members }) {
+  const answering = members.filter(({ error }) => !error);
+  const count = answering.reduce((sum, { client_count: own = 0 }) => sum + Number(own), 0);
+  return `${plural(count, "connection")} to ${plural(answering.length, "member")}.`;
+}
+
+async function close({ id, member, address }, reload) {
   const text = "Its requests in progress fail. Most clients connect again at once.";
   if (!(await confirm(`Close the connection from ${address || "a Unix socket"}?`, text, "Close connection"))) return;
-  await call("/v3/inspect/client/close", { id });
+  await call("/v3/inspect/client/close", { id, member_id: member.id });
   say("Closed.");
   reload();
 }
 
+const MEMBER = { name: "Member", cell: ({ member }) => html`<${MemberLink} member=${member} />` };
+
 const clientColumns = (reload) => [
   { name: "Address", cell: ({ address }) => html`<span class="key">${address || "Unix socket"}</span>` },
+  MEMBER,
   { name: "User", cell: ({ user, common_name: name }) => (user || name ? html`<${Bytes} bytes=${user || name} />` : html`<span class="quiet">none</span>`) },
   { name: "Protocol", cell: ({ protocol, is_tls: isTls }) => `${protocol || "none yet"}${isTls ? ", TLS" : ""}` },
   { name: "Requests/s", cell: ({ rate }) => (rate === undefined ? "" : measured(rate)), kind: "number" },
@@ -56,26 +75,24 @@ function Range({ watch }) {
   return html`from ${shown} to before <span class="key"><${Bytes} bytes=${end} /></span>`;
 }
 
-const watchColumns = (addresses) => [
+const WATCH_COLUMNS = [
   { name: "What is watched", kind: "wide", cell: (watch) => html`<${Range} watch=${watch} />` },
-  { name: "Client", cell: (watch) => html`<span class="key">${addresses.get(watch.client_id) ?? "closed"}</span>` },
-  { name: "Behind", cell: ({ behind }) => (Number(behind ?? 0) ? plural(behind, "revision") : "up to date"), kind: "number" },
+  { name: "Client", cell: (watch) => html`<span class="key">${watch.address ?? "not listed"}</span>` },
+  MEMBER,
+  { name: "Behind", cell: ({ behind }) => (behind ? plural(behind, "revision") : "up to date"), kind: "number" },
 ];
 
 export function Clients() {
   const last = useRef(new Map());
-  const member = self(useStore(cluster));
-  const { data, error, reload } = useLive((signal) => loadClients(last, signal), [], EVERY);
-  const watches = useLive((signal) => call("/v3/inspect/watches", { limit: 500 }, signal), [], EVERY);
-  const addresses = new Map(data?.clients.map(({ id, address }) => [id, address || "Unix socket"]));
-  const note = data && `${plural(data.count, "connection")} to ${member ? nameOf(member) : "this member"}. Other members have their own.`;
+  const { data, error, reload } = useLive((signal) => load(last, signal), [], EVERY);
   return html`
-    <${Heading} title="Clients" note=${note} />
+    <${Heading} title="Clients" note=${data && summary(data)} />
     <${Failure} error=${error} />
-    ${data && html`<${Table} label="Clients" columns=${clientColumns(reload)} rows=${data.clients} id=${({ id }) => id} empty="No client is connected." />`}
-    <section>
-      <h2>Watches</h2>
-      <${Failure} error=${watches.error} />
-      ${watches.data && html`<${Table} label="Watches" columns=${watchColumns(addresses)} rows=${watches.data.watches ?? []} empty="Nothing is watched on this member." />`}
-    </section>`;
+    ${data && html`
+      <${Missing} members=${data.members} />
+      <${Table} label="Clients" columns=${clientColumns(reload)} rows=${data.clients} id=${({ key }) => key} empty="No client is connected." />
+      <section>
+        <h2>Watches</h2>
+        <${Table} label="Watches" columns=${WATCH_COLUMNS} rows=${data.watches} empty="Nothing is watched." />
+      </section>`}`;
 }

@@ -1,14 +1,18 @@
 // What all pages know about the cluster, and what an operator should do next.
 
-import { call } from "./api.js";
+import { call, session } from "./api.js";
 import { duration, percent, plural, size } from "./format.js";
 import { store } from "./state.js";
+
+const UNKNOWN = { header: {}, members: null, alarms: [], isPartial: false, error: null };
 
 /**
  * The last response of `/v3/inspect/members`, and the error of the last attempt. `isPartial`: the
  * user may not see the state of the members, only their names. Each member then has `is_unknown`.
  */
-export const cluster = store({ header: {}, members: null, alarms: [], isPartial: false, error: null });
+export const cluster = store(UNKNOWN);
+// The next user may have fewer rights.
+session.subscribe(({ needsLogin, isInPlace }) => needsLogin && !isInPlace && cluster.set(UNKNOWN));
 
 const CERTIFICATE_DAYS = 30;
 const MAX_CLOCK_MS = 1000;
@@ -22,8 +26,8 @@ async function load(signal) {
   }
   const [{ members }, { header, leader, errors = [] }] = await Promise.all(
     ["/v3/cluster/member/list", "/v3/maintenance/status"].map((path) => call(path, {}, signal)));
-  const known = members.map(({ ID, name, clientURLs, isLearner }) => ({
-    id: ID, name, client_urls: clientURLs, is_learner: isLearner, is_leader: ID === leader,
+  const known = members.map(({ ID, name, clientURLs, peerURLs, isLearner }) => ({
+    id: ID, name, client_urls: clientURLs, peer_urls: peerURLs, is_learner: isLearner, is_leader: ID === leader,
     is_unknown: true,
   }));
   const alarms = errors.map((text) => ({
@@ -44,6 +48,9 @@ export async function refresh(signal) {
 }
 
 export const nameOf = (member) => member.name || `member ${BigInt(member.id ?? 0).toString(16)}`;
+
+/** Nothing for a voter that follows. */
+export const roleOf = (member) => (member.is_leader ? "leader" : member.is_replica ? "replica" : member.is_learner && "learner");
 
 /** The member that serves this page. */
 export const self = ({ header, members }) => members?.find((member) => member.id === header.member_id);
@@ -91,7 +98,7 @@ export function verdict({ members, alarms, advice, isPartial }) {
   return { state: up === voters.length ? "good" : "warn", title, text: `The cluster survives the loss of ${spare}${more}.` };
 }
 
-function memberProblems(member, alarms) {
+export function memberProblems(member, alarms) {
   const name = nameOf(member);
   const status = member.status ?? {};
   const free = Number(status.disk_free ?? 0);

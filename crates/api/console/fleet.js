@@ -10,7 +10,7 @@ import { useLive } from "./state.js";
 import { Bytes } from "./text.js";
 import { html } from "./vendor/preact.js";
 
-const ROOT = "/fleet/";
+export const ROOT = "/fleet/";
 const MAX_KEYS = 5000;
 
 function json(value) {

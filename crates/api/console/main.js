@@ -1,38 +1,43 @@
 // The frame around all pages: navigation, the state of the cluster, logging in.
 
-import { measure, EVERY } from "./activity.js";
 import { access, connection, logIn, logOut, session } from "./api.js";
 import { Backup } from "./backup.js";
 import { Clients } from "./clients.js";
 import { cluster, nameOf, refresh, self } from "./cluster.js";
-import { Fleet } from "./fleet.js";
+import { Events } from "./events.js";
+import { Fleet, ROOT as FLEET } from "./fleet.js";
 import { date, plural } from "./format.js";
 import { Growth } from "./growth.js";
 import { Keys } from "./keys.js";
 import { Leases } from "./leases.js";
 import { Locks } from "./locks.js";
 import { Mark } from "./mark.js";
+import { Member } from "./member.js";
 import { Overview } from "./overview.js";
 import { Dialog, Form, mayLeave, mayWrite, Messages } from "./parts.js";
-import { Reboot } from "./reboot.js";
+import { Reboot, ROOT as REBOOT_LOCK } from "./reboot.js";
+import { needsLeases, needsPrefix, needsRoot, useOffered } from "./rights.js";
 import { useLive, useStore } from "./state.js";
 import { chooseTheme, THEMES, useTheme } from "./theme.js";
 import { Users } from "./users.js";
 import { html, render, useEffect, useState } from "./vendor/preact.js";
 
-/** Path, title and content of each page. */
+/** Path, title and content of each page in the navigation, and the rights that it needs. */
 const PAGES = [
   ["", "Overview", Overview],
+  ["events", "Events", Events, needsRoot],
   ["keys", "Keys", Keys],
-  ["growth", "Growth", Growth],
-  ["clients", "Clients", Clients],
-  ["leases", "Leases", Leases],
-  ["locks", "Locks", Locks],
-  ["reboot", "Reboot lock", Reboot],
-  ["fleet", "Fleet", Fleet],
-  ["users", "Users", Users],
-  ["backup", "Backup", Backup],
+  ["growth", "Growth", Growth, needsPrefix("")],
+  ["clients", "Clients", Clients, needsRoot],
+  ["leases", "Leases", Leases, needsLeases],
+  ["locks", "Locks", Locks, needsLeases],
+  ["reboot", "Reboot lock", Reboot, needsPrefix(REBOOT_LOCK)],
+  ["fleet", "Fleet", Fleet, needsPrefix(FLEET)],
+  ["users", "Users", Users, needsRoot],
+  ["backup", "Backup", Backup, needsRoot],
 ];
+/** Only links lead to this page. */
+const MEMBER_PAGE = ["members", "Member", Member];
 
 /**
  * The page and the rest of the address: `#/keys/app/config` is the rest `/app/config` of the page
@@ -122,13 +127,14 @@ function Sidebar({ path }) {
   const { user } = useStore(session);
   const [isOpen, setOpen] = useState(false);
   const theme = useTheme();
+  const offered = useOffered(PAGES);
   return html`
     <header class="sidebar">
       <${State} />
       <button class="menu" aria-expanded=${String(isOpen)} aria-controls="menu" onClick=${() => setOpen(!isOpen)}>Menu</button>
       <div id="menu" class=${isOpen ? "open" : ""}>
         <nav aria-label="Pages" onClick=${() => setOpen(false)}>
-          ${PAGES.map(([target, title]) => html`
+          ${offered.map(([target, title]) => html`
             <a href="#/${target}" aria-current=${target === path ? "page" : undefined}>${title}</a>`)}
         </nav>
         <footer>
@@ -159,9 +165,8 @@ function App() {
   const { lostAt } = useStore(connection);
   useStore(access);
   const { path, rest } = usePlace();
-  const [, title, Page] = PAGES.find(([known]) => known === path) ?? PAGES[0];
+  const [, title, Page] = [...PAGES, MEMBER_PAGE].find(([known]) => known === path) ?? PAGES[0];
   useLive(refresh, [user, needsLogin], needsLogin ? 0 : 2);
-  useLive(measure, [], EVERY);
   useEffect(() => {
     document.title = path ? `${title} – Quorate` : "Quorate";
     if (!document.activeElement?.closest("main")) document.querySelector("main h1")?.focus({ preventScroll: true });

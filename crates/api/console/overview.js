@@ -1,13 +1,12 @@
-// The page Overview: whether the cluster works, what to do next, its members, and how busy this one
-// is.
+// The page Overview: whether the cluster works, what to do next, its members, and their load.
 
-import { activity, CAPACITY, EVERY } from "./activity.js";
+import { Activity } from "./activity.js";
 import { connection } from "./api.js";
-import { cluster, nameOf, problems, self, verdict } from "./cluster.js";
-import { date, duration, latency, measured, number, percent, plural, size } from "./format.js";
+import { cluster, nameOf, problems, roleOf, self, verdict } from "./cluster.js";
+import { RecentEvents } from "./events.js";
+import { date, duration, number, percent, plural, size } from "./format.js";
 import { Mark } from "./mark.js";
-import { Bar, Failure, Problems, Table } from "./parts.js";
-import { Plots } from "./plot.js";
+import { Bar, Failure, MemberLink, Problems, Table } from "./parts.js";
 import { useStore } from "./state.js";
 import { html } from "./vendor/preact.js";
 
@@ -35,12 +34,9 @@ function Certificate({ certificates = [] }) {
   return days < 0 ? "expired" : `${plural(days, "day")} left`;
 }
 
-/** The console of another member, if its first URL is a web address. */
 function Name({ member, isSelf }) {
-  const url = member.client_urls?.find((one) => /^https?:\/\//.test(one));
-  const name = url && !isSelf ? html`<a href="${url}/ui/">${nameOf(member)}</a>` : html`<b>${nameOf(member)}</b>`;
-  const role = member.is_leader ? "leader" : member.is_replica ? "replica" : member.is_learner && "learner";
-  return html`${name} ${role && html`<span class=${`role ${role}`}>${role}</span>`}`;
+  const [link, role] = [html`<${MemberLink} member=${member} />`, roleOf(member)];
+  return html`${isSelf ? html`<b>${link}</b>` : link} ${role && html`<span class=${`role ${role}`}>${role}</span>`}`;
 }
 
 function columns(own, members) {
@@ -61,22 +57,6 @@ function Quota({ member }) {
   const { db_size_in_use: used = 0, quota = 0 } = member?.status ?? {};
   if (!Number(quota)) return null;
   return html`<span class="quota"><${Bar} part=${used / quota} /> ${percent(used, quota)} of the quota of ${size(quota)} used</span>`;
-}
-
-function Activity({ name }) {
-  const points = useStore(activity);
-  const plot = (title, field, format) => ({ title, format, points: points.map((point) => point[field]) });
-  const plots = [
-    plot("Requests per second", "rate", measured),
-    plot("Reads and writes, 99th percentile", "latency", latency),
-    plot("Disk sync, 99th percentile", "sync", latency),
-    plot("Watches", "watchers", number),
-  ];
-  return html`
-    <section>
-      <h2>Activity of ${name}</h2>
-      <${Plots} plots=${plots} capacity=${CAPACITY} every=${EVERY} />
-    </section>`;
 }
 
 const lost = (own, since) => ({
@@ -104,5 +84,5 @@ export function Overview() {
         <${Quota} member=${own} />
       </p>
     </section>
-    <${Activity} name=${own ? nameOf(own) : "this member"} />`;
+    ${!state.isPartial && html`<${Activity} /><${RecentEvents} count=${5} />`}`;
 }

@@ -2,7 +2,7 @@
 
 import { access } from "./api.js";
 import { toUrl } from "./bytes.js";
-import { date, ago } from "./format.js";
+import { ago, date, id as hex } from "./format.js";
 import { store, useStore } from "./state.js";
 import { Bytes } from "./text.js";
 import { html, useEffect, useRef, useState } from "./vendor/preact.js";
@@ -171,3 +171,11 @@ export const Time = ({ ms }) => Number(ms) > 0 && html`<time title=${date(ms)}>$
 export const keyLink = (key) => `#/keys/${toUrl(key)}`;
 
 export const KeyLink = ({ bytes }) => html`<a class="key" href=${keyLink(bytes)}><${Bytes} bytes=${bytes} /></a>`;
+
+export const MemberLink = ({ member: { id, name } }) => html`<a href="#/members/${hex(id)}">${name || `member ${hex(id)}`}</a>`;
+
+/** Names the members of a response of `/v3/inspect/activity` that have not reported. */
+export function Missing({ members = [] }) {
+  const sentences = members.filter(({ error }) => error).map(({ name, error }) => `${name} ${error}.`);
+  return sentences.length > 0 && html`<p class="notice missing">${sentences.join(" ")} What you see may be incomplete.</p>`;
+}

@@ -1,9 +1,15 @@
-// Plots of measurements over the last minutes.
+// Plots of measurements over time, with one line for each member.
 
+import { date } from "./format.js";
 import { html, useState } from "./vendor/preact.js";
 
-const WIDTH = 300;
-const HEIGHT = 80;
+const WIDTH = 600;
+const HEIGHT = 100;
+const MINUTE = 60_000;
+/** The number of colours for lines in pages.css. */
+const COLOURS = 5;
+/** A line is interrupted where measurements are further apart, in milliseconds. */
+const MAX_GAP = 12_000;
 
 /** A round number that is at least `value`: 1, 2 or 5 times a power of ten. */
 function ceiling(value) {
@@ -12,57 +18,71 @@ function ceiling(value) {
   return [1, 2, 5, 10].map((factor) => factor * power).find((limit) => limit >= value);
 }
 
-/** Splits points at missing values, which are `null`. */
-function segments(points, x, y) {
-  const lines = [[]];
-  points.forEach((point, at) => {
-    if (point === null) lines.push([]);
-    else lines.at(-1).push(`${x(at).toFixed(1)},${y(point).toFixed(1)}`);
-  });
-  return lines.filter((line) => line.length);
+/** Round times for the axis. */
+function ticks(from, to) {
+  const step = [1, 3, 10].map((minutes) => minutes * MINUTE).find((one) => (to - from) / one <= 6);
+  const times = [];
+  for (let at = Math.ceil(from / step) * step; at <= to; at += step) times.push(at);
+  return times;
+}
+
+/** An SVG path. Each part begins with a line of no length, so that a single point is a dot. */
+const path = (points, x, y) => points.map(({ at, value }, index) => {
+  const position = `${x(at).toFixed(1)},${y(value).toFixed(1)}`;
+  return index && at - points[index - 1].at <= MAX_GAP ? `L${position}` : `M${position}h0`;
+}).join("");
+
+/** The point that is nearest to a time, unless there is a gap. */
+function nearest(points, time) {
+  const distance = ({ at }) => Math.abs(at - time);
+  return points.filter((point) => distance(point) <= MAX_GAP).sort((a, b) => distance(a) - distance(b))[0];
 }
 
 /**
- * A line over time. `points` are values or `null`, the newest one last; `capacity` is the number of
- * points that fit. `hovered` is shared by several plots, so that all of them show the same moment.
+ * Each of `lines` has a `name`, the number of its `colour`, and `points` with `at` and `value`.
+ * `hovered` is a time that several plots share, so that all of them show the same moment.
  */
-function Plot({ title, points, capacity, every, format, hovered, setHovered }) {
-  const top = ceiling(Math.max(...points.map((point) => point ?? 0)));
-  const x = (at) => WIDTH * (1 - (points.length - 1 - at) / (capacity - 1));
+function Plot({ title, lines, format, from, to, hovered, setHovered }) {
+  const top = ceiling(Math.max(...lines.map(({ points }) => Math.max(...points.map(({ value }) => value)))));
+  const x = (at) => (WIDTH * (at - from)) / (to - from);
   const y = (value) => HEIGHT - (HEIGHT - 2) * (value / top);
-  const back = Math.min(hovered ?? 0, points.length - 1);
-  const shown = points.at(-1 - back) ?? null;
   const onMove = (event) => {
     const box = event.currentTarget.getBoundingClientRect();
-    const right = 1 - (event.clientX - box.left) / box.width;
-    setHovered(Math.max(0, Math.min(points.length - 1, Math.round(right * (capacity - 1)))));
+    setHovered(from + ((to - from) * (event.clientX - box.left)) / box.width);
   };
-  const label = `${title}: ${shown === null ? "unknown" : format(shown)}`;
+  const valueOf = ({ points }) => {
+    const point = nearest(points, hovered ?? to);
+    return point ? format(point.value) : "–";
+  };
+  const colour = (line) => `colour-${line.colour % COLOURS}`;
+  const times = ticks(from, to);
   return html`
     <figure class="plot">
-      <figcaption>
-        <span>${title}</span>
-        <b>${shown === null ? "–" : format(shown)}</b>
-        <small>${hovered === null ? "now" : `${back * every} s ago`}</small>
-      </figcaption>
+      <figcaption><span>${title}</span><small>${hovered === null ? "now" : date(hovered).slice(11)}</small></figcaption>
+      <ul class="legend">
+        ${lines.map((line) => html`<li class=${colour(line)}>${line.name} <b>${valueOf(line)}</b></li>`)}
+      </ul>
       <div class="area" onPointerMove=${onMove} onPointerLeave=${() => setHovered(null)}>
-        <svg viewBox="0 0 ${WIDTH} ${HEIGHT}" preserveAspectRatio="none" role="img" aria-label=${label}>
-          ${segments(points, x, y).map((line) => html`
-            <polygon points=${`${line[0].split(",")[0]},${HEIGHT} ${line.join(" ")} ${line.at(-1).split(",")[0]},${HEIGHT}`} />
-            <polyline points=${line.join(" ")} />`)}
-          ${hovered !== null && html`<line x1=${x(points.length - 1 - back)} x2=${x(points.length - 1 - back)} y1="0" y2=${HEIGHT} />`}
+        <svg viewBox="0 0 ${WIDTH} ${HEIGHT}" preserveAspectRatio="none" aria-hidden="true">
+          ${times.map((at) => html`<line class="grid" x1=${x(at)} x2=${x(at)} y1="0" y2=${HEIGHT} />`)}
+          ${lines.map((line) => html`<path class=${colour(line)} d=${path(line.points, x, y)} />`)}
+          ${hovered !== null && html`<line x1=${x(hovered)} x2=${x(hovered)} y1="0" y2=${HEIGHT} />`}
         </svg>
         <span class="top">${format(top)}</span>
+      </div>
+      <div class="axis" aria-hidden="true">
+        ${times.filter((at) => Math.abs(x(at) / WIDTH - 0.5) < 0.46).map((at) => html`
+          <time style=${{ left: `${(100 * x(at)) / WIDTH}%` }}>${date(at).slice(11, 16)}</time>`)}
       </div>
     </figure>`;
 }
 
-/** Several plots side by side, with a common time. */
-export function Plots({ plots, capacity, every }) {
+/** Several plots side by side, from one time to another. */
+export function Plots({ plots, from, to }) {
   const [hovered, setHovered] = useState(null);
   return html`
     <div class="plots">
       ${plots.map((plot) => html`
-        <${Plot} key=${plot.title} ...${plot} capacity=${capacity} every=${every} hovered=${hovered} setHovered=${setHovered} />`)}
+        <${Plot} key=${plot.title} ...${plot} from=${from} to=${to} hovered=${hovered} setHovered=${setHovered} />`)}
     </div>`;
 }

@@ -12,7 +12,7 @@ import { html } from "./vendor/preact.js";
 
 /** Anyone who may write the key can write any number of places. */
 const MAX_PLACES = 1000;
-const ROOT = "/coreos.com/updateengine/rebootlock/";
+export const ROOT = "/coreos.com/updateengine/rebootlock/";
 
 /** The name of a group, from the key of its document. */
 function groupOf(key) {

@@ -11,6 +11,9 @@ const PAGE = 200;
 
 const isDirectory = (name, prefix) => name.endsWith("/") && name.length > prefix.length;
 
+/** A folder may also have `prefixes`, which the roles of the user name. */
+const isFolderIn = (folder, prefix, name) => isDirectory(name, prefix) || Boolean(folder.prefixes?.has(name));
+
 /** Returns the next names below a prefix, and where to continue; an empty `next` at the end. */
 async function list(prefix, from) {
   const request = { prefix: toBase64(prefix), from: toBase64(from), limit: PAGE };
@@ -47,8 +50,9 @@ const label = (name, prefix) => name.slice(prefix.lastIndexOf("/") + 1) || name;
 /** Returns the visible rows: names, and the places where more names can be loaded. */
 function flatten(folders, prefix, depth, rows) {
   const folder = folders.get(prefix);
+  if (folder?.start) rows.push({ name: `${prefix}\0earlier`, depth, isEarlier: true, parent: prefix });
   for (const name of folder?.names ?? []) {
-    const isFolder = isDirectory(name, prefix) || Boolean(folder.prefixes?.has(name));
+    const isFolder = isFolderIn(folder, prefix, name);
     const isOpen = isFolder && folders.get(name)?.isOpen;
     rows.push({ name, label: label(name, prefix), depth, isFolder, isOpen, parent: prefix });
     if (isOpen) flatten(folders, name, depth + 1, rows);
@@ -71,7 +75,10 @@ async function page(prefix, from, known) {
   }
 }
 
-/** The folders that are loaded, and functions that open them and load more. */
+/**
+ * The folders that are loaded, and functions that open them and load more. A folder with a `start`
+ * lacks the names before it.
+ */
 function useFolders(root, version) {
   const [folders, setFolders] = useState(new Map());
   const change = (prefix, folder) =>
@@ -84,10 +91,14 @@ function useFolders(root, version) {
       change(prefix, { error, isLoading: false });
     }
   };
+  const startAt = (prefix, start) => {
+    change(prefix, { start });
+    load(prefix, start, []);
+  };
   useEffect(() => {
     const open = [...folders].filter(([prefix, { isOpen }]) => isOpen && prefix !== root && prefix.startsWith(root));
     setFolders(new Map(open));
-    [root, ...open.map(([prefix]) => prefix)].forEach((prefix) => load(prefix, "", []));
+    [root, ...open.map(([prefix]) => prefix)].forEach((prefix) => startAt(prefix, folders.get(prefix)?.start ?? ""));
   }, [root, version]);
   const toggle = ({ name, isOpen }) => {
     change(name, { isOpen: !isOpen });
@@ -97,7 +108,36 @@ function useFolders(root, version) {
     const { names, next, isLoading } = folders.get(prefix);
     if (!isLoading) load(prefix, next, names);
   };
-  return { folders, toggle, more };
+  return { folders, toggle, more, startAt };
+}
+
+/**
+ * Takes the next step towards showing a key: opens a folder, or skips to the key in a long one.
+ * Returns whether there is nothing more to do.
+ */
+function reveal(key, prefix, tree) {
+  const folder = tree.folders.get(prefix);
+  if (!folder || folder.isLoading) return false;
+  const name = folder.names.find((one) => (isFolderIn(folder, prefix, one) ? key.startsWith(one) : one === key));
+  if (name === undefined) {
+    const isUnloaded = !folder.error && (key < (folder.start ?? "") || (folder.next && key >= folder.next));
+    if (isUnloaded) tree.startAt(prefix, key);
+    return !isUnloaded;
+  }
+  if (!isFolderIn(folder, prefix, name)) return true;
+  if (tree.folders.get(name)?.isOpen) return reveal(key, name, tree);
+  tree.toggle({ name, isOpen: false });
+  return false;
+}
+
+/** Opens the tree at the selected key, once: the user may then close its folders. */
+function useReveal(root, selected, tree) {
+  const revealed = useRef(null);
+  useEffect(() => {
+    if (selected === revealed.current || !selected?.startsWith(root) || !reveal(selected, root, tree)) return;
+    revealed.current = selected;
+    document.querySelector('.tree [aria-selected="true"]')?.scrollIntoView({ block: "nearest" });
+  }, [selected, tree.folders]);
 }
 
 /** The number of keys with a prefix, once the row is visible. */
@@ -147,7 +187,9 @@ function onKey(event, rows, toggle) {
 }
 
 export function Tree({ root, selected, version }) {
-  const { folders, toggle, more } = useFolders(root, version);
+  const tree = useFolders(root, version);
+  const { folders, toggle, more, startAt } = tree;
+  useReveal(root, selected, tree);
   const rows = flatten(folders, root, 0, []);
   if (!rows.length && folders.has(root)) {
     if (folders.get(root).prefixes) return html`<p class="empty">Your roles do not permit to read any key here.</p>`;
@@ -167,6 +209,9 @@ export function Tree({ root, selected, version }) {
     <div class="tree" role="tree" aria-label="Keys" onKeyDown=${(event) => onKey(event, rows, toggle)}>
       ${rows.map((row) => {
         if (row.more !== undefined) return html`<${More} key=${row.name} row=${row} more=${more} />`;
+        if (row.isEarlier) {
+          return html`<button key=${row.name} ...${item(row)} class="more" onClick=${() => startAt(row.parent, "")}>Show earlier keys</button>`;
+        }
         if (!row.isFolder) {
           return html`<a key=${row.name} ...${item(row)} href=${keyLink(row.name)} title=${plain(row.name)}><${Bytes} bytes=${row.label} /></a>`;
         }

@@ -23,7 +23,7 @@ URLS = MEMBERS[::2]
 PIDS = dict(zip(URLS, map(int, MEMBERS[1::2])))
 HOME = URLS[0] + "/ui/"
 REBOOT_LOCK = "/coreos.com/updateengine/rebootlock/semaphore"
-PAGES = ["Overview", "Keys", "Growth", "Clients", "Leases", "Locks", "Reboot lock", "Fleet", "Users", "Backup"]
+PAGES = ["Overview", "Events", "Keys", "Growth", "Clients", "Leases", "Locks", "Reboot lock", "Fleet", "Users", "Backup"]
 # The machine may be busy.
 LIMIT_MS = 30_000
 FLAGS = ["--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
@@ -78,7 +78,7 @@ def test_every_page_has_content(page):
     expected = {
         "Overview": "All 3 members are up", "Keys": "app/", "Growth": "/many/", "Clients": "HTTP/1.1",
         "Leases": f"{int(lease):x}", "Locks": "/locks/deploy", "Reboot lock": "m7", "Fleet": "httpd",
-        "Users": "alice", "Backup": "Download a snapshot",
+        "Users": "alice", "Backup": "Download a snapshot", "Events": "became the leader in term",
     }
     for name in PAGES:
         go(page, name)
@@ -117,6 +117,46 @@ def test_a_million_keys_are_never_loaded_at_once(page):
     answers = [response.json() for response in received if "/ui/v3/" in response.url]
     names = sum(len(answer.get("names", [])) + len(answer.get("kvs", [])) for answer in answers)
     assert 0 < names < 5_000, f"{names} names were loaded"
+
+
+def test_a_link_opens_the_tree_at_its_key(page):
+    directory = f"{int(COUNT) // 1000 - 1:03}"
+    page.goto(f"{HOME}#/keys//many/{directory}/995")
+    selected = page.get_by_role("treeitem", selected=True)
+    expect(selected).to_have_text("995")
+    expect(selected).to_be_in_viewport()
+    assert page.get_by_role("treeitem").count() < 500, "the keys before it were loaded"
+    page.get_by_role("treeitem", name="Show earlier keys").last.click()
+    expect(page.get_by_role("treeitem", name="000", exact=True)).to_be_visible()
+    page.get_by_role("treeitem", name="many/").click()
+    expect(page.get_by_role("treeitem", name=f"{directory}/")).to_have_count(0)
+
+
+def test_plots_have_the_past_of_all_members(page):
+    def samples():
+        return [member.get("samples", []) for member in call("inspect/activity", samples=720)["members"]]
+
+    while min(map(len, samples())) < 3:
+        page.wait_for_timeout(500)
+    page.reload()
+    plot = page.get_by_role("figure").filter(has_text="Requests per second")
+    expect(plot.get_by_role("listitem")).to_have_text([re.compile(rf"m{number} \d") for number in (1, 2, 3)])
+    for line in plot.locator("path").all():
+        assert len(re.findall("[ML]", line.get_attribute("d"))) >= 3
+    page.get_by_role("button", name="1 hour").click()
+    expect(plot.locator(".axis time").nth(4)).to_have_text(re.compile(r"^\d\d:\d[05]$"))
+
+
+def test_a_member_has_a_page(page):
+    member = next(one for one in call("inspect/members")["members"] if one["name"] == "m2")
+    page.get_by_role("table", name="Members").get_by_role("link", name="m2").click()
+    expect(page).to_have_url(f"{HOME}#/members/{int(member['id']):x}")
+    for text in (f"{int(member['id']):x}", *member["client_urls"], *member["peer_urls"], "m2 started for the first time"):
+        expect(page.get_by_role("main")).to_contain_text(text)
+    expect(page.get_by_role("figure").first.get_by_role("listitem")).to_have_text([re.compile("m2")])
+    expect(page.get_by_role("table", name="Events")).not_to_contain_text("m1 started")
+    page.goto(HOME + "#/members/1")
+    expect(page.get_by_role("heading", name="No such member")).to_be_visible()
 
 
 def test_a_value_is_edited_without_overwriting_others(page):
@@ -310,8 +350,8 @@ def test_leases_locks_and_machines_are_managed(page):
     assert json.loads(read("/fleet/units/web"))["started"] is False
 
 
-def test_a_connection_is_closed(page):
-    watcher = http.client.HTTPConnection(URLS[0].removeprefix("http://"))
+def test_a_connection_to_another_member_is_closed(page):
+    watcher = http.client.HTTPConnection(URLS[1].removeprefix("http://"))
     watcher.request("POST", "/v3/watch", json.dumps({"create_request": {"key": "YQ=="}}))
     events = watcher.getresponse()
     assert b"created" in events.readline()
@@ -446,6 +486,19 @@ def test_an_edit_survives_the_end_of_the_login(page):
         expect(page.locator("pre.value")).to_have_text("new")
 
 
+def test_a_reload_keeps_the_login_until_it_ends(page):
+    with authentication() as root:
+        page.reload()
+        log_in(page, "alice")
+        page.reload()
+        expect(page.get_by_role("main")).to_contain_text("with the role root")
+        expect(page.get_by_role("banner")).to_contain_text("alice")
+        call("auth/user/changepw", token=root, name="alice", password="alice's")
+        page.reload()
+        expect(page.get_by_role("heading", name="Log in")).to_be_visible()
+        assert page.evaluate("sessionStorage.length") == 0
+
+
 def test_a_connection_has_its_latest_user(page):
     with authentication() as root:
         client = http.client.HTTPConnection(URLS[0].removeprefix("http://"))
@@ -468,8 +521,16 @@ def test_a_user_sees_only_what_it_may(page):
         expect(page.get_by_role("alert")).to_contain_text("authentication failed")
         page.get_by_label("Password").fill("alice's")
         page.get_by_role("button", name="Log in").click()
-        go(page, "Users")
+        offered = page.get_by_role("navigation", name="Pages").get_by_role("link")
+        expect(page.get_by_role("main")).to_contain_text("with the role root")
+        expect(offered.filter(has_text=re.compile("Events|Growth|Clients|Reboot lock|Fleet|Users|Backup"))).to_have_count(0)
+        page.goto(HOME + "#/users")
         expect(page.locator(".failure")).to_contain_text("permission denied")
+        permission = {"key": base64.b64encode(b"/fleet/").decode(), "range_end": base64.b64encode(b"/fleet0").decode()}
+        root = call("auth/authenticate", name="root", password="root's")["token"]
+        call("auth/role/grant", token=root, name="reader", perm=permission)
+        page.reload()
+        expect(offered.filter(has_text=re.compile("Growth|Reboot lock|Fleet"))).to_have_text(["Fleet"])
         go(page, "Keys")
         page.get_by_role("treeitem", name="/app/").click()
         page.get_by_role("treeitem", name="config").click()
@@ -477,9 +538,11 @@ def test_a_user_sees_only_what_it_may(page):
         page.get_by_role("button", name="Edit").click()
         page.get_by_role("button", name="Save").click()
         expect(page.locator("form .failure")).to_contain_text("permission denied")
-        assert page.evaluate("document.cookie + JSON.stringify(sessionStorage)") == "{}"
+        stored = "document.cookie + JSON.stringify(sessionStorage) + JSON.stringify(localStorage)"
+        assert "token" in page.evaluate(stored) and "alice's" not in page.evaluate(stored)
         page.get_by_role("button", name="Log out").click()
         expect(page.get_by_role("heading", name="Log in")).to_be_visible()
+        assert "token" not in page.evaluate(stored), page.evaluate(stored)
         heights = page.locator("main.login label").evaluate_all("all => all.map((one) => one.offsetHeight)")
         assert max(heights) < 100, f"the form is stretched: {heights}"
     finally:
@@ -504,6 +567,14 @@ def test_the_leader_is_lost(page):
     expect(own.get_by_role("heading", name="No connection to")).to_be_visible()
     own.get_by_role("alert").get_by_role("link").first.click()
     expect(own.get_by_role("heading", name="2 of 3 members are up")).to_be_visible()
+    go(page, "Events")
+    events = page.get_by_role("table", name="Events")
+    expect(page.get_by_role("main")).to_contain_text("did not answer")
+    expect(events).to_contain_text("became unreachable")
+    term = call("maintenance/status", url=other)["raftTerm"]
+    page.get_by_role("button", name="Elections").click()
+    expect(events.get_by_role("row", name=f"became the leader in term {term}")).to_have_count(1)
+    expect(events).not_to_contain_text("became unreachable")
 
 
 def run(browser, test):

@@ -69,18 +69,25 @@ fn logged_in(member: &Member, token: String) -> u16 {
 }
 
 #[test]
-fn a_failing_backup_is_shown() {
+fn the_periods_of_a_backup_and_its_failure_are_shown() {
     let [mut member] = Member::group();
     let backup = member.path("backup");
     member.start(&[&format!("--backup-to={}", backup.display())]);
     member.wait_ready();
     page_with(member.client.number, "backup", "The last complete upload");
+    page_with(
+        member.client.number,
+        "backup",
+        "data-name=\"Revisions\">1 to 1<",
+    );
+    page_with(member.client.number, "events", "added a full copy");
     std::fs::rename(&backup, member.path("moved")).unwrap();
     std::fs::write(&backup, "").unwrap();
     member.put("a", "b");
     for page in ["", "backup"] {
         page_with(member.client.number, page, "cannot write the backup to");
     }
+    page_with(member.client.number, "events", "cannot write the backup: ");
 }
 
 #[test]
