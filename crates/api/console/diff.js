@@ -1,4 +1,4 @@
-// Differences between two texts, line by line.
+// Differences between two texts, line by line, and between two objects, field by field.
 
 import { Lines } from "./text.js";
 import { html, useMemo } from "./vendor/preact.js";
@@ -132,16 +132,43 @@ function counterpart(lines, at) {
 
 const NAMES = { "+": "added", "-": "removed", " ": "same", "…": "gap", cut: "gap" };
 
+const Diff = ({ lines }) => html`
+  <pre class="value diff" tabindex="0">${lines.map(([sign, text], at) => {
+    if (sign === "…") return html`<span class="gap">${text} unchanged</span>`;
+    if (sign === "cut") return html`<span class="gap">${text} more, too long to show them here</span>`;
+    if (sign === "path") return html`<span class="name"><${Lines} text=${text} />${"\n"}</span>`;
+    const other = sign === " " ? null : counterpart(lines, at);
+    const line = other === null ? html`<${Lines} text=${text} />` : html`<${Marked} text=${text} other=${other} />`;
+    return html`<span class=${NAMES[sign]}><b>${sign}</b>${line}${"\n"}</span>`;
+  })}</pre>`;
+
 export function Difference({ older, newer }) {
   const lines = useMemo(() => differences(older, newer), [older, newer]);
   if (!lines) return html`<p class="empty">These versions differ in too many lines to compare them here.</p>`;
   if (!lines.some(([sign]) => sign !== "…")) return html`<p class="empty">Both versions are the same.</p>`;
-  return html`
-    <pre class="value diff" tabindex="0">${lines.map(([sign, text], at) => {
-      if (sign === "…") return html`<span class="gap">${text} unchanged</span>`;
-      if (sign === "cut") return html`<span class="gap">${text} more, too long to show them here</span>`;
-      const other = sign === " " ? null : counterpart(lines, at);
-      const line = other === null ? html`<${Lines} text=${text} />` : html`<${Marked} text=${text} other=${other} />`;
-      return html`<span class=${NAMES[sign]}><b>${sign}</b>${line}${"\n"}</span>`;
-    })}</pre>`;
+  return html`<${Diff} lines=${lines} />`;
+}
+
+/** The lines of a field that has changed. A text of several lines is compared line by line. */
+function fieldLines({ path, before = "", after = "" }) {
+  const unquoted = (yaml) => (yaml.startsWith('"') && yaml.includes("\\n") ? JSON.parse(yaml).replace(/\n$/, "") : yaml);
+  const [older, newer] = [before, after].map(unquoted);
+  const lines = older === newer ? differences(before, after) : differences(older, newer);
+  return [["path", path], ...(lines ?? [["cut", linesOf(newer).length]])];
+}
+
+/** `fields`: the differences of a response of `Decode`. */
+export function FieldDifferences({ fields }) {
+  const lines = useMemo(() => {
+    const all = [];
+    let characters = 0;
+    for (const [at, field] of fields.entries()) {
+      if (all.length >= MAX_SHOWN_LINES || characters > MAX_SHOWN_CHARACTERS) return [...all, ["cut", fields.length - at]];
+      const own = fieldLines(field);
+      characters += own.reduce((sum, [, text]) => sum + (text.length ?? 0), 0);
+      all.push(...own);
+    }
+    return all;
+  }, [fields]);
+  return html`<${Diff} lines=${lines} />`;
 }

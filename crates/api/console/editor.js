@@ -3,6 +3,7 @@
 import { call } from "./api.js";
 import { fromBase64, fromHex, fromText, toBase64, toHex, toText } from "./bytes.js";
 import { id, number } from "./format.js";
+import { confirmBypass, hasObject } from "./kubernetes.js";
 import { Form, keyLink, say } from "./parts.js";
 import { Comparison, formatJson, formats } from "./value.js";
 import { html, useRef, useState } from "./vendor/preact.js";
@@ -55,7 +56,10 @@ function bytesOf(text, isHex) {
   return bytes;
 }
 
-/** `base`: the row that the user began to edit. `current`: the row now. */
+/**
+ * `base`: the row that the user began to edit; with `isObject` if the user has chosen to bypass
+ * Kubernetes. `current`: the row now.
+ */
 export function Editor({ name, base, current, onSaved, onCancel }) {
   const isHex = toText(base.value) === null;
   const isJson = formats(base.value)[0] === "JSON";
@@ -66,6 +70,7 @@ export function Editor({ name, base, current, onSaved, onCancel }) {
   const hasChanged = (current?.mod_revision ?? "0") !== revision;
   const submit = async (values) => {
     const value = bytesOf(values.value, isHex);
+    if (!base.isObject && (await hasObject(value, conflict?.value)) && !(await confirmBypass("edit"))) return false;
     const found = await swap(name, value, revision, await leaseOf(values, base.lease));
     setConflict(found);
     if (found) return false;
@@ -88,7 +93,7 @@ export function Editor({ name, base, current, onSaved, onCancel }) {
       ${conflict && html`
         <div class="notice" role="alert">
           <p>Nothing was saved: ${cause}. The difference:</p>
-          <${Comparison} older=${base.value} newer=${conflict.value} />
+          <${Comparison} older=${base.value} newer=${conflict.value} revision=${conflict.mod_revision} />
         </div>`}
       ${!conflict && hasChanged && html`<p class="notice" role="status">This key was changed while you were editing it.</p>`}
       <label class="field wide">${isHex ? "Value, as hexadecimal bytes" : "Value"}
@@ -104,12 +109,16 @@ export function Editor({ name, base, current, onSaved, onCancel }) {
 
 export function NewKey({ prefix, onSaved }) {
   const submit = async (values) => {
-    const name = fromText(values.key);
-    const found = await swap(name, fromText(values.value), "0", await leaseOf(values));
+    const [name, value] = [values.key, values.value].map(fromText);
+    // The API server cannot read YAML, such as that of a decoded object.
+    const isManifest = name.startsWith("/registry/") && /^apiVersion: /m.test(value);
+    if ((isManifest || (await hasObject(value))) && !(await confirmBypass("create"))) return false;
+    const found = await swap(name, value, "0", await leaseOf(values));
     if (found) throw new Error(`This key exists since revision ${number(found.create_revision)}: open it to edit it.`);
     say("Created.");
     onSaved();
     location.hash = keyLink(name);
+    return true;
   };
   const cancel = () => {
     location.hash = "#/keys/";

@@ -4,6 +4,7 @@ import { call } from "./api.js";
 import { fromBase64, toBase64 } from "./bytes.js";
 import { swap } from "./editor.js";
 import { number, size } from "./format.js";
+import { confirmBypass, hasObject } from "./kubernetes.js";
 import { attempt, Failure, mayWrite, say, Time } from "./parts.js";
 import { useLive } from "./state.js";
 import { Comparison, Value } from "./value.js";
@@ -23,19 +24,22 @@ function summary(version, older) {
 }
 
 /** Creates a deleted key again, with its lease, unless it would never expire. */
-async function undelete(name, version, newest) {
+async function undelete(name, version, newest, isObject) {
   const { is_done: isDone, keys = [] } = await call("/v3/inspect/undo", {
     key: toBase64(name),
     to_revision: version.revision,
     shown_revision: newest.revision,
+    bypass_kubernetes: isObject,
   });
   const reason = keys[0]?.left_out ?? "the key was changed meanwhile";
   if (!isDone) throw new Error(`nothing was written: ${reason}.`);
 }
 
 async function restore(name, version, newest, current, onChanged) {
+  const isObject = await hasObject(version.value, current?.value);
+  if (isObject && !(await confirmBypass("restore"))) return;
   if (!current) {
-    await undelete(name, version, newest);
+    await undelete(name, version, newest, isObject);
   } else if (await swap(name, version.value, current.mod_revision, current.lease)) {
     throw new Error("the key was changed meanwhile. Look at its new value first.");
   }
@@ -90,6 +94,6 @@ export function History({ name, current, onChanged }) {
 function Version({ version, before, isWhole }) {
   if (version.is_deletion) return html`<p class="empty">The key was deleted at this revision.</p>`;
   const older = before && !before.is_deletion ? before.value : "";
-  if (isWhole || !(older || version.value)) return html`<${Value} bytes=${version.value} />`;
-  return html`<${Comparison} older=${older} newer=${version.value} />`;
+  if (isWhole || !(older || version.value)) return html`<${Value} bytes=${version.value} revision=${version.revision} />`;
+  return html`<${Comparison} older=${older} newer=${version.value} revision=${version.revision} />`;
 }

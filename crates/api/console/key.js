@@ -5,6 +5,7 @@ import { fromBase64, toBase64 } from "./bytes.js";
 import { Editor } from "./editor.js";
 import { duration, id, number, size } from "./format.js";
 import { History } from "./history.js";
+import { confirmBypass, hasObject } from "./kubernetes.js";
 import { attempt, confirm, Failure, keyLink, mayWrite, say } from "./parts.js";
 import { useLive } from "./state.js";
 import { Bytes, plain } from "./text.js";
@@ -38,7 +39,8 @@ const Facts = ({ row, lease }) => html`
 
 async function remove(name, row, onChanged) {
   const question = "Its history is kept until it is compacted, so you can restore it from there.";
-  if (!(await confirm(`Delete ${plain(name)}?`, question, "Delete"))) return;
+  const isConfirmed = (await hasObject(row.value)) ? confirmBypass("delete") : confirm(`Delete ${plain(name)}?`, question, "Delete");
+  if (!(await isConfirmed)) return;
   const { succeeded } = await call("/v3/kv/txn", {
     compare: [{ key: toBase64(name), target: "MOD", result: "EQUAL", mod_revision: row.mod_revision }],
     success: [{ request_delete_range: { key: toBase64(name) } }],
@@ -59,6 +61,10 @@ export function Key({ name, view, onChanged }) {
   if (!data) return html`<${Title} name=${name} /><${Failure} error=${error} />`;
   const { row, lease } = data;
   const isHistory = view === "history" || !row;
+  const edit = async () => {
+    const isObject = await hasObject(row.value);
+    if (!isObject || (await confirmBypass("edit"))) setEdited({ ...row, isObject });
+  };
   const tab = (title, target, isOpen) =>
     html`<a href=${keyLink(name) + target} aria-current=${isOpen ? "page" : undefined}>${title}</a>`;
   return html`
@@ -70,11 +76,11 @@ export function Key({ name, view, onChanged }) {
       <nav class="tabs" aria-label="Key">${row && tab("Value", "", !isHistory)}${tab("History", "?history", isHistory)}</nav>
       ${isHistory && html`<${History} name=${name} current=${row} onChanged=${changed} />`}
       ${!isHistory && html`
-        <${Value} bytes=${row.value}>
+        <${Value} bytes=${row.value} revision=${row.mod_revision}>
           ${mayWrite && html`
             <div class="actions">
               <button onClick=${() => attempt(() => remove(name, row, changed))}>Delete</button>
-              ${isEditable(row.value) && html`<button class="primary" onClick=${() => setEdited(row)}>Edit</button>`}
+              ${isEditable(row.value) && html`<button class="primary" onClick=${() => attempt(edit)}>Edit</button>`}
             </div>`}
         <//>`}`}`;
 }

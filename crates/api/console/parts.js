@@ -41,7 +41,7 @@ export function Messages() {
     <div class="message" role="status">${shown && html`<p>${shown.text}</p>`}</div>
     ${asked && html`
       <${Dialog} title=${asked.title} onClose=${() => close(false)}>
-        <p>${asked.text}</p>
+        ${typeof asked.text === "string" ? html`<p>${asked.text}</p>` : asked.text}
         <footer>
           <button onClick=${() => close(false)}>Cancel</button>
           <button class="danger" onClick=${() => close(true)}>${asked.action}</button>

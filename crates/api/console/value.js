@@ -1,12 +1,13 @@
-// Shows values as JSON, YAML, text or hexadecimal bytes.
+// Shows values as JSON, YAML, text or hexadecimal bytes, and the objects of Kubernetes as YAML.
 //
 // JSON is formatted token by token, not by `JSON.parse` and back: large numbers, the order of
 // fields and repeated names stay as they are.
 
 import { toArray, toText } from "./bytes.js";
-import { Difference } from "./diff.js";
+import { Difference, FieldDifferences } from "./diff.js";
 import { size } from "./format.js";
-import { save } from "./parts.js";
+import { useDecoded, ViewOptions } from "./kubernetes.js";
+import { Failure, save } from "./parts.js";
 import { Lines } from "./text.js";
 import { html, useMemo, useState } from "./vendor/preact.js";
 
@@ -155,8 +156,7 @@ function comparable(bytes, isFormatted) {
   return isFormatted ? formatJson(text) : text;
 }
 
-/** The differences between two values. */
-export function Comparison({ older, newer }) {
+function TextComparison({ older, newer }) {
   const texts = useMemo(() => {
     // Formatted JSON differs in every line from JSON that is too large to format it.
     const isFormatted = [older, newer].every((bytes) => !bytes || formats(bytes)[0] === "JSON");
@@ -196,11 +196,51 @@ function Rest({ bytes, format }) {
     </p>`;
 }
 
-export function Value({ bytes, children }) {
-  const [chosen, setChosen] = useState(null);
-  const available = useMemo(() => formats(bytes), [bytes]);
-  const format = available.includes(chosen) ? chosen : available[0];
+/** Colours YAML. Only the beginning of a long text is shown. */
+export function Yaml({ text }) {
+  const parts = useMemo(() => colouredYaml(text.slice(0, MAX_LENGTH)), [text]);
+  return html`<pre class="value" tabindex="0"><${Parts} parts=${parts} /></pre>`;
+}
+
+function Stored({ bytes, format }) {
   const shown = useMemo(() => content(bytes, format), [bytes, format]);
+  return html`
+    <${Rest} bytes=${bytes} format=${format} />
+    ${bytes ? html`<pre class=${format === "Hex" ? "value bytes" : "value"} tabindex="0">${shown}</pre>`
+      : html`<p class="empty">The value is empty.</p>`}`;
+}
+
+const CUT = html`<p class="notice">This is only the beginning. <code>quoratectl get --decode</code> prints the whole object.</p>`;
+
+const Undecodable = ({ decoded }) => html`
+  <p class="notice">This is a Kubernetes object of ${size(decoded.value.length)}, <${Lines} text=${decoded.error} />.</p>`;
+
+/** Why the member has not decoded a value. */
+const DecodeFailure = ({ error, reload }) => error && html`<${Failure} error=${error} /><p><button onClick=${reload}>Try again</button></p>`;
+
+/** An object of Kubernetes: as YAML, or as it is stored. */
+function KubernetesValue({ format, ...state }) {
+  const { decoded, view } = state;
+  const stored = html`<${Stored} bytes=${decoded.value} format=${format} />`;
+  if (decoded.error) return format === "YAML" ? html`<${Undecodable} decoded=${decoded} />` : stored;
+  if (format !== "YAML" && !decoded.is_secret) return stored;
+  const options = html`<${ViewOptions} ...${state} />`;
+  if (format !== "YAML") {
+    return html`${options}${view.show_secrets ? stored : html`<p class="empty">The stored bytes are hidden, because they contain the Secret's data.</p>`}`;
+  }
+  return html`${options}${(decoded.is_cut || decoded.yaml.length > MAX_LENGTH) && CUT}<${Yaml} text=${decoded.yaml} />`;
+}
+
+/** `revision`: the one that wrote the value. */
+export function Value({ bytes, revision, children }) {
+  const [chosen, setChosen] = useState(null);
+  const state = useDecoded(bytes, "", revision);
+  const { value, is_object: isObject } = state.decoded ?? {};
+  const available = useMemo(() => {
+    if (value === undefined) return [];
+    return isObject ? [...new Set(["YAML", ...formats(value)])] : formats(value);
+  }, [value, isObject]);
+  const format = available.includes(chosen) ? chosen : available[0];
   return html`
     <div class="toolbar">
       <div class="choice" role="group" aria-label="Format">
@@ -209,7 +249,27 @@ export function Value({ bytes, children }) {
       </div>
       ${children}
     </div>
-    <${Rest} bytes=${bytes} format=${format} />
-    ${bytes ? html`<pre class=${format === "Hex" ? "value bytes" : "value"} tabindex="0">${shown}</pre>`
-      : html`<p class="empty">The value is empty.</p>`}`;
+    ${!state.decoded && html`<${DecodeFailure} ...${state} />`}
+    ${state.decoded && (isObject ? html`<${KubernetesValue} format=${format} ...${state} />` : html`<${Stored} bytes=${value} format=${format} />`)}`;
+}
+
+/** The differences between two values. `revision`: the one that wrote the newer value. */
+export function Comparison({ older, newer, revision }) {
+  const state = useDecoded(newer, older, revision);
+  if (!state.decoded) return html`<${DecodeFailure} ...${state} />`;
+  const { value, previous, yaml, differences, ...decoded } = state.decoded;
+  if (!decoded.is_object && !decoded.previous_is_object) return html`<${TextComparison} older=${previous} newer=${value} />`;
+  // The texts are not compared, because that would show the data of a Secret.
+  if (!decoded.is_compared && (previous || decoded.error)) {
+    return html`
+      ${previous && html`<p class="empty">These versions cannot be compared by field. This is the newer one:</p>`}
+      <${Value} bytes=${value} revision=${revision} />`;
+  }
+  const same = value === previous ? "Both versions are the same." : "Only managedFields or the encoding differ.";
+  return html`
+    <${ViewOptions} ...${state} />
+    ${decoded.is_cut && CUT}
+    ${!decoded.is_compared && html`<${Difference} older="" newer=${yaml.trimEnd()} />`}
+    ${differences && html`<${FieldDifferences} fields=${differences} />`}
+    ${decoded.is_compared && !differences && !decoded.is_cut && html`<p class="empty">${same}</p>`}`;
 }

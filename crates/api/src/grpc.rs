@@ -81,6 +81,7 @@ pub struct Api {
     recent_events: Arc<event::EventCache>,
     /// Permits for concurrent snapshots.
     snapshots: Arc<Semaphore>,
+    pub(crate) decoder: crate::decoder::Decoder,
     /// The last revision of the batch that the Mirror service proposed last.
     pub(crate) mirror_proposed: tokio::sync::watch::Sender<Revision>,
 }

@@ -9,6 +9,7 @@ mod admin;
 mod audit;
 mod config;
 mod console;
+mod decoder;
 #[cfg(fuzzing)]
 pub mod fuzz;
 mod gateway;

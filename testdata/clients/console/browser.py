@@ -31,8 +31,8 @@ FLAGS = ["--disable-gpu", "--disable-quic", "--no-first-run", "--disable-backgro
 
 
 def call(path, token=None, url=URLS[0], **request):
-    """Makes a call without the console. Keys and values are texts."""
-    encode = lambda value: base64.b64encode(value.encode()).decode()
+    """Makes a call without the console. Keys and values are texts or bytes."""
+    encode = lambda value: base64.b64encode(value if isinstance(value, bytes) else value.encode()).decode()
     for name in ("key", "value", "range_end"):
         if name in request:
             request[name] = encode(request[name])
@@ -211,6 +211,155 @@ def test_a_key_whose_lease_has_ended_is_not_restored(page):
     page.get_by_role("button", name="Restore this version").click()
     expect(page.get_by_text("nothing was written: its lease")).to_be_visible()
     assert read("/old/leased") is None
+
+
+def field(number, content):
+    """Encodes a field of protobuf, of less than 128 bytes."""
+    content = content if isinstance(content, bytes) else content.encode()
+    tag = number << 3 | 2
+    return bytes([tag] if tag < 128 else [tag & 127 | 128, tag >> 7]) + bytes([len(content)]) + content
+
+
+def protobuf(api_version, kind, name, content):
+    """An object in the namespace shop, which helm manages."""
+    metadata = field(1, name) + field(3, "shop") + field(17, field(1, "helm"))
+    return b"k8s\0" + field(1, field(1, api_version) + field(2, kind)) + field(2, field(1, metadata) + content)
+
+
+def deployment(name, replicas, image):
+    template = field(2, field(2, field(1, "web") + field(2, image)))
+    return protobuf("apps/v1", "Deployment", name, field(2, bytes([8, replicas]) + field(3, template)))
+
+
+def json_object(kind, name, namespace="shop", **fields):
+    metadata = {"name": name, "namespace": namespace}
+    return json.dumps({"apiVersion": "v1", "kind": kind, "metadata": metadata, **fields}, separators=(",", ":"))
+
+
+def test_an_object_of_kubernetes_is_shown_as_yaml_and_compared_by_field(page):
+    key = "/registry/deployments/shop/web"
+    put(key, deployment("web", 3, "web:1"))
+    revision = put(key, deployment("web", 0, "web:2"))["header"]["revision"]
+    go(page, "Keys")
+    open_key(page, key)
+    value = page.locator("pre.value")
+    expect(value).to_contain_text(f'resourceVersion: "{revision}"\nspec:\n  replicas: 0')
+    expect(value).not_to_contain_text("managedFields")
+    page.get_by_label("Show managedFields").check()
+    expect(value).to_contain_text("- manager: helm")
+    page.get_by_role("button", name="Hex").click()
+    expect(value).to_contain_text("6b 38 73 00")
+    page.get_by_role("link", name="History").click()
+    expect(page.locator(".diff .name")).to_have_text(["spec.replicas", "spec.template.spec.containers[web].image"])
+    expect(page.locator(".removed")).to_have_text(["-3", "-web:1"])
+    expect(page.locator(".added")).to_have_text(["+0", "+web:2"])
+
+    key = "/registry/configmaps/shop/files"
+    for size in (1, 2):
+        put(key, json_object("ConfigMap", "files", data={"a.ini": f"name = a\nsize = {size}\n"}))
+    open_key(page, key)
+    page.get_by_role("link", name="History").click()
+    expect(page.locator(".added")).to_have_text("+size = 2")
+    put(key, json_object("ConfigMap", "files", data={str(number): "x" for number in range(20_000)}))
+    expect(page.locator(".gap")).to_contain_text("too long to show")
+    assert page.locator(".diff > span").count() < 3_000
+
+
+def test_the_data_of_a_secret_is_hidden_until_it_is_asked_for(page):
+    # "cHJpdmF0" begins the base64 of each password.
+    as_json = lambda password: json_object("Secret", "db", data={"a": base64.b64encode(password).decode()})
+    as_protobuf = lambda password: protobuf("v1", "Secret", "db", field(2, field(1, "a") + field(2, password)))
+    as_cbor = lambda password: (b"\xd9\xd9\xf7\xa3\x4aapiVersion\x42v1\x44kind\x46Secret\x44data\xa1\x41a\xd6"
+                                + bytes([0x40 + len(password)]) + password)
+    go(page, "Keys")
+    # Notes if the data is ever on the page, even for a moment.
+    page.evaluate("""() => new MutationObserver(() => {
+        window.wasShown ||= /cHJpdmF0|privat|70 72 69 76/.test(document.body.textContent);
+    }).observe(document.body, { childList: true, characterData: true, subtree: true })""")
+    value, versions = page.locator("pre.value"), page.get_by_role("list", name="Versions").get_by_role("button")
+    for number, encode in enumerate((as_json, as_protobuf, as_cbor)):
+        key = f"/registry/secrets/shop/db{number}"
+        for content in (encode(b"private1"), "text", encode(b"private2"), encode(b"private3")):
+            put(key, content)
+        open_key(page, key)
+        expect(page.locator("h2.key")).to_have_text(key)
+        expect(value).to_contain_text("a: (hidden)")
+        page.get_by_role("button", name="Hex").click()
+        expect(page.get_by_text("The stored bytes are hidden")).to_be_visible()
+        page.get_by_role("link", name="History").click()
+        for at, text in enumerate(("(hidden, changed)", "a: (hidden)", "text", "+  a: (hidden)")):
+            versions.nth(at).click()
+            expect(value).to_contain_text(text)
+        assert not page.evaluate("window.wasShown")
+        page.get_by_label("Show the Secret's data").check()
+        expect(value).to_contain_text("a: cHJpdmF0ZTE=")
+        page.get_by_label("Show the Secret's data").uncheck()
+        expect(value).to_contain_text("a: (hidden)")
+        assert page.evaluate("[window.wasShown, window.wasShown = false][0]")
+
+
+def test_an_encrypted_or_damaged_object_has_a_message_and_its_bytes(page):
+    go(page, "Keys")
+    for name, content, text in (
+        ("encrypted", b"k8s:enc:aescbc:v1:key1:\xff", 'encrypted by provider "aescbc" with key "key1"'),
+        ("damaged", deployment("web", 1, "web:1")[:-3], "damaged protobuf"),
+        ("deep", '{"apiVersion":"v1","a":' + "[" * 5000, "nested more than 127 levels deep"),
+    ):
+        put(f"/registry/secrets/broken/{name}", content)
+        open_key(page, f"/registry/secrets/broken/{name}")
+        expect(page.locator(".notice")).to_contain_text(text)
+        page.get_by_role("button", name="Hex").click()
+        expect(page.locator("pre.value")).to_contain_text("000010")
+
+
+def test_an_object_of_kubernetes_is_only_written_with_the_override(page):
+    key = "/registry/configmaps/shop/guarded"
+    first, second, third = (json_object("ConfigMap", "guarded", data={"a": text}) for text in "xyz")
+    versions = page.get_by_role("list", name="Versions").get_by_role("button")
+
+    def override(button, action, key=key):
+        """The write is refused at first."""
+        before = read(key)
+        page.get_by_role("button", name=button).click()
+        expect(page.get_by_role("dialog", name="This key belongs to Kubernetes")).to_contain_text("quoratectl recover")
+        agree(page, "Cancel")
+        assert read(key) == before
+        page.get_by_role("button", name=button).click()
+        agree(page, f"Bypass Kubernetes and {action}")
+
+    put(key, first)
+    put(key, second)
+    go(page, "Keys")
+    open_key(page, key)
+    override("Edit", "edit")
+    expect(page.get_by_label("Value")).to_have_value(second)
+    page.get_by_label("Value").fill(third)
+    page.get_by_role("button", name="Save").click()
+    expect(page.locator("pre.value")).to_contain_text("a: z")
+    page.get_by_role("link", name="History").click()
+    expect(versions).to_have_count(3)
+    versions.last.click()
+    override("Restore this version", "restore")
+    expect(versions).to_have_count(4)
+    assert read(key) == first
+    page.get_by_role("link", name="Value").click()
+    override("Delete", "delete")
+    expect(versions).to_have_count(5)
+    versions.nth(2).click()
+    override("Restore this version", "restore")
+    expect(page.get_by_text("This key does not exist now.")).to_have_count(0)
+    assert read(key) == third
+
+    for new, content in (("/copy/of/object", first), (key + "2", "apiVersion: v1\nkind: ConfigMap\n")):
+        page.get_by_role("link", name="New key").click()
+        page.get_by_label("Key", exact=True).fill(new)
+        page.get_by_label("Value").fill(content)
+        override("Create", "create", new)
+        expect(page.locator("h2.key")).to_have_text(new)
+    page.get_by_role("button", name="Edit").click()
+    page.get_by_label("Value").fill(first)
+    override("Save", "edit", key + "2")
+    expect(page.locator("pre.value")).to_contain_text("a: x")
 
 
 def test_a_value_of_any_shape_is_shown_quickly(page):

@@ -3,6 +3,7 @@
 //! Everything is read when it is requested, except for the samples and events of `Activity`.
 //! Requires the user root, except for `Names`, `Usage`, `Writes` and `History`, which
 //! require read permission for their keys, and `Undo`, which requires write permission, too.
+//! Every user may call `Decode`.
 //!
 //! Keys may be as long as a request, so work and responses are limited in bytes as well as in
 //! items.
@@ -44,6 +45,11 @@ impl Api {
             InspectMethod::Usage => self.usage(requester, decode(message)?).await?,
             InspectMethod::Writes => self.writes(requester, decode(message)?).await?,
             InspectMethod::History => self.history(requester, decode(message)?).await?,
+            InspectMethod::Decode => {
+                let mut response = self.decoder.decode(decode(message)?).await?;
+                response.header = self.latest_header();
+                framed(&response)
+            }
             InspectMethod::Undo => self.undo(requester, decode(message)?).await?,
             InspectMethod::Members => framed(&self.inspect_members().await),
             InspectMethod::Resize => framed(&self.resize(requester, decode(message)?).await?),

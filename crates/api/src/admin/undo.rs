@@ -8,6 +8,7 @@
 //!     requires that each key still has the version that was shown.
 //! UNDO-2: a key that had a lease or a TTL is not restored without one, because it would never
 //! expire.
+//! UNDO-3: an object of Kubernetes is written or deleted only with `bypass_kubernetes`.
 
 mod scope;
 
@@ -71,6 +72,9 @@ impl Api {
             ..summary(&differences)
         };
         if request.shown_revision > 0 && response.restored + response.deleted > 0 {
+            if !request.bypass_kubernetes {
+                refuse_kubernetes(&differences)?;
+            }
             if !request.overwrite {
                 refuse_changed_again(&differences)?;
             }
@@ -96,8 +100,7 @@ impl Api {
         let mut pace = Pace::default();
         for key in keys {
             pace.wait(key).await;
-            let compare = |store: &Store, values: &dyn Values| scope.compare(store, key, values);
-            let Some(difference) = scope.read(compare).await? else {
+            let Some(difference) = scope.difference(key, &mut pace).await? else {
                 continue;
             };
             bytes += difference.bytes();
@@ -186,6 +189,7 @@ fn summary(differences: &[Difference]) -> UndoResponse {
         deleted: count(|one| matches!(one.op, Ok(Op::DeleteRange(_)))),
         left_out: count(|one| one.op.is_err()),
         changed_again: count(|one| one.op.is_ok() && one.changed_again.is_some()),
+        kubernetes_objects: count(|one| one.is_kubernetes),
         ..UndoResponse::default()
     }
 }
@@ -211,6 +215,18 @@ async fn preview(
         }
     }
     Ok(preview)
+}
+
+fn refuse_kubernetes(differences: &[Difference]) -> Result<(), Status> {
+    match differences.iter().find(|one| one.is_kubernetes) {
+        None => Ok(()),
+        Some(one) => Err(Status::failed_precondition(format!(
+            "\"{}\" is an object of Kubernetes, so nothing was written: pass the output of \
+             `quoratectl recover` to kubectl, or set `bypass_kubernetes` to write it without the \
+             checks of the API server",
+            one.key.escape_ascii()
+        ))),
+    }
 }
 
 fn refuse_changed_again(differences: &[Difference]) -> Result<(), Status> {

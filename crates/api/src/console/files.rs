@@ -38,6 +38,7 @@ const FILES: &[(&str, &[u8])] = files! {
     "icon.svg"
     "key.js"
     "keys.js"
+    "kubernetes.js"
     "leases.js"
     "locks.js"
     "mark.js"

@@ -253,6 +253,11 @@ const fn inspect(method: InspectMethod) -> Policy {
         InspectMethod::Clients => read(Root, &["inspect/clients"]).requires(Nothing),
         InspectMethod::CloseClient => privileged(&["inspect/client/close"]).requires(Nothing),
         InspectMethod::Watches => read(Root, &["inspect/watches"]).requires(Nothing),
+        // A request has two values of up to 4 MiB.
+        InspectMethod::Decode => Policy {
+            max_bytes: Some(9 << 20),
+            ..read(User, &["inspect/decode"])
+        },
         // The request says whether it accepts an incomplete copy.
         InspectMethod::Names => read(Keys, &["inspect/names"]),
         InspectMethod::Usage => read(Keys, &["inspect/usage"]).requires(AllKeys),

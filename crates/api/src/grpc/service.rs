@@ -53,6 +53,7 @@ impl Api {
             range_limits: Default::default(),
             recent_events: Arc::default(),
             snapshots: Arc::new(Semaphore::new(snapshot::MAX_SNAPSHOTS)),
+            decoder: Default::default(),
             mirror_proposed: Default::default(),
         }
     }

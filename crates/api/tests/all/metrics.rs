@@ -4,6 +4,7 @@
 mod activity;
 mod client;
 mod cluster;
+mod decode;
 mod inspect;
 mod peers;
 // It lists metrics of the process that only Linux has.

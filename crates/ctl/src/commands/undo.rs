@@ -8,6 +8,15 @@ use crate::arguments::Keys;
 use crate::context::Context;
 use crate::print::{Format, Text, key};
 
+/// What can happen when objects are written into the database of a running Kubernetes.
+const RISKS: &str = "\
+Writing them here bypasses the API server:
+  - An object that was terminating is deleted again, and a namespace takes its contents with it.
+  - A Service can get an address or a node port that another one has by now.
+  - The garbage collector deletes an object whose owner is missing.
+  - An encrypted value whose key was retired makes every list of its kind fail.
+  - A deletion skips finalizers, so volumes and load balancers stay behind.";
+
 /// Put back what a mistaken delete or script has changed, in one transaction.
 ///
 /// Prints the difference first, and asks before it writes. If another client changes one of the
@@ -17,6 +26,8 @@ use crate::print::{Format, Text, key};
 /// `undo --revision 7` undoes revision 7, or only a part with KEY, --prefix or --from-key.
 /// `undo --prefix app/ --to 6` returns all keys below app/ to their state at revision 6. `history`
 /// prints the revisions of a key.
+///
+/// For objects of Kubernetes, use `recover` instead.
 #[derive(clap::Args)]
 #[command(group = clap::ArgGroup::new("state").required(true))]
 pub(crate) struct Undo {
@@ -32,6 +43,10 @@ pub(crate) struct Undo {
     /// With --revision: undo later changes of the same keys, too.
     #[arg(long, conflicts_with = "to")]
     overwrite: bool,
+    /// Write and delete objects of Kubernetes, too, without the checks of its API server. It may
+    /// delete them again, or give their addresses to others: prefer `recover`.
+    #[arg(long)]
+    bypass_kubernetes: bool,
     /// The number of keys whose changes are printed.
     #[arg(long, default_value_t = 40)]
     limit: i64,
@@ -58,13 +73,7 @@ impl Undo {
         if self.dry_run || is_text && found.restored + found.deleted == 0 {
             return Ok(());
         }
-        if found.changed_again > 0 && !self.overwrite {
-            return Err(Failure::error(format!(
-                "{} changed again after revision {}: use --overwrite to undo these changes, too",
-                count(found.changed_again, "key was", "keys were"),
-                request.revision
-            )));
-        }
+        self.check_overrides(&found)?;
         if !self.yes {
             confirm()?;
         }
@@ -91,6 +100,26 @@ impl Undo {
         })
     }
 
+    /// Fails if the difference needs a flag that is missing.
+    fn check_overrides(&self, found: &UndoResponse) -> Result<(), Failure> {
+        if found.kubernetes_objects > 0 && !self.bypass_kubernetes {
+            return Err(Failure::error(format!(
+                "nothing was written, because {} to Kubernetes: pass the output of \
+                 `quoratectl recover` to `kubectl apply`, or accept the risks with \
+                 --bypass-kubernetes",
+                count(found.kubernetes_objects, "key belongs", "keys belong"),
+            )));
+        }
+        if found.changed_again > 0 && !self.overwrite {
+            return Err(Failure::error(format!(
+                "{} changed again after revision {}: use --overwrite to undo these changes, too",
+                count(found.changed_again, "key was", "keys were"),
+                self.revision.unwrap_or(0)
+            )));
+        }
+        Ok(())
+    }
+
     fn request(&self) -> Result<UndoRequest, Failure> {
         // An undone revision says which keys it has changed.
         let is_unlimited = self.to.is_none() && self.keys.keys.is_empty();
@@ -104,6 +133,7 @@ impl Undo {
             key,
             range_end,
             overwrite: self.overwrite,
+            bypass_kubernetes: self.bypass_kubernetes,
             limit: self.limit,
             ..UndoRequest::default()
         })
@@ -120,6 +150,13 @@ impl Undo {
             out.line(format_args!("and {}", count(more, "more key", "more keys")));
         }
         out.line(summary(found, ["to restore", "to delete"]));
+        if found.kubernetes_objects > 0 {
+            let keys = count(found.kubernetes_objects, "key belongs", "keys belong");
+            out.line(format_args!(
+                "{keys} to Kubernetes, whose objects `quoratectl recover` brings back safely.\n\
+                 {RISKS}"
+            ));
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_kubernetes::is_object;
 use quorate_node::{Pace, Pinned, Reader};
 use quorate_proto::inspect::UndoRequest;
 use quorate_store::command::{Blob, DeleteRange, Op, Put};
@@ -24,6 +25,8 @@ pub(super) struct Difference {
     pub(super) now: Option<Revision>,
     /// The last revision that changed it after the one to undo, if any.
     pub(super) changed_again: Option<Revision>,
+    /// Whether it replaces, writes or deletes an object of Kubernetes.
+    pub(super) is_kubernetes: bool,
     /// What restores it, or why it is left out.
     pub(super) op: Result<Op, String>,
 }
@@ -147,7 +150,33 @@ impl Scope {
     }
 
     /// Compares a key with its earlier state.
-    pub(super) fn compare(
+    pub(super) async fn difference(
+        &self,
+        key: &Key,
+        pace: &mut Pace,
+    ) -> Result<Option<Difference>, Status> {
+        let read = self.read(|store, values| {
+            let Some(difference) = self.compare(store, key, values)? else {
+                return Ok(None);
+            };
+            let now = store.version_at(key, self.now);
+            let now = now.map(|now| now.read(key, values)).transpose()?;
+            Ok(Some((difference, now.unwrap_or_default().into_owned())))
+        });
+        let Some((mut difference, value)) = read.await? else {
+            return Ok(None);
+        };
+        // JSON is parsed for this, so it is done without the lock.
+        pace.wait(&value).await;
+        difference.is_kubernetes = match &difference.op {
+            Ok(Op::Put(put)) => is_object(&put.value.bytes) || is_object(&value),
+            Ok(_) => is_object(&value),
+            Err(_) => false,
+        };
+        Ok(Some(difference))
+    }
+
+    fn compare(
         &self,
         store: &Store,
         key: &Key,
@@ -176,6 +205,7 @@ impl Scope {
             now: now.map(|now| now.revision),
             changed_again: newest
                 .filter(|newest| self.undone.is_some_and(|undone| *newest > undone)),
+            is_kubernetes: false,
             op,
         }))
     }

@@ -482,3 +482,39 @@ fn a_revision_that_cannot_be_read_is_refused() {
         session.member.stop().await;
     });
 }
+
+/// UNDO-3.
+#[test]
+fn objects_of_kubernetes_are_only_written_or_deleted_with_the_override() {
+    block_on(async {
+        let session = Session::start().await;
+        let json = r#"{"apiVersion":"v1","kind":"ConfigMap"}"#;
+        for object in [json, "k8s\0", "k8s:enc:aescbc:v1:key:"] {
+            // The undo would delete, overwrite, write back and create the object.
+            for (earlier, later) in [("", object), ("a", object), (object, "a"), (object, "")] {
+                let mut mistake = 0;
+                for (value, other) in [(earlier, "1"), (later, "2")] {
+                    let write = match value {
+                        "" => delete("k/"),
+                        _ => Op::RequestPut(put("k/object", value)),
+                    };
+                    let other = Op::RequestPut(put("other", other));
+                    mistake = session.txn(vec![write, other]).await;
+                }
+                let (keys, mut request) = (session.keys().await, of(mistake));
+                let preview = session.undo(&request).await.expect("a preview");
+                assert_eq!((preview.kubernetes_objects, preview.keys.len()), (1, 2));
+                let refused = session.preview_and_undo(&request).await.unwrap_err();
+                assert_eq!(refused.code(), Code::FailedPrecondition);
+                assert!(refused.message().contains("quoratectl recover"));
+                assert_eq!(session.keys().await, keys);
+
+                request.bypass_kubernetes = true;
+                session.preview_and_undo(&request).await.expect("undone");
+                let restored = session.keys().await.remove("k/object");
+                assert_eq!(restored.unwrap_or_default().0, earlier);
+            }
+        }
+        session.member.stop().await;
+    });
+}

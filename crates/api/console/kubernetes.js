@@ -1,0 +1,84 @@
+// The objects of Kubernetes: the member decodes them, and they are not written without a warning.
+// See docs/guide/kubernetes-objects.md.
+
+import { call } from "./api.js";
+import { toBase64 } from "./bytes.js";
+import { confirm } from "./parts.js";
+import { useLive } from "./state.js";
+import { html, useRef, useState } from "./vendor/preact.js";
+
+/** The decoder refuses longer values, so the rest need not be sent. */
+const MAX_VALUE_BYTES = 4 << 20;
+
+/** Whether the member must be asked about a value. This saves a call for most other values. */
+const mayBeObject = (bytes) =>
+  /^(k8s\0|k8s:enc:|\xd9\xd9\xf7)/.test(bytes) || (bytes.startsWith("{") && bytes.includes('"apiVersion"'));
+
+async function decode({ value, previous = "", ...rest }, signal) {
+  if (!mayBeObject(value) && !mayBeObject(previous)) return {};
+  const encode = (bytes) => toBase64(bytes.slice(0, MAX_VALUE_BYTES + 1));
+  return call("/v3/inspect/decode", { value: encode(value), previous: encode(previous), ...rest }, signal);
+}
+
+/**
+ * Decodes a value, and compares it with `previous`. `decoded` has the response and both values; it
+ * is null until the member has answered, because the bytes could be a Secret. While newer values
+ * are decoded, it keeps the last ones.
+ */
+export function useDecoded(value, previous, revision) {
+  const [view, setView] = useState({ show_secrets: false, show_managed_fields: false });
+  const load = async (signal) => ({ value, previous, ...(await decode({ value, previous, revision, ...view }, signal)) });
+  const { data, error, reload } = useLive(load, [value, previous, revision, view]);
+  const last = useRef(null);
+  if (data || error) last.current = data;
+  const isPlain = !mayBeObject(value) && !mayBeObject(previous);
+  return { decoded: isPlain ? { value, previous } : last.current, error, reload, view, setView };
+}
+
+/** Unfolds `managedFields`, and shows the data of a Secret. */
+export function ViewOptions({ decoded, view, setView }) {
+  const option = (name, label) => html`
+    <label><input type="checkbox" checked=${view[name]} onChange=${() => setView({ ...view, [name]: !view[name] })} /> ${label}</label>`;
+  return html`
+    <div class="options">
+      ${decoded.is_secret && option("show_secrets", "Show the Secret's data")}
+      ${option("show_managed_fields", "Show managedFields")}
+    </div>`;
+}
+
+/** Whether one of the values is an object of Kubernetes. */
+export async function hasObject(...values) {
+  for (const value of values) if (value && (await decode({ value })).is_object) return true;
+  return false;
+}
+
+const RISKS = {
+  edit: [
+    "You edit the stored bytes, including the data of a Secret. Nothing validates them.",
+    "A value that the API server cannot read makes every list of its kind fail.",
+  ],
+  create: [
+    "Kubernetes finds an object by the name in its value. A copy under another key hides the original, and its pods are deleted.",
+    "A value that the API server cannot read makes every list of its kind fail.",
+  ],
+  delete: [
+    "Finalizers do not run, so volumes and load balancers stay behind.",
+    "The contents of a namespace or of a CustomResourceDefinition stay in the database.",
+  ],
+  restore: [
+    "An object that was terminating is deleted again, and a namespace takes its contents with it.",
+    "A Service can get an address or a node port that another one has by now.",
+    "The garbage collector deletes an object whose owner is missing.",
+    "An encrypted value whose key was retired makes every list of its kind fail.",
+  ],
+};
+
+/** Refuses an `action` of `RISKS`, and states them. Returns whether the user overrides this. */
+export const confirmBypass = (action) => confirm("This key belongs to Kubernetes", html`
+  <p>
+    Change it with <code>kubectl</code>. To get an earlier version back, pass the output of <code>quoratectl recover</code> to <code>kubectl apply</code>.
+  </p>
+  <div class="notice">
+    <p>To ${action} it here bypasses the API server:</p>
+    <ul class="risks">${RISKS[action].map((risk) => html`<li>${risk}</li>`)}</ul>
+  </div>`, `Bypass Kubernetes and ${action}`);

@@ -1,0 +1,132 @@
+//! Shows the values of Kubernetes as YAML and compares them by field, for the console.
+//!
+//! The client sends the values, so a call reads no keys and takes no lock of the store.
+//!
+//! DECODER-1: one call is decoded at a time, on a blocking thread, and a bounded number waits. A
+//!     decoded object can take a hundred times the memory of its value.
+
+use std::sync::Arc;
+
+use quorate_kubernetes::{Change, Error, Object, View, decode};
+use quorate_proto::inspect::{DecodeRequest, DecodeResponse, FieldDifference};
+use tokio::sync::{Mutex, Semaphore};
+use tonic::Status;
+
+/// Maximum number of calls that run or wait.
+const MAX_CALLS: usize = 16;
+/// Maximum size of the YAML in a response, and of its differences, in bytes.
+const MAX_TEXT_BYTES: usize = 1 << 20;
+
+/// The queue of a member's `Decode` calls.
+#[derive(Clone)]
+pub(crate) struct Decoder {
+    calls: Arc<Semaphore>,
+    running: Arc<Mutex<()>>,
+}
+
+impl Default for Decoder {
+    fn default() -> Self {
+        Self {
+            calls: Arc::new(Semaphore::new(MAX_CALLS)),
+            running: Arc::default(),
+        }
+    }
+}
+
+impl Decoder {
+    /// Answers `Decode`, without a header.
+    pub(crate) async fn decode(&self, request: DecodeRequest) -> Result<DecodeResponse, Status> {
+        let Ok(_permit) = self.calls.try_acquire() else {
+            let reason = "this member is decoding too many values: try again in a moment";
+            return Err(Status::resource_exhausted(reason));
+        };
+        // The thread owns the guard, because it continues if the client disconnects.
+        let guard = self.running.clone().lock_owned().await;
+        let decoded = tokio::task::spawn_blocking(move || {
+            let _guard = guard;
+            respond(&request)
+        });
+        let decoded = decoded.await;
+        decoded.map_err(|error| Status::internal(format!("decoding has failed: {error}")))
+    }
+}
+
+fn respond(request: &DecodeRequest) -> DecodeResponse {
+    let view = View {
+        secrets: request.show_secrets,
+        managed_fields: request.show_managed_fields,
+    };
+    let (object, previous) = (decode(&request.value), decode(&request.previous));
+    let mut objects = object.iter().chain(&previous).flatten();
+    let mut response = DecodeResponse {
+        is_object: object.is_some(),
+        previous_is_object: previous.is_some(),
+        is_secret: objects.any(|object| object.kind() == "Secret"),
+        ..DecodeResponse::default()
+    };
+    let describe = |object: Object| -> Result<(), Error> {
+        if let Some(Ok(previous)) = previous {
+            let changes = object.changes_since(&previous, view)?;
+            (response.differences, response.is_cut) = differences(changes);
+            response.is_compared = true;
+        } else {
+            response.yaml = object.yaml(request.revision, view)?;
+            response.is_cut = truncate(&mut response.yaml, MAX_TEXT_BYTES);
+        }
+        Ok(())
+    };
+    if let Some(Err(error)) = object.map(|object| object.and_then(describe)) {
+        response.error = error.to_string();
+    }
+    response
+}
+
+/// Returns the changes that fit into a response, and whether others are left out.
+fn differences(changes: Vec<Change>) -> (Vec<FieldDifference>, bool) {
+    let (count, mut bytes) = (changes.len(), 0);
+    let all = changes.into_iter().map(|change| FieldDifference {
+        path: change.path,
+        before: change.before.unwrap_or_default(),
+        after: change.after.unwrap_or_default(),
+    });
+    let differences = Vec::from_iter(all.take_while(|one| {
+        bytes += prost::Message::encoded_len(one);
+        bytes <= MAX_TEXT_BYTES
+    }));
+    let is_cut = differences.len() < count;
+    (differences, is_cut)
+}
+
+/// Returns whether the text was longer.
+fn truncate(text: &mut String, max_bytes: usize) -> bool {
+    let is_longer = text.len() > max_bytes;
+    text.truncate(text.floor_char_boundary(max_bytes));
+    is_longer
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use futures_util::future::join_all;
+    use tonic::Code;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn decoder_1_calls_far_beyond_the_limit_are_refused_and_the_others_wait() {
+        let decoder = Decoder::default();
+        let running = decoder.running.lock().await;
+        let calls = (0..100 * MAX_CALLS).map(|_| Box::pin(decoder.decode(Default::default())));
+        let mut waiting = Vec::new();
+        for mut call in calls {
+            match call.as_mut().now_or_never() {
+                Some(refused) => assert_eq!(refused.unwrap_err().code(), Code::ResourceExhausted),
+                None => waiting.push(call),
+            }
+        }
+        assert_eq!(waiting.len(), MAX_CALLS);
+        drop(running);
+        assert!(join_all(waiting).await.iter().all(Result::is_ok));
+        assert!(decoder.decode(Default::default()).await.is_ok());
+    }
+}
