@@ -3,45 +3,34 @@
 //! The members are separate processes, so that killing one is a real crash. They end with this
 //! process, and their data is deleted.
 
+mod objects;
+mod samples;
+
 use std::fs::{self, File};
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use quorate::util::{Done, print};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use tokio::sync::mpsc;
 
+use samples::{Call, Samples};
+
 /// Set in the environment of the members.
 const MEMBER: &str = "QUORATE_DEMO_MEMBER";
 /// The file with the join secret.
 const SECRET: &str = "secret";
+/// The directory of the continuous backup.
+const BACKUP: &str = "backup";
 /// The ports for clients, if they are free.
 const PORTS: [u16; 3] = [2379, 22379, 32379];
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// Time between two writes.
-const WRITE_INTERVAL: Duration = Duration::from_millis(50);
-
-const SAMPLES: &[(&str, &str)] = &[
-    (
-        "/config/checkout",
-        r#"{"workers": 16, "log_level": "info"}"#,
-    ),
-    ("/config/search", r#"{"workers": 4, "index": "products-7"}"#),
-    (
-        "/services/checkout/10.0.0.11:8443",
-        r#"{"version": "4.2.1"}"#,
-    ),
-    (
-        "/services/checkout/10.0.0.12:8443",
-        r#"{"version": "4.2.1"}"#,
-    ),
-    ("/services/search/10.0.0.21:9200", r#"{"version": "1.9.0"}"#),
-    ("/feature-flags/new-cart", "true"),
-];
+/// Time between two requests.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Makes this process end with the demo, if it is one of its members.
 pub(crate) fn end_with_parent() {
@@ -58,15 +47,17 @@ pub(crate) async fn run(flags: &[String], stop: impl Future<Output = ()>) -> Don
     let _terminal = SingleKeys::read();
     let mut keys = keys();
     let mut stop = std::pin::pin!(stop);
-    let mut ticks = tokio::time::interval(WRITE_INTERVAL);
-    let (mut written, mut last_status) = (0, String::new());
+    let mut ticks = tokio::time::interval(REQUEST_INTERVAL);
+    let (mut samples, mut last_status) = (Samples::new(unix_seconds()), String::new());
     loop {
         let key = tokio::select! {
             () = &mut stop => return Ok(true),
             Some(key) = keys.recv() => key,
             _ = ticks.tick() => {
                 cluster.check_started()?;
-                written += usize::from(cluster.write(written));
+                if cluster.send(samples.next(unix_seconds())) {
+                    samples.done();
+                }
                 let status = cluster.status();
                 if status != last_status {
                     print(&status)?;
@@ -83,6 +74,13 @@ pub(crate) async fn run(flags: &[String], stop: impl Future<Output = ()>) -> Don
             _ => {}
         }
     }
+}
+
+fn unix_seconds() -> u64 {
+    SystemTime::UNIX_EPOCH
+        .elapsed()
+        .unwrap_or_default()
+        .as_secs()
 }
 
 /// Reads standard input in a thread of its own. Its end is not the end of the demo.
@@ -120,6 +118,8 @@ impl Drop for SingleKeys {
 struct Cluster {
     dir: PathBuf,
     members: Vec<Member>,
+    /// The number of calls so far, which selects the member for the next one.
+    calls: usize,
 }
 
 struct Member {
@@ -136,6 +136,7 @@ impl Cluster {
         let mut cluster = Self {
             dir,
             members: Vec::new(),
+            calls: 0,
         };
         let ports = PORTS.map(|port| Ok((free(port)?, free(port + 1)?)));
         let ports = ports.into_iter().collect::<io::Result<Vec<_>>>()?;
@@ -146,6 +147,7 @@ impl Cluster {
         let all = Vec::from_iter(urls).join(",");
         let secret = u128::from_le_bytes(quorate_node::random());
         fs::write(cluster.dir.join(SECRET), format!("{secret:032x}\n"))?;
+        fs::create_dir(cluster.dir.join(BACKUP))?;
         for (name, ports) in named {
             let member = Member::start(name, ports, &all, &cluster.dir, flags)?;
             cluster.members.push(member);
@@ -180,22 +182,19 @@ impl Cluster {
              Console:  {first}/ui/\n  \
              Clients:  {urls}\n  \
              Try:      curl '{first}/v2/keys/services?recursive=true'\n            \
-             etcdctl --endpoints {urls} get --prefix /config\n\n{keys}\n"
+             etcdctl --endpoints {urls} get --prefix /config\n            \
+             quoratectl --endpoints {first} history /registry/deployments/shop/web\n\n{keys}\n"
         )
     }
 
-    /// Writes sample data, then a few keys again and again. Writes may fail while there is no
-    /// leader. Returns whether to continue with the next one.
-    fn write(&self, written: usize) -> bool {
-        let member = &self.members[written % self.members.len()];
-        let (key, value) = match SAMPLES.get(written) {
-            Some((key, value)) => ((*key).to_owned(), (*value).to_owned()),
-            None => (format!("/sensors/{}", written % 7), format!("{written}")),
-        };
-        let response = member.request("PUT", &format!("/v2/keys{key}"), &format!("value={value}"));
-        // A sample is written again until the cluster has formed.
-        response.is_ok_and(|response| response.starts_with("HTTP/1.1 20"))
-            || written >= SAMPLES.len()
+    /// Sends a call to the next member. Returns false if it must be sent again, because the member
+    /// is down or has no leader.
+    fn send(&mut self, call: &Call) -> bool {
+        self.calls += 1;
+        let member = &self.members[self.calls % self.members.len()];
+        let (path, body) = (format!("/v3/{}", call.path), call.request.to_string());
+        let response = member.request("POST", &path, &body);
+        response.is_ok_and(|it| it.starts_with("HTTP/1.1 2") || it.starts_with("HTTP/1.1 4"))
     }
 
     fn status(&self) -> String {
@@ -279,6 +278,9 @@ impl Member {
         for name in variables.filter(|name| name.as_encoded_bytes().starts_with(b"ETCD_")) {
             command.env_remove(name);
         }
+        if !flags.iter().any(|flag| flag.starts_with("--backup-to=")) {
+            command.arg(format!("--backup-to={}", dir.join(BACKUP).display()));
+        }
         command
             .args(flags)
             .arg(format!("--name={name}"))
@@ -318,14 +320,14 @@ impl Member {
         response.is_ok_and(|response| response.starts_with("HTTP/1.1 200"))
     }
 
-    fn request(&self, method: &str, path: &str, form: &str) -> io::Result<String> {
+    fn request(&self, method: &str, path: &str, body: &str) -> io::Result<String> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port))?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         write!(
             stream,
             "{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\
-             Content-Type: application/x-www-form-urlencoded\r\nContent-Length: {}\r\n\r\n{form}",
-            form.len()
+             Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
         )?;
         let mut response = String::new();
         stream.read_to_string(&mut response)?;

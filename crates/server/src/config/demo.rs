@@ -13,7 +13,7 @@ Usage: quorate demo [flags]
 
 All members get the flags, such as --quota-backend-bytes=1000000. 'quorate --help' lists them.
 The demo sets the names, data directories, URLs and initial cluster itself. Its console may write,
-unless you set --console.
+unless you set --console, and its backup is deleted at the end, unless you set --backup-to.
 ";
 
 /// Whether a flag would give a member another identity, other data, or other addresses.
@@ -57,8 +57,8 @@ pub(super) fn parse(
     let values = settings.values.iter();
     let flags = Vec::from_iter(values.map(|(name, value)| format!("--{name}={value}")));
     let config = rules::config(&mut settings).map_err(UsageError::config)?;
-    if !config.enable_v2 {
-        let reason = "quorate demo needs --enable-v2, to write its sample data";
+    if !config.enable_v2 || !config.enable_grpc_gateway {
+        let reason = "quorate demo needs --enable-v2 and --enable-grpc-gateway for its own client";
         return Err(UsageError::config(reason));
     }
     Ok(Invocation::Demo(Demo { flags }))
@@ -91,6 +91,7 @@ mod tests {
         for (flag, text) in [
             ("--data-dir=x", "does not take --data-dir"),
             ("--enable-v2=false", "needs --enable-v2"),
+            ("--enable-grpc-gateway=false", "and --enable-grpc-gateway"),
             ("--consol=read", "not defined"),
             ("extra", "extra"),
             ("--help", "Usage: quorate demo"),

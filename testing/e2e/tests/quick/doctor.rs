@@ -4,6 +4,9 @@ use quorate_testkit::{
     Member, Port, Process, cluster, program, request, run, wait_for, wait_until,
 };
 
+/// Two demos that start at the same time choose the same ports.
+static DEMO_PORTS: std::sync::Mutex<()> = std::sync::Mutex::new(());
+
 #[test]
 fn an_unreachable_advertised_url_is_not_a_missing_leader() {
     let (closed, [other]) = (Port::reserve(), cluster(&[]));
@@ -143,6 +146,7 @@ fn the_help_lists_all_commands() {
 
 #[test]
 fn the_demo_passes_flags_to_its_members_and_has_a_writable_console() {
+    let _ports = DEMO_PORTS.lock();
     let directory = tempfile::tempdir().unwrap();
     let start = |flags: &[&str]| {
         let mut command = program("quorate");
@@ -189,6 +193,49 @@ fn the_demo_passes_flags_to_its_members_and_has_a_writable_console() {
 
     let text = start(&["--peer-trusted-ca-file=/no/such"]).wait().failure();
     assert!(text.contains("/no/such"), "{text}");
+}
+
+#[test]
+fn the_demo_has_sample_data_for_every_page_of_the_console() {
+    let _ports = DEMO_PORTS.lock();
+    let directory = tempfile::tempdir().unwrap();
+    let mut command = program("quorate");
+    let mut demo = Process::spawn(command.arg("demo").env("TMPDIR", directory.path()));
+    let address = wait_for("the console's URL", || {
+        let log = demo.log();
+        Some(log.split_once("/ui/")?.0.rsplit_once(' ')?.1.to_owned())
+    });
+    let ctl = |line: &str| {
+        let mut command = program("quoratectl");
+        run(command
+            .args(["--endpoints", &address])
+            .args(line.split(' ')))
+        .text
+    };
+    for (line, text) in [
+        ("history /registry/deployments/shop/web", "web:4.1.0 → "),
+        ("history /registry/leases/shop/web-leader", "spec.renewTime"),
+        ("history /registry/configmaps/shop/prices", ", deleted"),
+        ("get /registry/secrets/ --prefix --decode", "user: (hidden)"),
+        ("get /locks/billing/ --prefix", "10.0.0.12"),
+        ("get /fleet/units/worker", "sleep"),
+        ("lease list", "found 3 leases"),
+        ("reboot-lock status", "node-3"),
+        ("user get checkout", "config-reader"),
+        ("backup status", "quorate-demo-"),
+    ] {
+        wait_until(line, || ctl(line).contains(text));
+    }
+    let objects = ctl("get /registry/ --prefix --decode --show-managed-fields");
+    assert_eq!(
+        objects.matches("\n  managedFields:").count(),
+        5,
+        "{objects}"
+    );
+    // A field with a wrong number or type is shown by its number.
+    assert!(!objects.contains('#'), "{objects}");
+    demo.write("q");
+    demo.wait().success();
 }
 
 #[test]
