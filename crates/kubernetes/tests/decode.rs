@@ -313,7 +313,7 @@ fn the_search_for_a_manager_ends_after_a_limited_number_of_fields() {
 }
 
 fn manifest(kind: &str, fields: Value) -> (String, String) {
-    let manifest = object(kind, fields).manifest(true).unwrap();
+    let manifest = object(kind, fields).manifest(true).expect("it has one");
     (manifest.yaml, manifest.warnings.join("\n"))
 }
 
