@@ -8,9 +8,11 @@ pub mod compression;
 mod envelope;
 mod location;
 mod provider;
+mod scratch;
 mod secrets;
 
 pub use location::Location;
+pub use scratch::ScratchDisk;
 
 #[cfg(test)]
 mod tests;

@@ -58,7 +58,7 @@ pub use key::KeyFile;
 pub use object::{FOLDERS, ObjectStore, Request, Response, Step, StoreResult};
 pub use registry::{Founding, REVISION_BUMP};
 pub use repository::Repository;
-pub use restore::{Restored, restore};
+pub use restore::{Restored, replay, restore};
 pub use status::{Progress, WriterStatus};
 pub use survey::{Survey, restore_index};
 pub use target::RecoveryTarget;

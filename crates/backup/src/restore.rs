@@ -5,12 +5,13 @@
 //! unless it was compacted.
 
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_log::{CopiedValue, Disk, EntryAt, Journal, LogError};
 use quorate_member::{Committed, DiskValues, Purged, StateMachine};
-use quorate_store::{Command, Head, LeaseTime, Revision, Store, UnixMs};
+use quorate_store::{Command, Head, LeaseTime, Revision, Store, UnixMs, Values};
 
 use crate::BackupError::{Corrupt, NotCovered};
 use crate::copy::check_digest;
@@ -23,6 +24,12 @@ use crate::{BackupError, Catalog, FullCopy, LogChunk, RecoveryTarget, Repository
 const UNKNOWN_TTL_S: i64 = 60;
 /// Number of compacted changes that are purged in one step.
 const PURGE_CHANGES: usize = if cfg!(test) { 2 } else { 100_000 };
+/// The boundary of a target that is not a time.
+const NO_BOUNDARY: Boundary = Boundary {
+    reached: u64::MAX,
+    next: u64::MAX,
+    jump: None,
+};
 
 /// A restored state, whose long values are in the journal.
 #[derive(Debug)]
@@ -48,11 +55,7 @@ pub fn restore<D: Disk>(
 ) -> Result<Restored, BackupError> {
     let boundary = match target {
         RecoveryTarget::Time(time) => search::locate(repository, catalog, time)?,
-        RecoveryTarget::Latest | RecoveryTarget::Revision(_) => Boundary {
-            reached: u64::MAX,
-            next: u64::MAX,
-            jump: None,
-        },
+        RecoveryTarget::Latest | RecoveryTarget::Revision(_) => NO_BOUNDARY,
     };
     let is_before = |FullCopy { point, .. }: &FullCopy| match target {
         RecoveryTarget::Latest => true,
@@ -96,6 +99,56 @@ pub fn restore<D: Disk>(
             Ok(restored)
         }
         Err(last) => Err(errors.into_iter().next().unwrap_or(last)),
+    }
+}
+
+/// Rebuilds the states from the full copy at `position` in the catalog up to the next one, or to the
+/// end of the backup. Begins with an earlier copy if that one is corrupt.
+///
+/// Calls `visit` after the copy and after each log chunk. Compactions are purged only after a call,
+/// so each call sees the whole history since the previous one, down to [`Store::oldest_unpurged`].
+///
+/// # Errors
+/// [`BackupError::Corrupt`] and [`BackupError::NotCovered`] if the log ends early: the next copy may
+/// still have that history. Those of the repository and of `journal`.
+pub fn replay<D: Disk, B>(
+    (repository, catalog): (&Repository, &Catalog),
+    position: usize,
+    journal: &mut Journal<D>,
+    visit: &mut dyn FnMut(&Store, &dyn Values) -> ControlFlow<B>,
+) -> Result<ControlFlow<B>, BackupError> {
+    let values = DiskValues(journal.disk().clone());
+    let (target, boundary, repetition) = (RecoveryTarget::Latest, NO_BOUNDARY, None);
+    let mut recovery = Recovery {
+        repository,
+        catalog,
+        target,
+        boundary,
+        repetition,
+        journal,
+    };
+    let (copies, mut errors) = (catalog.copies.iter().take(position + 1), Vec::new());
+    let loaded = first_intact(copies.rev().map(|copy| recovery.load(copy)), &mut errors);
+    let first_error = || Err(errors.into_iter().next().unwrap_or(BackupError::NoCopy));
+    let mut state_machine = loaded.unwrap_or_else(first_error)?;
+    recovery.journal.sync()?;
+    let next = catalog.copies.get(position + 1);
+    let end = next.map_or(catalog.last_index(), |next| next.point.index);
+    let mut chunks = catalog.log_after(state_machine.applied().0);
+    chunks.retain(|chunk| chunk.first <= end);
+    let mut chunks = chunks
+        .iter()
+        .zip(repository.get_all(chunks.iter().map(LogChunk::name)));
+    loop {
+        let flow = visit(state_machine.store(), &values);
+        if flow.is_break() || state_machine.applied().0 >= end {
+            return Ok(flow);
+        }
+        while state_machine.purge(PURGE_CHANGES) == Purged::Part {}
+        let missing = RecoveryTarget::Revision(state_machine.store().revision().next().get());
+        let (chunk, content) = chunks.next().ok_or(NotCovered(missing))?;
+        let entries = LogEntries::decode(chunk, content?)?;
+        recovery.replay(&mut state_machine, chunk, entries)?;
     }
 }
 

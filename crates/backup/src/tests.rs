@@ -341,6 +341,38 @@ fn corrupt_objects_are_reported_and_avoided() {
 }
 
 #[test]
+fn a_replay_shows_each_write_before_its_compaction_is_purged() {
+    let source = Source::filled();
+    let catalog = source.catalog();
+    let replayed = |position| {
+        let mut revisions = Vec::new();
+        let mut visit = |store: &quorate_store::Store, values: &dyn Values| {
+            let next = revisions
+                .last()
+                .map_or(store.revision().get(), |last| last + 1);
+            for revision in next..=store.revision().get() {
+                let version = store.version_at(b"k", quorate_store::Revision::new(revision));
+                let found = version.unwrap().read(b"k", values).unwrap();
+                assert_eq!(found, value(revision).as_bytes());
+                revisions.push(revision);
+            }
+            std::ops::ControlFlow::<()>::Continue(())
+        };
+        let backup = (&source.repository, &catalog);
+        let is_complete = replay(backup, position, &mut journal(), &mut visit).is_ok();
+        (revisions[0], revisions[revisions.len() - 1], is_complete)
+    };
+    assert_eq!(
+        [0, 1, 2].map(replayed),
+        [(5, 15, true), (15, 25, true), (25, 30, true)]
+    );
+    source.truncate(&catalog.copies[1].part_name(0));
+    assert_eq!(replayed(1), (5, 25, true));
+    source.truncate(&catalog.log[5].name());
+    assert_eq!(replayed(2), (25, 25, false));
+}
+
+#[test]
 fn a_revision_is_restored_from_a_later_copy_if_its_own_is_corrupt() {
     let mut source = Source::new();
     source.write_up_to(3, 0);

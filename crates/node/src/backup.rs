@@ -14,13 +14,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use quorate_backup::{Backlog, BackupError, Input, MemberRole, Progress, Verified, WriterStatus};
-use quorate_backup_io::Location;
-use quorate_log::{Identity, Journal, LogError};
+use quorate_backup_io::{Location, ScratchDisk};
 use quorate_net::redact;
 use quorate_proto::inspect::BackupStatus;
 
 use crate::cluster::Cluster;
-use crate::disk::FsDisk;
 use crate::mutex::Mutex;
 use crate::process::{Process, wall_clock};
 use crate::proposer::Proposer;
@@ -63,20 +61,14 @@ impl Backups {
         })
     }
 
-    /// Verifies a backup, with a trial restore into a temporary directory. After a problem, a
+    /// Verifies a backup, with a trial restore into temporary files. After a problem, a
     /// leader takes a full copy. Blocks.
     ///
     /// # Errors
-    /// As [`quorate_backup::verify`], and those of the directory.
+    /// As [`quorate_backup::verify`], and those of the files.
     pub fn verify_backup(&self, location: &Location) -> Result<Verified, BackupError> {
         location.check_key()?;
-        let directory = tempfile::tempdir();
-        let directory =
-            directory.map_err(|error| BackupError::File(std::env::temp_dir(), error))?;
-        let disk = FsDisk::open(directory.path()).map_err(LogError::from)?;
-        let config = quorate_log::Config::default();
-        let identity = Identity::create(&disk, config, crate::random::random(), 0, 0)?;
-        let (mut journal, _) = Journal::open(disk, identity.directory, config, None)?;
+        let mut journal = ScratchDisk::journal()?;
         let verified = quorate_backup::verify(&location.open()?.newest()?, &mut journal)?;
         if !verified.problems.is_empty() {
             self.notify(Input::Damaged);
