@@ -3,6 +3,7 @@
 mod alarm;
 mod auth;
 mod backup;
+mod changes;
 mod check;
 mod clients;
 mod cluster;
@@ -24,6 +25,7 @@ mod move_leader;
 mod program;
 mod put;
 mod reboot_lock;
+mod recover;
 mod role;
 mod snapshot;
 mod top;
@@ -52,7 +54,9 @@ pub(crate) enum Command {
     Txn(txn::Txn),
     Watch(watch::Watch),
     History(history::History),
+    Changes(changes::Changes),
     Undo(undo::Undo),
+    Recover(recover::Recover),
     Compaction(compaction::Compaction),
     #[command(subcommand)]
     Lease(lease::Lease),
@@ -91,7 +95,8 @@ pub(crate) enum Command {
     User(user::User),
     #[command(subcommand, alias = "r")]
     Role(role::Role),
-    #[command(subcommand)]
+    // The abbreviation is unique in etcdctl.
+    #[command(subcommand, alias = "ch")]
     Check(check::Check),
     /// Print the version.
     Version,
@@ -125,6 +130,8 @@ impl Command {
             Self::Txn(txn) => txn.run(context).await,
             Self::Watch(watch) => watch.run(context).await,
             Self::History(history) => history.run(context).await,
+            Self::Changes(changes) => changes.run(context).await,
+            Self::Recover(recover) => recover.run(context).await,
             Self::Undo(undo) => undo.run(context).await,
             Self::Compaction(compaction) => compaction.run(context).await,
             Self::Lease(lease) => lease.run(context).await,

@@ -14,6 +14,7 @@ mod cli;
 mod commands;
 mod context;
 mod extra_arguments;
+mod from_backup;
 mod message;
 mod metrics;
 mod print;

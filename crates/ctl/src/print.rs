@@ -38,7 +38,7 @@ pub(crate) struct Printer {
     pub(crate) format: Format,
     hex: bool,
     /// What is shown of Kubernetes' objects.
-    view: View,
+    pub(crate) view: View,
     /// Values are decoded even where etcdctl prints bytes.
     decodes: bool,
 }
@@ -157,6 +157,11 @@ impl Text {
         self.bytes.push(b'\n');
     }
 
+    /// Lines that have their line ends.
+    pub(crate) fn text(&mut self, text: &str) {
+        self.bytes.extend(text.bytes());
+    }
+
     /// A key or a value on its own line, verbatim or in hex.
     pub(crate) fn raw(&mut self, raw: &[u8]) {
         match self.printer.hex {
@@ -188,6 +193,12 @@ impl Text {
     pub(crate) fn view(&self) -> View {
         self.printer.view
     }
+}
+
+/// Prints a remark to standard error, so that it stays out of a pipe.
+pub(crate) fn note(text: impl Display) {
+    // An error here cannot be reported.
+    let _ = writeln!(std::io::stderr(), "note: {text}");
 }
 
 /// Describes a value from Kubernetes that cannot be shown.

@@ -11,7 +11,7 @@ pub mod mirror;
 use bytes::Bytes;
 use quorate_store::auth::Access;
 use quorate_store::command::{self, Blob, Limits, Op, Operand, Relation, Sort};
-use quorate_store::{Alarm, AlarmKind, KeyEnd, KeyRange, Refusal};
+use quorate_store::{Alarm, AlarmKind, KeyEnd, KeyRange, KeyValue, Refusal};
 
 use crate::authpb::{Permission, permission::Type};
 use crate::etcdserverpb::{
@@ -20,6 +20,19 @@ use crate::etcdserverpb::{
     compare::{CompareResult, CompareTarget, TargetUnion},
     request_op::Request,
 };
+use crate::mvccpb;
+
+/// A key with its value.
+pub fn key_value(kv: KeyValue) -> mvccpb::KeyValue {
+    mvccpb::KeyValue {
+        key: Bytes::copy_from_slice(&kv.key),
+        create_revision: kv.create.to_wire(),
+        mod_revision: kv.modified.to_wire(),
+        version: i64::try_from(kv.version).unwrap_or(i64::MAX),
+        value: kv.value,
+        lease: kv.lease,
+    }
+}
 
 /// A range request.
 ///

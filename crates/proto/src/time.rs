@@ -12,6 +12,12 @@ pub fn rfc3339(unix_ms: u64) -> String {
     utc(unix_ms).to_rfc3339_opts(SecondsFormat::Millis, true)
 }
 
+/// Parses a time with a zone as milliseconds since 1970. Returns `None` for an earlier time, too.
+pub fn parse_rfc3339(text: &str) -> Option<u64> {
+    let time = DateTime::parse_from_rfc3339(text).ok()?;
+    time.timestamp_millis().try_into().ok()
+}
+
 /// Formats milliseconds since 1970 as `Tue, 29 Feb 2000 12:34:56 GMT`, up to the same time.
 pub fn rfc1123(unix_ms: u64) -> String {
     utc(unix_ms).format("%a, %d %b %Y %T GMT").to_string()

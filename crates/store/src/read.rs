@@ -184,7 +184,25 @@ impl Store {
         key: &[u8],
         before: Revision,
     ) -> impl Iterator<Item = &KeyVersion> + use<'_> {
-        let (chain, oldest) = (self.keys.get(key), self.oldest());
+        self.versions_since(key, self.oldest(), before)
+    }
+
+    /// As [`Self::versions`], with those that are compacted, but not purged yet.
+    pub fn unpurged_versions(
+        &self,
+        key: &[u8],
+        before: Revision,
+    ) -> impl Iterator<Item = &KeyVersion> + use<'_> {
+        self.versions_since(key, self.unpurged, before)
+    }
+
+    fn versions_since(
+        &self,
+        key: &[u8],
+        oldest: Revision,
+        before: Revision,
+    ) -> impl Iterator<Item = &KeyVersion> + use<'_> {
+        let chain = self.keys.get(key);
         let up_to = move |revision: Revision| chain?.at(revision);
         // The version that was current at the compaction is the oldest visible one. Older ones may
         // still be stored, but the result must not depend on how far the purge is.

@@ -1,18 +1,18 @@
 //! The Inspect service: what operators see of a running member.
 //!
 //! Everything is read when it is requested, except for the samples and events of `Activity`.
-//! Requires the user root, except for `Names`, `Usage`, `Writes` and `History`, which
-//! require read permission for their keys, and `Undo`, which requires write permission, too.
-//! Every user may call `Decode`.
+//! Calls about keys require permission for these keys. Every user may call `Decode`, and only root
+//! the others (`grpc::policy`).
 //!
 //! Keys may be as long as a request, so work and responses are limited in bytes as well as in
 //! items.
 
 mod backups;
-pub(super) mod history;
+mod history;
 mod members;
 mod names;
 mod prefixes;
+mod recorder;
 
 use bytes::Bytes;
 use quorate_net::CONNECTION;
@@ -50,6 +50,8 @@ impl Api {
                 response.header = self.latest_header();
                 framed(&response)
             }
+            InspectMethod::Changes => self.changes(requester, decode(message)?).await?,
+            InspectMethod::Recover => self.recover(requester, decode(message)?).await?,
             InspectMethod::Undo => self.undo(requester, decode(message)?).await?,
             InspectMethod::Members => framed(&self.inspect_members().await),
             InspectMethod::Resize => framed(&self.resize(requester, decode(message)?).await?),

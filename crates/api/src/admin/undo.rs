@@ -17,13 +17,13 @@ use futures_util::future::join_all;
 use quorate_node::Pace;
 use quorate_node::common_command_bytes;
 use quorate_proto::inspect::{KeyDifference, UndoRequest, UndoResponse};
+use quorate_recorder::version;
 use quorate_store::command::{Compare, Op, Operand, Relation, Txn};
 use quorate_store::{
     Key, KeyRange, Operation, Reply, Requester, Revision, Store, ValueError, Values,
 };
 use tonic::{Code, Status};
 
-use super::inspect::history::version;
 use super::inspect::limit;
 use crate::grpc::unary::framed;
 use crate::grpc::{Api, encode, status};

@@ -4,8 +4,8 @@
 //!
 //! Source: docs/spec/v3-api.md §2.1, for the fields of headers.
 
-use bytes::Bytes;
-use quorate_proto::{etcdserverpb as pb, mvccpb};
+use quorate_proto::convert::key_value;
+use quorate_proto::etcdserverpb as pb;
 use quorate_store::{KeyValue, RangeReply, Reply, Revision, TxnReply};
 
 /// Returns `header` with `revision`.
@@ -75,17 +75,6 @@ fn range_reply(header: pb::ResponseHeader, reply: RangeReply) -> pb::RangeRespon
         kvs: reply.kvs.into_iter().map(key_value).collect(),
         more: reply.more,
         count: count(reply.count),
-    }
-}
-
-fn key_value(kv: KeyValue) -> mvccpb::KeyValue {
-    mvccpb::KeyValue {
-        key: Bytes::copy_from_slice(&kv.key),
-        create_revision: kv.create.to_wire(),
-        mod_revision: kv.modified.to_wire(),
-        version: count(kv.version),
-        value: kv.value,
-        lease: kv.lease,
     }
 }
 

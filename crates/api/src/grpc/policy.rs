@@ -263,6 +263,8 @@ const fn inspect(method: InspectMethod) -> Policy {
         InspectMethod::Usage => read(Keys, &["inspect/usage"]).requires(AllKeys),
         InspectMethod::Writes => read(Keys, &["inspect/writes"]).requires(AllKeys),
         InspectMethod::History => read(Keys, &["inspect/history"]).requires(AllKeys),
+        InspectMethod::Changes => read(Keys, &["inspect/changes"]).requires(AllKeys),
+        InspectMethod::Recover => read(Keys, &["inspect/recover"]).requires(AllKeys),
         // A preview is not logged.
         InspectMethod::Undo => other(Keys, &["inspect/undo"]).requires(AllKeys).audited(),
         InspectMethod::Backups => other(Root, &["inspect/backups"]),

@@ -1,11 +1,15 @@
 use bytes::Bytes;
 use quorate_client::failure::Failure;
+use quorate_proto::convert;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
+use quorate_recorder::{Moment, Source};
+use quorate_store::{Revision, Store};
 
 use crate::arguments::{Keys, is_serializable};
 use crate::context::Context;
+use crate::from_backup::{self, Backup, FromBackup, failed};
 use crate::print::{Format, Text};
 
 /// Read a key, or a range of keys.
@@ -52,6 +56,8 @@ pub(crate) struct Get {
     /// Receive the result in pieces. The simple format prints each at once, in bounded memory.
     #[arg(long)]
     stream: bool,
+    #[command(flatten)]
+    pub(super) backup: FromBackup,
 }
 
 impl Get {
@@ -70,6 +76,10 @@ impl Get {
                 }
             })
         };
+        if let Some(location) = self.backup.location() {
+            let response = from_backup::read(location, |backup| read_backup(backup, request));
+            return show(&response.await?);
+        }
         if !self.stream {
             return show(&client.read(request).await?);
         }
@@ -140,6 +150,29 @@ impl Get {
             max_create_revision,
         })
     }
+}
+
+fn read_backup(backup: &Backup, request: RangeRequest) -> Result<RangeResponse, Failure> {
+    let moment = Revision::from_wire(request.revision).map(Moment::Revision);
+    let mut range = convert::range(request).map_err(failed)?;
+    backup.at(moment, |Source { store, values, .. }, revision| {
+        range.revision = revision.to_wire();
+        let found = store.range(&range, values).map_err(failed)?;
+        let pairs = found.rows.iter().map(|row| match range.keys_only {
+            true => Ok(Store::without_value(row.key, row.version)),
+            false => Store::key_value(row.key, row.version, values).map_err(failed),
+        });
+        let pairs = pairs.map(|pair| pair.map(convert::key_value));
+        Ok(RangeResponse {
+            header: Some(ResponseHeader {
+                revision: range.revision,
+                ..ResponseHeader::default()
+            }),
+            kvs: pairs.collect::<Result<_, _>>()?,
+            more: found.more,
+            count: found.count.cast_signed(),
+        })
+    })
 }
 
 /// Checks the bounds of a revision filter. A negative one is no bound, like 0.

@@ -1,13 +1,17 @@
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 
 use quorate_client::failure::Failure;
 use quorate_kubernetes::{Error, Object, View, decode};
 use quorate_proto::inspect::{HistoryRequest, HistoryResponse, Version};
 use quorate_proto::time::rfc1123;
+use quorate_recorder::{Moment, Source};
+use quorate_store::{Key, Revision};
 use similar::{ChangeTag, TextDiff};
 
 use crate::arguments::bytes;
 use crate::context::Context;
+use crate::from_backup::{self, Backup, FromBackup, failed};
 use crate::print::{Text, key, size, undecoded};
 
 /// Values up to this length are compared, in bytes.
@@ -31,13 +35,22 @@ pub(crate) struct History {
     /// Only versions before this revision; 0 for all.
     #[arg(long, default_value_t = 0, value_name = "REVISION")]
     before: i64,
+    #[command(flatten)]
+    backup: FromBackup,
 }
 
 impl History {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let limit = self.limit as usize;
         // The last version is compared with the one before it.
-        let mut response = self.read(context, limit + 1).await?;
+        let mut response = match self.backup.location() {
+            Some(location) => {
+                let (key, before) = (Key::from(&bytes(&self.name)[..]), self.before);
+                let read = move |backup: &Backup| read_backup(backup, &key, before, limit + 1);
+                from_backup::read(location, read).await?
+            }
+            None => self.read(context, limit + 1).await?,
+        };
         let all = response.versions.clone();
         response.more |= all.len() > limit;
         response.versions.truncate(limit);
@@ -75,6 +88,49 @@ impl History {
             }
         }
     }
+}
+
+/// Reads the periods of the full copies, the newest first, until it has `limit` versions.
+fn read_backup(
+    backup: &Backup,
+    key: &Key,
+    before: i64,
+    limit: usize,
+) -> Result<HistoryResponse, Failure> {
+    let before = Revision::from_wire(before).unwrap_or(Revision::new(i64::MAX.unsigned_abs()));
+    let mut found = BTreeMap::<Revision, Version>::new();
+    let mut position = backup.copy_before(Moment::Revision(before));
+    loop {
+        backup.replay(position, &mut |Source { store, values, .. }| {
+            for version in store.unpurged_versions(key, before).take(limit) {
+                // A copy has the value of a compacted write, but not its time.
+                if found
+                    .get(&version.revision)
+                    .is_none_or(|known| known.written_at == 0)
+                {
+                    let read = quorate_recorder::version(store, key, version, values);
+                    found.insert(version.revision, read.map_err(failed)?);
+                }
+            }
+            while found.len() > limit {
+                found.pop_first();
+            }
+            Ok(store.revision() < before)
+        })?;
+        if found.len() == limit || position == 0 {
+            break;
+        }
+        // The key was not written in the periods between its oldest known version and this one.
+        let oldest = found.keys().next().unwrap_or(&before);
+        position = backup
+            .copy_before(Moment::Revision(*oldest))
+            .min(position - 1);
+    }
+    let versions = found.into_values().rev().collect();
+    Ok(HistoryResponse {
+        versions,
+        ..HistoryResponse::default()
+    })
 }
 
 fn show(out: &mut Text, version: &Version, previous: Option<&Version>) {

@@ -117,6 +117,9 @@ fn compare(bytes: &[u8]) -> Result<Compare, Failure> {
 
 fn operation(line: &[u8]) -> Result<RequestOp, Failure> {
     let request = words::command(line).and_then(|op| match op {
+        Op::Get(get) if get.backup.location().is_some() => {
+            Err(Failure::arguments("a transaction cannot read a backup"))
+        }
         Op::Get(get) => get.request().map(Request::RequestRange),
         Op::Put(put) => put.request(|| Ok(Bytes::new())).map(Request::RequestPut),
         Op::Del(del) => del.request().map(Request::RequestDeleteRange),

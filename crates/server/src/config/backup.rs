@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use chrono::DateTime;
 use clap::Parser;
 use quorate_backup::{KeyFile, RecoveryTarget};
 use quorate_backup_io::Location;
 use quorate_node::config::BackupConfig;
 use quorate_proto::duration;
+use quorate_proto::time::parse_rfc3339;
 use quorate_store::UnixMs;
 
 use super::error::{SettingError, invalid};
@@ -62,9 +62,7 @@ impl Restore {
 }
 
 fn target(text: &str) -> Result<RecoveryTarget, &'static str> {
-    let time = DateTime::parse_from_rfc3339(text).ok();
-    let time = time.and_then(|time| u64::try_from(time.timestamp_millis()).ok());
-    match (text.parse::<i64>(), time) {
+    match (text.parse::<i64>(), parse_rfc3339(text)) {
         _ if text == "latest" => Ok(RecoveryTarget::Latest),
         (Ok(revision @ 1..), _) => Ok(RecoveryTarget::Revision(revision.unsigned_abs())),
         (_, Some(time)) => Ok(RecoveryTarget::Time(UnixMs(time))),

@@ -1,15 +1,14 @@
 //! The versions of a key.
 
 use bytes::Bytes;
-use quorate_proto::inspect::{HistoryRequest, HistoryResponse, Version};
-use quorate_store::{
-    Key, KeyRange, KeyVersion, Position, Refusal, Requester, Revision, Store, ValueError, Values,
-};
+use quorate_proto::inspect::{HistoryRequest, HistoryResponse};
+use quorate_recorder::version;
+use quorate_store::{Key, KeyRange, Refusal, Requester, Revision};
 use tonic::Status;
 
 use super::limit;
 use crate::grpc::unary::framed;
-use crate::grpc::{Api, encode, status};
+use crate::grpc::{Api, status};
 
 const LIMIT: usize = 100;
 /// A response ends once it has this many bytes of values.
@@ -49,24 +48,4 @@ impl Api {
             more,
         }))
     }
-}
-
-pub(crate) fn version(
-    store: &Store,
-    key: &Key,
-    version: &KeyVersion,
-    values: &dyn Values,
-) -> Result<Version, ValueError> {
-    let (revision, sub) = (version.revision, version.sub);
-    let change = store.changes_from(Position { revision, sub }).next();
-    let change = change.filter(|change| (change.revision, change.sub) == (revision, sub));
-    Ok(Version {
-        revision: revision.to_wire(),
-        is_deletion: version.count == 0,
-        value: version.read(key, values)?.into_owned().into(),
-        version: encode::count(version.count),
-        create_revision: version.create.to_wire(),
-        lease: version.expiry.lease(),
-        written_at: change.map_or(0, |change| change.wall.0),
-    })
 }

@@ -1,0 +1,104 @@
+//! Runs [`quorate_recorder`] on the member's store.
+//!
+//! Each step copies a batch under the store's lock, and decodes it on a blocking thread. So the
+//! threads that serve clients never decode.
+
+use bytes::Bytes;
+use quorate_proto::inspect::{ChangesRequest, ChangesResponse, RecoverRequest, RecoverResponse};
+use quorate_recipes::prefix_end;
+use quorate_recorder::{Changes, Moment, Recovery, Source, TooLarge};
+use quorate_store::{KeyRange, ReadError, Refusal, Requester, Store, Values};
+use tokio::sync::Semaphore;
+use tonic::Status;
+
+use crate::grpc::unary::framed;
+use crate::grpc::{Api, status};
+
+/// Steps take turns, so that they use one core at most.
+static DECODING: Semaphore = Semaphore::const_new(1);
+/// A recovery can hold more than 100 MB.
+static RECOVERIES: Semaphore = Semaphore::const_new(2);
+
+impl Api {
+    /// Answers `Changes`.
+    pub(super) async fn changes(
+        &self,
+        requester: &Requester,
+        request: ChangesRequest,
+    ) -> Result<Bytes, Status> {
+        let start = request.prefix.clone().max(Bytes::from_static(b"\0"));
+        let range = KeyRange::from_parts(start, prefix_end(&request.prefix));
+        self.permit_read(requester, &range).await?;
+        let (mut changes, mut has_more) = (Changes::new(&request), true);
+        while has_more {
+            let read = |store: &Store, values: &dyn Values| changes.read(Source::of(store, values));
+            let batch = self.node.reader().read_in_turn(read).await;
+            let batch = batch.map_err(status::value)?;
+            (has_more, changes) = decode(move || (changes.add(batch), changes)).await?;
+        }
+        let header = self.latest_header();
+        Ok(framed(&ChangesResponse {
+            header,
+            ..changes.take_page()
+        }))
+    }
+
+    /// Answers `Recover`.
+    pub(super) async fn recover(
+        &self,
+        requester: &Requester,
+        request: RecoverRequest,
+    ) -> Result<Bytes, Status> {
+        let recovery = Recovery::new(&request);
+        let mut recovery = recovery.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        self.permit_read(requester, &recovery.range()).await?;
+        let _permit = RECOVERIES.acquire().await;
+        let (reader, at) = (self.node.reader(), Moment::from_wire(request.at));
+        let pinned = reader.read(|store, values| {
+            let revision = at.map_or(Some(store.revision()), |at| {
+                Source::of(store, values).revision_at(at)
+            });
+            let revision = revision.ok_or_else(|| store.refuse_compacted(0))?;
+            Ok(reader.pin_in(store, store.resolve_revision(revision.to_wire())?))
+        });
+        let pinned = pinned.await.map_err(unreadable)?;
+        match at {
+            Some(_) => recovery.read_at(pinned.revision()),
+            None => recovery.end_at(pinned.revision()),
+        }
+        let too_large = |error: TooLarge| Status::resource_exhausted(error.to_string());
+        loop {
+            let read =
+                |store: &Store, values: &dyn Values| recovery.read(Source::of(store, values));
+            let batch = pinned.read_in_turn(read).await.map_err(unreadable)?;
+            let has_more;
+            (has_more, recovery) = decode(move || (recovery.add(batch), recovery)).await?;
+            if !has_more.map_err(too_large)? {
+                break;
+            }
+        }
+        let header = Some(self.header(pinned.revision()));
+        let response = decode(move || recovery.finish())
+            .await?
+            .map_err(too_large)?;
+        Ok(framed(&RecoverResponse { header, ..response }))
+    }
+}
+
+async fn decode<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
+    // The thread has the permit: it runs on if the client disconnects.
+    let permit = DECODING.acquire().await;
+    let result = tokio::task::spawn_blocking(move || (work(), drop(permit)).0).await;
+    result.map_err(|_| Status::internal("the decoder's thread panicked"))
+}
+
+fn unreadable(error: ReadError) -> Status {
+    match error {
+        ReadError::Refused(Refusal::Compacted { oldest, .. }) => Status::out_of_range(format!(
+            "that moment is compacted, and the history begins with revision {oldest}: use \
+             `quoratectl recover --from-backup`"
+        )),
+        ReadError::Refused(refusal) => status::refused(refusal),
+        ReadError::Value(error) => status::value(error),
+    }
+}

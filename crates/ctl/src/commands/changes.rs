@@ -1,0 +1,172 @@
+use std::ffi::OsString;
+
+use quorate_client::failure::Failure;
+use quorate_proto::inspect::{Change, ChangesRequest, ChangesResponse, Gap, Moment};
+use quorate_proto::time::rfc3339;
+use quorate_recorder::Source;
+
+use crate::arguments::{MOMENT, bytes, moment};
+use crate::context::Context;
+use crate::from_backup::{self, Backup, FromBackup, failed};
+use crate::print::{Format, Printer, key, note, size};
+
+/// The number of changes in a page.
+const LIMIT: i64 = 1_000;
+
+/// Print each write of a period, the oldest first, with what it has changed.
+///
+/// For Kubernetes' objects, it names the fields, and in brackets the field manager. A moment is a
+/// duration before now (10m, 1h30m), a time (2026-12-24T18:30:00Z) or a revision.
+#[derive(clap::Args)]
+pub(crate) struct Changes {
+    /// The beginning of the period.
+    #[arg(long, value_name = MOMENT, value_parser = moment, default_value = "10m")]
+    since: Moment,
+    /// Its end. Default: now.
+    #[arg(long, value_name = MOMENT, value_parser = moment)]
+    until: Option<Moment>,
+    /// Only keys with this prefix.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    prefix: OsString,
+    /// Print the renewals of Kubernetes' Leases, instead of counting them.
+    #[arg(long)]
+    renewals: bool,
+    #[command(flatten)]
+    backup: FromBackup,
+}
+
+/// Prints pages, and counts them for the last line.
+struct Output {
+    print: Printer,
+    /// What to do about missing history.
+    advice: &'static str,
+    changes: usize,
+    renewals: i64,
+}
+
+impl Changes {
+    pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
+        let is_reversed = |until: Moment| {
+            (1..self.since.revision).contains(&until.revision)
+                || (1..self.since.time).contains(&until.time)
+        };
+        if self.until.is_some_and(is_reversed) {
+            return Err(Failure::arguments(
+                "--until is before --since, whose default is 10m",
+            ));
+        }
+        let request = ChangesRequest {
+            prefix: bytes(&self.prefix),
+            since: Some(self.since),
+            until: self.until,
+            with_renewals: self.renewals,
+            limit: LIMIT,
+            ..ChangesRequest::default()
+        };
+        let print = context.print;
+        match self.backup.location() {
+            Some(location) => {
+                from_backup::read(location, move |backup| read_backup(backup, &request, print))
+                    .await
+            }
+            None => read_cluster(context, request).await,
+        }
+    }
+}
+
+async fn read_cluster(context: &Context, mut request: ChangesRequest) -> Result<(), Failure> {
+    let mut output = Output::new(context.print, COMPACTED);
+    let mut last = None;
+    loop {
+        let page = context.inspect(request.clone()).await?;
+        output.page(&page)?;
+        // New writes must not prolong the period.
+        let last = *last.get_or_insert(page.header.map_or(0, |header| header.revision));
+        if !page.more || page.next_revision > last {
+            output.finish();
+            return Ok(());
+        }
+        (request.next_revision, request.next_sub) = (page.next_revision, page.next_sub);
+    }
+}
+
+fn read_backup(backup: &Backup, request: &ChangesRequest, print: Printer) -> Result<(), Failure> {
+    let mut changes = quorate_recorder::Changes::new(request);
+    let mut output = Output::new(print, NOT_IN_BACKUP);
+    let since = quorate_recorder::Moment::from_wire(request.since);
+    let since = since.expect("--since is a revision from 1, or a time after 1970");
+    backup.replay_since(since, &mut |source: Source<'_>| loop {
+        while changes.add(changes.read(source).map_err(failed)?) {}
+        let page = changes.take_page();
+        output.page(&page)?;
+        if !page.more {
+            return Ok(!changes.is_done());
+        }
+    })?;
+    output.finish();
+    Ok(())
+}
+
+/// Why a cluster, and a backup, lack revisions.
+pub(super) const COMPACTED: &str = "compacted: to read them from a backup, use --from-backup";
+pub(super) const NOT_IN_BACKUP: &str = "not in the backup";
+
+pub(super) fn note_gap(gap: &Gap, reason: &str) {
+    let (first, last) = (gap.first_revision, gap.last_revision);
+    match first {
+        0 => note(format_args!("the revisions up to {last} are {reason}")),
+        _ => note(format_args!("the revisions {first} to {last} are {reason}")),
+    }
+}
+
+impl Output {
+    fn new(print: Printer, advice: &'static str) -> Self {
+        Self {
+            print,
+            advice,
+            changes: 0,
+            renewals: 0,
+        }
+    }
+
+    fn page(&mut self, page: &ChangesResponse) -> Result<(), Failure> {
+        page.gaps.iter().for_each(|gap| note_gap(gap, self.advice));
+        self.changes += page.changes.len();
+        self.renewals += page.renewals;
+        if page.changes.is_empty() && page.gaps.is_empty() && page.renewals == 0 {
+            return Ok(());
+        }
+        self.print.response(page, |out| {
+            page.changes.iter().for_each(|it| out.line(line(it)))
+        })
+    }
+
+    fn finish(&self) {
+        if self.print.format != Format::Simple {
+            return;
+        }
+        if self.renewals > 0 {
+            let count = self.renewals;
+            note(format_args!(
+                "renewals of Leases that are not shown: {count} (--renewals)"
+            ));
+        } else if self.changes == 0 {
+            note("there is no write in this period: for an earlier one, use --since");
+        }
+    }
+}
+
+fn line(change: &Change) -> String {
+    let (time, name) = (rfc3339(change.written_at), key(&change.key));
+    let size = if change.is_deletion {
+        "-".into()
+    } else {
+        size(change.bytes)
+    };
+    let (revision, summary) = (change.revision, &change.summary);
+    let line = format!("{time}  {revision}  {size:>6}  {name}  {summary}");
+    match change.manager.is_empty() {
+        true => line,
+        false => format!("{line}  [{}]", change.manager),
+    }
+}

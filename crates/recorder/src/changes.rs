@@ -1,0 +1,177 @@
+//! Lists the writes of a period, each with a summary.
+
+use bytes::Bytes;
+use quorate_kubernetes::{Error, Object, Summary, decode};
+use quorate_proto::inspect::{Change, ChangesRequest, ChangesResponse};
+use quorate_proto::size::size;
+use quorate_store::{Position, Revision, ValueError};
+
+use crate::scan::{Batch, Scan, Write};
+use crate::source::{Moment, Source};
+
+/// The number of changes in a page, and the most that a client can request.
+const LIMIT: usize = 200;
+const MAX_LIMIT: usize = 10_000;
+/// A page ends once its keys have this many bytes.
+const MAX_KEY_BYTES: usize = 1 << 20;
+/// A page ends after this many steps, even if it is empty, so that no call takes long.
+const MAX_STEPS: usize = 16;
+/// A step that has decoded nothing counts as this fraction of one.
+const EMPTY_STEPS: usize = 16;
+/// The number of characters of a text that a summary quotes, and how many of them are before the
+/// first difference.
+const QUOTED_CHARS: usize = 40;
+const CONTEXT_CHARS: usize = 15;
+
+/// Collects pages of changes.
+#[derive(Debug)]
+pub struct Changes {
+    scan: Scan,
+    prefix: Bytes,
+    limit: usize,
+    with_renewals: bool,
+    page: ChangesResponse,
+    /// Steps since the page has begun, in units of empty ones.
+    work: usize,
+    is_done: bool,
+}
+
+impl Changes {
+    /// Begins the page that a request asks for.
+    pub fn new(request: &ChangesRequest) -> Self {
+        let limit = usize::try_from(request.limit).ok().filter(|it| *it > 0);
+        let sub = request.next_sub;
+        let next = Revision::from_wire(request.next_revision);
+        Self {
+            scan: Scan {
+                since: Moment::from_wire(request.since),
+                until: Moment::from_wire(request.until),
+                next: next.map(|revision| Position { revision, sub }),
+            },
+            prefix: request.prefix.clone(),
+            limit: limit.map_or(LIMIT, |limit| limit.min(MAX_LIMIT)),
+            with_renewals: request.with_renewals,
+            page: ChangesResponse::default(),
+            work: 0,
+            is_done: false,
+        }
+    }
+
+    /// Copies the next writes.
+    ///
+    /// # Errors
+    /// [`ValueError`].
+    pub fn read(&self, source: Source<'_>) -> Result<Batch, ValueError> {
+        self.scan.read(source, |key| key.starts_with(&self.prefix))
+    }
+
+    /// Adds the batch from [`Self::read`]. Returns whether the page needs another step.
+    pub fn add(&mut self, batch: Batch) -> bool {
+        self.work += if batch.writes.is_empty() {
+            1
+        } else {
+            EMPTY_STEPS
+        };
+        self.page.gaps.extend(batch.gap);
+        (self.scan.next, self.page.more, self.is_done) =
+            (batch.next, batch.has_more, batch.is_last);
+        let mut key_bytes: usize = self.page.changes.iter().map(|it| it.key.len()).sum();
+        for write in batch.writes {
+            if self.page.changes.len() == self.limit || key_bytes >= MAX_KEY_BYTES {
+                (self.scan.next, self.page.more, self.is_done) =
+                    (Some(write.position), true, false);
+                return false;
+            }
+            let change = describe(&write);
+            if change.is_renewal && !self.with_renewals {
+                self.page.renewals += 1;
+            } else {
+                key_bytes += change.key.len();
+                self.page.changes.push(change);
+            }
+        }
+        self.page.more && self.work < MAX_STEPS * EMPTY_STEPS
+    }
+
+    /// Returns the page, without a header, and begins the next one.
+    pub fn take_page(&mut self) -> ChangesResponse {
+        self.work = 0;
+        ChangesResponse {
+            next_revision: self.scan.next.map_or(0, |next| next.revision.to_wire()),
+            next_sub: self.scan.next.map_or(0, |next| next.sub),
+            ..std::mem::take(&mut self.page)
+        }
+    }
+
+    /// Whether the end of the period was reached, so that a later store has nothing to add.
+    pub fn is_done(&self) -> bool {
+        self.is_done
+    }
+}
+
+fn describe(write: &Write) -> Change {
+    let [before, after] = [&write.before, &write.after].map(|value| value.as_deref());
+    let objects = [before, after].map(|value| decode(value?));
+    let is_object = objects.iter().any(Option::is_some);
+    let plain = |text| Summary {
+        text,
+        ..Summary::default()
+    };
+    let summary = match (before, after, objects) {
+        (_, None, _) => plain("deleted".into()),
+        (None, _, [_, Some(Ok(new))]) => Summary::of(None, &new),
+        (_, _, [Some(Ok(old)), Some(Ok(new))]) => Summary::of(Some(&old), &new),
+        // The text of one side could be a Secret.
+        (_, _, [_, new]) if is_object => plain(undecoded(before.is_none(), new)),
+        (_, Some(after), _) => plain(compare(before, after)),
+    };
+    Change {
+        revision: write.position.revision.to_wire(),
+        written_at: write.time.0,
+        key: Bytes::copy_from_slice(&write.key),
+        bytes: after.map_or(0, <[u8]>::len) as u64,
+        is_deletion: after.is_none(),
+        is_object,
+        summary: summary.text,
+        manager: summary.manager,
+        is_renewal: summary.is_renewal,
+    }
+}
+
+fn undecoded(is_created: bool, new: Option<Result<Object, Error>>) -> String {
+    let verb = if is_created { "created" } else { "replaced" };
+    match new {
+        Some(Err(error)) => format!("{verb} ({error})"),
+        Some(Ok(_)) | None => verb.into(),
+    }
+}
+
+/// Quotes two values where they begin to differ.
+fn compare(before: Option<&[u8]>, after: &[u8]) -> String {
+    let Some(before) = before else {
+        return format!("created {}", quote(after, 0));
+    };
+    if before == after {
+        return "the same value".into();
+    }
+    let common = before.iter().zip(after).take_while(|(a, b)| a == b).count();
+    format!("{} → {}", quote(before, common), quote(after, common))
+}
+
+/// Returns the part of a value around a byte offset.
+fn quote(value: &[u8], offset: usize) -> String {
+    let Ok(text) = str::from_utf8(value) else {
+        return format!("(not text, {})", size(value.len() as u64));
+    };
+    let earlier = text[..text.floor_char_boundary(offset)].char_indices();
+    let start = match text.chars().nth(QUOTED_CHARS) {
+        Some(_) => earlier.rev().nth(CONTEXT_CHARS).map_or(0, |(at, _)| at),
+        None => 0,
+    };
+    let part = String::from_iter(text[start..].chars().take(QUOTED_CHARS));
+    let mark = |is_cut| if is_cut { "…" } else { "" };
+    let (left, right) = (mark(start > 0), mark(start + part.len() < text.len()));
+    // Quotes stay as they are, because most values are JSON.
+    let escaped = part.escape_debug().to_string().replace("\\\"", "\"");
+    format!("{left}'{escaped}'{right}")
+}

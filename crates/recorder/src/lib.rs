@@ -1,0 +1,22 @@
+//! Reads from the history of a store what has changed, and what was deleted. No I/O.
+//!
+//! A member runs this on its own store, and `quoratectl --from-backup` on the stores that it
+//! rebuilds from a backup. So both give the same answers.
+//!
+//! Work is done in steps of two halves. `read` copies a bounded [`Batch`] out of a [`Source`]; it
+//! changes nothing, so a member can repeat it once a value is in memory. `add` decodes the batch,
+//! which is the slow half, and needs no lock.
+//!
+//! Source: docs/decisions/019-flight-recorder.md.
+
+mod changes;
+mod recovery;
+mod scan;
+mod selection;
+mod source;
+
+pub use changes::Changes;
+pub use recovery::{Recovery, TooLarge};
+pub use scan::Batch;
+pub use selection::InvalidSelection;
+pub use source::{Moment, Source, version};

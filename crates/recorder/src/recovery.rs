@@ -1,0 +1,371 @@
+//! Finds the objects to recover, and prints their manifests.
+//!
+//! Without a moment, it follows the writes of a period, and keeps the version that each object had
+//! before it was deleted or began to terminate. With a moment, it reads the keys as they were then.
+//!
+//! RECOVER-1: an object is printed in its last version that was not terminating, or has a note.
+//! RECOVER-2: a namespace returns with the objects that were deleted with it, not earlier ones.
+//! RECOVER-3: no selected object is left out silently: it has a note, or is counted as generated.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use quorate_kubernetes::{Object, Omission, decode};
+use quorate_proto::inspect::{Gap, RecoverRequest, RecoverResponse, RecoveryNote};
+use quorate_proto::time::rfc3339;
+use quorate_store::{Key, KeyRange, Position, Revision, UnixMs, ValueError};
+
+use crate::scan::{Batch, MIN_KEY_BYTES, STEP_BYTES, Scan, Write};
+use crate::selection::{InvalidSelection, Selection};
+use crate::source::{Moment, Source};
+
+/// Maximum size of the collected keys and values, and of the manifests, in bytes.
+const MAX_BYTES: usize = 64 << 20;
+/// The number of versions that are searched for one that is not terminating.
+const MAX_VERSIONS: usize = 64;
+
+/// The selected objects exceed 64 MiB.
+#[derive(Debug, Eq, PartialEq, thiserror::Error)]
+#[error("the objects have more than 64 MiB: select fewer, by namespace, prefix or --since")]
+pub struct TooLarge;
+
+/// The version of an object that would be printed.
+#[derive(Debug)]
+struct Candidate {
+    /// `None` if Kubernetes creates the object again by itself.
+    value: Option<Bytes>,
+    /// When its deletion has begun; `None` if that is before the scan, or it was not deleted.
+    ended: Option<(Revision, UnixMs)>,
+    exists_again: bool,
+}
+
+/// One recovery.
+#[derive(Debug)]
+pub struct Recovery {
+    selection: Selection,
+    with_secrets: bool,
+    scan: Scan,
+    /// The keys that are still to be read at a revision. `None`: deletions are scanned.
+    at: Option<(Revision, KeyRange)>,
+    candidates: BTreeMap<Bytes, Candidate>,
+    gaps: Vec<Gap>,
+    bytes: usize,
+}
+
+impl Recovery {
+    /// Begins a search for deletions. If the request has `at`, call [`Self::read_at`] next.
+    ///
+    /// # Errors
+    /// [`InvalidSelection`].
+    pub fn new(request: &RecoverRequest) -> Result<Self, InvalidSelection> {
+        let since = Moment::from_wire(request.since);
+        if since.and(Moment::from_wire(request.at)).is_some() {
+            return Err(InvalidSelection::TwoMoments);
+        }
+        Ok(Self {
+            selection: Selection::new(request)?,
+            with_secrets: request.with_secrets,
+            scan: Scan {
+                since,
+                until: None,
+                next: None,
+            },
+            at: None,
+            candidates: BTreeMap::new(),
+            gaps: Vec::new(),
+            bytes: 0,
+        })
+    }
+
+    /// All keys that may be read.
+    pub fn range(&self) -> KeyRange {
+        let [start, end] = ['/', '0'].map(|last| format!("{}{last}", self.selection.root));
+        KeyRange::from_parts(start.into(), end.into())
+    }
+
+    /// Reads the objects as they were at a revision, which each source must have.
+    pub fn read_at(&mut self, revision: Revision) {
+        self.at = Some((revision, self.range()));
+    }
+
+    /// Ends the search for deletions at a revision, so that new writes cannot prolong it.
+    pub fn end_at(&mut self, revision: Revision) {
+        self.scan.until = Some(Moment::Revision(revision));
+    }
+
+    /// Copies the next writes or keys.
+    ///
+    /// # Errors
+    /// [`ValueError`].
+    pub fn read(&self, source: Source<'_>) -> Result<Batch, ValueError> {
+        let selection = &self.selection;
+        match &self.at {
+            Some((revision, rest)) => self.read_keys(source, *revision, rest),
+            None => (self.scan).read(source, |key| {
+                selection.contains(key) || selection.is_dependency(key)
+            }),
+        }
+    }
+
+    /// Returns each key as a write of its version at `revision`, followed by older versions if that
+    /// may be terminating.
+    fn read_keys(
+        &self,
+        source: Source<'_>,
+        revision: Revision,
+        rest: &KeyRange,
+    ) -> Result<Batch, ValueError> {
+        let (mut batch, mut versions, mut bytes) = (Batch::default(), Vec::new(), 0);
+        for (key, version) in source.store.visit(rest, revision) {
+            batch.has_more = bytes >= STEP_BYTES;
+            if batch.has_more {
+                break;
+            }
+            bytes += key.len().max(MIN_KEY_BYTES);
+            batch.last_key = Some(key.clone());
+            let Some(version) = version.filter(|_| self.selection.contains(key)) else {
+                continue;
+            };
+            let older = source.store.versions(key, version.revision);
+            let older = older.take_while(|older| older.create == version.create && older.count > 0);
+            let mut key_bytes = 0;
+            for version in [version].into_iter().chain(older).take(MAX_VERSIONS) {
+                versions.push((key, Some(version)));
+                key_bytes += version.value.len();
+                if key_bytes > 8 * STEP_BYTES {
+                    break;
+                }
+            }
+            bytes += key_bytes;
+        }
+        let values = versions.iter().zip(source.read_all(&versions)?);
+        batch.writes.extend(values.map(|((key, _), after)| Write {
+            key: Key::clone(key),
+            position: Position::start_of(revision),
+            time: UnixMs(0),
+            before: None,
+            after,
+        }));
+        Ok(batch)
+    }
+
+    /// Adds the batch from [`Self::read`]. Returns whether its source has more.
+    ///
+    /// # Errors
+    /// [`TooLarge`].
+    pub fn add(&mut self, batch: Batch) -> Result<bool, TooLarge> {
+        if let Some((_, rest)) = &mut self.at {
+            *rest = batch.last_key.map_or(rest.clone(), |key| rest.after(&key));
+            for versions in batch.writes.chunk_by(|a, b| a.key == b.key) {
+                let mut values = versions.iter().filter_map(|write| write.after.as_ref());
+                let oldest = values.clone().next_back();
+                if let Some(value) = values.find(|value| !is_terminating(value)).or(oldest) {
+                    self.keep(&versions[0].key, value, None);
+                }
+            }
+        } else {
+            self.scan.next = batch.next;
+            self.gaps.extend(batch.gap);
+            batch.writes.iter().for_each(|write| self.follow(write));
+        }
+        (self.bytes <= MAX_BYTES)
+            .then_some(batch.has_more)
+            .ok_or(TooLarge)
+    }
+
+    fn follow(&mut self, write: &Write) {
+        let candidate = self.candidates.get_mut(&write.key[..]);
+        match (&write.before, &write.after) {
+            (None, _) => candidate.into_iter().for_each(|it| it.exists_again = true),
+            (Some(_), Some(after)) if !is_terminating(after) => {}
+            (Some(before), _) if !is_terminating(before) => {
+                let ended = (write.position.revision, write.time);
+                self.keep(&write.key, before, Some(ended));
+            }
+            // It was terminating already when the scan began.
+            (Some(before), _) if candidate.is_none_or(|it| it.exists_again) => {
+                self.keep(&write.key, before, None);
+            }
+            (Some(_), _) => {}
+        }
+    }
+
+    fn keep(&mut self, key: &[u8], value: &Bytes, ended: Option<(Revision, UnixMs)>) {
+        let is_generated = object(value).is_some_and(|object| object.is_generated());
+        let value = (!is_generated || self.selection.keys.contains(key)).then(|| value.clone());
+        let bytes = |it: &Candidate| key.len() + it.value.as_ref().map_or(0, Bytes::len);
+        let candidate = Candidate {
+            value,
+            ended,
+            exists_again: false,
+        };
+        self.bytes += bytes(&candidate);
+        let replaced = self
+            .candidates
+            .insert(Bytes::copy_from_slice(key), candidate);
+        self.bytes -= replaced.as_ref().map_or(0, bytes);
+    }
+
+    /// Returns the manifests and notes, without a header.
+    ///
+    /// # Errors
+    /// [`TooLarge`].
+    pub fn finish(self) -> Result<RecoverResponse, TooLarge> {
+        let mut response = RecoverResponse {
+            gaps: self.gaps.clone(),
+            ..RecoverResponse::default()
+        };
+        let (selected, mut printed) = (self.selected(), BTreeSet::new());
+        for key in &selected {
+            if self.print(key, &self.candidates[key], &mut response) {
+                printed.insert(key.clone());
+            }
+            if response.manifests.len() > MAX_BYTES {
+                return Err(TooLarge);
+            }
+        }
+        let definitions = printed.iter().filter_map(|key| self.definition_of(key));
+        for key in BTreeSet::from_iter(definitions) {
+            if printed.contains(&key) {
+                let text = "kubectl does not know the new kind yet while it applies this \
+                            definition: apply the manifests a second time";
+                response.notes.push(note(&key, text, false));
+            } else if self.at.is_some() {
+                let text = "the manifests need this definition: if it is gone, add its key";
+                response.notes.push(note(&key, text, false));
+            }
+        }
+        let text = match self.at {
+            Some(_) => "there was no such object at that moment",
+            None => "no deletion of it was found. For an earlier version, name a moment (--at)",
+        };
+        let missing = self
+            .selection
+            .keys
+            .iter()
+            .filter(|key| !self.candidates.contains_key(*key));
+        response
+            .notes
+            .extend(missing.map(|key| note(key, text, true)));
+        Ok(response)
+    }
+
+    fn definition_of(&self, key: &[u8]) -> Option<Bytes> {
+        self.selection.definition_key(self.selection.parse(key)?)
+    }
+
+    /// Returns the keys to print, in order: the selected ones, and the deleted ones that they need.
+    fn selected(&self) -> Vec<Bytes> {
+        let namespace_of = |key: &[u8]| {
+            let name = self.selection.parse(key)?.namespace?;
+            Some(self.selection.namespace_key(name))
+        };
+        let end_of = |key: &Bytes| Some(self.candidates.get(key)?.ended?.0);
+        let namespace = self.selection.namespace.as_ref();
+        let namespace = namespace.map(|name| self.selection.namespace_key(name));
+        let mut keys = BTreeSet::new();
+        for (key, candidate) in &self.candidates {
+            // RECOVER-2. An object without an end was terminating before the scan began.
+            let deleted_with = namespace
+                .as_ref()
+                .filter(|it| namespace_of(key).as_ref() == Some(it));
+            let is_earlier = end_of(key) < deleted_with.and_then(end_of);
+            if !self.selection.keys.contains(key) && (is_earlier || !self.selection.contains(key)) {
+                continue;
+            }
+            keys.insert(key.clone());
+            if candidate.value.is_some() && !candidate.exists_again {
+                let is_gone =
+                    |key: &Bytes| self.candidates.get(key).is_some_and(|it| !it.exists_again);
+                let needed = [namespace_of(key), self.definition_of(key)];
+                keys.extend(needed.into_iter().flatten().filter(is_gone));
+            }
+        }
+        let mut keys = Vec::from_iter(keys);
+        keys.sort_by_cached_key(|key| self.selection.rank(key));
+        keys
+    }
+
+    /// Adds the manifest of an object, or the reason why it has none. Returns whether it has one.
+    fn print(&self, key: &Bytes, candidate: &Candidate, response: &mut RecoverResponse) -> bool {
+        let mut add_note = |text: &str, is_error| response.notes.push(note(key, text, is_error));
+        let Some(value) = &candidate.value else {
+            response.generated += 1;
+            return false;
+        };
+        if candidate.exists_again && !self.selection.keys.contains(key) {
+            add_note(
+                "left out, because it was created again. To replace it, name its key",
+                false,
+            );
+            return false;
+        }
+        let Some(object) = decode(value) else {
+            add_note(
+                "cannot be recovered: the value is not an object of Kubernetes",
+                true,
+            );
+            return false;
+        };
+        let is_terminating = object.as_ref().is_ok_and(Object::is_terminating);
+        let manifest = object
+            .map_err(Omission::from)
+            .and_then(|it| it.manifest(self.with_secrets));
+        let manifest = match manifest {
+            Ok(manifest) => manifest,
+            Err(omission @ Omission::Secret) => {
+                add_note(&format!("left out: {omission}"), false);
+                return false;
+            }
+            Err(omission) => {
+                add_note(&format!("cannot be recovered: {omission}"), true);
+                return false;
+            }
+        };
+        if candidate.exists_again {
+            add_note(
+                "it was created again, and this manifest changes the new object",
+                false,
+            );
+        }
+        if is_terminating {
+            add_note(
+                "only a version that was already terminating was found",
+                false,
+            );
+        }
+        manifest
+            .warnings
+            .iter()
+            .for_each(|text| add_note(text, false));
+        let deleted = candidate.ended.map(|(revision, time)| {
+            format!(", deleted at revision {revision}, {}", rfc3339(time.0))
+        });
+        let (key, deleted, yaml) = (
+            key.escape_ascii(),
+            deleted.unwrap_or_default(),
+            manifest.yaml,
+        );
+        response.manifests += &format!("---\n# {key}{deleted}\n{yaml}");
+        response.objects += 1;
+        true
+    }
+}
+
+fn object(value: &[u8]) -> Option<Object> {
+    decode(value)?.ok()
+}
+
+/// A value that cannot be decoded does not count as terminating.
+fn is_terminating(value: &[u8]) -> bool {
+    object(value).is_some_and(|object| object.is_terminating())
+}
+
+fn note(key: &Bytes, text: &str, is_error: bool) -> RecoveryNote {
+    let (key, text) = (key.clone(), text.to_owned());
+    RecoveryNote {
+        key,
+        text,
+        is_error,
+    }
+}

@@ -1,0 +1,138 @@
+//! A cursor over the writes of a period.
+//!
+//! SCAN-1: each write of the period is returned once and in order, or it is part of a reported gap.
+//!     This holds across compactions, and across the stores of a backup, whose histories overlap.
+
+use bytes::Bytes;
+use quorate_proto::inspect::Gap;
+use quorate_store::{Key, KeyKind, Position, Revision, UnixMs, ValueError};
+
+use crate::source::{Moment, Source};
+
+/// A step ends once it has examined or copied this many bytes of keys and values.
+pub(crate) const STEP_BYTES: usize = 512 << 10;
+/// A shorter key counts as this long, which limits a step to 4,096 keys.
+pub(crate) const MIN_KEY_BYTES: usize = 128;
+
+/// One write of one key.
+#[derive(Debug)]
+pub(crate) struct Write {
+    pub(crate) key: Key,
+    pub(crate) position: Position,
+    pub(crate) time: UnixMs,
+    /// `None` if the key did not exist.
+    pub(crate) before: Option<Bytes>,
+    /// `None` for a deletion.
+    pub(crate) after: Option<Bytes>,
+}
+
+/// What one step has copied out of a store.
+#[derive(Debug, Default)]
+pub struct Batch {
+    pub(crate) writes: Vec<Write>,
+    /// Where a scan of writes continues. `None` while its first write is not found.
+    pub(crate) next: Option<Position>,
+    pub(crate) gap: Option<Gap>,
+    /// Whether the same store has more.
+    pub(crate) has_more: bool,
+    /// Whether the period has ended, so that later stores have nothing.
+    pub(crate) is_last: bool,
+    /// The last key that a scan of keys has examined.
+    pub(crate) last_key: Option<Key>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Scan {
+    /// The first write. `None`: the oldest one that there is.
+    pub(crate) since: Option<Moment>,
+    /// The last write. `None`: the latest.
+    pub(crate) until: Option<Moment>,
+    pub(crate) next: Option<Position>,
+}
+
+impl Scan {
+    /// Copies the next writes of the keys that `wants` accepts.
+    pub(crate) fn read(
+        &self,
+        source: Source<'_>,
+        wants: impl Fn(&[u8]) -> bool,
+    ) -> Result<Batch, ValueError> {
+        let Source { store, oldest, .. } = source;
+        // A write at `oldest` has lost the version before it.
+        let first = Position::start_of(oldest.max(Revision::FIRST).next());
+        let (start, gap) = self.start(source, first);
+        let last = self.until.map(|until| source.revision_at(until));
+        let last = last.map(|last| last.unwrap_or(Revision::ZERO));
+        let mut batch = Batch {
+            gap,
+            ..Batch::default()
+        };
+        let (mut changes, mut versions, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let end = last.map_or(store.revision(), |last| last.min(store.revision()));
+        let mut next = start.max(Position::start_of(end.next()));
+        for change in store.changes_from(start) {
+            let (key, revision, sub) = (&change.key, change.revision, change.sub);
+            if revision > end {
+                break;
+            }
+            if bytes >= STEP_BYTES {
+                (next, batch.has_more) = (Position { revision, sub }, true);
+                break;
+            }
+            bytes += key.len().max(MIN_KEY_BYTES);
+            if change.kind == KeyKind::Key && wants(key) {
+                for version in [revision.previous(), revision].map(|at| store.version_at(key, at)) {
+                    bytes += version.map_or(0, |version| version.value.len());
+                    versions.push((key, version));
+                }
+                changes.push(change);
+            }
+        }
+        let mut values = source.read_all(&versions)?.into_iter();
+        batch.writes.extend(changes.into_iter().map(|change| Write {
+            key: change.key.clone(),
+            position: Position {
+                revision: change.revision,
+                sub: change.sub,
+            },
+            time: change.wall,
+            before: values.next().flatten(),
+            after: values.next().flatten(),
+        }));
+        // The next store of a backup may have further writes before the time `since`.
+        let has_begun = self.next.is_some() || start.revision <= store.revision();
+        batch.next = (has_begun || gap.is_some()).then_some(next);
+        batch.is_last = !batch.has_more
+            && match self.until {
+                Some(Moment::Revision(until)) => until <= store.revision(),
+                Some(Moment::Time(_)) => end < store.revision(),
+                None => false,
+            };
+        Ok(batch)
+    }
+
+    /// Returns where to continue, and the revisions before it that the source has lost.
+    fn start(&self, source: Source<'_>, first: Position) -> (Position, Option<Gap>) {
+        let wanted = match (self.next, self.since) {
+            (Some(next), _) => Some(next),
+            (None, None) => Some(first),
+            (None, Some(Moment::Revision(since))) => {
+                Some(Position::start_of(since.max(Revision::FIRST.next())))
+            }
+            (None, Some(Moment::Time(since))) => {
+                let before = source.revision_at(Moment::Time(UnixMs(since.0.saturating_sub(1))));
+                before.map(|before| Position::start_of(before.next()))
+            }
+        };
+        match wanted {
+            Some(wanted) if wanted >= first => (wanted, None),
+            _ => {
+                let gap = Gap {
+                    first_revision: wanted.map_or(0, |wanted| wanted.revision.to_wire()),
+                    last_revision: first.revision.previous().to_wire(),
+                };
+                (first, Some(gap))
+            }
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Which objects a recovery concerns.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use quorate_kubernetes::{DEFAULT_ROOT, ObjectKey};
+use quorate_proto::inspect::RecoverRequest;
+
+const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions";
+
+/// A request selects nothing, or something that is not from Kubernetes.
+#[derive(Debug, Eq, PartialEq, thiserror::Error)]
+pub enum InvalidSelection {
+    /// It has no key, prefix or namespace.
+    #[error("name the key of an object, a prefix or a namespace")]
+    Empty,
+    /// It has both `at` and `since`.
+    #[error("choose either a moment (--at), or the deletions of a period (--since)")]
+    TwoMoments,
+    /// A key or prefix, and the root.
+    #[error(
+        "\"{}\" is not the key of an object below {}/. Keys look like {}/deployments/NAMESPACE/NAME; \
+         for another root, set --etcd-prefix", .0.escape_ascii(), .1, .1
+    )]
+    NotAnObject(Bytes, String),
+}
+
+#[derive(Debug)]
+pub(crate) struct Selection {
+    /// Without a final slash.
+    pub(crate) root: String,
+    pub(crate) keys: BTreeSet<Bytes>,
+    prefixes: Vec<Bytes>,
+    pub(crate) namespace: Option<String>,
+}
+
+impl Selection {
+    pub(crate) fn new(request: &RecoverRequest) -> Result<Self, InvalidSelection> {
+        let root = Some(&request.root[..]).filter(|root| !root.is_empty());
+        let root = root
+            .unwrap_or(DEFAULT_ROOT)
+            .trim_end_matches('/')
+            .to_owned();
+        let namespace = Some(request.namespace.clone()).filter(|name| !name.is_empty());
+        if request.keys.is_empty() && namespace.is_none() {
+            return Err(InvalidSelection::Empty);
+        }
+        let is_valid = |key: &Bytes| match request.is_prefix {
+            true => key.starts_with(root.as_bytes()) || root.as_bytes().starts_with(key),
+            false => ObjectKey::parse(&root, key).is_some(),
+        };
+        if let Some(key) = request.keys.iter().find(|key| !is_valid(key)) {
+            return Err(InvalidSelection::NotAnObject(key.clone(), root));
+        }
+        let (prefixes, keys) = match request.is_prefix {
+            true => (request.keys.clone(), BTreeSet::new()),
+            false => (Vec::new(), request.keys.iter().cloned().collect()),
+        };
+        Ok(Self {
+            root,
+            keys,
+            prefixes,
+            namespace,
+        })
+    }
+
+    pub(crate) fn parse<'a>(&self, key: &'a [u8]) -> Option<ObjectKey<'a>> {
+        ObjectKey::parse(&self.root, key)
+    }
+
+    /// Whether the operator has asked for this key, by name or with others.
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        self.keys.contains(key)
+            || self.parse(key).is_some_and(|object| {
+                // Most writes are of these, and none of them would be printed.
+                let is_transient = ["events", "leases", "masterleases"].contains(&object.resource);
+                let namespace = if is_namespace(object) {
+                    Some(object.name)
+                } else {
+                    object.namespace
+                };
+                (!is_transient || object.group.is_some())
+                    && (self.prefixes.iter().any(|prefix| key.starts_with(prefix))
+                        || namespace.is_some() && namespace == self.namespace.as_deref())
+            })
+    }
+
+    /// Whether other objects can depend on the one with this key.
+    pub(crate) fn is_dependency(&self, key: &[u8]) -> bool {
+        self.parse(key)
+            .is_some_and(|it| is_namespace(it) || is_definition(it))
+    }
+
+    pub(crate) fn namespace_key(&self, name: &str) -> Bytes {
+        format!("{}/namespaces/{name}", self.root).into()
+    }
+
+    /// The key that the definition of a custom resource would have.
+    pub(crate) fn definition_key(&self, object: ObjectKey<'_>) -> Option<Bytes> {
+        let is_built_in = ["apiextensions.k8s.io", "apiregistration.k8s.io"];
+        object.group.filter(|group| !is_built_in.contains(group))?;
+        Some(
+            format!(
+                "{}/{DEFINITIONS}/{}",
+                self.root,
+                object.qualified_resource()
+            )
+            .into(),
+        )
+    }
+
+    /// The position of a key in the output: an object follows what it needs.
+    pub(crate) fn rank(&self, key: &[u8]) -> u8 {
+        match self.parse(key) {
+            Some(object) if is_namespace(object) => 0,
+            Some(object) if is_definition(object) => 1,
+            Some(object) if object.group.is_some() => 5,
+            Some(object) if object.namespace.is_none() => 2,
+            Some(ObjectKey {
+                resource:
+                    "configmaps"
+                    | "limitranges"
+                    | "networkpolicies"
+                    | "persistentvolumeclaims"
+                    | "resourcequotas"
+                    | "rolebindings"
+                    | "roles"
+                    | "secrets"
+                    | "serviceaccounts"
+                    | "services",
+                ..
+            }) => 3,
+            _ => 4,
+        }
+    }
+}
+
+fn is_namespace(key: ObjectKey<'_>) -> bool {
+    key.group.is_none() && key.resource == "namespaces"
+}
+
+fn is_definition(key: ObjectKey<'_>) -> bool {
+    DEFINITIONS.split_once('/') == key.group.map(|group| (group, key.resource))
+}

@@ -1,0 +1,117 @@
+//! A store with its values, and moments in its history.
+
+use bytes::Bytes;
+use quorate_proto::inspect::{self, Version};
+use quorate_store::{
+    Key, KeyVersion, Position, Revision, Store, UnixMs, Value, ValueError, Values,
+};
+
+/// A store whose history is read.
+#[derive(Clone, Copy)]
+pub struct Source<'a> {
+    /// The store.
+    pub store: &'a Store,
+    /// Its long values.
+    pub values: &'a dyn Values,
+    /// The oldest revision that may be read: [`Store::oldest`], or while a backup is replayed,
+    /// [`Store::oldest_unpurged`].
+    pub oldest: Revision,
+}
+
+/// A point in history.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Moment {
+    /// The write with this revision.
+    Revision(Revision),
+    /// By the clocks of the members that received the writes.
+    Time(UnixMs),
+}
+
+impl Moment {
+    /// Returns `None` if neither a revision nor a time is set.
+    pub fn from_wire(moment: Option<inspect::Moment>) -> Option<Self> {
+        let moment = moment?;
+        let time = (moment.time > 0).then_some(Self::Time(UnixMs(moment.time)));
+        let revision = Revision::from_wire(moment.revision);
+        revision.map(Self::Revision).or(time)
+    }
+}
+
+impl<'a> Source<'a> {
+    /// The history that is not compacted.
+    pub fn of(store: &'a Store, values: &'a dyn Values) -> Self {
+        let oldest = store.oldest();
+        Self {
+            store,
+            values,
+            oldest,
+        }
+    }
+
+    /// Returns the last revision up to a moment; `None` if that is a time before `oldest`.
+    pub fn revision_at(&self, moment: Moment) -> Option<Revision> {
+        let time = match moment {
+            Moment::Revision(revision) => return Some(revision),
+            Moment::Time(time) => time,
+        };
+        let oldest = self.oldest.max(Revision::FIRST);
+        // Not every revision has a change: a restore skips some.
+        let is_later = |revision| {
+            let next = self.store.changes(Revision::new(revision)).next();
+            next.is_none_or(|change| change.wall > time)
+        };
+        let (mut low, mut high) = (oldest.get(), self.store.revision().get() + 1);
+        while low < high {
+            let middle = low.midpoint(high);
+            (low, high) = match is_later(middle) {
+                true => (low, middle),
+                false => (middle + 1, high),
+            };
+        }
+        let revision = Revision::new(low - 1);
+        (revision >= oldest || oldest == Revision::FIRST).then_some(revision.max(oldest))
+    }
+
+    /// Reads the values of versions, in order. If one is not in memory, all are loaded together.
+    pub(crate) fn read_all(
+        &self,
+        versions: &[(&Key, Option<&KeyVersion>)],
+    ) -> Result<Vec<Option<Bytes>>, ValueError> {
+        let read = |(key, version): &(&Key, Option<&KeyVersion>)| {
+            let value = version.map(|it| it.read(key, self.values)).transpose()?;
+            Ok(value.map(|value| value.into_owned().into()))
+        };
+        let values: Result<_, _> = versions.iter().map(read).collect();
+        values.inspect_err(|_| {
+            for version in versions.iter().filter_map(|(_, version)| *version) {
+                if let Value::Logged(at) = &version.value {
+                    self.values.prefetch(at);
+                }
+            }
+        })
+    }
+}
+
+/// Returns a version of `key` with its value and its time.
+///
+/// # Errors
+/// As [`KeyVersion::read`].
+pub fn version(
+    store: &Store,
+    key: &Key,
+    version: &KeyVersion,
+    values: &dyn Values,
+) -> Result<Version, ValueError> {
+    let (revision, sub) = (version.revision, version.sub);
+    let change = store.changes_from(Position { revision, sub }).next();
+    let change = change.filter(|change| (change.revision, change.sub) == (revision, sub));
+    Ok(Version {
+        revision: revision.to_wire(),
+        is_deletion: version.count == 0,
+        value: version.read(key, values)?.into_owned().into(),
+        version: i64::try_from(version.count).unwrap_or(i64::MAX),
+        create_revision: version.create.to_wire(),
+        lease: version.expiry.lease(),
+        written_at: change.map_or(0, |change| change.wall.0),
+    })
+}

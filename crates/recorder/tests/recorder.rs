@@ -1,0 +1,473 @@
+//! Changes and recoveries, read from a store in memory.
+
+use std::borrow::Cow;
+
+use quorate_proto::inspect::{
+    Change, ChangesRequest, ChangesResponse, Gap, Moment, RecoverRequest, RecoverResponse,
+};
+use quorate_recorder::{Changes, InvalidSelection, Recovery, Source, TooLarge};
+use quorate_store::command::{Blob, DeleteRange, Put, RequestId};
+use quorate_store::{
+    BytesError, ClusterTime, Command, KeyRange, LogPosition, Operation, Requester, Revision, Store,
+    UnixMs, ValueAt, Values,
+};
+use serde_json::{Value, json};
+
+/// A store that has written revision `n` at the time `10 * n`.
+#[derive(Default)]
+struct Cluster(Store);
+
+impl Values for Cluster {
+    fn read<'a>(&'a self, _: &ValueAt) -> Result<Cow<'a, [u8]>, BytesError> {
+        unreachable!("unsynced values stay in memory")
+    }
+}
+
+impl Cluster {
+    fn apply(&mut self, operation: Operation) -> i64 {
+        let command = Command {
+            id: RequestId::default(),
+            time: ClusterTime(0),
+            wall: UnixMs(10 * self.0.revision().next().get()),
+            requester: Requester::default(),
+            operation,
+        };
+        let position = LogPosition::unsynced(0);
+        self.0
+            .apply(command, position, &Self::default())
+            .expect("no value is read");
+        self.0.revision().to_wire()
+    }
+
+    fn put(&mut self, key: &str, value: impl ToString) -> i64 {
+        self.apply(Operation::Put(Put {
+            key: key.to_owned().into(),
+            value: Blob {
+                at: 1,
+                ..Blob::new(value.to_string().into())
+            },
+            lease: 0,
+            prev_kv: false,
+            ignore_value: false,
+            ignore_lease: false,
+        }))
+    }
+
+    /// Deletes all keys with a prefix.
+    fn delete(&mut self, prefix: &str) -> i64 {
+        let range = KeyRange::from_parts(prefix.to_owned().into(), format!("{prefix}~").into());
+        let prev_kv = false;
+        self.apply(Operation::DeleteRange(DeleteRange { range, prev_kv }))
+    }
+
+    fn compact(&mut self, revision: i64) {
+        self.apply(Operation::Compact { revision });
+        while self.0.purge(1_000) {}
+    }
+
+    fn page(&self, changes: &mut Changes) -> ChangesResponse {
+        while changes.add(
+            changes
+                .read(Source::of(&self.0, self))
+                .expect("values are in memory"),
+        ) {}
+        changes.take_page()
+    }
+
+    /// Returns all pages, each from a request of its own.
+    fn pages(&self, mut request: ChangesRequest) -> Vec<ChangesResponse> {
+        let mut pages = Vec::new();
+        loop {
+            let page = self.page(&mut Changes::new(&request));
+            (request.next_revision, request.next_sub) = (page.next_revision, page.next_sub);
+            pages.push(page);
+            if !pages[pages.len() - 1].more {
+                return pages;
+            }
+        }
+    }
+
+    fn changes(&self, request: ChangesRequest) -> Vec<Change> {
+        let pages = self.pages(request).into_iter();
+        pages.flat_map(|page| page.changes).collect()
+    }
+
+    fn try_recover(&self, request: &RecoverRequest) -> Result<RecoverResponse, TooLarge> {
+        let mut recovery = Recovery::new(request).expect("a valid selection");
+        if let Some(at) = request.at {
+            recovery.read_at(Revision::from_wire(at.revision).expect("a revision"));
+        }
+        while recovery.add(
+            recovery
+                .read(Source::of(&self.0, self))
+                .expect("values are in memory"),
+        )? {}
+        recovery.finish()
+    }
+
+    fn recover(&self, request: &RecoverRequest) -> RecoverResponse {
+        self.try_recover(request).expect("within the limit")
+    }
+}
+
+fn revision(revision: i64) -> Option<Moment> {
+    Some(Moment { revision, time: 0 })
+}
+
+fn time(time: u64) -> Option<Moment> {
+    Some(Moment { revision: 0, time })
+}
+
+fn period(since: Option<Moment>, until: Option<Moment>) -> ChangesRequest {
+    ChangesRequest {
+        since,
+        until,
+        ..ChangesRequest::default()
+    }
+}
+
+fn revisions(changes: &[Change]) -> Vec<i64> {
+    changes.iter().map(|change| change.revision).collect()
+}
+
+fn object(kind: &str, spec: impl Into<Value>) -> Value {
+    json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": "a"}, "spec": spec.into()})
+}
+
+fn terminating(kind: &str) -> Value {
+    let mut object = object(kind, "terminating");
+    object["metadata"]["deletionTimestamp"] = "now".into();
+    object
+}
+
+#[test]
+fn a_period_is_given_by_revisions_or_times_and_includes_both_ends() {
+    let mut cluster = Cluster::default();
+    (2..=9).for_each(|number| _ = cluster.put("k", number));
+    for (since, until, expected) in [
+        (None, None, 2..10),
+        (revision(1), revision(3), 2..4),
+        (revision(4), revision(99), 4..10),
+        (time(40), time(60), 4..7),
+        (time(41), time(59), 5..6),
+        (time(1), time(19), 0..0),
+        (time(91), None, 0..0),
+        (revision(7), time(50), 0..0),
+    ] {
+        let pages = cluster.pages(period(since, until));
+        assert_eq!(revisions(&pages[0].changes), Vec::from_iter(expected));
+        assert_eq!((pages.len(), pages[0].gaps.len()), (1, 0));
+    }
+}
+
+/// SCAN-1.
+#[test]
+fn compacted_writes_are_reported_as_a_gap() {
+    let mut cluster = Cluster::default();
+    (2..=9).for_each(|number| _ = cluster.put("k", number));
+    let mut running = Changes::new(&ChangesRequest {
+        limit: 1,
+        ..period(None, None)
+    });
+    assert_eq!(revisions(&cluster.page(&mut running).changes), [2]);
+    cluster.compact(6);
+    let gap = |first_revision| {
+        vec![Gap {
+            first_revision,
+            last_revision: 6,
+        }]
+    };
+    let page = cluster.page(&mut running);
+    assert_eq!((revisions(&page.changes), page.gaps), (vec![7], gap(3)));
+    for (since, gaps) in [
+        (time(30), gap(0)),
+        (revision(6), gap(6)),
+        (time(61), vec![]),
+        (None, vec![]),
+    ] {
+        let page = cluster.pages(period(since, None)).remove(0);
+        assert_eq!((revisions(&page.changes), page.gaps), (vec![7, 8, 9], gaps));
+    }
+}
+
+/// SCAN-1.
+#[test]
+fn a_scan_continues_in_the_later_stores_of_a_backup() {
+    let store_at = |last: i64| {
+        let mut cluster = Cluster::default();
+        (2..=last).for_each(|number| _ = cluster.put("k", number));
+        cluster.compact((last - 6).max(1));
+        cluster
+    };
+    let mut changes = Changes::new(&period(time(75), time(175)));
+    let (mut found, mut done) = (Vec::new(), Vec::new());
+    for last in [5, 10, 10, 8, 15, 20] {
+        let page = store_at(last).page(&mut changes);
+        assert_eq!(page.gaps, []);
+        found.extend(revisions(&page.changes));
+        done.push(changes.is_done());
+    }
+    assert_eq!(found, Vec::from_iter(8..=17));
+    assert_eq!(done, [false, false, false, false, false, true]);
+}
+
+/// SCAN-1.
+#[test]
+fn pages_far_beyond_the_limits_have_each_write_once() {
+    let mut cluster = Cluster::default();
+    let keys = Vec::from_iter((0..30_000).map(|number| format!("a{number:05}")));
+    keys.iter().for_each(|key| _ = cluster.put(key, ""));
+    let deletion = cluster.delete("a");
+    let request = ChangesRequest {
+        limit: i64::MAX,
+        ..period(revision(deletion), None)
+    };
+    assert_eq!(cluster.pages(request.clone()).len(), 3);
+    assert!(cluster.changes(request).iter().map(|it| &it.key).eq(&keys));
+
+    let long = "b".repeat(100_000);
+    let first = cluster.put(&long, "");
+    (1..200).for_each(|_| _ = cluster.put(&long, ""));
+    let pages = cluster.pages(period(revision(first), None));
+    assert!(pages.iter().all(|page| page.changes.len() <= 11));
+    assert_eq!(cluster.changes(period(revision(first), None)).len(), 200);
+}
+
+#[test]
+fn a_page_ends_after_bounded_work_even_if_it_is_empty() {
+    let mut cluster = Cluster::default();
+    let long = "a".repeat(600_000);
+    (0..1_000).for_each(|_| _ = cluster.put(&long, ""));
+    let mut lease = object("Lease", json!({"padding": long}));
+    for number in 0..40 {
+        lease["spec"]["renewTime"] = number.into();
+        cluster.put("lease", &lease);
+    }
+    let request = ChangesRequest {
+        prefix: "lease".into(),
+        ..period(None, None)
+    };
+    let pages = cluster.pages(request.clone());
+    assert!(pages[..3].iter().all(|page| page.changes.is_empty()));
+    assert!(pages.iter().all(|page| page.renewals <= 16));
+    assert_eq!(pages.iter().map(|page| page.renewals).sum::<i64>(), 39);
+    let unfolded = ChangesRequest {
+        with_renewals: true,
+        ..request
+    };
+    assert_eq!(cluster.changes(unfolded).len(), 40);
+}
+
+#[test]
+fn any_value_gets_a_summary_and_a_secret_is_never_quoted() {
+    let mut cluster = Cluster::default();
+    let long = |middle| format!("{0}{middle}{0}", "é".repeat(10_000));
+    let secret = json!({"apiVersion": "v1", "kind": "Secret", "data": {"a": "hunter2"}});
+    let values = [
+        "1",
+        "{\"a\":\x1b}",
+        &long("è"),
+        &long("ê"),
+        &long("ê"),
+        &secret.to_string(),
+    ];
+    values.iter().for_each(|value| _ = cluster.put("k", value));
+    cluster.put("k", "text");
+    cluster.put("k", "k8s:enc:kms:v2:vault:");
+    cluster.delete("k");
+    let summaries = cluster.changes(period(None, None)).into_iter();
+    let summaries = Vec::from_iter(summaries.map(|change| change.summary));
+    assert_eq!(summaries[..2], ["created '1'", r#"'1' → '{"a":\u{1b}}'"#]);
+    let part = |middle| format!("…'{}{middle}{}'…", "é".repeat(16), "é".repeat(23));
+    assert_eq!(summaries[3], format!("{} → {}", part("è"), part("ê")));
+    let encrypted = r#"replaced (encrypted by provider "kms" with key "vault")"#;
+    let expected = [
+        "the same value",
+        "replaced",
+        "replaced",
+        encrypted,
+        "deleted",
+    ];
+    assert_eq!(summaries[4..], expected);
+}
+
+const NAMESPACE: &str = "/registry/namespaces/shop";
+const DEPLOYMENT: &str = "/registry/deployments/shop/web";
+const DEFINITION: &str = "/registry/apiextensions.k8s.io/customresourcedefinitions/cats.x.io";
+
+fn shop() -> RecoverRequest {
+    RecoverRequest {
+        namespace: "shop".into(),
+        ..RecoverRequest::default()
+    }
+}
+
+fn named(key: &'static str) -> RecoverRequest {
+    RecoverRequest {
+        keys: vec![key.into()],
+        ..RecoverRequest::default()
+    }
+}
+
+/// The keys of the manifests, without the root.
+fn printed(response: &RecoverResponse) -> Vec<&str> {
+    let lines = response.manifests.lines();
+    let keys = lines.filter_map(|line| line.strip_prefix("# /registry/")?.split(',').next());
+    keys.collect()
+}
+
+fn notes(response: &RecoverResponse) -> String {
+    let notes = response.notes.iter();
+    let lines = notes.map(|it| format!("{} {} {}\n", it.is_error, it.key.escape_ascii(), it.text));
+    lines.collect()
+}
+
+/// RECOVER-1, RECOVER-2, RECOVER-3.
+#[test]
+fn a_namespace_returns_with_what_was_deleted_with_it() {
+    let mut cluster = Cluster::default();
+    let mut pod = object("Pod", "live");
+    pod["metadata"]["ownerReferences"] = json!([{"controller": true}]);
+    for (key, value) in [
+        (NAMESPACE, object("Namespace", "live")),
+        (DEFINITION, object("CustomResourceDefinition", "live")),
+        (DEPLOYMENT, object("Deployment", "old")),
+        (DEPLOYMENT, object("Deployment", "live")),
+        ("/registry/x.io/cats/shop/tom", object("Cat", "live")),
+        (
+            "/registry/configmaps/shop/obsolete",
+            object("ConfigMap", "old"),
+        ),
+        ("/registry/configmaps/other/a", object("ConfigMap", "other")),
+        ("/registry/secrets/shop/plain", object("Secret", "live")),
+        ("/registry/pods/shop/web-1", pod),
+    ] {
+        cluster.put(key, value);
+    }
+    cluster.put("/registry/secrets/shop/sealed", "k8s:enc:kms:v2:vault:");
+    cluster.delete("/registry/configmaps/shop/obsolete");
+    cluster.put(NAMESPACE, terminating("Namespace"));
+    cluster.put(DEPLOYMENT, terminating("Deployment"));
+    cluster.put(DEPLOYMENT, terminating("Deployment"));
+    cluster.delete("/registry/");
+
+    let response = cluster.recover(&shop());
+    let definition = &DEFINITION["/registry/".len()..];
+    let expected = [
+        "namespaces/shop",
+        definition,
+        "deployments/shop/web",
+        "x.io/cats/shop/tom",
+    ];
+    assert_eq!(printed(&response), expected);
+    assert_eq!(response.manifests.matches("spec: live").count(), 3);
+    assert_eq!((response.objects, response.generated), (4, 1));
+    for part in [
+        "false /registry/secrets/shop/plain left out: Secrets",
+        "true /registry/secrets/shop/sealed cannot be recovered: encrypted",
+        "apply the manifests a second time",
+    ] {
+        assert!(notes(&response).contains(part), "{}", notes(&response));
+    }
+    let expected = ["namespaces/shop", "deployments/shop/web"];
+    assert_eq!(printed(&cluster.recover(&named(DEPLOYMENT))), expected);
+
+    // A second run adds only what is still missing.
+    for key in [NAMESPACE, DEFINITION, DEPLOYMENT] {
+        cluster.put(key, object("W", "new"));
+    }
+    let response = cluster.recover(&RecoverRequest {
+        with_secrets: true,
+        ..shop()
+    });
+    assert_eq!(
+        printed(&response),
+        ["secrets/shop/plain", "x.io/cats/shop/tom"]
+    );
+    assert!(notes(&response).contains("shop/web left out, because it was created again"));
+    let response = cluster.recover(&named(DEPLOYMENT));
+    assert_eq!(printed(&response), ["deployments/shop/web"]);
+    assert!(notes(&response).contains("changes the new object"));
+}
+
+/// RECOVER-1.
+#[test]
+fn a_terminating_version_is_printed_only_if_no_other_is_left() {
+    let mut cluster = Cluster::default();
+    let live = cluster.put(DEPLOYMENT, object("Deployment", "live"));
+    let ending = cluster.put(DEPLOYMENT, terminating("Deployment"));
+    let at = |at| RecoverRequest {
+        at: revision(at),
+        ..shop()
+    };
+    for moment in [live, ending] {
+        assert!(
+            cluster
+                .recover(&at(moment))
+                .manifests
+                .contains("spec: live")
+        );
+    }
+    let response = cluster.recover(&RecoverRequest {
+        at: revision(1),
+        ..named(DEPLOYMENT)
+    });
+    assert!(notes(&response).starts_with("true /registry/deployments/shop/web there was no"));
+
+    let last = (0..1_000)
+        .map(|_| cluster.put(DEPLOYMENT, terminating("Deployment")))
+        .last();
+    assert!(notes(&cluster.recover(&at(last.unwrap()))).contains("already terminating"));
+    assert!(cluster.recover(&shop()).manifests.contains("spec: live"));
+    cluster.delete(DEPLOYMENT);
+    cluster.compact(ending);
+    let response = cluster.recover(&shop());
+    assert!(!response.manifests.contains("deletionTimestamp") && response.objects == 1);
+    assert!(notes(&response).contains("already terminating"));
+}
+
+#[test]
+fn a_recovery_spans_many_steps_and_is_refused_beyond_its_limit() {
+    let mut cluster = Cluster::default();
+    let key = |number| format!("/registry/configmaps/shop/{number}");
+    (0..20_000).for_each(|number| _ = cluster.put(&key(number), object("ConfigMap", 1)));
+    let at = revision(cluster.delete("/registry/") - 1);
+    for request in [shop(), RecoverRequest { at, ..shop() }] {
+        assert_eq!(cluster.recover(&request).objects, 20_000);
+    }
+    let large = format!("k8s:enc:{}", "a".repeat(1 << 20));
+    (0..200).for_each(|number| _ = cluster.put(&key(number), &large));
+    cluster.delete("/registry/");
+    assert_eq!(cluster.try_recover(&shop()), Err(TooLarge));
+}
+
+#[test]
+fn a_selection_must_name_objects_below_the_root() {
+    let error = |request: RecoverRequest| Recovery::new(&request).err();
+    assert_eq!(
+        error(RecoverRequest::default()),
+        Some(InvalidSelection::Empty)
+    );
+    let both = RecoverRequest {
+        at: revision(2),
+        since: time(1),
+        ..shop()
+    };
+    assert_eq!(error(both), Some(InvalidSelection::TwoMoments));
+    assert!(error(named("/a/pods/shop/web")).is_some());
+    assert_eq!(
+        error(RecoverRequest {
+            root: "/a/".into(),
+            ..named("/a/pods/shop/web")
+        }),
+        None
+    );
+    assert!(error(named("/registry/pods/")).is_some());
+    assert_eq!(
+        error(RecoverRequest {
+            is_prefix: true,
+            ..named("/registry/pods/")
+        }),
+        None
+    );
+}
