@@ -4,8 +4,8 @@ import { call } from "./api.js";
 import { fromBase64, toBase64 } from "./bytes.js";
 import { swap } from "./editor.js";
 import { number, size } from "./format.js";
-import { confirmBypass, hasObject } from "./kubernetes.js";
-import { attempt, Failure, mayWrite, say, Time } from "./parts.js";
+import { confirmBypass, hasObject, recoverLink } from "./kubernetes.js";
+import { attempt, Failure, keyLink, mayWrite, say, Time } from "./parts.js";
 import { useLive } from "./state.js";
 import { Comparison, Value } from "./value.js";
 import { html, useState } from "./vendor/preact.js";
@@ -14,6 +14,13 @@ async function load(name, before, signal) {
   const request = { key: toBase64(name), before_revision: before, limit: 50 };
   const { versions = [], more } = await call("/v3/inspect/history", request, signal);
   return { versions: versions.map((one) => ({ ...one, value: fromBase64(one.value) })), more };
+}
+
+/** The first page; or that which begins with the version `linked`, if it is older. */
+async function loadFirst(name, linked, signal) {
+  const page = await load(name, undefined, signal);
+  const isOlder = page.more && Number(linked) <= Number(page.versions.at(-1).revision);
+  return { ...(isOlder ? await load(name, Number(linked) + 1, signal) : page), newest: page.versions[0], isOlder };
 }
 
 function summary(version, older) {
@@ -37,7 +44,7 @@ async function undelete(name, version, newest, isObject) {
 
 async function restore(name, version, newest, current, onChanged) {
   const isObject = await hasObject(version.value, current?.value);
-  if (isObject && !(await confirmBypass("restore"))) return;
+  if (isObject && !(await confirmBypass("restore", recoverLink(name, version.revision)))) return;
   if (!current) {
     await undelete(name, version, newest, isObject);
   } else if (await swap(name, version.value, current.mod_revision, current.lease)) {
@@ -47,11 +54,12 @@ async function restore(name, version, newest, current, onChanged) {
   onChanged();
 }
 
-export function History({ name, current, onChanged }) {
+/** `linked`: the revision to select at first. */
+export function History({ name, linked = null, current, onChanged }) {
   const revision = current?.mod_revision ?? "0";
-  const { data, error } = useLive((signal) => load(name, undefined, signal), [name, revision]);
+  const { data, error } = useLive((signal) => loadFirst(name, linked, signal), [name, revision]);
   const [older, setOlder] = useState({ versions: [], more: null });
-  const [chosen, setChosen] = useState(null);
+  const [chosen, setChosen] = useState(linked);
   const [isWhole, setWhole] = useState(false);
   if (!data) return html`<${Failure} error=${error} />`;
   const known = new Set(data.versions.map((version) => version.revision));
@@ -69,6 +77,7 @@ export function History({ name, current, onChanged }) {
   return html`
     <div class="history">
       <ol class="versions" aria-label="Versions">
+        ${data.isOlder && html`<li><a href="${keyLink(name)}?history">Newer versions</a></li>`}
         ${versions.map((one, index) => html`
           <li key=${one.revision}>
             <button aria-pressed=${String(index === at)} onClick=${() => setChosen(one.revision)}>
@@ -84,7 +93,7 @@ export function History({ name, current, onChanged }) {
             <button aria-pressed=${String(isWhole)} onClick=${() => setWhole(true)}>Whole value</button>
           </div>
           ${canRestore && html`
-            <button class="primary" onClick=${() => attempt(() => restore(name, version, versions[0], current, onChanged))}>Restore this version</button>`}
+            <button class="primary" onClick=${() => attempt(() => restore(name, version, data.newest, current, onChanged))}>Restore this version</button>`}
         </div>
         <${Version} version=${version} before=${before} isWhole=${isWhole} />
       </div>

@@ -5,7 +5,7 @@ import { fromBase64, toBase64 } from "./bytes.js";
 import { Editor } from "./editor.js";
 import { duration, id, number, size } from "./format.js";
 import { History } from "./history.js";
-import { confirmBypass, hasObject } from "./kubernetes.js";
+import { confirmBypass, hasObject, recoverLink } from "./kubernetes.js";
 import { attempt, confirm, Failure, keyLink, mayWrite, say } from "./parts.js";
 import { useLive } from "./state.js";
 import { Bytes, plain } from "./text.js";
@@ -39,7 +39,7 @@ const Facts = ({ row, lease }) => html`
 
 async function remove(name, row, onChanged) {
   const question = "Its history is kept until it is compacted, so you can restore it from there.";
-  const isConfirmed = (await hasObject(row.value)) ? confirmBypass("delete") : confirm(`Delete ${plain(name)}?`, question, "Delete");
+  const isConfirmed = (await hasObject(row.value)) ? confirmBypass("delete", recoverLink(name, row.mod_revision)) : confirm(`Delete ${plain(name)}?`, question, "Delete");
   if (!(await isConfirmed)) return;
   const { succeeded } = await call("/v3/kv/txn", {
     compare: [{ key: toBase64(name), target: "MOD", result: "EQUAL", mod_revision: row.mod_revision }],
@@ -60,10 +60,11 @@ export function Key({ name, view, onChanged }) {
   };
   if (!data) return html`<${Title} name=${name} /><${Failure} error=${error} />`;
   const { row, lease } = data;
-  const isHistory = view === "history" || !row;
+  const [tabName, linked] = view?.split("=") ?? [];
+  const isHistory = tabName === "history" || !row;
   const edit = async () => {
     const isObject = await hasObject(row.value);
-    if (!isObject || (await confirmBypass("edit"))) setEdited({ ...row, isObject });
+    if (!isObject || (await confirmBypass("edit", recoverLink(name, row.mod_revision)))) setEdited({ ...row, isObject });
   };
   const tab = (title, target, isOpen) =>
     html`<a href=${keyLink(name) + target} aria-current=${isOpen ? "page" : undefined}>${title}</a>`;
@@ -74,7 +75,7 @@ export function Key({ name, view, onChanged }) {
     ${edited && html`<${Editor} name=${name} base=${edited} current=${row} onSaved=${changed} onCancel=${() => setEdited(null)} />`}
     ${!edited && html`
       <nav class="tabs" aria-label="Key">${row && tab("Value", "", !isHistory)}${tab("History", "?history", isHistory)}</nav>
-      ${isHistory && html`<${History} name=${name} current=${row} onChanged=${changed} />`}
+      ${isHistory && html`<${History} key=${linked} name=${name} linked=${linked} current=${row} onChanged=${changed} />`}
       ${!isHistory && html`
         <${Value} bytes=${row.value} revision=${row.mod_revision}>
           ${mayWrite && html`

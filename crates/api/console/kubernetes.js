@@ -2,8 +2,8 @@
 // See docs/guide/kubernetes-objects.md.
 
 import { call } from "./api.js";
-import { toBase64 } from "./bytes.js";
-import { confirm } from "./parts.js";
+import { toBase64, toUrl } from "./bytes.js";
+import { confirm, dismiss } from "./parts.js";
 import { useLive } from "./state.js";
 import { html, useRef, useState } from "./vendor/preact.js";
 
@@ -73,11 +73,18 @@ const RISKS = {
   ],
 };
 
-/** Refuses an `action` of `RISKS`, and states them. Returns whether the user overrides this. */
-export const confirmBypass = (action) => confirm("This key belongs to Kubernetes", html`
+/** The page with the manifest of an object: at a revision, or else just before its deletion. */
+export const recoverLink = (key, revision) => `#/changes/recover/${toUrl(key)}${revision ? `?${revision}` : ""}`;
+
+/**
+ * Refuses an `action` of `RISKS`, and states them. Returns whether the user overrides this. `link`
+ * is a `recoverLink` to offer instead.
+ */
+export const confirmBypass = (action, link) => confirm("This key belongs to Kubernetes", html`
   <p>
     Change it with <code>kubectl</code>. To get an earlier version back, pass the output of <code>quoratectl recover</code> to <code>kubectl apply</code>.
   </p>
+  ${link && html`<p><a class="button primary" href=${link} onClick=${dismiss}>Get the manifest of this version</a></p>`}
   <div class="notice">
     <p>To ${action} it here bypasses the API server:</p>
     <ul class="risks">${RISKS[action].map((risk) => html`<li>${risk}</li>`)}</ul>

@@ -2,6 +2,7 @@
 
 import { access, connection, logIn, logOut, session } from "./api.js";
 import { Backup } from "./backup.js";
+import { Changes } from "./changes.js";
 import { Clients } from "./clients.js";
 import { cluster, nameOf, refresh, self } from "./cluster.js";
 import { Events } from "./events.js";
@@ -27,6 +28,7 @@ const PAGES = [
   ["", "Overview", Overview],
   ["events", "Events", Events, needsRoot],
   ["keys", "Keys", Keys],
+  ["changes", "Changes", Changes, needsPrefix("")],
   ["growth", "Growth", Growth, needsPrefix("")],
   ["clients", "Clients", Clients, needsRoot],
   ["leases", "Leases", Leases, needsLeases],

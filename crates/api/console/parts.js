@@ -30,6 +30,12 @@ const question = store(null);
 export const confirm = (title, text, action) =>
   new Promise((answer) => question.set({ title, text, action, answer }));
 
+/** Closes the question of `confirm`, as its button Cancel does. */
+export function dismiss() {
+  question.get()?.answer(false);
+  question.set(null);
+}
+
 export function Messages() {
   const shown = useStore(message);
   const asked = useStore(question);

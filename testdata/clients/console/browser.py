@@ -23,7 +23,7 @@ URLS = MEMBERS[::2]
 PIDS = dict(zip(URLS, map(int, MEMBERS[1::2])))
 HOME = URLS[0] + "/ui/"
 REBOOT_LOCK = "/coreos.com/updateengine/rebootlock/semaphore"
-PAGES = ["Overview", "Events", "Keys", "Growth", "Clients", "Leases", "Locks", "Reboot lock", "Fleet", "Users", "Backup"]
+PAGES = ["Overview", "Events", "Keys", "Changes", "Growth", "Clients", "Leases", "Locks", "Reboot lock", "Fleet", "Users", "Backup"]
 # The machine may be busy.
 LIMIT_MS = 30_000
 FLAGS = ["--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
@@ -78,7 +78,7 @@ def test_every_page_has_content(page):
     expected = {
         "Overview": "All 3 members are up", "Keys": "app/", "Growth": "/many/", "Clients": "HTTP/1.1",
         "Leases": f"{int(lease):x}", "Locks": "/locks/deploy", "Reboot lock": "m7", "Fleet": "httpd",
-        "Users": "alice", "Backup": "Download a snapshot", "Events": "became the leader in term",
+        "Changes": "Field manager", "Users": "alice", "Backup": "Download a snapshot", "Events": "became the leader in term",
     }
     for name in PAGES:
         go(page, name)
@@ -360,6 +360,71 @@ def test_an_object_of_kubernetes_is_only_written_with_the_override(page):
     page.get_by_label("Value").fill(first)
     override("Save", "edit", key + "2")
     expect(page.locator("pre.value")).to_contain_text("a: x")
+
+
+def test_changes_are_listed_in_pages_and_link_to_their_version(page):
+    for number in range(130):
+        put("/listed/count", str(number))
+    for second in range(3):
+        spec = {"holderIdentity": "a", "renewTime": f"2026-01-01T00:00:0{second}.000000Z"}
+        put("/listed/lease", json_object("Lease", "lease", apiVersion="coordination.k8s.io/v1", spec=spec))
+    for replicas in (3, 0):
+        put("/listed/web", deployment("web", replicas, "web:1"))
+    go(page, "Changes")
+    page.get_by_label("Prefix").fill("/listed/")
+    show, rows = page.get_by_role("button", name="Show", exact=True), page.locator("tbody tr")
+    show.click()
+    expect(rows.first).to_contain_text("/listed/count")
+    expect(rows).to_have_count(100)
+    page.get_by_role("button", name="Show later changes").click()
+    expect(rows).to_have_count(133)
+    expect(rows.last).to_contain_text("spec.replicas 3 → 0")
+    expect(page.get_by_text("Not listed: 2 renewals")).to_be_visible()
+    put("/listed/late", "1")
+    page.get_by_role("button", name="Look for new changes").click()
+    expect(rows).to_have_count(134)
+    page.get_by_label("Until").fill("2001-01-01T00:00:01")
+    page.get_by_label("Since").fill("")
+    show.click()
+    expect(page.get_by_text("Nothing was changed in this period.")).to_be_visible()
+    page.get_by_label("Until").fill("")
+    show.click()
+    rows.nth(7).get_by_role("link").click()
+    expect(page.locator(".added")).to_have_text("+7")
+
+
+def test_the_manifests_of_deleted_objects_are_downloaded(page):
+    objects = {
+        "/registry/namespaces/gone": json_object("Namespace", "gone", metadata={"name": "gone"}),
+        "/registry/configmaps/gone/a": json_object("ConfigMap", "a", "gone", data={"a": "kept"}),
+        "/registry/secrets/gone/b": json_object("Secret", "b", "gone", data={"a": "cHJpdmF0"}),
+    }
+    for key, content in objects.items():
+        put(key, content)
+    go(page, "Keys")
+    open_key(page, "/registry/configmaps/gone/a")
+    page.get_by_role("button", name="Edit").click()
+    page.get_by_role("link", name="Get the manifest").click()
+    expect(page.get_by_text("1 object, for")).to_be_visible()
+    expect(page.get_by_role("dialog")).to_have_count(0)
+    terminating = {"name": "gone", "deletionTimestamp": "2026-01-01T00:00:00Z"}
+    put("/registry/namespaces/gone", json_object("Namespace", "gone", metadata=terminating))
+    for key in reversed(objects):
+        call("kv/deleterange", key=key)
+    go(page, "Changes")
+    page.get_by_label("Prefix").fill("/registry/namespaces/gone")
+    page.get_by_role("button", name="Show", exact=True).click()
+    expect(page.locator("tbody tr")).to_have_count(3)
+    page.get_by_role("link", name="Recover", exact=True).click()
+    expect(page.get_by_role("list", name="Warnings")).to_contain_text("/registry/secrets/gone/b")
+    for count in (2, 3):
+        expect(page.get_by_text(f"{count} objects, for")).to_be_visible()
+        with page.expect_download() as download:
+            page.get_by_role("button", name="Download the manifests").click()
+        text = download.value.path().read_text()
+        assert "kind: Namespace" in text and "a: kept" in text and ("cHJpdmF0" in text) == (count == 3), text
+        page.get_by_label("Include Secrets").check()
+        page.get_by_role("button", name="Show", exact=True).click()
 
 
 def test_a_value_of_any_shape_is_shown_quickly(page):
