@@ -40,11 +40,19 @@ impl Decoder {
             let reason = "this member is decoding too many values: try again in a moment";
             return Err(Status::resource_exhausted(reason));
         };
+        self.run(move || respond(&request)).await
+    }
+
+    /// Runs any work that decodes objects, in its turn.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Status> {
         // The thread owns the guard, because it continues if the client disconnects.
         let guard = self.running.clone().lock_owned().await;
         let decoded = tokio::task::spawn_blocking(move || {
             let _guard = guard;
-            respond(&request)
+            work()
         });
         let decoded = decoded.await;
         decoded.map_err(|error| Status::internal(format!("decoding has failed: {error}")))

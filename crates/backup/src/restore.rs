@@ -102,15 +102,15 @@ pub fn restore<D: Disk>(
     }
 }
 
-/// Rebuilds the states from the full copy at `position` in the catalog up to the next one, or to the
-/// end of the backup. Begins with an earlier copy if that one is corrupt.
+/// Rebuilds the states from the full copy at `position` in the catalog up to the next one, or to
+/// the end of the backup. Begins with an earlier copy if that one is corrupt.
 ///
 /// Calls `visit` after the copy and after each log chunk. Compactions are purged only after a call,
 /// so each call sees the whole history since the previous one, down to [`Store::oldest_unpurged`].
 ///
 /// # Errors
-/// [`BackupError::Corrupt`] and [`BackupError::NotCovered`] if the log ends early: the next copy may
-/// still have that history. Those of the repository and of `journal`.
+/// [`BackupError::Corrupt`] and [`BackupError::NotCovered`] if the log ends early: the next copy
+/// may still have that history. Those of the repository and of `journal`.
 pub fn replay<D: Disk, B>(
     (repository, catalog): (&Repository, &Catalog),
     position: usize,

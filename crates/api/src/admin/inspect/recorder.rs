@@ -1,6 +1,6 @@
 //! Runs [`quorate_recorder`] on the member's store.
 //!
-//! Each step copies a batch under the store's lock, and decodes it on a blocking thread. So the
+//! Each step copies a batch under the store's lock, and passes it to the decoder's thread. So the
 //! threads that serve clients never decode.
 
 use bytes::Bytes;
@@ -14,8 +14,6 @@ use tonic::Status;
 use crate::grpc::unary::framed;
 use crate::grpc::{Api, status};
 
-/// Steps take turns, so that they use one core at most.
-static DECODING: Semaphore = Semaphore::const_new(1);
 /// A recovery can hold more than 100 MB.
 static RECOVERIES: Semaphore = Semaphore::const_new(2);
 
@@ -34,7 +32,10 @@ impl Api {
             let read = |store: &Store, values: &dyn Values| changes.read(Source::of(store, values));
             let batch = self.node.reader().read_in_turn(read).await;
             let batch = batch.map_err(status::value)?;
-            (has_more, changes) = decode(move || (changes.add(batch), changes)).await?;
+            (has_more, changes) = self
+                .decoder
+                .run(move || (changes.add(batch), changes))
+                .await?;
         }
         let header = self.latest_header();
         Ok(framed(&ChangesResponse {
@@ -72,24 +73,22 @@ impl Api {
                 |store: &Store, values: &dyn Values| recovery.read(Source::of(store, values));
             let batch = pinned.read_in_turn(read).await.map_err(unreadable)?;
             let has_more;
-            (has_more, recovery) = decode(move || (recovery.add(batch), recovery)).await?;
+            (has_more, recovery) = self
+                .decoder
+                .run(move || (recovery.add(batch), recovery))
+                .await?;
             if !has_more.map_err(too_large)? {
                 break;
             }
         }
         let header = Some(self.header(pinned.revision()));
-        let response = decode(move || recovery.finish())
+        let response = self
+            .decoder
+            .run(move || recovery.finish())
             .await?
             .map_err(too_large)?;
         Ok(framed(&RecoverResponse { header, ..response }))
     }
-}
-
-async fn decode<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
-    // The thread has the permit: it runs on if the client disconnects.
-    let permit = DECODING.acquire().await;
-    let result = tokio::task::spawn_blocking(move || (work(), drop(permit)).0).await;
-    result.map_err(|_| Status::internal("the decoder's thread panicked"))
 }
 
 fn unreadable(error: ReadError) -> Status {
