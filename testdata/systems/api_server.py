@@ -16,7 +16,7 @@ BROKEN = (OSError, http.client.HTTPException)
 
 
 class ApiServer:
-    def __init__(self, database, **options):
+    def __init__(self, database, encrypted="secrets", **options):
         self.database, self.local = database, threading.local()
         self.tls = ssl.create_default_context(cafile=CA)
         with open("tokens.csv", "w") as file:
@@ -24,7 +24,7 @@ class ApiServer:
         key = {"name": "local", "secret": base64.b64encode(bytes(range(32))).decode()}
         encryption = write_json("encryption.json", {
             "apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration",
-            "resources": [{"resources": ["secrets"], "providers": [{"aescbc": {"keys": [key]}}]}],
+            "resources": [{"resources": [encrypted], "providers": [{"aescbc": {"keys": [key]}}]}],
         })
         write_json("kubeconfig", {
             "apiVersion": "v1", "kind": "Config", "current-context": "c",

@@ -109,14 +109,14 @@ class Process:
 class Database:
     """Three members. With `tls`, clients need the certificate `client`."""
 
-    def __init__(self, program, tls=False, first_port=12300):
+    def __init__(self, program, tls=False, first_port=12300, **options):
         ports = [first_port + 10 * number for number in range(3)]
         self.hosts = [f"127.0.0.1:{port}" for port in ports]
         self.urls = [f"{'https' if tls else 'http'}://{host}" for host in self.hosts]
         self.probes = [f"http://127.0.0.1:{port + 2}" for port in ports]
         self.client_flags = flags(cacert=CA, cert=CLIENT_CERT, key=CLIENT_KEY) if tls else []
         peers = {f"member-{port}": f"http://127.0.0.1:{port + 1}" for port in ports}
-        common = flags(initial_cluster=",".join(map("=".join, peers.items())))
+        common = flags(initial_cluster=",".join(map("=".join, peers.items())), **options)
         if tls:
             common += flags(cert_file=SERVER_CERT, key_file=SERVER_KEY, trusted_ca_file=CA, client_cert_auth="true")
         self.members = [

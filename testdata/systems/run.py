@@ -8,6 +8,7 @@ import os
 import sys
 
 import kubernetes
+import kubernetes_recovery
 import kubernetes_scale
 import others
 import postgres
@@ -18,12 +19,13 @@ scenario = {
     "kubernetes-short": kubernetes.short,
     "kubernetes-replicas": kubernetes.on_replicas,
     "kubernetes": kubernetes.whole,
+    "kubernetes-recovery": kubernetes_recovery.check,
     "kubernetes-scale": kubernetes_scale.measure,
     "kubernetes-migration": lambda _: kubernetes.migration(*etcd, quorate),
     "patroni-v2": lambda program: postgres.check(program, "etcd"),
     "patroni-v3": lambda program: postgres.check(program, "etcd3"),
 }.get(system) or (lambda program: others.check(program, getattr(others, system)))
-programs = [quorate] if system in ["kubernetes-migration", "kubernetes-replicas"] else [quorate, *etcd]
+programs = [quorate] if system in ["kubernetes-migration", "kubernetes-recovery", "kubernetes-replicas"] else [quorate, *etcd]
 
 # etcd 3.6 refuses the flag, but ignores the variable.
 os.environ["ETCD_ENABLE_V2"] = "true"

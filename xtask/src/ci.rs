@@ -37,12 +37,13 @@ const NEEDS: [Need; 8] = [
 ];
 
 /// The short forms of etcdctl, the console and Kubernetes, and what needs nothing more.
-const INTEROP: [&str; 7] = [
+const INTEROP: [&str; 8] = [
     "console::",
     "etcdctl::",
     "examples::",
     "migrate::",
     "snapshot::",
+    "systems::kubernetes_recovery",
     "systems::kubernetes_short",
     "tls::",
 ];

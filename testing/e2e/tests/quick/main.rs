@@ -9,6 +9,7 @@ mod doctor;
 mod du;
 mod faults;
 mod fleet;
+mod history;
 mod join;
 mod recovery;
 mod root_password;

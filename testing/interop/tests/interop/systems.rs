@@ -69,6 +69,11 @@ fn kubernetes_on_replicas() {
 }
 
 #[test]
+fn kubernetes_recovery() {
+    run_kubernetes("kubernetes-recovery");
+}
+
+#[test]
 fn kubernetes_scale() {
     run_kubernetes("kubernetes-scale");
 }
