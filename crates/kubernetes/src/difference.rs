@@ -106,24 +106,40 @@ fn items(pair: Pair<'_>) -> Vec<(String, Pair<'_>)> {
     let lists = pair.map(|value| value.and_then(Value::as_array).map_or(&[][..], |it| it));
     MERGE_KEYS
         .into_iter()
-        .find_map(|key| items_by_key(lists, key))
+        .find_map(|key| items_by_key(lists.map(Vec::from_iter), key))
+        .or_else(|| conditions(lists))
         .unwrap_or_else(|| {
             let item = |at| (format!("[{at}]"), lists.map(|list| list.get(at)));
             (0..lists[0].len().max(lists[1].len())).map(item).collect()
         })
 }
 
-fn items_by_key<'a>(lists: [&'a [Value]; 2], key: &str) -> Option<Vec<(String, Pair<'a>)>> {
-    let names = |list: &'a [Value]| {
-        let names: Option<Vec<_>> = list.iter().map(|item| item.get(key)?.as_str()).collect();
+/// Pairs conditions by their type, unless only their order has changed. Controllers move the one
+/// that they update to the end.
+fn conditions(lists: [&[Value]; 2]) -> Option<Vec<(String, Pair<'_>)>> {
+    let mut lists = lists.map(Vec::from_iter);
+    for list in &mut lists {
+        list.sort_by_key(|item| item["type"].as_str());
+    }
+    let are_conditions = lists
+        .iter()
+        .flatten()
+        .all(|item| item["status"].is_string());
+    (are_conditions && lists[0] != lists[1]).then(|| items_by_key(lists, "type"))?
+}
+
+fn items_by_key<'a>(lists: [Vec<&'a Value>; 2], key: &str) -> Option<Vec<(String, Pair<'a>)>> {
+    let names = |list: &[&'a Value]| {
+        let names: Option<Vec<_>> = list.iter().map(|&item| item.get(key)?.as_str()).collect();
         let names = names?;
         let set = BTreeSet::from_iter(names.iter().copied());
         (set.len() == names.len()).then_some((names, set))
     };
-    let ((old, old_set), (new, new_set)) = (names(lists[0])?, names(lists[1])?);
+    let ((old, old_set), (new, new_set)) = (names(&lists[0])?, names(&lists[1])?);
+    let [old_items, new_items] = lists;
     let (mut old, mut new) = (
-        old.into_iter().zip(lists[0]).peekable(),
-        new.into_iter().zip(lists[1]).peekable(),
+        old.into_iter().zip(old_items).peekable(),
+        new.into_iter().zip(new_items).peekable(),
     );
     let mut items = Vec::new();
     loop {

@@ -70,7 +70,8 @@ fn describe(mut changes: Vec<Change>) -> String {
     changes.sort_by_key(|change| {
         let is_in = |field| change.path.starts_with(field);
         let path = change.path.to_ascii_lowercase();
-        (is_in("metadata"), is_in("status"), path.ends_with("time"))
+        let is_detail = path.ends_with("time") || path.ends_with("message");
+        (is_in("metadata"), is_in("status"), is_detail)
     });
     let more = changes.len().saturating_sub(MAX_FIELDS);
     let shortened = changes.iter().take(MAX_FIELDS).map(|change| Change {

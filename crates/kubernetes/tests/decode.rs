@@ -240,6 +240,22 @@ fn empty_values_and_changes_of_type_are_differences() {
     assert_eq!(changes("W", before, after, View::default()), expected);
 }
 
+#[test]
+fn conditions_are_matched_by_type_in_any_order() {
+    let conditions = |list: [(&str, &str); 2]| json!({"conditions": list.map(|(name, status)| json!({"type": name, "status": status}))});
+    let since_first = |after| {
+        changes(
+            "W",
+            conditions([("A", "a"), ("B", "b")]),
+            after,
+            View::default(),
+        )
+    };
+    let updated = since_first(conditions([("B", "b"), ("A", "c")]));
+    assert_eq!(updated, ["conditions[A].status a → c"]);
+    assert_eq!(since_first(conditions([("B", "b"), ("A", "a")])).len(), 4);
+}
+
 fn summary(kind: &str, before: Value, after: Value) -> Summary {
     Summary::of(Some(&object(kind, before)), &object(kind, after))
 }
