@@ -215,7 +215,7 @@ impl Recovery {
             gaps: self.gaps.clone(),
             ..RecoverResponse::default()
         };
-        let (selected, mut printed) = (self.selected(), BTreeSet::new());
+        let (selected, mut printed) = (self.selected(&mut response.notes), BTreeSet::new());
         for key in &selected {
             if self.print(key, &self.candidates[key], &mut response) {
                 printed.insert(key.clone());
@@ -255,7 +255,7 @@ impl Recovery {
     }
 
     /// Returns the keys to print, in order: the selected ones, and the deleted ones that they need.
-    fn selected(&self) -> Vec<Bytes> {
+    fn selected(&self, notes: &mut Vec<RecoveryNote>) -> Vec<Bytes> {
         let namespace_of = |key: &[u8]| {
             let name = self.selection.parse(key)?.namespace?;
             Some(self.selection.namespace_key(name))
@@ -263,7 +263,7 @@ impl Recovery {
         let end_of = |key: &Bytes| Some(self.candidates.get(key)?.ended?.0);
         let namespace = self.selection.namespace.as_ref();
         let namespace = namespace.map(|name| self.selection.namespace_key(name));
-        let mut keys = BTreeSet::new();
+        let (mut keys, mut earlier) = (BTreeSet::new(), 0);
         for (key, candidate) in &self.candidates {
             // RECOVER-2. An object without an end was terminating before the scan began.
             let deleted_with = namespace
@@ -271,6 +271,8 @@ impl Recovery {
                 .filter(|it| namespace_of(key).as_ref() == Some(it));
             let is_earlier = end_of(key) < deleted_with.and_then(end_of);
             if !self.selection.keys.contains(key) && (is_earlier || !self.selection.contains(key)) {
+                earlier +=
+                    usize::from(is_earlier && candidate.value.is_some() && !candidate.exists_again);
                 continue;
             }
             keys.insert(key.clone());
@@ -280,6 +282,13 @@ impl Recovery {
                 let needed = [namespace_of(key), self.definition_of(key)];
                 keys.extend(needed.into_iter().flatten().filter(is_gone));
             }
+        }
+        if let Some(namespace) = namespace.as_ref().filter(|_| earlier > 0) {
+            let text = format!(
+                "objects that are left out, because they were deleted before it: {earlier}. To get \
+                 them, name their keys, or an earlier moment (--at)"
+            );
+            notes.push(note(namespace, &text, false));
         }
         let mut keys = Vec::from_iter(keys);
         keys.sort_by_cached_key(|key| self.selection.rank(key));

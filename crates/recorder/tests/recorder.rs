@@ -366,6 +366,7 @@ fn a_namespace_returns_with_what_was_deleted_with_it() {
         "false /registry/secrets/shop/plain left out: Secrets",
         "true /registry/secrets/shop/sealed cannot be recovered: encrypted",
         "apply the manifests a second time",
+        "because they were deleted before it: 1.",
     ] {
         assert!(notes(&response).contains(part), "{}", notes(&response));
     }
