@@ -290,6 +290,13 @@ impl Recovery {
             );
             notes.push(note(namespace, &text, false));
         }
+        let began_earlier =
+            |key: &&Bytes| self.at.is_none() && keys.contains(*key) && end_of(key).is_none();
+        if let Some(namespace) = namespace.as_ref().filter(began_earlier) {
+            let text = "its deletion began before the history that was searched, so objects may be \
+                        missing: use --from-backup, with an earlier --since if necessary";
+            notes.push(note(namespace, text, true));
+        }
         let mut keys = Vec::from_iter(keys);
         keys.sort_by_cached_key(|key| self.selection.rank(key));
         keys

@@ -472,3 +472,20 @@ fn a_selection_must_name_objects_below_the_root() {
         None
     );
 }
+
+/// RECOVER-3.
+#[test]
+fn a_compaction_during_the_deletion_of_a_namespace_is_an_error() {
+    let mut cluster = Cluster::default();
+    cluster.put(NAMESPACE, object("Namespace", "live"));
+    cluster.put(DEPLOYMENT, object("Deployment", "live"));
+    cluster.put(NAMESPACE, terminating("Namespace"));
+    let revision = cluster.delete(DEPLOYMENT);
+    cluster.compact(revision);
+    cluster.delete(NAMESPACE);
+    let notes = notes(&cluster.recover(&shop()));
+    assert!(
+        notes.contains("true /registry/namespaces/shop its deletion began before"),
+        "{notes}"
+    );
+}
