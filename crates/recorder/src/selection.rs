@@ -79,9 +79,14 @@ impl Selection {
                 } else {
                     object.namespace
                 };
-                (!is_transient || object.group.is_some())
-                    && (self.prefixes.iter().any(|prefix| key.starts_with(prefix))
-                        || namespace.is_some() && namespace == self.namespace.as_deref())
+                let has_prefix = self.prefixes.iter().any(|prefix| key.starts_with(prefix));
+                let is_selected = match self.namespace.as_deref() {
+                    Some(name) => {
+                        namespace == Some(name) && (has_prefix || self.prefixes.is_empty())
+                    }
+                    None => has_prefix,
+                };
+                is_selected && (!is_transient || object.group.is_some())
             })
     }
 
@@ -115,7 +120,8 @@ impl Selection {
             Some(object) if is_namespace(object) => 0,
             Some(object) if is_definition(object) => 1,
             Some(object) if object.group.is_some() => 5,
-            Some(object) if object.namespace.is_none() => 2,
+            // The token controller deletes a Secret whose ServiceAccount is missing.
+            Some(object) if object.namespace.is_none() || object.resource == "serviceaccounts" => 2,
             Some(ObjectKey {
                 resource:
                     "configmaps"
@@ -126,7 +132,6 @@ impl Selection {
                     | "rolebindings"
                     | "roles"
                     | "secrets"
-                    | "serviceaccounts"
                     | "services",
                 ..
             }) => 3,

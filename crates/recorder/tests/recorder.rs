@@ -489,3 +489,27 @@ fn a_compaction_during_the_deletion_of_a_namespace_is_an_error() {
         "{notes}"
     );
 }
+
+#[test]
+fn a_namespace_narrows_prefixes_and_an_account_precedes_its_token() {
+    let mut cluster = Cluster::default();
+    for key in [
+        "secrets/bank/a",
+        "secrets/shop/a",
+        "serviceaccounts/shop/a",
+        "pods/shop/a",
+    ] {
+        cluster.put(&format!("/registry/{key}"), object("W", 1));
+    }
+    cluster.delete("/registry/");
+    let (keys, is_prefix) = (vec!["/registry/se".into()], true);
+    let response = cluster.recover(&RecoverRequest {
+        keys,
+        is_prefix,
+        ..shop()
+    });
+    assert_eq!(
+        printed(&response),
+        ["serviceaccounts/shop/a", "secrets/shop/a"]
+    );
+}

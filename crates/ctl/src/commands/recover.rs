@@ -31,7 +31,7 @@ pub(crate) struct Recover {
     /// The keys of objects, such as /registry/deployments/shop/web.
     #[arg(value_name = "KEY")]
     keys: Vec<OsString>,
-    /// The keys are prefixes.
+    /// The keys are prefixes. With --namespace, only its objects match.
     #[arg(long, requires = "keys")]
     prefix: bool,
     /// A namespace, with all objects that were deleted with it. If it was not deleted: its deleted
