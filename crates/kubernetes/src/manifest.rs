@@ -12,6 +12,8 @@ use crate::error::Error;
 use crate::object::{LAST_APPLIED, Object};
 use crate::{definition, yaml};
 
+/// `kubectl apply` copies the object into an annotation, and those may have 256 KiB in all.
+const MAX_APPLIED_BYTES: usize = 250 << 10;
 /// Kinds that record a state of the cluster, and that its components write again.
 const GENERATED_KINDS: [&str; 12] = [
     "CSINode",
@@ -91,7 +93,11 @@ impl Object {
         let name = metadata["name"].as_str().unwrap_or_default();
         let has_any = |fields: &[&str]| fields.iter().any(|it| !self.fields[it].is_null());
         let has_details = ["labels", "annotations"].map(|it| !metadata[it].is_null());
-        self.owners().any(|owner| owner["controller"] == true)
+        // A StatefulSet would create its claim again, but with an empty volume.
+        let is_claim = self.built_in_kind() == "PersistentVolumeClaim";
+        let creates_it =
+            |owner: &Value| owner["controller"] == true && (!is_claim || owner["kind"] == "Pod");
+        self.owners().any(creates_it)
             || match self.built_in_kind() {
                 "ConfigMap" => name == "kube-root-ca.crt",
                 "ServiceAccount" => {
@@ -136,6 +142,9 @@ impl Object {
             format!("it no longer belongs to {kind} {name}, whose UID may have changed")
         }));
         let yaml = yaml::document(&object)?;
+        if object.to_string().len() > MAX_APPLIED_BYTES {
+            warnings.push("it is too large for a plain `kubectl apply`: add --server-side".into());
+        }
         Ok(Manifest { yaml, warnings })
     }
 

@@ -367,6 +367,8 @@ spec:
     assert!(warnings.contains("instead of 30080") && warnings.contains("App shop"));
     let (headless, _) = manifest("Service", json!({"spec": {"clusterIP": "None"}}));
     assert!(headless.contains("clusterIP: None"));
+    let (_, warnings) = manifest("ConfigMap", json!({"data": {"a": "a".repeat(1 << 20)}}));
+    assert!(warnings.contains("--server-side"));
     let claim = json!({"spec": {"volumeName": "pv-1"}});
     let (yaml, warnings) = manifest("PersistentVolumeClaim", claim);
     assert!(yaml.contains("pv-1") && warnings.contains("Pending until volume pv-1"));
@@ -441,6 +443,7 @@ fn objects_that_controllers_create_are_recognised() {
     let is_generated = |kind, metadata| object(kind, json!({"metadata": metadata})).is_generated();
     let owned = |is_controller| json!({"ownerReferences": [{"controller": is_controller}]});
     assert!(is_generated("Pod", owned(true)) && !is_generated("Pod", owned(false)));
+    assert!(!is_generated("PersistentVolumeClaim", owned(true)));
     assert!(is_generated("Event", json!({})));
     assert!(is_generated("ServiceAccount", json!({"name": "default"})));
     let annotated = json!({"name": "default", "annotations": {"role": "a"}});
