@@ -3,6 +3,7 @@
 //! The states are rebuilt in this process: their keys in memory, their values in `$TMPDIR`. Only
 //! the period of one full copy is there at a time.
 
+use std::cell::Cell;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 
@@ -31,6 +32,8 @@ pub(crate) struct FromBackup {
 pub(crate) struct Backup {
     repository: Repository,
     catalog: Catalog,
+    /// Whether a replay has stopped at damage after the last full copy.
+    pub(crate) is_cut_short: Cell<bool>,
 }
 
 /// Whether a visitor wants further states.
@@ -65,6 +68,7 @@ impl Backup {
             .then_some(Self {
                 repository,
                 catalog,
+                is_cut_short: Cell::new(false),
             })
             .ok_or(BackupError::NoCopy)
     }
@@ -160,6 +164,11 @@ impl Backup {
                     "continuing with the next full copy, because {error}"
                 ));
                 Ok(true)
+            }
+            Err(error @ (BackupError::Corrupt(..) | BackupError::NotCovered(_))) => {
+                note(format_args!("the last writes are missing, because {error}"));
+                self.is_cut_short.set(true);
+                Ok(false)
             }
             Err(error) => Err(self.explain(error)),
         }

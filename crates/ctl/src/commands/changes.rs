@@ -40,7 +40,7 @@ struct Output {
     print: Printer,
     /// What to do about missing history.
     advice: &'static str,
-    changes: usize,
+    lines: usize,
     renewals: i64,
 }
 
@@ -103,6 +103,9 @@ fn read_backup(backup: &Backup, request: &ChangesRequest, print: Printer) -> Res
             return Ok(!changes.is_done());
         }
     })?;
+    if backup.is_cut_short.get() {
+        return Err(Failure::error(DAMAGED));
+    }
     output.finish();
     Ok(())
 }
@@ -110,6 +113,8 @@ fn read_backup(backup: &Backup, request: &ChangesRequest, print: Printer) -> Res
 /// Why a cluster, and a backup, lack revisions.
 pub(super) const COMPACTED: &str = "compacted: to read them from a backup, use --from-backup";
 pub(super) const NOT_IN_BACKUP: &str = "not in the backup";
+/// The error after output with a hole.
+pub(super) const DAMAGED: &str = "the output may be incomplete: the notes name what is missing";
 
 pub(super) fn note_gap(gap: &Gap, reason: &str) {
     let (first, last) = (gap.first_revision, gap.last_revision);
@@ -124,14 +129,14 @@ impl Output {
         Self {
             print,
             advice,
-            changes: 0,
+            lines: 0,
             renewals: 0,
         }
     }
 
     fn page(&mut self, page: &ChangesResponse) -> Result<(), Failure> {
         page.gaps.iter().for_each(|gap| note_gap(gap, self.advice));
-        self.changes += page.changes.len();
+        self.lines += page.changes.len() + page.gaps.len();
         self.renewals += page.renewals;
         if page.changes.is_empty() && page.gaps.is_empty() && page.renewals == 0 {
             return Ok(());
@@ -150,7 +155,7 @@ impl Output {
             note(format_args!(
                 "renewals of Leases that are not shown: {count} (--renewals)"
             ));
-        } else if self.changes == 0 {
+        } else if self.lines == 0 {
             note("there is no write in this period: for an earlier one, use --since");
         }
     }

@@ -4,11 +4,11 @@ use quorate_client::client::Client;
 use quorate_client::failure::Failure;
 use quorate_client::settings::Settings;
 use quorate_kubernetes::DEFAULT_ROOT;
-use quorate_proto::inspect::{self, RecoverRequest, RecoverResponse};
+use quorate_proto::inspect::{self, Gap, RecoverRequest, RecoverResponse};
 use quorate_recorder::{Moment, Recovery, Source};
 use quorate_store::UnixMs;
 
-use super::changes::{COMPACTED, NOT_IN_BACKUP, note_gap};
+use super::changes::{COMPACTED, DAMAGED, NOT_IN_BACKUP, note_gap};
 use crate::arguments::{MOMENT, bytes, moment};
 use crate::context::Context;
 use crate::from_backup::{self, Backup, FromBackup, failed};
@@ -137,12 +137,23 @@ fn read_backup(backup: &Backup, mut request: RecoverRequest) -> Result<RecoverRe
         .since
         .get_or_insert(inspect::Moment { revision: 0, time });
     let mut recovery = Recovery::new(&request).map_err(failed)?;
-    backup.replay_since(since, &mut |source| step(&mut recovery, source))?;
+    let mut replayed = 0;
+    backup.replay_since(since, &mut |source| {
+        replayed = source.store.revision().to_wire();
+        step(&mut recovery, source)
+    })?;
     let mut response = recovery.finish().map_err(failed)?;
     // A backup may be younger than the default period.
     response
         .gaps
         .retain(|gap| !is_default || gap.first_revision > 0);
+    if backup.is_cut_short.get() {
+        let (first_revision, last_revision) = (replayed + 1, backup.end().revision.cast_signed());
+        response.gaps.push(Gap {
+            first_revision,
+            last_revision: last_revision.max(first_revision),
+        });
+    }
     Ok(response)
 }
 
@@ -162,6 +173,9 @@ fn report(response: &RecoverResponse, advice: &str) -> Result<(), Failure> {
         (0, _) => Err(Failure::error(format!(
             "there is no object to print: {advice}"
         ))),
+        (_, 0) if response.gaps.iter().any(|gap| gap.first_revision > 0) => {
+            Err(Failure::error(DAMAGED))
+        }
         (_, 0) => Ok(()),
         _ => Err(Failure::error(format!(
             "objects that cannot be recovered: {errors}"

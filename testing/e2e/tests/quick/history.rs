@@ -154,5 +154,6 @@ fn a_backup_has_the_compacted_history_of_several_full_copies() -> anyhow::Result
     let damaged = read(&["changes"]).text;
     assert!(damaged.contains(" are not in the backup"), "{damaged}");
     assert!(damaged.contains("is corrupt"), "{damaged}");
+    assert_eq!(read(&["recover", KEY]).code, Some(1));
     Ok(())
 }
