@@ -123,7 +123,9 @@ impl Object {
             return Err(Omission::Secret);
         }
         let mut object = self.fields.clone();
-        remove(&mut object, &["status"]);
+        if !self.has_ordinary_status() {
+            remove(&mut object, &["status"]);
+        }
         clean_metadata(&mut object);
         let mut warnings = Vec::from_iter(clean_spec(self.built_in_kind(), &mut object));
         // Only protobuf has fields without names. In JSON, `#1` is a name like any other.
@@ -146,6 +148,16 @@ impl Object {
             warnings.push("it is too large for a plain `kubectl apply`: add --server-side".into());
         }
         Ok(Manifest { yaml, warnings })
+    }
+
+    /// Whether this is a custom resource without the subresource `status`, so that clients write
+    /// its status like any other field.
+    fn has_ordinary_status(&self) -> bool {
+        let entries = self.fields["metadata"]["managedFields"].as_array();
+        let writes_it = |entry: &Value| {
+            entry["subresource"].is_null() && entry["fieldsV1"]["f:status"].is_object()
+        };
+        self.built_in_kind().is_empty() && entries.into_iter().flatten().any(writes_it)
     }
 
     fn owners(&self) -> impl Iterator<Item = &Value> {

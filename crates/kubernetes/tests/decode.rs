@@ -457,3 +457,16 @@ fn a_long_key_is_marked_as_a_key() {
     let (yaml, _) = manifest("W", json!({key.clone(): 1}));
     assert!(yaml.starts_with(&format!("? {key}\n: 1\n")));
 }
+
+#[test]
+fn a_custom_resource_keeps_a_status_that_is_no_subresource() {
+    let has_status = |subresource: Value| {
+        let entry = json!({"subresource": subresource, "fieldsV1": {"f:status": {}}});
+        let metadata = json!({"managedFields": [entry]});
+        let cat =
+            json!({"apiVersion": "x.io/v1", "kind": "Cat", "metadata": metadata, "status": 1});
+        let object = decode(cat.to_string().as_bytes()).unwrap().unwrap();
+        object.manifest(false).unwrap().yaml.contains("status")
+    };
+    assert!(has_status(Value::Null) && !has_status("status".into()));
+}
