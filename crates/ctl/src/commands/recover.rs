@@ -170,6 +170,9 @@ fn report(response: &RecoverResponse, advice: &str) -> Result<(), Failure> {
     }
     let errors = response.notes.iter().filter(|note| note.is_error).count();
     match (objects, errors) {
+        (0, 0) if !response.notes.is_empty() => {
+            Err(Failure::error("all objects are left out: see the notes"))
+        }
         (0, _) => Err(Failure::error(format!(
             "there is no object to print: {advice}"
         ))),
