@@ -95,7 +95,7 @@ fn shorten(text: &str) -> String {
 /// Returns the manager of a write, unless there are several candidates.
 ///
 /// The API server gives the writer's entry the current time, but only in seconds. So the entries
-/// with the latest time are told apart by the fields that they own.
+/// with the latest time are distinguished by the fields that they own.
 fn manager<'a>(before: Option<&Object>, after: &'a Object) -> Option<&'a str> {
     let (old, new) = (before.map_or(&[][..], entries), entries(after));
     let latest = new.iter().map(|entry| entry["time"].as_str()).max()?;

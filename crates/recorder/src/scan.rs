@@ -113,7 +113,7 @@ impl Scan {
 
     /// Returns where to continue, and the revisions before it that the source has lost.
     fn start(&self, source: Source<'_>, first: Position) -> (Position, Option<Gap>) {
-        let wanted = match (self.next, self.since) {
+        let requested = match (self.next, self.since) {
             (Some(next), _) => Some(next),
             (None, None) => Some(first),
             (None, Some(Moment::Revision(since))) => {
@@ -124,11 +124,11 @@ impl Scan {
                 before.map(|before| Position::start_of(before.next()))
             }
         };
-        match wanted {
-            Some(wanted) if wanted >= first => (wanted, None),
+        match requested {
+            Some(requested) if requested >= first => (requested, None),
             _ => {
                 let gap = Gap {
-                    first_revision: wanted.map_or(0, |wanted| wanted.revision.to_wire()),
+                    first_revision: requested.map_or(0, |requested| requested.revision.to_wire()),
                     last_revision: first.revision.previous().to_wire(),
                 };
                 (first, Some(gap))
