@@ -3,7 +3,6 @@
 //! The states are rebuilt in this process: their keys in memory, their values in `$TMPDIR`. Only
 //! the period of one full copy is there at a time.
 
-use std::cell::Cell;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 
@@ -11,6 +10,7 @@ use quorate_backup::{BackupError, Catalog, KeyFile, Point, RecoveryTarget, Repos
 use quorate_backup_io::{Location, ScratchDisk};
 use quorate_client::failure::Failure;
 use quorate_member::DiskValues;
+use quorate_proto::inspect::Gap;
 use quorate_recorder::{Moment, Source};
 use quorate_store::Revision;
 
@@ -32,12 +32,28 @@ pub(crate) struct FromBackup {
 pub(crate) struct Backup {
     repository: Repository,
     catalog: Catalog,
-    /// Whether a replay has stopped at damage after the last full copy.
-    pub(crate) is_cut_short: Cell<bool>,
 }
 
-/// Whether a visitor wants further states.
-pub(crate) type Wanted = Result<bool, Failure>;
+/// Reads a state, and decides whether the replay continues.
+type Visitor<'a> = dyn FnMut(Source<'_>) -> Result<ControlFlow<()>, Failure> + 'a;
+
+/// How a replay has ended.
+#[must_use]
+pub(crate) enum ReplayEnd {
+    /// The visitor has stopped it, or has seen the last state.
+    Complete,
+    /// The backup is damaged after its last full copy, and lacks these revisions.
+    CutShort(Gap),
+}
+
+impl ReplayEnd {
+    pub(crate) fn gap(self) -> Option<Gap> {
+        match self {
+            Self::Complete => None,
+            Self::CutShort(gap) => Some(gap),
+        }
+    }
+}
 
 impl FromBackup {
     /// Returns `None` without `--from-backup`.
@@ -68,7 +84,6 @@ impl Backup {
             .then_some(Self {
                 repository,
                 catalog,
-                is_cut_short: Cell::new(false),
             })
             .ok_or(BackupError::NoCopy)
     }
@@ -105,14 +120,18 @@ impl Backup {
     fn explain(&self, error: BackupError) -> Failure {
         let periods = self.catalog.periods().into_iter();
         let periods = periods.map(|(first, last)| format!("\nit has {first} to {last}"));
-        match error {
+        match &error {
             BackupError::NotCovered(_) => failed(format!("{error}{}", String::from_iter(periods))),
-            error => failed(error),
+            BackupError::Corrupt(name, _) => match self.catalog.before(name) {
+                Some(end) => failed(format!("{error}\nto read up to {end}, name a revision")),
+                None => failed(error),
+            },
+            _ => failed(error),
         }
     }
 
     /// Returns the position of the last full copy before a moment; 0 if there is none.
-    pub(crate) fn copy_before(&self, moment: Moment) -> usize {
+    fn copy_before(&self, moment: Moment) -> usize {
         let position = self.catalog.copies.iter().rposition(|copy| match moment {
             Moment::Revision(revision) => copy.point.revision < revision.get(),
             Moment::Time(time) => copy.point.time < time,
@@ -120,57 +139,71 @@ impl Backup {
         position.unwrap_or(0)
     }
 
-    /// Shows `visit` the states from a moment to the end of the backup.
-    pub(crate) fn replay_since(
+    /// Returns the revision at which [`Self::replay`] begins for a moment; `None` if the backup has
+    /// nothing older.
+    pub(crate) fn replay_start(&self, since: Moment) -> Option<Revision> {
+        let position = self.copy_before(since);
+        (position > 0).then(|| Revision::new(self.catalog.copies[position].point.revision))
+    }
+
+    /// Shows `visit` the states from the last full copy before a moment to the end of the backup.
+    ///
+    /// After damage, it continues with the next copy. If that has compacted the missing history,
+    /// the visitor finds a gap.
+    pub(crate) fn replay(
         &self,
         since: Moment,
-        visit: &mut dyn FnMut(Source<'_>) -> Wanted,
-    ) -> Result<(), Failure> {
-        for position in self.copy_before(since)..self.catalog.copies.len() {
-            if !self.replay(position, visit)? {
-                return Ok(());
+        visit: &mut Visitor<'_>,
+    ) -> Result<ReplayEnd, Failure> {
+        let (count, mut revision) = (self.catalog.copies.len(), Revision::ZERO);
+        for position in self.copy_before(since)..count {
+            let mut journal = ScratchDisk::journal().map_err(failed)?;
+            let backup = (&self.repository, &self.catalog);
+            let flow =
+                quorate_backup::replay(backup, position, &mut journal, &mut |store, values| {
+                    revision = revision.max(store.revision());
+                    let oldest = store.oldest_unpurged();
+                    match visit(Source {
+                        store,
+                        values,
+                        oldest,
+                    }) {
+                        Ok(ControlFlow::Continue(())) => ControlFlow::Continue(()),
+                        result => ControlFlow::Break(result),
+                    }
+                });
+            match flow {
+                Ok(ControlFlow::Continue(())) => {}
+                Ok(ControlFlow::Break(result)) => return result.map(|_| ReplayEnd::Complete),
+                Err(error @ (BackupError::Corrupt(..) | BackupError::NotCovered(_))) => {
+                    if position + 1 == count {
+                        note(format_args!("the last writes are missing, because {error}"));
+                        return Ok(ReplayEnd::CutShort(self.gap_after(revision)));
+                    }
+                    note(format_args!(
+                        "continuing with the next full copy, because {error}"
+                    ));
+                }
+                Err(error) => return Err(self.explain(error)),
             }
         }
         note(format_args!("the backup ends with {}", self.end()));
-        Ok(())
+        Ok(ReplayEnd::Complete)
     }
 
-    /// Shows `visit` the states from one full copy to the next.
-    pub(crate) fn replay(
-        &self,
-        position: usize,
-        visit: &mut dyn FnMut(Source<'_>) -> Wanted,
-    ) -> Wanted {
-        let mut journal = ScratchDisk::journal().map_err(failed)?;
-        let backup = (&self.repository, &self.catalog);
-        let flow = quorate_backup::replay(backup, position, &mut journal, &mut |store, values| {
-            let oldest = store.oldest_unpurged();
-            match visit(Source {
-                store,
-                values,
-                oldest,
-            }) {
-                Ok(true) => ControlFlow::Continue(()),
-                result => ControlFlow::Break(result),
-            }
-        });
-        match flow {
-            Ok(flow) => flow.break_value().unwrap_or(Ok(true)),
-            // Later copies may have this history. If not, the caller finds a gap.
-            Err(error @ (BackupError::Corrupt(..) | BackupError::NotCovered(_)))
-                if position + 1 < self.catalog.copies.len() =>
-            {
-                note(format_args!(
-                    "continuing with the next full copy, because {error}"
-                ));
-                Ok(true)
-            }
-            Err(error @ (BackupError::Corrupt(..) | BackupError::NotCovered(_))) => {
-                note(format_args!("the last writes are missing, because {error}"));
-                self.is_cut_short.set(true);
-                Ok(false)
-            }
-            Err(error) => Err(self.explain(error)),
+    /// The revisions after one, up to the last that the name of an object has. A name may have only
+    /// a lower bound.
+    fn gap_after(&self, revision: Revision) -> Gap {
+        let first_revision = revision.next().to_wire();
+        let logged = self
+            .catalog
+            .log
+            .last()
+            .map_or(0, |chunk| chunk.end.revision);
+        let last_revision = logged.max(self.end().revision).cast_signed();
+        Gap {
+            first_revision,
+            last_revision: last_revision.max(first_revision),
         }
     }
 }

@@ -1,4 +1,5 @@
 use std::ffi::OsString;
+use std::ops::ControlFlow;
 
 use quorate_client::failure::Failure;
 use quorate_proto::inspect::{Change, ChangesRequest, ChangesResponse, Gap, Moment};
@@ -95,17 +96,20 @@ fn read_backup(backup: &Backup, request: &ChangesRequest, print: Printer) -> Res
     let mut output = Output::new(print, NOT_IN_BACKUP);
     let since = quorate_recorder::Moment::from_wire(request.since);
     let since = since.expect("--since is a revision from 1, or a time after 1970");
-    backup.replay_since(since, &mut |source: Source<'_>| loop {
+    let mut gaps = Vec::new();
+    let end = backup.replay(since, &mut |source: Source<'_>| loop {
         while changes.add(changes.read(source).map_err(failed)?) {}
         let page = changes.take_page();
         output.page(&page)?;
-        if !page.more {
-            return Ok(!changes.is_done());
+        gaps.extend(page.gaps);
+        if changes.is_done() {
+            return Ok(ControlFlow::Break(()));
+        } else if !page.more {
+            return Ok(ControlFlow::Continue(()));
         }
     })?;
-    if backup.is_cut_short.get() {
-        return Err(Failure::error(DAMAGED));
-    }
+    gaps.extend(end.gap().inspect(|gap| note_gap(gap, NOT_IN_BACKUP)));
+    check_complete(&gaps)?;
     output.finish();
     Ok(())
 }
@@ -114,7 +118,15 @@ fn read_backup(backup: &Backup, request: &ChangesRequest, print: Printer) -> Res
 pub(super) const COMPACTED: &str = "compacted: to read them from a backup, use --from-backup";
 pub(super) const NOT_IN_BACKUP: &str = "not in the backup";
 /// The error after output with a hole.
-pub(super) const DAMAGED: &str = "the output may be incomplete: the notes name what is missing";
+const INCOMPLETE: &str = "the output may be incomplete: the notes name what is missing";
+
+/// Fails if there is a gap, other than that the history begins after the requested time.
+pub(super) fn check_complete(gaps: &[Gap]) -> Result<(), Failure> {
+    match gaps.iter().any(|gap| gap.first_revision > 0) {
+        true => Err(Failure::error(INCOMPLETE)),
+        false => Ok(()),
+    }
+}
 
 pub(super) fn note_gap(gap: &Gap, reason: &str) {
     let (first, last) = (gap.first_revision, gap.last_revision);

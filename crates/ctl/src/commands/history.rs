@@ -1,14 +1,16 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::ops::ControlFlow;
 
 use quorate_client::failure::Failure;
 use quorate_kubernetes::{Error, Object, View, decode};
-use quorate_proto::inspect::{HistoryRequest, HistoryResponse, Version};
+use quorate_proto::inspect::{Gap, HistoryRequest, HistoryResponse, Version};
 use quorate_proto::time::rfc1123;
 use quorate_recorder::{Moment, Source};
 use quorate_store::{Key, Revision};
 use similar::{ChangeTag, TextDiff};
 
+use super::changes::{NOT_IN_BACKUP, check_complete, note_gap};
 use crate::arguments::bytes;
 use crate::context::Context;
 use crate::from_backup::{self, Backup, FromBackup, failed};
@@ -43,18 +45,20 @@ impl History {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let limit = self.limit as usize;
         // The last version is compared with the one before it.
-        let mut response = match self.backup.location() {
+        let (mut response, gaps) = match self.backup.location() {
             Some(location) => {
                 let (key, before) = (Key::from(&bytes(&self.name)[..]), self.before);
                 let read = move |backup: &Backup| read_backup(backup, &key, before, limit + 1);
                 from_backup::read(location, read).await?
             }
-            None => self.read(context, limit + 1).await?,
+            None => (self.read(context, limit + 1).await?, Vec::new()),
         };
+        gaps.iter().for_each(|gap| note_gap(gap, NOT_IN_BACKUP));
         let all = response.versions.clone();
         response.more |= all.len() > limit;
         response.versions.truncate(limit);
         if all.is_empty() {
+            check_complete(&gaps)?;
             return Err(Failure::error(
                 "there is no version of this key: it was never written, or its history is compacted",
             ));
@@ -63,7 +67,8 @@ impl History {
             for (at, version) in response.versions.iter().enumerate() {
                 show(out, version, all.get(at + 1));
             }
-        })
+        })?;
+        check_complete(&gaps)
     }
 
     /// Reads up to `limit` versions. A response ends earlier if the values are long.
@@ -90,47 +95,114 @@ impl History {
     }
 }
 
-/// Reads the periods of the full copies, the newest first, until it has `limit` versions.
+/// Reads the periods of the full copies, the newest first, until it has `limit` versions. Also
+/// returns the gaps that may hide others.
 fn read_backup(
     backup: &Backup,
     key: &Key,
     before: i64,
     limit: usize,
-) -> Result<HistoryResponse, Failure> {
+) -> Result<(HistoryResponse, Vec<Gap>), Failure> {
     let before = Revision::from_wire(before).unwrap_or(Revision::new(i64::MAX.unsigned_abs()));
-    let mut found = BTreeMap::<Revision, Version>::new();
-    let mut position = backup.copy_before(Moment::Revision(before));
+    let mut search = Search {
+        key,
+        before,
+        limit,
+        versions: BTreeMap::new(),
+        periods: BTreeMap::new(),
+    };
+    let (mut last, mut last_gap) = (before.previous(), None);
     loop {
-        backup.replay(position, &mut |Source { store, values, .. }| {
-            for version in store.unpurged_versions(key, before).take(limit) {
-                // A copy has the value of a compacted write, but not its time.
-                if found
-                    .get(&version.revision)
-                    .is_none_or(|known| known.written_at == 0)
-                {
-                    let read = quorate_recorder::version(store, key, version, values);
-                    found.insert(version.revision, read.map_err(failed)?);
-                }
-            }
-            while found.len() > limit {
-                found.pop_first();
-            }
-            Ok(store.revision() < before)
+        let end = backup.replay(Moment::Revision(last), &mut |source| {
+            search.add(source)?;
+            Ok(match source.store.revision() < last {
+                true => ControlFlow::Continue(()),
+                false => ControlFlow::Break(()),
+            })
         })?;
-        if found.len() == limit || position == 0 {
+        last_gap = last_gap.or(end.gap());
+        let start = backup.replay_start(Moment::Revision(last));
+        let Some(start) = start.filter(|_| search.versions.len() < limit) else {
             break;
-        }
-        // The key was not written in the periods between its oldest known version and this one.
-        let oldest = found.keys().next().unwrap_or(&before);
-        position = backup
-            .copy_before(Moment::Revision(*oldest))
-            .min(position - 1);
+        };
+        // The key was not written between its oldest known version and this period.
+        last = search
+            .versions
+            .keys()
+            .next()
+            .map_or(start, |oldest| start.min(*oldest));
     }
-    let versions = found.into_values().rev().collect();
-    Ok(HistoryResponse {
-        versions,
-        ..HistoryResponse::default()
-    })
+    let gaps = search.gaps().into_iter().chain(last_gap).collect();
+    let versions = search.versions.into_values().rev().collect();
+    Ok((
+        HistoryResponse {
+            versions,
+            ..HistoryResponse::default()
+        },
+        gaps,
+    ))
+}
+
+/// Collects the newest versions of a key from the states of a backup.
+struct Search<'a> {
+    key: &'a Key,
+    before: Revision,
+    limit: usize,
+    versions: BTreeMap<Revision, Version>,
+    /// The first and last revision of the periods for which a state had each write of the key.
+    periods: BTreeMap<Revision, Revision>,
+}
+
+impl Search<'_> {
+    fn add(
+        &mut self,
+        Source {
+            store,
+            values,
+            oldest,
+        }: Source<'_>,
+    ) -> Result<(), Failure> {
+        for version in store
+            .unpurged_versions(self.key, self.before)
+            .take(self.limit)
+        {
+            // A copy has the value of a compacted write, but not its time.
+            let known = self.versions.get(&version.revision);
+            if known.is_none_or(|known| known.written_at == 0) {
+                let read = quorate_recorder::version(store, self.key, version, values);
+                self.versions
+                    .insert(version.revision, read.map_err(failed)?);
+            }
+        }
+        while self.versions.len() > self.limit {
+            self.versions.pop_first();
+        }
+        let compacted = store.version_at(self.key, oldest);
+        let first = compacted.map_or(oldest.next(), |version| version.revision);
+        let last = self.periods.entry(first).or_insert(store.revision());
+        *last = store.revision().max(*last);
+        Ok(())
+    }
+
+    /// The revisions between the periods, unless they are older than all requested versions.
+    fn gaps(&self) -> Vec<Gap> {
+        let is_full = self.versions.len() == self.limit;
+        let oldest = self.versions.keys().next().filter(|_| is_full);
+        let (mut gaps, mut end) = (Vec::new(), None::<Revision>);
+        for (&first, &last) in &self.periods {
+            let missing = end
+                .map(Revision::next)
+                .filter(|next| *next < first.min(self.before));
+            if let Some(missing) = missing.filter(|_| oldest.is_none_or(|oldest| *oldest < first)) {
+                gaps.push(Gap {
+                    first_revision: missing.to_wire(),
+                    last_revision: first.previous().to_wire(),
+                });
+            }
+            end = end.max(Some(last));
+        }
+        gaps
+    }
 }
 
 fn show(out: &mut Text, version: &Version, previous: Option<&Version>) {

@@ -1,14 +1,15 @@
 use std::ffi::OsString;
+use std::ops::ControlFlow;
 
 use quorate_client::client::Client;
 use quorate_client::failure::Failure;
 use quorate_client::settings::Settings;
 use quorate_kubernetes::DEFAULT_ROOT;
-use quorate_proto::inspect::{self, Gap, RecoverRequest, RecoverResponse};
+use quorate_proto::inspect::{self, RecoverRequest, RecoverResponse};
 use quorate_recorder::{Moment, Recovery, Source};
 use quorate_store::UnixMs;
 
-use super::changes::{COMPACTED, DAMAGED, NOT_IN_BACKUP, note_gap};
+use super::changes::{COMPACTED, NOT_IN_BACKUP, check_complete, note_gap};
 use crate::arguments::{MOMENT, bytes, moment};
 use crate::context::Context;
 use crate::from_backup::{self, Backup, FromBackup, failed};
@@ -120,7 +121,7 @@ fn read_backup(backup: &Backup, mut request: RecoverRequest) -> Result<RecoverRe
             .add(recovery.read(source).map_err(failed)?)
             .map_err(failed)?
         {}
-        Ok(true)
+        Ok(())
     };
     if let Some(at) = Moment::from_wire(request.at) {
         let mut recovery = Recovery::new(&request).map_err(failed)?;
@@ -137,23 +138,15 @@ fn read_backup(backup: &Backup, mut request: RecoverRequest) -> Result<RecoverRe
         .since
         .get_or_insert(inspect::Moment { revision: 0, time });
     let mut recovery = Recovery::new(&request).map_err(failed)?;
-    let mut replayed = 0;
-    backup.replay_since(since, &mut |source| {
-        replayed = source.store.revision().to_wire();
-        step(&mut recovery, source)
+    let end = backup.replay(since, &mut |source| {
+        step(&mut recovery, source).map(ControlFlow::Continue)
     })?;
     let mut response = recovery.finish().map_err(failed)?;
     // A backup may be younger than the default period.
     response
         .gaps
         .retain(|gap| !is_default || gap.first_revision > 0);
-    if backup.is_cut_short.get() {
-        let (first_revision, last_revision) = (replayed + 1, backup.end().revision.cast_signed());
-        response.gaps.push(Gap {
-            first_revision,
-            last_revision: last_revision.max(first_revision),
-        });
-    }
+    response.gaps.extend(end.gap());
     Ok(response)
 }
 
@@ -176,10 +169,7 @@ fn report(response: &RecoverResponse, advice: &str) -> Result<(), Failure> {
         (0, _) => Err(Failure::error(format!(
             "there is no object to print: {advice}"
         ))),
-        (_, 0) if response.gaps.iter().any(|gap| gap.first_revision > 0) => {
-            Err(Failure::error(DAMAGED))
-        }
-        (_, 0) => Ok(()),
+        (_, 0) => check_complete(&response.gaps),
         _ => Err(Failure::error(format!(
             "objects that cannot be recovered: {errors}"
         ))),

@@ -1,8 +1,10 @@
 //! `changes`, `recover`, and what `--from-backup` reads without a cluster.
 
 use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
-use quorate_testkit::{Member, cluster, program, run, wait_until};
+use quorate_testkit::{Member, Output, cluster, program, run, wait_until};
 use quorate_tools::workspace::walk;
 
 const KEY: &str = "/registry/deployments/shop/web";
@@ -155,5 +157,139 @@ fn a_backup_has_the_compacted_history_of_several_full_copies() -> anyhow::Result
     assert!(damaged.contains(" are not in the backup"), "{damaged}");
     assert!(damaged.contains("is corrupt"), "{damaged}");
     assert_eq!(read(&["recover", KEY]).code, Some(1));
+    Ok(())
+}
+
+/// A member that takes a full copy each second, and its backup.
+fn member_with_backup() -> (Member, PathBuf) {
+    let [mut member] = Member::group();
+    let backup = member.path("backup");
+    member.start(&[
+        &format!("--backup-to={}", backup.display()),
+        "--backup-interval=1s",
+    ]);
+    member.wait_ready();
+    wait_for_copy(&member);
+    (member, backup)
+}
+
+fn wait_for_copy(member: &Member) {
+    let row = format!("Z  {} ", member.revision());
+    wait_until("a full copy", || {
+        member.ctl(&["backup", "list"]).text.contains(&row)
+    });
+}
+
+fn read_backup(backup: &Path, arguments: &[&str]) -> Output {
+    run(program("quoratectl")
+        .args(arguments)
+        .arg("--from-backup")
+        .arg(backup))
+}
+
+/// The objects in a folder of a backup, each with its log index and revision.
+fn objects(backup: &Path, folder: &str) -> anyhow::Result<Vec<(PathBuf, u64, u64)>> {
+    let parse = |file: PathBuf| {
+        let mut numbers = file.file_name()?.to_str()?.split('-').map(str::parse);
+        let (index, revision) = (numbers.next()?.ok()?, numbers.next()?.ok()?);
+        Some((file, index, revision))
+    };
+    Ok(walk(&backup.join(folder))?
+        .into_iter()
+        .filter_map(parse)
+        .collect())
+}
+
+/// Ends the log of a backup with a damaged chunk that is dated some hours from now.
+fn append_damage(backup: &Path, revision: u64, hours: u128) -> anyhow::Result<PathBuf> {
+    let all = [objects(backup, "log")?, objects(backup, "full")?].concat();
+    let index = all.iter().map(|(_, index, _)| index + 1).max().unwrap_or(1);
+    let time = SystemTime::UNIX_EPOCH.elapsed()?.as_millis() + hours * 3_600_000;
+    let file = backup.join(format!("log/{index:020}-{revision}-{time}-{index}"));
+    fs::write(&file, "damaged")?;
+    Ok(file)
+}
+
+/// A backup whose revisions 2 and 3 create and delete [`KEY`].
+fn backup_of_a_deletion() -> (Member, PathBuf) {
+    let (mut member, backup) = member_with_backup();
+    member.put(KEY, &deployment(1));
+    member.ctl(&["del", KEY]).success();
+    wait_for_copy(&member);
+    member.stop().success();
+    (member, backup)
+}
+
+#[test]
+fn damage_after_the_last_full_copy_fails_each_read_that_reaches_it() -> anyhow::Result<()> {
+    let (_member, backup) = backup_of_a_deletion();
+    append_damage(&backup, 9, 0)?;
+    for (arguments, found) in [
+        (&["changes"][..], "created Deployment"),
+        (&["history", KEY], "replicas: 1"),
+        (&["history", "unknown"], "may be incomplete"),
+        (&["recover", KEY], "replicas: 1"),
+    ] {
+        let text = read_backup(&backup, arguments).failure();
+        let is_noted = text.contains("the revisions 4 to 9 are not in the backup");
+        assert!(is_noted && text.contains(found), "{text}");
+    }
+    let text = read_backup(&backup, &["get", KEY]).failure();
+    assert!(text.contains("to read up to revision 3 "), "{text}");
+    for arguments in [
+        &["changes", "--since=2", "--until=3"][..],
+        &["history", KEY, "--before=4"],
+        &["get", KEY, "--rev=2"],
+    ] {
+        read_backup(&backup, arguments).success();
+    }
+    Ok(())
+}
+
+#[test]
+fn recover_searches_the_last_day_of_a_backup() -> anyhow::Result<()> {
+    let (_member, backup) = backup_of_a_deletion();
+    let finds = |arguments: &[&str]| read_backup(&backup, arguments).text.contains("replicas: 1");
+    let chunk = append_damage(&backup, 4, 23)?;
+    assert!(finds(&["recover", KEY]));
+    fs::remove_file(chunk)?;
+    append_damage(&backup, 4, 25)?;
+    assert!(!finds(&["recover", KEY]));
+    assert!(finds(&["recover", KEY, "--since=2"]));
+    Ok(())
+}
+
+#[test]
+fn history_fills_a_gap_in_the_log_from_a_later_copy_or_names_it() -> anyhow::Result<()> {
+    let (mut member, backup) = member_with_backup();
+    let write = |revisions: [u32; 3]| revisions.map(|number| member.put(KEY, &deployment(number)));
+    assert_eq!(write([2, 3, 4]), [2, 3, 4]);
+    wait_for_copy(&member);
+    write([5, 6, 7]);
+    member.ctl(&["compaction", "7"]).success();
+    member.put(KEY, &deployment(8));
+    wait_for_copy(&member);
+    member.kill();
+    fs::remove_dir_all(backup.join("log"))?;
+    for (file, _, revision) in objects(&backup, "full")? {
+        if ![1, 4, 8].contains(&revision) {
+            fs::remove_file(file)?;
+        }
+    }
+    let history = |flag| {
+        let output = read_backup(&backup, &["history", KEY, flag]);
+        let lines = output.text.lines();
+        let revisions = lines.filter_map(|line| line.strip_prefix("revision ")?.get(..1));
+        let has_gap = output
+            .text
+            .contains("the revisions 5 to 6 are not in the backup");
+        assert_eq!(output.code, Some(has_gap.into()), "{}", output.text);
+        (String::from_iter(revisions), has_gap)
+    };
+    assert_eq!(history("--before=4"), ("32".into(), false));
+    assert_eq!(history("--before=7"), ("432".into(), true));
+    assert_eq!(history("--limit=1"), ("8".into(), false));
+    assert_eq!(history("--limit=9"), ("87432".into(), true));
+    read_backup(&backup, &["changes"]).failure();
     Ok(())
 }
