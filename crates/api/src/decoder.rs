@@ -3,31 +3,43 @@
 //! The client sends the values, so a call reads no keys and takes no lock of the store.
 //!
 //! DECODER-1: one call is decoded at a time, on a blocking thread, and a bounded number waits. A
-//!     decoded object can take a hundred times the memory of its value.
+//!     decoded object can take a hundred times the memory of its value. A call gets its [`Permit`]
+//!     before it copies values out of the store.
 
 use std::sync::Arc;
 
 use quorate_kubernetes::{Change, Error, Object, View, decode};
 use quorate_proto::inspect::{DecodeRequest, DecodeResponse, FieldDifference};
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use tonic::Status;
 
 /// Maximum number of calls that run or wait.
-const MAX_CALLS: usize = 16;
+pub(crate) const MAX_CALLS: usize = 16;
+/// How many of them may be recoveries, each of which can hold more than 100 MB.
+const MAX_RECOVERIES: usize = 2;
 /// Maximum size of the YAML in a response, and of its differences, in bytes.
 const MAX_TEXT_BYTES: usize = 1 << 20;
 
-/// The queue of a member's `Decode` calls.
+/// The queue of a member's calls of `Decode`, `Changes` and `Recover`.
 #[derive(Clone)]
 pub(crate) struct Decoder {
     calls: Arc<Semaphore>,
+    recoveries: Arc<Semaphore>,
     running: Arc<Mutex<()>>,
+}
+
+/// Lets one call use the decoder's thread.
+pub(crate) struct Permit<'a> {
+    running: &'a Arc<Mutex<()>>,
+    _call: SemaphorePermit<'a>,
+    _recovery: Option<SemaphorePermit<'a>>,
 }
 
 impl Default for Decoder {
     fn default() -> Self {
         Self {
             calls: Arc::new(Semaphore::new(MAX_CALLS)),
+            recoveries: Arc::new(Semaphore::new(MAX_RECOVERIES)),
             running: Arc::default(),
         }
     }
@@ -36,13 +48,32 @@ impl Default for Decoder {
 impl Decoder {
     /// Answers `Decode`, without a header.
     pub(crate) async fn decode(&self, request: DecodeRequest) -> Result<DecodeResponse, Status> {
-        let Ok(_permit) = self.calls.try_acquire() else {
-            let reason = "this member is decoding too many values: try again in a moment";
-            return Err(Status::resource_exhausted(reason));
-        };
-        self.run(move || respond(&request)).await
+        self.admit()?.run(move || respond(&request)).await
     }
 
+    /// Admits a call, or refuses it if [`MAX_CALLS`] are in progress.
+    pub(crate) fn admit(&self) -> Result<Permit<'_>, Status> {
+        let reason = "this member is decoding too many values: try again in a moment";
+        let call = self.calls.try_acquire();
+        Ok(Permit {
+            running: &self.running,
+            _call: call.map_err(|_| Status::resource_exhausted(reason))?,
+            _recovery: None,
+        })
+    }
+
+    /// Waits until a recovery may begin. Until then, it does not count as a call.
+    pub(crate) async fn admit_recovery(&self) -> Permit<'_> {
+        let recovery = self.recoveries.acquire().await;
+        Permit {
+            running: &self.running,
+            _recovery: Some(recovery.expect("it is never closed")),
+            _call: self.calls.acquire().await.expect("it is never closed"),
+        }
+    }
+}
+
+impl Permit<'_> {
     /// Runs any work that decodes objects, in its turn.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
@@ -136,5 +167,21 @@ mod tests {
         drop(running);
         assert!(join_all(waiting).await.iter().all(Result::is_ok));
         assert!(decoder.decode(Default::default()).await.is_ok());
+    }
+
+    #[test]
+    fn recoveries_far_beyond_their_limit_wait_and_leave_room_for_other_calls() {
+        let decoder = Decoder::default();
+        let calls = (0..100 * MAX_RECOVERIES).map(|_| Box::pin(decoder.admit_recovery()));
+        let mut calls = Vec::from_iter(calls);
+        while !calls.is_empty() {
+            let mut permits = Vec::new();
+            calls.retain_mut(|call| call.now_or_never().map(|it| permits.push(it)).is_none());
+            assert_eq!(permits.len(), MAX_RECOVERIES);
+            assert_eq!(
+                decoder.calls.available_permits(),
+                MAX_CALLS - MAX_RECOVERIES
+            );
+        }
     }
 }

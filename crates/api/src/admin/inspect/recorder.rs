@@ -8,14 +8,10 @@ use quorate_proto::inspect::{ChangesRequest, ChangesResponse, RecoverRequest, Re
 use quorate_recipes::prefix_end;
 use quorate_recorder::{Changes, Moment, Recovery, Source, TooLarge};
 use quorate_store::{KeyRange, ReadError, Refusal, Requester, Store, Values};
-use tokio::sync::Semaphore;
 use tonic::Status;
 
 use crate::grpc::unary::framed;
 use crate::grpc::{Api, status};
-
-/// A recovery can hold more than 100 MB.
-static RECOVERIES: Semaphore = Semaphore::const_new(2);
 
 impl Api {
     /// Answers `Changes`.
@@ -27,15 +23,13 @@ impl Api {
         let start = request.prefix.clone().max(Bytes::from_static(b"\0"));
         let range = KeyRange::from_parts(start, prefix_end(&request.prefix));
         self.permit_read(requester, &range).await?;
+        let permit = self.decoder.admit()?;
         let (mut changes, mut has_more) = (Changes::new(&request), true);
         while has_more {
             let read = |store: &Store, values: &dyn Values| changes.read(Source::of(store, values));
             let batch = self.node.reader().read_in_turn(read).await;
             let batch = batch.map_err(status::value)?;
-            (has_more, changes) = self
-                .decoder
-                .run(move || (changes.add(batch), changes))
-                .await?;
+            (has_more, changes) = permit.run(move || (changes.add(batch), changes)).await?;
         }
         let header = self.latest_header();
         Ok(framed(&ChangesResponse {
@@ -53,7 +47,7 @@ impl Api {
         let recovery = Recovery::new(&request);
         let mut recovery = recovery.map_err(|error| Status::invalid_argument(error.to_string()))?;
         self.permit_read(requester, &recovery.range()).await?;
-        let _permit = RECOVERIES.acquire().await;
+        let permit = self.decoder.admit_recovery().await;
         let (reader, at) = (self.node.reader(), Moment::from_wire(request.at));
         let pinned = reader.read(|store, values| {
             let revision = at.map_or(Some(store.revision()), |at| {
@@ -73,17 +67,13 @@ impl Api {
                 |store: &Store, values: &dyn Values| recovery.read(Source::of(store, values));
             let batch = pinned.read_in_turn(read).await.map_err(unreadable)?;
             let has_more;
-            (has_more, recovery) = self
-                .decoder
-                .run(move || (recovery.add(batch), recovery))
-                .await?;
+            (has_more, recovery) = permit.run(move || (recovery.add(batch), recovery)).await?;
             if !has_more.map_err(too_large)? {
                 break;
             }
         }
         let header = Some(self.header(pinned.revision()));
-        let response = self
-            .decoder
+        let response = permit
             .run(move || recovery.finish())
             .await?
             .map_err(too_large)?;
@@ -99,5 +89,43 @@ fn unreadable(error: ReadError) -> Status {
         )),
         ReadError::Refused(refusal) => status::refused(refusal),
         ReadError::Value(error) => status::value(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures_util::stream::FuturesUnordered;
+    use futures_util::{FutureExt as _, StreamExt as _};
+    use quorate_embedded::{Member, block_on};
+    use tonic::Code;
+
+    use super::*;
+    use crate::decoder::MAX_CALLS;
+
+    /// DECODER-1.
+    #[test]
+    fn calls_of_changes_far_beyond_the_limit_are_refused_and_the_others_wait() {
+        block_on(async {
+            let member = Member::start().await;
+            let api = Api::new(member.node.clone(), Duration::from_secs(600));
+            let (release, released) = std::sync::mpsc::channel::<()>();
+            let permit = api.decoder.admit().unwrap();
+            assert!(permit.run(move || released.recv()).now_or_never().is_none());
+            drop(permit);
+
+            let call = |_| api.changes(&Requester::Anonymous, ChangesRequest::default());
+            let mut calls = FuturesUnordered::from_iter((0..100 * MAX_CALLS).map(call));
+            while calls.len() > MAX_CALLS {
+                let result = tokio::time::timeout(Duration::from_secs(60), calls.next()).await;
+                let status = result.expect("too many calls wait").unwrap().unwrap_err();
+                assert_eq!(status.code(), Code::ResourceExhausted);
+            }
+            drop(release);
+            assert!(calls.all(async |result| result.is_ok()).await);
+            drop(api);
+            member.stop().await;
+        });
     }
 }
