@@ -19,6 +19,7 @@ use futures_util::future::join_all;
 use prost::Message as _;
 use quorate_member::StateMachine;
 use quorate_proto::inspect::{ActivityRequest, ActivityResponse, MemberActivity};
+use quorate_proto::list::limit;
 use quorate_proto::method::{Method, UnaryMethod};
 use quorate_store::codec::Write as _;
 
@@ -26,7 +27,6 @@ use crate::backup::Backups;
 use crate::clients::Clients;
 use crate::cluster::Cluster;
 use crate::links::{Links, RequestKind};
-use crate::list::limit;
 use crate::metrics::buckets;
 use crate::mutex::Mutex;
 use crate::process::{Process, wall_clock};

@@ -4,18 +4,8 @@ use std::cmp::Reverse;
 
 use prost::Message;
 
-/// The most items that a client can request.
-const MAX_LIMIT: usize = 10_000;
 /// A list of names, groups or watches ends once it has this many bytes.
 pub const MAX_LIST_BYTES: usize = 2 << 20;
-
-/// The limit that a client asks for; 0 or less means `default`.
-pub fn limit(requested: i64, default: usize) -> usize {
-    match usize::try_from(requested) {
-        Ok(limit) if limit > 0 => limit.min(MAX_LIMIT),
-        _ => default,
-    }
-}
 
 /// Removes the items after the first [`MAX_LIST_BYTES`]. Returns whether there were any.
 pub fn truncate_list(items: &mut Vec<impl Message>) -> bool {

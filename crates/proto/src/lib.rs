@@ -14,6 +14,9 @@ pub mod convert;
 #[warn(missing_docs, clippy::all)]
 pub mod duration;
 
+#[warn(missing_docs, clippy::all)]
+pub mod list;
+
 pub mod method;
 #[warn(missing_docs, clippy::all)]
 mod requests;

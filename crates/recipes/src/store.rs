@@ -21,7 +21,9 @@ impl Txn {
 
 /// The range of all keys with this prefix.
 pub fn below(prefix: &Bytes) -> KeyRange {
-    KeyRange::from_parts(prefix.clone(), prefix_end(prefix))
+    // No key is empty, so a permission for all keys begins at "\0".
+    let start = prefix.clone().max(Bytes::from_static(b"\0"));
+    KeyRange::from_parts(start, prefix_end(prefix))
 }
 
 impl TxnResponse {

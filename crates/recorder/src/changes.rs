@@ -3,15 +3,15 @@
 use bytes::Bytes;
 use quorate_kubernetes::{Error, Object, Summary, decode};
 use quorate_proto::inspect::{Change, ChangesRequest, ChangesResponse};
+use quorate_proto::list::limit;
 use quorate_proto::size::size;
 use quorate_store::{Position, Revision, ValueError};
 
 use crate::scan::{Batch, Scan, Write};
 use crate::source::{Moment, Source};
 
-/// The number of changes in a page, and the most that a client can request.
+/// The default number of changes in a page.
 const LIMIT: usize = 200;
-const MAX_LIMIT: usize = 10_000;
 /// A page ends once its keys have this many bytes.
 const MAX_KEY_BYTES: usize = 1 << 20;
 /// A page ends after this many steps, even if it is empty, so that no call takes long.
@@ -39,7 +39,6 @@ pub struct Changes {
 impl Changes {
     /// Begins the page that a request asks for.
     pub fn new(request: &ChangesRequest) -> Self {
-        let limit = usize::try_from(request.limit).ok().filter(|it| *it > 0);
         let sub = request.next_sub;
         let next = Revision::from_wire(request.next_revision);
         Self {
@@ -49,7 +48,7 @@ impl Changes {
                 next: next.map(|revision| Position { revision, sub }),
             },
             prefix: request.prefix.clone(),
-            limit: limit.map_or(LIMIT, |limit| limit.min(MAX_LIMIT)),
+            limit: limit(request.limit, LIMIT),
             with_renewals: request.with_renewals,
             page: ChangesResponse::default(),
             work: 0,

@@ -16,12 +16,12 @@ mod recorder;
 
 use bytes::Bytes;
 use quorate_net::CONNECTION;
-pub(super) use quorate_node::list::limit;
 use quorate_node::list::{MAX_LIST_BYTES, truncate_list};
 use quorate_proto::inspect::{
     ActivityRequest, ActivityResponse, ClientsRequest, ClientsResponse, CloseClientRequest,
     CloseClientResponse, WatchesRequest, WatchesResponse,
 };
+pub(super) use quorate_proto::list::limit;
 use quorate_proto::method::InspectMethod;
 use quorate_store::Requester;
 use tonic::Status;

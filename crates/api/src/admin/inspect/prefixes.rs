@@ -15,7 +15,7 @@ use quorate_node::list::Largest;
 use quorate_proto::inspect::{
     Grouping, Usage, UsageRequest, UsageResponse, Writes, WritesRequest, WritesResponse,
 };
-use quorate_recipes::prefix_end;
+use quorate_recipes::below;
 use quorate_store::{Key, KeyKind, KeyRange, KeyVersion, Position, Requester, Revision, Store};
 use tonic::Status;
 
@@ -110,11 +110,7 @@ impl Groups {
 
     /// All keys with the prefix.
     pub(super) fn range(&self) -> KeyRange {
-        let start = match self.prefix.is_empty() {
-            true => Bytes::from_static(b"\0"),
-            false => self.prefix.clone(),
-        };
-        KeyRange::from_parts(start, prefix_end(&self.prefix))
+        below(&self.prefix)
     }
 
     /// The prefix and the next segments of a key: all of the key if it has too few segments.

@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 use quorate_proto::inspect::{ChangesRequest, ChangesResponse, RecoverRequest, RecoverResponse};
-use quorate_recipes::prefix_end;
+use quorate_recipes::below;
 use quorate_recorder::{Changes, Moment, Recovery, Source, TooLarge};
-use quorate_store::{KeyRange, ReadError, Refusal, Requester, Store, Values};
+use quorate_store::{ReadError, Refusal, Requester, Store, Values};
 use tonic::Status;
 
 use crate::grpc::unary::framed;
@@ -20,9 +20,7 @@ impl Api {
         requester: &Requester,
         request: ChangesRequest,
     ) -> Result<Bytes, Status> {
-        let start = request.prefix.clone().max(Bytes::from_static(b"\0"));
-        let range = KeyRange::from_parts(start, prefix_end(&request.prefix));
-        self.permit_read(requester, &range).await?;
+        self.permit_read(requester, &below(&request.prefix)).await?;
         let permit = self.decoder.admit()?;
         let (mut changes, mut has_more) = (Changes::new(&request), true);
         while has_more {
