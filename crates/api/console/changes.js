@@ -5,7 +5,7 @@ import { fromBase64, fromText, toBase64 } from "./bytes.js";
 import { date, number, plural, size } from "./format.js";
 import { recoverLink } from "./kubernetes.js";
 import { attempt, Failure, Heading, keyLink, Table } from "./parts.js";
-import { Gaps, moment, Recover, TimeField } from "./recover.js";
+import { Gaps, moment, Recover, Stale, TimeField } from "./recover.js";
 import { useLive } from "./state.js";
 import { Bytes, Lines } from "./text.js";
 import { html, useState } from "./vendor/preact.js";
@@ -25,6 +25,7 @@ async function extend(known, filter, signal) {
     all.gaps = all.gaps.concat(page.gaps ?? []);
     all.renewals += Number(page.renewals ?? 0);
     all.more = page.more;
+    all.isStale = page.is_stale;
     if (page.next_revision) all.next = { next_revision: page.next_revision, next_sub: page.next_sub };
     if (!page.more || all.changes.length >= known.changes.length + PAGE) break;
   }
@@ -62,6 +63,7 @@ function List({ filter }) {
   if (!data) return html`<${Failure} error=${error} />`;
   const more = () => attempt(async () => setExtended(await extend(data, filter)));
   return html`
+    <${Stale} isStale=${data.isStale} />
     <${Gaps} gaps=${data.gaps} />
     <${Table} label="Changes" columns=${COLUMNS} rows=${data.changes}
       empty=${data.more ? "No change was found so far." : "Nothing was changed in this period."} />

@@ -24,6 +24,11 @@ export const Gaps = ({ gaps = [] }) => gaps.length > 0 && html`
     The history up to revision ${number(gaps.at(-1).last_revision)} is compacted. With <code>--from-backup</code>, quoratectl reads it from a continuous backup.
   </p>`;
 
+export const Stale = ({ isStale }) => isStale && html`
+  <p class="notice">
+    Recent writes may be missing, because this member has not caught up with a quorum. Try again, or open the console of another member.
+  </p>`;
+
 /** `subject` is a key, or the name of a namespace. */
 function request({ subject, at, revision, secrets }) {
   const objects = subject.includes("/") ? { keys: [toBase64(fromText(subject))] } : { namespace: subject };
@@ -42,6 +47,7 @@ function Manifests({ values }) {
   const { manifests, objects, generated } = data;
   const others = generated > 0 && ` Left out, because Kubernetes creates them: ${number(generated)}.`;
   return html`
+    <${Stale} isStale=${data.is_stale} />
     <${Gaps} gaps=${data.gaps} />
     <${Notes} notes=${data.notes} />
     ${!manifests && html`<p class="empty">There is nothing to recover. For an object that still exists, enter a time or a revision.</p>`}

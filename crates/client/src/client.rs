@@ -186,6 +186,26 @@ impl Client {
         })
     }
 
+    /// Creates a client for requests that may take `timeout`. It first connects within the usual
+    /// timeout, so that a wrong endpoint fails as early as in other commands.
+    ///
+    /// # Errors
+    /// If no server is reached, or the login fails.
+    pub async fn with_min_timeout(&self, timeout: Duration) -> Result<Self, Failure> {
+        let command_timeout = self.settings.command_timeout;
+        let connection = self.connection(Instant::now() + command_timeout).await?;
+        Ok(Self {
+            settings: Settings {
+                command_timeout: command_timeout.max(timeout),
+                ..self.settings.clone()
+            },
+            tls: self.tls.clone(),
+            tls_by_default: self.tls_by_default,
+            current: self.current.clone(),
+            connection: RefCell::new(Some(connection)),
+        })
+    }
+
     /// Describes the files of `--cacert` and `--cert`.
     pub fn certificates(&self) -> Vec<CertificateFile> {
         let Settings { cacert, cert, .. } = &self.settings;

@@ -90,10 +90,7 @@ async fn list(
             settings = direct;
         }
     }
-    let client = Client::new(Settings {
-        command_timeout: TIMEOUT,
-        ..settings
-    })?;
+    let client = Client::new(settings)?.with_min_timeout(TIMEOUT).await?;
     let response = client.request(BackupsRequest { verify }, false).await?;
     context
         .print

@@ -2,6 +2,7 @@ use std::ffi::OsString;
 use std::ops::ControlFlow;
 
 use quorate_client::failure::Failure;
+use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::inspect::{Change, ChangesRequest, ChangesResponse, Gap, Moment};
 use quorate_proto::time::rfc3339;
 use quorate_recorder::Source;
@@ -77,13 +78,15 @@ impl Changes {
 
 async fn read_cluster(context: &Context, mut request: ChangesRequest) -> Result<(), Failure> {
     let mut output = Output::new(context.print, COMPACTED);
-    let mut last = None;
+    let (mut last, mut stale) = (None, None);
     loop {
         let page = context.inspect(request.clone()).await?;
         output.page(&page)?;
+        stale = stale.or(page.header.filter(|_| page.is_stale));
         // New writes must not prolong the period.
         let last = *last.get_or_insert(page.header.map_or(0, |header| header.revision));
         if !page.more || page.next_revision > last {
+            check_current(stale)?;
             output.finish();
             return Ok(());
         }
@@ -126,6 +129,16 @@ pub(super) fn check_complete(gaps: &[Gap]) -> Result<(), Failure> {
         true => Err(Failure::error(INCOMPLETE)),
         false => Ok(()),
     }
+}
+
+/// Fails if there is the header of a stale response.
+pub(super) fn check_current(stale: Option<ResponseHeader>) -> Result<(), Failure> {
+    stale.map_or(Ok(()), |ResponseHeader { member_id, revision, .. }| {
+        Err(Failure::error(format!(
+            "writes after revision {revision} may be missing, because member {member_id:x} has not \
+             caught up with a quorum: try again, or set --endpoints to another member"
+        )))
+    })
 }
 
 pub(super) fn note_gap(gap: &Gap, reason: &str) {

@@ -1,15 +1,13 @@
 use std::ffi::OsString;
 use std::ops::ControlFlow;
 
-use quorate_client::client::Client;
 use quorate_client::failure::Failure;
-use quorate_client::settings::Settings;
 use quorate_kubernetes::DEFAULT_ROOT;
 use quorate_proto::inspect::{self, RecoverRequest, RecoverResponse};
 use quorate_recorder::{Moment, Recovery, Source};
 use quorate_store::UnixMs;
 
-use super::changes::{COMPACTED, NOT_IN_BACKUP, check_complete, note_gap};
+use super::changes::{COMPACTED, NOT_IN_BACKUP, check_complete, check_current, note_gap};
 use crate::arguments::{MOMENT, bytes, moment};
 use crate::context::Context;
 use crate::from_backup::{self, Backup, FromBackup, failed};
@@ -101,12 +99,7 @@ async fn read_cluster(
     context: &Context,
     request: RecoverRequest,
 ) -> Result<RecoverResponse, Failure> {
-    let settings = context.client.settings.clone();
-    let command_timeout = settings.command_timeout.max(MIN_TIMEOUT);
-    let client = Client::new(Settings {
-        command_timeout,
-        ..settings
-    })?;
+    let client = context.client.with_min_timeout(MIN_TIMEOUT).await?;
     Context {
         client,
         print: context.print,
@@ -161,6 +154,7 @@ fn report(response: &RecoverResponse, advice: &str) -> Result<(), Failure> {
             "objects printed: {objects}; left out because Kubernetes creates them: {generated}"
         ));
     }
+    check_current(response.header.filter(|_| response.is_stale))?;
     let errors = response.notes.iter().filter(|note| note.is_error).count();
     match (objects, errors) {
         (0, 0) if !response.notes.is_empty() => {

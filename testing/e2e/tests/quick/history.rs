@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use quorate_testkit::{Member, Output, cluster, program, run, wait_until};
+use quorate_testkit::{Member, Output, Port, Signal, cluster, program, run, wait_until};
 use quorate_tools::workspace::walk;
 
 const KEY: &str = "/registry/deployments/shop/web";
@@ -292,4 +292,59 @@ fn history_fills_a_gap_in_the_log_from_a_later_copy_or_names_it() -> anyhow::Res
     assert_eq!(history("--limit=9"), ("87432".into(), true));
     read_backup(&backup, &["changes"]).failure();
     Ok(())
+}
+
+/// RECORDER-1.
+#[test]
+fn a_member_that_lags_never_misses_a_deletion_silently() {
+    let members: [Member; 3] = cluster(&[]);
+    let follower = members.iter().position(|it| !it.is_leader()).unwrap();
+    let (follower, other) = (&members[follower], &members[(follower + 1) % 3]);
+    let padding = "x".repeat(1_000_000);
+    for arguments in [["recover", KEY], ["changes", "--prefix=/registry/"]] {
+        follower.signal(Signal::STOP);
+        (0..8).for_each(|_| _ = other.put("padding", &padding));
+        let deletion = other.put(KEY, &deployment(1)) + 1;
+        other.ctl(&["del", KEY]).success();
+        let since = format!("--since={deletion}");
+        follower.signal(Signal::CONT);
+        let text = follower
+            .ctl(&[arguments[0], arguments[1], &since, "--command-timeout=60s"])
+            .text;
+        let is_found = text.contains("deleted at revision") || summaries(&text) == ["deleted"];
+        assert!(is_found || text.contains("may be missing"), "{text}");
+    }
+}
+
+/// RECORDER-1.
+#[test]
+fn a_member_without_a_quorum_answers_and_says_that_writes_may_be_missing() {
+    let [member, mut second, mut third] = cluster(&[]);
+    member.put(KEY, &deployment(1));
+    member.ctl(&["del", KEY]).success();
+    second.kill();
+    third.kill();
+    for (arguments, found) in [
+        // The member waits for a quorum for longer than this timeout.
+        (&["recover", KEY, "--command-timeout=2s"][..], "replicas: 1"),
+        (&["changes", "--command-timeout=60s"], "created Deployment"),
+    ] {
+        let text = member.ctl(arguments).failure();
+        let is_noted = text.contains("writes after revision 3 may be missing");
+        assert!(is_noted && text.contains(found), "{text}");
+    }
+}
+
+#[test]
+fn recover_connects_within_the_usual_timeout() {
+    let closed = Port::reserve();
+    let arguments = [
+        "recover",
+        KEY,
+        "--command-timeout=100ms",
+        "--endpoints",
+        &closed.url(),
+    ];
+    let text = run(program("quoratectl").args(arguments)).failure();
+    assert!(text.contains("cannot connect"), "{text}");
 }

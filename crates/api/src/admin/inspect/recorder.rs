@@ -2,8 +2,14 @@
 //!
 //! Each step copies a batch under the store's lock, and passes it to the decoder's thread. So the
 //! threads that serve clients never decode.
+//!
+//! RECORDER-1: a response has each write that was committed before its call, or is marked as stale.
+//!     It is not refused, because operators also need it when the quorum is lost.
+
+use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_node::Unavailable;
 use quorate_proto::inspect::{ChangesRequest, ChangesResponse, RecoverRequest, RecoverResponse};
 use quorate_recipes::below;
 use quorate_recorder::{Changes, Moment, Recovery, Source, TooLarge};
@@ -13,13 +19,32 @@ use tonic::Status;
 use crate::grpc::unary::framed;
 use crate::grpc::{Api, status};
 
+/// Longer than an election, and shorter than the default timeout of `quoratectl`.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
+
 impl Api {
+    /// Returns whether this member has caught up with a quorum in time.
+    async fn try_linearize(&self) -> Result<bool, Status> {
+        let read_index = tokio::time::timeout(QUORUM_TIMEOUT, self.node.reader().read_index());
+        tokio::select! {
+            biased;
+            result = read_index => match result {
+                Ok(Ok(())) => Ok(true),
+                Ok(Err(Unavailable::TimedOut(_) | Unavailable::NoLeader)) | Err(_) => Ok(false),
+                Ok(Err(error)) => Err(status::unavailable(error)),
+            },
+            // So that not each page waits.
+            () = self.node.cluster().leader_lost() => Ok(false),
+        }
+    }
+
     /// Answers `Changes`.
     pub(super) async fn changes(
         &self,
         requester: &Requester,
         request: ChangesRequest,
     ) -> Result<Bytes, Status> {
+        let is_stale = !self.try_linearize().await?;
         self.permit_read(requester, &below(&request.prefix)).await?;
         let permit = self.decoder.admit()?;
         let (mut changes, mut has_more) = (Changes::new(&request), true);
@@ -32,6 +57,7 @@ impl Api {
         let header = self.latest_header();
         Ok(framed(&ChangesResponse {
             header,
+            is_stale,
             ..changes.take_page()
         }))
     }
@@ -44,6 +70,7 @@ impl Api {
     ) -> Result<Bytes, Status> {
         let recovery = Recovery::new(&request);
         let mut recovery = recovery.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let is_stale = !self.try_linearize().await?;
         self.permit_read(requester, &recovery.range()).await?;
         let permit = self.decoder.admit_recovery().await;
         let (reader, at) = (self.node.reader(), Moment::from_wire(request.at));
@@ -75,7 +102,11 @@ impl Api {
             .run(move || recovery.finish())
             .await?
             .map_err(too_large)?;
-        Ok(framed(&RecoverResponse { header, ..response }))
+        Ok(framed(&RecoverResponse {
+            header,
+            is_stale,
+            ..response
+        }))
     }
 }
 
@@ -92,8 +123,6 @@ fn unreadable(error: ReadError) -> Status {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use futures_util::stream::FuturesUnordered;
     use futures_util::{FutureExt as _, StreamExt as _};
     use quorate_embedded::{Member, block_on};
