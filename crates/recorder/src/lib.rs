@@ -9,6 +9,7 @@
 //!
 //! Source: docs/decisions/019-flight-recorder.md.
 
+mod cascade;
 mod changes;
 mod recovery;
 mod scan;

@@ -6,15 +6,17 @@
 //! RECOVER-1: an object is printed in its last version that was not terminating, or has a note.
 //! RECOVER-2: a namespace returns with the objects that were deleted with it, not earlier ones.
 //! RECOVER-3: no selected object is left out silently: it has a note, or is counted as generated.
+//! RECOVER-4: a note says if objects that were deleted with a namespace or definition are missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_kubernetes::{Object, Omission, decode};
+use quorate_kubernetes::{Object, ObjectKey, Omission, decode};
 use quorate_proto::inspect::{Gap, RecoverRequest, RecoverResponse, RecoveryNote};
 use quorate_proto::time::rfc3339;
-use quorate_store::{Key, KeyRange, Position, Revision, UnixMs, ValueError};
+use quorate_store::{KeyRange, Position, Revision, UnixMs, ValueError};
 
+use crate::cascade::Cascade;
 use crate::scan::{Batch, MIN_KEY_BYTES, STEP_BYTES, Scan, Write};
 use crate::selection::{InvalidSelection, Selection};
 use crate::source::{Moment, Source};
@@ -48,6 +50,9 @@ pub struct Recovery {
     /// The keys that are still to be read at a revision. `None`: deletions are scanned.
     at: Option<(Revision, KeyRange)>,
     candidates: BTreeMap<Bytes, Candidate>,
+    cascade: Cascade,
+    /// The namespaces and definitions that are terminating at the revision of `at`, and since when.
+    terminating: BTreeMap<Bytes, Revision>,
     gaps: Vec<Gap>,
     bytes: usize,
 }
@@ -72,6 +77,8 @@ impl Recovery {
             },
             at: None,
             candidates: BTreeMap::new(),
+            cascade: Cascade::default(),
+            terminating: BTreeMap::new(),
             gaps: Vec::new(),
             bytes: 0,
         })
@@ -102,13 +109,15 @@ impl Recovery {
         match &self.at {
             Some((revision, rest)) => self.read_keys(source, *revision, rest),
             None => (self.scan).read(source, |key| {
-                selection.contains(key) || selection.is_dependency(key)
+                selection.contains(key)
+                    || selection.is_dependency(key)
+                    || selection.is_dependent(key)
             }),
         }
     }
 
     /// Returns each key as a write of its version at `revision`, followed by older versions if that
-    /// may be terminating.
+    /// may be terminating. A key that was deleted by then is returned as that deletion.
     fn read_keys(
         &self,
         source: Source<'_>,
@@ -116,6 +125,8 @@ impl Recovery {
         rest: &KeyRange,
     ) -> Result<Batch, ValueError> {
         let (mut batch, mut versions, mut bytes) = (Batch::default(), Vec::new(), 0);
+        // For each of `versions`, the revision that has deleted it.
+        let mut deletions = Vec::new();
         for (key, version) in source.store.visit(rest, revision) {
             batch.has_more = bytes >= STEP_BYTES;
             if batch.has_more {
@@ -123,7 +134,16 @@ impl Recovery {
             }
             bytes += key.len().max(MIN_KEY_BYTES);
             batch.last_key = Some(key.clone());
-            let Some(version) = version.filter(|_| self.selection.contains(key)) else {
+            if !self.selection.contains(key) && !self.selection.is_dependency(key) {
+                continue;
+            }
+            let Some(version) = version else {
+                let mut older = source.store.versions(key, revision.next());
+                if let Some((deletion, last)) = older.next().zip(older.next()) {
+                    versions.push((key, Some(last)));
+                    deletions.push(Some(deletion.revision));
+                    bytes += last.value.len();
+                }
                 continue;
             };
             let older = source.store.versions(key, version.revision);
@@ -131,6 +151,7 @@ impl Recovery {
             let mut key_bytes = 0;
             for version in [version].into_iter().chain(older).take(MAX_VERSIONS) {
                 versions.push((key, Some(version)));
+                deletions.push(None);
                 key_bytes += version.value.len();
                 if key_bytes > 8 * STEP_BYTES {
                     break;
@@ -138,14 +159,21 @@ impl Recovery {
             }
             bytes += key_bytes;
         }
-        let values = versions.iter().zip(source.read_all(&versions)?);
-        batch.writes.extend(values.map(|((key, _), after)| Write {
-            key: Key::clone(key),
-            position: Position::start_of(revision),
-            time: UnixMs(0),
-            before: None,
-            after,
-        }));
+        let values = source.read_all(&versions)?.into_iter().zip(deletions);
+        for ((key, version), (value, deletion)) in versions.into_iter().zip(values) {
+            let written = version.map_or(revision, |version| version.revision);
+            let (before, after) = match deletion {
+                Some(_) => (value, None),
+                None => (None, value),
+            };
+            batch.writes.push(Write {
+                key: key.clone(),
+                position: Position::start_of(deletion.unwrap_or(written)),
+                time: UnixMs(0),
+                before,
+                after,
+            });
+        }
         Ok(batch)
     }
 
@@ -156,24 +184,52 @@ impl Recovery {
     pub fn add(&mut self, batch: Batch) -> Result<bool, TooLarge> {
         if let Some((_, rest)) = &mut self.at {
             *rest = batch.last_key.map_or(rest.clone(), |key| rest.after(&key));
-            for versions in batch.writes.chunk_by(|a, b| a.key == b.key) {
-                let mut values = versions.iter().filter_map(|write| write.after.as_ref());
-                let oldest = values.clone().next_back();
-                if let Some(value) = values.find(|value| !is_terminating(value)).or(oldest) {
-                    self.keep(&versions[0].key, value, None);
-                }
-            }
+            let keys = batch.writes.chunk_by(|a, b| a.key == b.key);
+            keys.for_each(|versions| self.add_versions(versions));
         } else {
             self.scan.next = batch.next;
             self.gaps.extend(batch.gap);
             batch.writes.iter().for_each(|write| self.follow(write));
         }
-        (self.bytes <= MAX_BYTES)
+        (self.bytes + self.cascade.bytes <= MAX_BYTES)
             .then_some(batch.has_more)
             .ok_or(TooLarge)
     }
 
+    /// Adds what [`Self::read_keys`] has returned for one key.
+    fn add_versions(&mut self, versions: &[Write]) {
+        let (newest, key) = (&versions[0], &versions[0].key);
+        if newest.after.is_none() {
+            return self.follow_unprinted(newest);
+        }
+        let is_ending = |write: &&Write| write.after.as_deref().is_some_and(is_terminating);
+        let count = versions.iter().take_while(is_ending).count();
+        if count > 0 && self.selection.is_dependency(key) {
+            let beginning = versions[count - 1].position.revision;
+            self.bytes += key.len();
+            self.terminating
+                .insert(Bytes::copy_from_slice(key), beginning);
+        }
+        let value = versions[count.min(versions.len() - 1)].after.as_ref();
+        if let Some(value) = value.filter(|_| self.selection.contains(key)) {
+            self.keep(key, value, None);
+        }
+    }
+
+    fn follow_unprinted(&mut self, write: &Write) {
+        match (&write.before, &write.after) {
+            (None, _) => self.cascade.remove(&write.key),
+            (Some(before), None) if !is_generated(before) => {
+                self.cascade.insert(&write.key, write.position.revision);
+            }
+            (Some(_), _) => {}
+        }
+    }
+
     fn follow(&mut self, write: &Write) {
+        if !self.selection.contains(&write.key) && !self.selection.is_dependency(&write.key) {
+            return self.follow_unprinted(write);
+        }
         let candidate = self.candidates.get_mut(&write.key[..]);
         match (&write.before, &write.after) {
             (None, _) => candidate.into_iter().for_each(|it| it.exists_again = true),
@@ -191,8 +247,8 @@ impl Recovery {
     }
 
     fn keep(&mut self, key: &[u8], value: &Bytes, ended: Option<(Revision, UnixMs)>) {
-        let is_generated = object(value).is_some_and(|object| object.is_generated());
-        let value = (!is_generated || self.selection.keys.contains(key)).then(|| value.clone());
+        let value =
+            (!is_generated(value) || self.selection.keys.contains(key)).then(|| value.clone());
         let bytes = |it: &Candidate| key.len() + it.value.as_ref().map_or(0, Bytes::len);
         let candidate = Candidate {
             value,
@@ -235,6 +291,10 @@ impl Recovery {
                 response.notes.push(note(&key, text, false));
             }
         }
+        response.notes.extend(match self.at {
+            Some(_) => self.notes_on_running_deletions(),
+            None => self.notes_on_dependents(),
+        });
         let text = match self.at {
             Some(_) => "there was no such object at that moment",
             None => "no deletion of it was found. For an earlier version, name a moment (--at)",
@@ -248,6 +308,59 @@ impl Recovery {
             .notes
             .extend(missing.map(|key| note(key, text, true)));
         Ok(response)
+    }
+
+    /// RECOVER-4, for objects that are not selected.
+    fn notes_on_dependents(&self) -> Vec<RecoveryNote> {
+        let lists = self.cascade.lists(&self.selection, |key| {
+            let candidate = self
+                .candidates
+                .get(key)
+                .filter(|_| self.selection.contains(key))?;
+            Some(
+                candidate
+                    .ended
+                    .map_or(Revision::ZERO, |(revision, _)| revision),
+            )
+        });
+        let notes = lists.iter().filter_map(|(key, list)| {
+            let flag = self.selection.flag_for_dependents(key)?;
+            let text = format!(
+                "objects that were deleted with it, and are not selected: {list}. To get them, use \
+                 {}",
+                flag.escape_debug()
+            );
+            Some(note(key, &text, false))
+        });
+        notes.collect()
+    }
+
+    /// RECOVER-4, for a moment within a deletion.
+    fn notes_on_running_deletions(&self) -> Vec<RecoveryNote> {
+        let lists = self
+            .cascade
+            .lists(&self.selection, |key| self.terminating.get(key).copied());
+        let needed = self
+            .candidates
+            .keys()
+            .flat_map(|key| self.selection.dependencies(key));
+        let needed = BTreeSet::from_iter(needed);
+        let notes = self.terminating.iter().filter_map(|(key, beginning)| {
+            let list = match lists.get(key) {
+                Some(list) => format!("are missing: {list}"),
+                // Their deletions may be compacted.
+                None if self.selection.contains(key) || needed.contains(key) => {
+                    "may be missing".into()
+                }
+                None => return None,
+            };
+            let text = format!(
+                "it was being deleted at that moment, so objects {list}. To get all, use --at {}",
+                beginning.previous().get()
+            );
+            Some(note(key, &text, false))
+        });
+        notes.collect()
     }
 
     fn definition_of(&self, key: &[u8]) -> Option<Bytes> {
@@ -279,8 +392,7 @@ impl Recovery {
             if candidate.value.is_some() && !candidate.exists_again {
                 let is_gone =
                     |key: &Bytes| self.candidates.get(key).is_some_and(|it| !it.exists_again);
-                let needed = [namespace_of(key), self.definition_of(key)];
-                keys.extend(needed.into_iter().flatten().filter(is_gone));
+                keys.extend(self.selection.dependencies(key).filter(is_gone));
             }
         }
         if let Some(namespace) = namespace.as_ref().filter(|_| earlier > 0) {
@@ -306,6 +418,12 @@ impl Recovery {
     fn print(&self, key: &Bytes, candidate: &Candidate, response: &mut RecoverResponse) -> bool {
         let mut add_note = |text: &str, is_error| response.notes.push(note(key, text, is_error));
         let Some(value) = &candidate.value else {
+            let is_secret = |key: ObjectKey<'_>| key.group.is_none() && key.resource == "secrets";
+            if !candidate.exists_again && self.selection.parse(key).is_some_and(is_secret) {
+                let text = "left out, because a controller owns it, which may create it with other \
+                            data. To get the old data, name its key";
+                add_note(text, false);
+            }
             response.generated += 1;
             return false;
         };
@@ -370,6 +488,10 @@ impl Recovery {
 
 fn object(value: &[u8]) -> Option<Object> {
     decode(value)?.ok()
+}
+
+fn is_generated(value: &[u8]) -> bool {
+    object(value).is_some_and(|object| object.is_generated())
 }
 
 /// A value that cannot be decoded does not count as terminating.

@@ -72,8 +72,6 @@ impl Selection {
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
         self.keys.contains(key)
             || self.parse(key).is_some_and(|object| {
-                // Most writes are of these, and none of them would be printed.
-                let is_transient = ["events", "leases", "masterleases"].contains(&object.resource);
                 let namespace = if is_namespace(object) {
                     Some(object.name)
                 } else {
@@ -86,7 +84,7 @@ impl Selection {
                     }
                     None => has_prefix,
                 };
-                is_selected && (!is_transient || object.group.is_some())
+                is_selected && !is_transient(object)
             })
     }
 
@@ -94,6 +92,30 @@ impl Selection {
     pub(crate) fn is_dependency(&self, key: &[u8]) -> bool {
         self.parse(key)
             .is_some_and(|it| is_namespace(it) || is_definition(it))
+    }
+
+    /// Whether the object with this key is deleted together with a selected one.
+    pub(crate) fn is_dependent(&self, key: &[u8]) -> bool {
+        self.parse(key).is_some_and(|object| !is_transient(object))
+            && self.dependencies(key).any(|key| self.contains(&key))
+    }
+
+    /// The keys of the namespace and of the definition that an object needs.
+    pub(crate) fn dependencies(&self, key: &[u8]) -> impl Iterator<Item = Bytes> + use<> {
+        let object = self.parse(key);
+        let namespace = object.and_then(|it| Some(self.namespace_key(it.namespace?)));
+        let definition = object.and_then(|it| self.definition_key(it));
+        namespace.into_iter().chain(definition)
+    }
+
+    /// The flag that selects the objects of a namespace or of a definition.
+    pub(crate) fn flag_for_dependents(&self, key: &[u8]) -> Option<String> {
+        let object = self.parse(key)?;
+        if is_namespace(object) {
+            return Some(format!("--namespace {}", object.name));
+        }
+        let (resource, group) = object.name.split_once('.')?;
+        Some(format!("--prefix {}/{group}/{resource}/", self.root))
     }
 
     pub(crate) fn namespace_key(&self, name: &str) -> Bytes {
@@ -138,6 +160,11 @@ impl Selection {
             _ => 4,
         }
     }
+}
+
+/// Most writes are of these, and none of them would be printed.
+fn is_transient(key: ObjectKey<'_>) -> bool {
+    key.group.is_none() && ["events", "leases", "masterleases"].contains(&key.resource)
 }
 
 fn is_namespace(key: ObjectKey<'_>) -> bool {

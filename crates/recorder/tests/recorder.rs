@@ -513,3 +513,88 @@ fn a_namespace_narrows_prefixes_and_an_account_precedes_its_token() {
         ["serviceaccounts/shop/a", "secrets/shop/a"]
     );
 }
+
+fn owned(kind: &str) -> Value {
+    let mut object = object(kind, "live");
+    object["metadata"]["ownerReferences"] = json!([{"controller": true}]);
+    object
+}
+
+/// Deletes `key` and, meanwhile, 300 cats. Returns the revision at which it began to terminate.
+fn delete_with_cats(cluster: &mut Cluster, key: &str) -> i64 {
+    let cat = |name: &str| format!("/registry/x.io/cats/shop/{name}");
+    cluster.put(key, object("W", "live"));
+    for name in (100..400).map(|it| it.to_string()).chain(["early".into()]) {
+        cluster.put(&cat(&name), object("Cat", "live"));
+    }
+    cluster.put(&cat("owned"), owned("Cat"));
+    cluster.put("/registry/x.io/dogs/bank/a", object("Dog", "live"));
+    cluster.delete(&cat("early"));
+    let beginning = cluster.put(key, terminating("W"));
+    cluster.delete(&cat("10"));
+    cluster.delete("/registry/x.io/");
+    cluster.delete(key);
+    beginning
+}
+
+/// RECOVER-4.
+#[test]
+fn a_definition_or_namespace_alone_names_what_was_deleted_with_it() {
+    for (key, flag) in [
+        (DEFINITION, "--prefix /registry/x.io/cats/"),
+        (NAMESPACE, "--namespace shop"),
+    ] {
+        let mut cluster = Cluster::default();
+        delete_with_cats(&mut cluster, key);
+        cluster.put("/registry/x.io/cats/shop/100", object("Cat", "new"));
+        let response = cluster.recover(&named(key));
+        let names = [101, 102, 103].map(|name| format!("/registry/x.io/cats/shop/{name}"));
+        let expected = format!(
+            "false {key} objects that were deleted with it, and are not selected: 299 ({}, …). To \
+             get them, use {flag}\n",
+            names.join(", ")
+        );
+        assert_eq!((response.objects, notes(&response)), (1, expected));
+    }
+}
+
+/// RECOVER-4.
+#[test]
+fn a_moment_within_a_deletion_names_what_was_gone_already() {
+    let cats = RecoverRequest {
+        is_prefix: true,
+        ..named("/registry/x.io/cats/")
+    };
+    for (key, request) in [(DEFINITION, cats), (NAMESPACE, shop())] {
+        let mut cluster = Cluster::default();
+        let beginning = delete_with_cats(&mut cluster, key);
+        let notes_at = |cluster: &Cluster, at| {
+            notes(&cluster.recover(&RecoverRequest {
+                at: revision(at),
+                ..request.clone()
+            }))
+        };
+        let text = notes_at(&cluster, beginning + 1);
+        for part in [
+            format!("{key} it was being deleted at that moment, so objects are missing: 10 (/reg"),
+            format!("To get all, use --at {}\n", beginning - 1),
+        ] {
+            assert!(text.contains(&part), "{text}");
+        }
+        assert!(!notes_at(&cluster, beginning - 1).contains("missing"));
+        cluster.compact(beginning + 1);
+        assert!(notes_at(&cluster, beginning + 1).contains("objects may be missing"));
+    }
+}
+
+/// RECOVER-3.
+#[test]
+fn a_secret_that_a_controller_owns_is_named() {
+    let mut cluster = Cluster::default();
+    cluster.put("/registry/secrets/shop/password", owned("Secret"));
+    cluster.put("/registry/pods/shop/web-1", owned("Pod"));
+    cluster.delete("/registry/");
+    let response = cluster.recover(&shop());
+    assert_eq!((response.generated, response.notes.len()), (2, 1));
+    assert!(notes(&response).contains("shop/password left out, because a controller owns it"));
+}
