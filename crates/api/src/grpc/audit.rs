@@ -25,6 +25,7 @@ const LOGGED: &[&str] = &[
     "TTL",
     "action",
     "alarm",
+    "bypass_kubernetes",
     "id",
     "isLearner",
     "is_enabled",
@@ -32,6 +33,7 @@ const LOGGED: &[&str] = &[
     "lease",
     "memberID",
     "name",
+    "overwrite",
     "peerURLs",
     "permType",
     "range_end",
@@ -219,9 +221,8 @@ mod tests {
     use crate::grpc::DESCRIPTOR_POOL;
 
     fn logged(name: &str, message: &impl Message) -> String {
-        let name = format!("etcdserverpb.{name}");
         let descriptor = DESCRIPTOR_POOL
-            .get_message_by_name(&name)
+            .get_message_by_name(name)
             .expect("a message");
         let message = DynamicMessage::decode(descriptor, &*message.encode_to_vec());
         let mut entry = AuditEntry::new(Source::ConsoleChange, "Test");
@@ -238,7 +239,7 @@ mod tests {
             ..PutRequest::default()
         };
         let escaped = "key=/a b\\n\\xe2\\x80\\xae lease=7";
-        assert_eq!(logged("PutRequest", &put), escaped);
+        assert_eq!(logged("etcdserverpb.PutRequest", &put), escaped);
         let txn = TxnRequest {
             compare: vec![Compare {
                 key: "/other".into(),
@@ -250,13 +251,28 @@ mod tests {
             ..TxnRequest::default()
         };
         let expected = "success.request_put.key=/a b\\n\\xe2\\x80\\xae success.request_put.lease=7";
-        assert_eq!(logged("TxnRequest", &txn), expected);
+        assert_eq!(logged("etcdserverpb.TxnRequest", &txn), expected);
         let user = AuthUserAddRequest {
             name: "alice".into(),
             password: "secret".into(),
             hashed_password: "secret".into(),
             ..AuthUserAddRequest::default()
         };
-        assert_eq!(logged("AuthUserAddRequest", &user), "name=\"alice\"");
+        assert_eq!(
+            logged("etcdserverpb.AuthUserAddRequest", &user),
+            "name=\"alice\""
+        );
+    }
+
+    #[test]
+    fn the_overrides_of_an_undo_are_logged() {
+        let undo = UndoRequest {
+            revision: 7,
+            overwrite: true,
+            bypass_kubernetes: true,
+            ..UndoRequest::default()
+        };
+        let expected = "revision=7 overwrite=true bypass_kubernetes=true";
+        assert_eq!(logged("quorate.UndoRequest", &undo), expected);
     }
 }
