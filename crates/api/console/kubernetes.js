@@ -65,6 +65,10 @@ const RISKS = {
     "Finalizers do not run, so volumes and load balancers stay behind.",
     "The contents of a namespace or of a CustomResourceDefinition stay in the database.",
   ],
+  revoke: [
+    "Its keys are deleted at once. Kubernetes keeps its Events and the addresses of its API servers under leases.",
+    "Finalizers do not run.",
+  ],
   restore: [
     "An object that was terminating is deleted again, and a namespace takes its contents with it.",
     "A Service can get an address or a node port that another one has by now.",
@@ -80,9 +84,9 @@ export const recoverLink = (key, revision) => `#/changes/recover/${toUrl(key)}${
  * Refuses an `action` of `RISKS`, and states them. Returns whether the user overrides this. `link`
  * is a `recoverLink` to offer instead.
  */
-export const confirmBypass = (action, link) => confirm("This key belongs to Kubernetes", html`
+export const confirmBypass = (action, link) => confirm(`This ${action === "revoke" ? "lease" : "key"} belongs to Kubernetes`, html`
   <p>
-    Change it with <code>kubectl</code>. To get an earlier version back, pass the output of <code>quoratectl recover</code> to <code>kubectl apply</code>.
+    Change ${action === "revoke" ? "its objects" : "it"} with <code>kubectl</code>. To get an earlier version back, pass the output of <code>quoratectl recover</code> to <code>kubectl apply</code>.
   </p>
   ${link && html`<p><a class="button primary" href=${link} onClick=${dismiss}>Get the manifest of this version</a></p>`}
   <div class="notice">

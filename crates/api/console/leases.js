@@ -1,14 +1,17 @@
 // The page Leases, and the leases that other pages need.
 
 import { call } from "./api.js";
-import { fromBase64 } from "./bytes.js";
+import { fromBase64, toBase64 } from "./bytes.js";
 import { duration, id, plural } from "./format.js";
+import { confirmBypass, hasObject } from "./kubernetes.js";
 import { attempt, Bar, confirm, Failure, Heading, KeyLink, mayWrite, say, Table } from "./parts.js";
 import { useLive } from "./state.js";
 import { html, useState } from "./vendor/preact.js";
 
 const PAGE = 50;
 const MAX_KEYS = 3;
+/** Keys whose values are read before a lease is revoked. */
+const MAX_CHECKED_KEYS = 20;
 
 /** Returns the time left and the keys of leases, except for those that expired meanwhile. */
 export async function details(ids, signal) {
@@ -29,9 +32,22 @@ async function load(only, limit, signal) {
   return { count: all.length, more: wanted.length > limit, leases: await details(wanted.slice(0, limit), signal) };
 }
 
-async function revoke({ lease, keys }, reload) {
+/** Whether one of the keys has an object of Kubernetes. Its default prefix is checked first. */
+async function hasObjectAt(keys) {
+  const isLikely = (key) => key.startsWith("/registry/");
+  for (const key of [...keys].sort((a, b) => isLikely(b) - isLikely(a)).slice(0, MAX_CHECKED_KEYS)) {
+    const { kvs = [] } = await call("/v3/kv/range", { key: toBase64(key) });
+    if (await hasObject(...kvs.map(({ value }) => fromBase64(value)))) return true;
+  }
+  return false;
+}
+
+async function revoke({ lease }, reload) {
+  // The list on the page may be some seconds old.
+  const [{ keys = [] } = {}] = await details([lease]);
   const text = keys.length ? `This deletes ${plural(keys.length, "key")} at once.` : "It has no keys.";
-  if (!(await confirm(`Revoke lease ${id(lease)}?`, text, "Revoke"))) return;
+  const isConfirmed = (await hasObjectAt(keys)) ? confirmBypass("revoke") : confirm(`Revoke lease ${id(lease)}?`, text, "Revoke");
+  if (!(await isConfirmed)) return;
   await call("/v3/lease/revoke", { ID: lease });
   say("Revoked.");
   reload();

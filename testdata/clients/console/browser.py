@@ -362,6 +362,22 @@ def test_an_object_of_kubernetes_is_only_written_with_the_override(page):
     expect(page.locator("pre.value")).to_contain_text("a: x")
 
 
+def test_a_lease_with_objects_of_kubernetes_is_only_revoked_with_the_override(page):
+    key, lease = "/registry/events/shop/pulled", call("lease/grant", TTL="600")["ID"]
+    for number in range(60):
+        put(f"/leased/{number}", "", lease=lease)
+    put(key, json_object("Event", "pulled"), lease=lease)
+    page.goto(HOME + f"#/leases/{int(lease):x}")
+    page.get_by_role("button", name="Revoke").click()
+    expect(page.get_by_role("dialog", name="This lease belongs to Kubernetes")).to_be_visible()
+    agree(page, "Cancel")
+    assert read(key)
+    page.get_by_role("button", name="Revoke").click()
+    agree(page, "Bypass Kubernetes and revoke")
+    expect(page.get_by_text("This lease has expired or was revoked.")).to_be_visible()
+    assert read(key) is None
+
+
 def test_changes_are_listed_in_pages_and_link_to_their_version(page):
     for number in range(130):
         put("/listed/count", str(number))
