@@ -409,6 +409,28 @@ def test_changes_are_listed_in_pages_and_link_to_their_version(page):
     expect(page.locator(".added")).to_have_text("+7")
 
 
+def test_a_search_for_changes_pauses_after_its_calls_and_a_stale_member_is_named(page):
+    starts = []
+
+    def empty_page(route):
+        starts.append(route.request.post_data_json.get("next_revision", 0))
+        route.fulfill(json={"more": True, "next_revision": len(starts), "is_stale": len(starts) > 50})
+
+    page.route("**/v3/inspect/changes", empty_page)
+    go(page, "Changes")
+    expect(page.get_by_text("No change was found so far.")).to_be_visible()
+    notice = page.get_by_text("Recent writes may be missing")
+    expect(notice).to_have_count(0)
+    assert starts == list(range(50)), starts
+    page.get_by_role("button", name="Show later changes").click()
+    expect(notice).to_be_visible()
+    assert starts == list(range(100)), starts
+    page.route("**/v3/inspect/recover", lambda route: route.fulfill(json={"is_stale": True}))
+    page.goto(HOME + "#/changes/recover/shop")
+    expect(page.get_by_text("There is nothing to recover.")).to_be_visible()
+    expect(notice).to_be_visible()
+
+
 def test_the_manifests_of_deleted_objects_are_downloaded(page):
     objects = {
         "/registry/namespaces/gone": json_object("Namespace", "gone", metadata={"name": "gone"}),
