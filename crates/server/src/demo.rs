@@ -9,6 +9,7 @@ mod samples;
 use std::fs::{self, File};
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -26,8 +27,10 @@ const MEMBER: &str = "QUORATE_DEMO_MEMBER";
 const SECRET: &str = "secret";
 /// The directory of the continuous backup.
 const BACKUP: &str = "backup";
-/// The ports for clients, if they are free.
-const PORTS: [u16; 3] = [2379, 22379, 32379];
+/// The ports of each member for clients and peers, if they are free.
+const PORTS: [[u16; 2]; 3] = [[2379, 2380], [22379, 22380], [32379, 32380]];
+/// The lock of the demo that may use them. They also look free while its members start or are down.
+const PORTS_LOCK: &str = "quorate-demo-ports";
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Time between two requests.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
@@ -120,6 +123,9 @@ struct Cluster {
     members: Vec<Member>,
     /// The number of calls so far, which selects the member for the next one.
     calls: usize,
+    /// Whether a member has served a call.
+    has_formed: bool,
+    ports_lock: Option<OwnedFd>,
 }
 
 struct Member {
@@ -137,9 +143,13 @@ impl Cluster {
             dir,
             members: Vec::new(),
             calls: 0,
+            has_formed: false,
+            ports_lock: quorate_os::try_machine_lock(PORTS_LOCK).ok().flatten(),
         };
-        let ports = PORTS.map(|port| Ok((free(port)?, free(port + 1)?)));
-        let ports = ports.into_iter().collect::<io::Result<Vec<_>>>()?;
+        let ports = free_ports(match cluster.ports_lock {
+            Some(_) => PORTS,
+            None => Default::default(),
+        })?;
         let names = (1..).map(|number| format!("m{number}"));
         let named = Vec::from_iter(names.zip(ports));
         let urls = named.iter();
@@ -155,17 +165,20 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Fails if all members have exited with an error, for example because a flag names no file.
+    /// Fails if a member has exited with an error before the cluster has formed, for example
+    /// because its port was taken or a flag names no file.
     fn check_started(&mut self) -> io::Result<()> {
-        for member in &mut self.members {
-            let code = member.process.try_wait()?.and_then(|status| status.code());
-            if code.is_none_or(|code| code == 0) {
-                return Ok(());
+        for Member { name, process, .. } in &mut self.members {
+            let code = process.try_wait()?.and_then(|status| status.code());
+            if !self.has_formed && code.is_some_and(|code| code != 0) {
+                let log = fs::read_to_string(self.dir.join(format!("{name}.log")))?;
+                let last = log.lines().last().unwrap_or_default();
+                return Err(io::Error::other(format!(
+                    "member {name} cannot start: {last}"
+                )));
             }
         }
-        let log = fs::read_to_string(self.dir.join(format!("{}.log", self.members[0].name)))?;
-        let last = log.lines().last().unwrap_or_default();
-        Err(io::Error::other(format!("all members have failed: {last}")))
+        Ok(())
     }
 
     fn introduction(&self) -> String {
@@ -194,7 +207,9 @@ impl Cluster {
         let member = &self.members[self.calls % self.members.len()];
         let (path, body) = (format!("/v3/{}", call.path), call.request.to_string());
         let response = member.request("POST", &path, &body);
-        response.is_ok_and(|it| it.starts_with("HTTP/1.1 2") || it.starts_with("HTTP/1.1 4"))
+        let response = response.unwrap_or_default();
+        self.has_formed |= response.starts_with("HTTP/1.1 2");
+        response.starts_with("HTTP/1.1 2") || response.starts_with("HTTP/1.1 4")
     }
 
     fn status(&self) -> String {
@@ -335,9 +350,17 @@ impl Member {
     }
 }
 
-/// Returns `port`, or another one if it is taken.
-fn free(port: u16) -> io::Result<u16> {
-    let listener = TcpListener::bind(("127.0.0.1", port));
-    let listener = listener.or_else(|_| TcpListener::bind(("127.0.0.1", 0)))?;
-    Ok(listener.local_addr()?.port())
+/// Returns the ports, with others for those that are taken or 0.
+fn free_ports(ports: [[u16; 2]; 3]) -> io::Result<Vec<(u16, u16)>> {
+    // They stay open until the end, so that no port is chosen twice.
+    let mut listeners = Vec::new();
+    let mut free = |port| -> io::Result<u16> {
+        let listener = TcpListener::bind(("127.0.0.1", port));
+        let listener = listener.or_else(|_| TcpListener::bind(("127.0.0.1", 0)))?;
+        let port = listener.local_addr()?.port();
+        listeners.push(listener);
+        Ok(port)
+    };
+    let ports = ports.map(|[client, peer]| Ok((free(client)?, free(peer)?)));
+    ports.into_iter().collect()
 }

@@ -4,9 +4,6 @@ use quorate_testkit::{
     Member, Port, Process, cluster, program, request, run, wait_for, wait_until,
 };
 
-/// Two demos that start at the same time choose the same ports.
-static DEMO_PORTS: std::sync::Mutex<()> = std::sync::Mutex::new(());
-
 #[test]
 fn an_unreachable_advertised_url_is_not_a_missing_leader() {
     let (closed, [other]) = (Port::reserve(), cluster(&[]));
@@ -146,7 +143,6 @@ fn the_help_lists_all_commands() {
 
 #[test]
 fn the_demo_passes_flags_to_its_members_and_has_a_writable_console() {
-    let _ports = DEMO_PORTS.lock();
     let directory = tempfile::tempdir().unwrap();
     let start = |flags: &[&str]| {
         let mut command = program("quorate");
@@ -197,7 +193,6 @@ fn the_demo_passes_flags_to_its_members_and_has_a_writable_console() {
 
 #[test]
 fn the_demo_has_sample_data_for_every_page_of_the_console() {
-    let _ports = DEMO_PORTS.lock();
     let directory = tempfile::tempdir().unwrap();
     let mut command = program("quorate");
     let mut demo = Process::spawn(command.arg("demo").env("TMPDIR", directory.path()));
@@ -269,5 +264,38 @@ fn endpoints_of_different_clusters_are_reported() {
             text.contains("belong to 2 different clusters"),
             "{command}: {text}"
         );
+    }
+}
+
+#[test]
+fn two_demos_that_start_at_once_use_different_ports() {
+    let directory = tempfile::tempdir().unwrap();
+    let start = || {
+        Process::spawn(
+            program("quorate")
+                .arg("demo")
+                .env("TMPDIR", directory.path()),
+        )
+    };
+    let mut demos = [start(), start()];
+    let urls = demos.each_ref().map(|demo| {
+        wait_for("the clients' URLs", || {
+            Some(
+                demo.log()
+                    .split_once("Clients:")?
+                    .1
+                    .split_once('\n')?
+                    .0
+                    .trim()
+                    .to_owned(),
+            )
+        })
+    });
+    let is_shared = |url| urls[1].split(',').any(|other| other == url);
+    assert!(!urls[0].split(',').any(is_shared), "{urls:?}");
+    demos.iter().for_each(|demo| demo.wait_for_log("leads"));
+    for demo in &mut demos {
+        demo.write("q");
+        demo.wait().success();
     }
 }
