@@ -33,7 +33,8 @@ use file::RotatedFile;
 use line::Line;
 pub use line::{Client, Verdict};
 use queue::Queue;
-pub(crate) use write::{LeaseKeys, Write};
+pub(crate) use write::LeaseKeys;
+use write::Write;
 
 /// Timeout for writing the last lines when the member stops.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -128,16 +129,16 @@ pub(crate) struct PendingWrite {
 }
 
 impl PendingWrite {
-    pub(crate) fn new(log: Arc<AuditLog>, write: Write) -> Self {
+    pub(crate) fn new(log: Arc<AuditLog>, client: Client, operation: Operation) -> Self {
         Self {
             log,
-            write,
+            write: Write::new(client, operation),
             is_finished: false,
         }
     }
 
     /// Logs the write.
-    pub(crate) fn finish(mut self, result: Result<&Outcome, &Unavailable>) {
+    pub(crate) fn finish(&mut self, result: Result<&Outcome, &Unavailable>) {
         self.is_finished = true;
         let (log, write) = (&self.log, &self.write);
         match result {

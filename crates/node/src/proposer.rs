@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::audit::{AuditLog, Client, LeaseKeys, PendingWrite, Write};
+use crate::audit::{Client, LeaseKeys, PendingWrite};
 use crate::cluster::Cluster;
 use crate::error::{MAX_RESPONSE_BYTES, MAX_TXN_KEYS, TIMED_OUT, TimeoutCause, Unavailable};
 use crate::inbox::Inbox;
@@ -54,22 +54,19 @@ enum Submitted {
     Queued(oneshot::Receiver<ProposalResult>, Instant),
 }
 
-/// A queued write that gets a line in the audit log. If this is dropped, because the client has
-/// disconnected, a task waits for the outcome instead (AUDITLOG-3).
-struct Audited(Option<(PendingWrite, oneshot::Receiver<ProposalResult>)>);
-
-impl Audited {
-    async fn receive(mut self) -> (PendingWrite, ProposalResult) {
-        let (_, receiver) = self.0.as_mut().expect("it is taken only below");
-        let result = receiver.await.unwrap_or(Err(TIMED_OUT));
-        let (pending, _) = self.0.take().expect("it is taken only here");
-        (pending, result)
-    }
+/// A write that gets a line in the audit log. If this is dropped while the write is queued, because
+/// the client has disconnected, a task waits for the outcome instead (AUDITLOG-3).
+struct Audited {
+    /// Only `drop` takes it.
+    pending: Option<PendingWrite>,
+    /// Present while the write is queued.
+    receiver: Option<oneshot::Receiver<ProposalResult>>,
 }
 
 impl Drop for Audited {
     fn drop(&mut self) {
-        if let Some((pending, receiver)) = self.0.take()
+        if let Some(receiver) = self.receiver.take()
+            && let Some(mut pending) = self.pending.take()
             && let Ok(runtime) = Handle::try_current()
         {
             runtime.spawn(async move {
@@ -112,30 +109,28 @@ impl Proposer {
         requester: &Requester,
         operation: Operation,
     ) -> Result<Outcome, Unavailable> {
-        match self.process.audit_log() {
-            None => self.propose(requester, operation).await,
-            // Boxed to keep the future small while there is no audit log.
-            Some(log) => Box::pin(self.propose_audited(log, api, requester, operation)).await,
-        }
-    }
-
-    async fn propose_audited(
-        &self,
-        log: &Arc<AuditLog>,
-        api: &'static str,
-        requester: &Requester,
-        operation: Operation,
-    ) -> Result<Outcome, Unavailable> {
-        let write = Write::new(Client::new(api, requester), operation);
-        let mut pending = PendingWrite::new(log.clone(), write);
+        let Some(log) = self.process.audit_log() else {
+            return self.propose(requester, operation).await;
+        };
+        // The write stays in one place: each move would make the future of every request larger.
+        let mut audited = Audited {
+            pending: Some(PendingWrite::new(
+                log.clone(),
+                Client::new(api, requester),
+                operation,
+            )),
+            receiver: None,
+        };
+        let pending = audited.pending.as_mut().expect("it was set above");
         if let Operation::LeaseRevoke { id } = pending.write.operation {
             pending.write.lease_keys = self.reader.view(|store| LeaseKeys::of(store, id)).await;
         }
         let result = match self.submit(requester, &pending.write.operation).await {
             Ok(Submitted::Queued(receiver, deadline)) => {
-                let received;
-                (pending, received) = Audited(Some((pending, receiver))).receive().await;
-                self.conclude(received, deadline).await
+                let result = audited.receiver.insert(receiver).await;
+                audited.receiver = None;
+                self.conclude(result.unwrap_or(Err(TIMED_OUT)), deadline)
+                    .await
             }
             Ok(Submitted::Refused(outcome)) => Ok(outcome),
             Err(error) => Err(error),

@@ -1,6 +1,7 @@
 //! Formats a line of the audit log.
 //!
-//! A line is appended to a buffer field by field: a put may spend less than 1 µs here.
+//! A line is appended to a buffer field by field: a put may spend less than 1 µs here. The methods
+//! that take a name are inlined, so that copying it needs no call.
 
 use std::cell::RefCell;
 use std::io::Write as _;
@@ -105,27 +106,30 @@ impl Line {
     }
 
     /// Appends JSON.
+    #[inline(always)]
     pub(super) fn raw(&mut self, json: &str) {
         self.0.extend_from_slice(json.as_bytes());
     }
 
     /// Appends a text, of which at most [`MAX_FIELD_BYTES`] are kept.
+    #[inline(always)]
     pub(super) fn text(&mut self, name: &str, text: &str) {
-        self.name(name, "");
-        self.string(&text[..text.floor_char_boundary(MAX_FIELD_BYTES)]);
-        self.mark_cut(name, text.len());
+        self.key(name, text.as_bytes());
     }
 
     /// Appends a key as text or, if it is not UTF-8, in base64 under the name `NAME_base64`.
+    #[inline(always)]
     pub(super) fn key(&mut self, name: &str, key: &[u8]) {
-        if let Ok(text) = str::from_utf8(key) {
-            return self.text(name, text);
+        if key.len() > MAX_FIELD_BYTES || !is_verbatim(key) {
+            return self.encode(name, key);
         }
-        self.name(name, "_base64");
-        self.string(&STANDARD.encode(&key[..key.len().min(MAX_FIELD_BYTES)]));
-        self.mark_cut(name, key.len());
+        self.name(name, "");
+        self.raw("\"");
+        self.0.extend_from_slice(key);
+        self.raw("\"");
     }
 
+    #[inline(always)]
     pub(super) fn number(&mut self, name: &str, number: u64) {
         self.name(name, "");
         serde_json::to_writer(&mut self.0, &number).expect(INFALLIBLE);
@@ -155,20 +159,38 @@ impl Line {
         self.text("reason", &quorate_net::redact(reason));
     }
 
-    /// Appends `NAME_bytes`, the whole length, if the field was cut.
-    fn mark_cut(&mut self, name: &str, bytes: usize) {
-        if bytes > MAX_FIELD_BYTES {
-            self.number(&format!("{name}_bytes"), bytes as u64);
+    /// Appends a field that must be escaped, encoded or cut. If it is cut, `NAME_bytes` has its
+    /// whole length.
+    #[cold]
+    fn encode(&mut self, name: &str, bytes: &[u8]) {
+        if let Ok(text) = str::from_utf8(bytes) {
+            self.name(name, "");
+            self.string(&text[..text.floor_char_boundary(MAX_FIELD_BYTES)]);
+        } else {
+            self.name(name, "_base64");
+            self.string(&STANDARD.encode(&bytes[..bytes.len().min(MAX_FIELD_BYTES)]));
+        }
+        if bytes.len() > MAX_FIELD_BYTES {
+            self.number(&format!("{name}_bytes"), bytes.len() as u64);
         }
     }
 
+    #[inline(always)]
     fn name(&mut self, name: &str, suffix: &str) {
-        for part in [",\"", name, suffix, "\":"] {
-            self.raw(part);
-        }
+        self.raw(",\"");
+        self.raw(name);
+        self.raw(suffix);
+        self.raw("\":");
     }
 
     fn string(&mut self, text: &str) {
         serde_json::to_writer(&mut self.0, text).expect(INFALLIBLE);
     }
+}
+
+/// Whether these bytes are a JSON string as they are.
+fn is_verbatim(bytes: &[u8]) -> bool {
+    let is_plain = |byte: &u8| (b' '..=b'~').contains(byte) & (*byte != b'"') & (*byte != b'\\');
+    // Without an early exit, the compiler checks many bytes at once.
+    bytes.iter().fold(true, |all, byte| all & is_plain(byte))
 }

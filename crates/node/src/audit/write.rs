@@ -268,9 +268,10 @@ impl<'a> Keys<'a> {
             return false;
         }
         let separator = if self.listed == 0 { ",\"keys\":[" } else { "," };
-        for part in [separator, "{\"op\":\"", op, "\""] {
-            self.line.raw(part);
-        }
+        self.line.raw(separator);
+        self.line.raw("{\"op\":\"");
+        self.line.raw(op);
+        self.line.raw("\"");
         self.line.key("key", key);
         self.listed += 1;
         true
@@ -351,6 +352,13 @@ mod tests {
         let listed = |key: &[u8]| line(&[], Operation::Put(put(key)), None).unwrap()["keys"].take();
         let text = "/a\n\"},\\\0€";
         assert_eq!(listed(text.as_bytes()), json!([{"op": "put", "key": text}]));
+        for text in (0..128).map(|byte| format!("/a{}", char::from(byte))) {
+            assert_eq!(listed(text.as_bytes())[0]["key"], text);
+        }
+        assert_eq!(
+            listed(&[b'a'; MAX_FIELD_BYTES + 1])[0]["key_bytes"],
+            MAX_FIELD_BYTES + 1
+        );
         let binary = json!([{"op": "put", "key_base64": "L/8K"}]);
         assert_eq!(listed(b"/\xff\n"), binary);
         let cut = "€".repeat(MAX_FIELD_BYTES / 3);
