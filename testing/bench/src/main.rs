@@ -14,6 +14,7 @@ mod backup;
 mod beside;
 mod busy;
 mod cases;
+mod changes;
 mod endurance;
 mod fill;
 mod growth;
@@ -75,6 +76,9 @@ struct Bench {
     /// Measure the cost of the audit log instead.
     #[arg(long, conflicts_with_all = ["save", "against", "only", "backup", "migrate", "sizes", "endurance", "growth"])]
     audit: bool,
+    /// Measure the first page of `changes` over a million revisions instead.
+    #[arg(long, conflicts_with_all = ["save", "against", "only", "backup", "audit", "migrate", "sizes", "endurance", "growth"])]
+    changes: bool,
     /// Measure a migration of a million keys from etcd instead.
     #[arg(long, conflicts_with_all = ["save", "against", "only", "backup"])]
     migrate: bool,
@@ -180,6 +184,9 @@ impl Bench {
         }
         if self.audit {
             return audit::measure(&self.release_server()?, self.pairs);
+        }
+        if self.changes {
+            return changes::measure(&self.release_server()?);
         }
         if self.migrate {
             let [(_, etcd), (_, server)] = self.programs()?;
