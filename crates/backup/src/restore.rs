@@ -283,6 +283,7 @@ impl<D: Disk> Recovery<'_, D> {
         entries: Vec<(u64, Bytes)>,
     ) -> Result<Vec<Committed>, LogError> {
         let records = entries.iter().map(|(_, data)| CopiedValue {
+            store: 0,
             key: Bytes::new(),
             revision: 0,
             data: data.clone(),
@@ -344,7 +345,7 @@ impl<D: Disk> Recovery<'_, D> {
 impl Restored {
     fn at(state_machine: StateMachine, revision: Revision) -> Self {
         let store = state_machine.store();
-        let mut head = store.begin_walk().head().clone();
+        let mut head = store.head();
         head.revision = revision;
         // If a lease has ended since that revision, its keys were deleted or moved to another one.
         let changed = store.changes(revision.next());

@@ -36,16 +36,20 @@ pub struct Identities {
     /// Whether authentication is enabled in the state that this member has applied.
     enabled: AtomicBool,
     /// Hashes and compares passwords.
-    pub passwords: Passwords,
+    pub passwords: Arc<Passwords>,
     pub(crate) tokens: Tokens,
     /// Whether clients without a token are identified by the common name of their certificate.
     takes_certificates: bool,
+    /// The id of the tenant whose users these are; 0 for the default store.
+    pub(crate) tenant: u64,
 }
 
 pub(crate) enum Tokens {
     None,
     Simple(SimpleTokens),
-    Jwt(Box<Jwt>),
+    Jwt(Arc<Jwt>),
+    /// The default store has identified every caller as its root.
+    Operator,
 }
 
 /// The credentials of a call.
@@ -81,19 +85,56 @@ impl Identities {
     ///
     /// # Errors
     /// [`KeyError`].
-    pub fn load(config: &Config, auth: &Auth) -> Result<Self, KeyError> {
+    pub fn load(config: &Config) -> Result<Self, KeyError> {
         let logins = &config.logins;
         let tokens = match &logins.tokens {
             TokenKind::None => Tokens::None,
             TokenKind::Simple => Tokens::Simple(SimpleTokens::new(logins.simple_ttl)),
-            TokenKind::Jwt(keys) => Tokens::Jwt(Box::new(Jwt::load(keys)?)),
+            TokenKind::Jwt(keys) => Tokens::Jwt(Arc::new(Jwt::load(keys)?)),
         };
         Ok(Self {
-            enabled: AtomicBool::new(auth.is_enabled()),
-            passwords: Passwords::new(logins.bcrypt_cost),
+            enabled: AtomicBool::new(false),
+            passwords: Arc::new(Passwords::new(logins.bcrypt_cost)),
             tokens,
             takes_certificates: config.client_cert_auth,
+            tenant: 0,
         })
+    }
+
+    #[cfg(test)]
+    pub(crate) fn for_test() -> Self {
+        Self {
+            enabled: AtomicBool::new(false),
+            passwords: Arc::new(Passwords::new(4)),
+            tokens: Tokens::None,
+            takes_certificates: false,
+            tenant: 0,
+        }
+    }
+
+    /// The same settings for the users of a tenant. No token is valid for both.
+    pub(crate) fn for_tenant(&self, tenant: u64) -> Self {
+        let tokens = match &self.tokens {
+            Tokens::None | Tokens::Operator => Tokens::None,
+            Tokens::Simple(tokens) => Tokens::Simple(SimpleTokens::new(tokens.ttl)),
+            Tokens::Jwt(jwt) => Tokens::Jwt(jwt.clone()),
+        };
+        Self {
+            enabled: AtomicBool::new(false),
+            passwords: self.passwords.clone(),
+            tokens,
+            takes_certificates: self.takes_certificates,
+            tenant,
+        }
+    }
+
+    /// Identifies every caller as [`Requester::Member`], who may do everything.
+    pub(crate) fn for_operator(&self) -> Self {
+        Self {
+            enabled: AtomicBool::new(true),
+            tokens: Tokens::Operator,
+            ..self.for_tenant(self.tenant)
+        }
     }
 
     /// Whether clients must authenticate.
@@ -121,7 +162,9 @@ impl Identities {
     /// Returns `None` for an invalid or expired token, and if this member has not applied the login
     /// yet.
     pub fn of(&self, caller: &Caller, auth: &Auth) -> Option<Requester> {
-        if !auth.is_enabled() {
+        if matches!(self.tokens, Tokens::Operator) {
+            return Some(Requester::Member);
+        } else if !auth.is_enabled() {
             return Some(Requester::Anonymous);
         }
         let Some(token) = &caller.token else {
@@ -134,11 +177,11 @@ impl Identities {
             });
         };
         let found = match &self.tokens {
-            Tokens::None => None,
+            Tokens::None | Tokens::Operator => None,
             Tokens::Simple(tokens) => tokens
                 .user(token)
                 .filter(|(name, revision)| auth.is_logged_in(name, *revision)),
-            Tokens::Jwt(jwt) => jwt.user(token),
+            Tokens::Jwt(jwt) => jwt.user(token, self.tenant),
         };
         found.map(|(name, revision)| Requester::User { name, revision })
     }

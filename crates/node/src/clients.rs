@@ -41,7 +41,7 @@ impl Clients {
 
     /// The `limit` watches that are furthest behind, and the number of all. `limit` is not 0.
     pub fn watches(&self, limit: usize) -> (Vec<Watch>, i64) {
-        let latest = self.state.revision();
+        let latest = self.state.scopes.default.revision();
         let mut furthest = Largest::new(limit);
         let mut count = 0;
         self.for_each_watch(&mut |watch| {

@@ -47,6 +47,9 @@ pub enum Unavailable {
     /// Not done: this member's state is quarantined.
     #[error("this member's state is being rebuilt")]
     Quarantined,
+    /// Not done: the store no longer exists, or its tenant is not active.
+    #[error("{}", quorate_store::tenant::Refusal::Closed)]
+    TenantClosed,
     /// The request timed out; it may still take effect.
     #[error("request timed out{}", .0.text())]
     TimedOut(TimeoutCause),

@@ -11,7 +11,8 @@
 //! Logins   Leases   Backups  Clients
 //! Proposer                            writes
 //! Reader                              reads
-//! State    Cluster   Hubs      Links  the store; the `Member`; watchers; queues for other members
+//! State    Cluster   Links            the stores; the `Member`; queues for other members
+//! Scope                               the watchers and logins of one store
 //! Process  Inbox     Space            identity, settings and counters; the driver's queue; the disk
 //! ```
 //!
@@ -50,6 +51,7 @@ mod quarantine;
 mod random;
 mod reader;
 mod repair;
+mod scope;
 mod slow;
 mod space;
 mod spool;
@@ -71,7 +73,7 @@ pub use inspect::{Inspector, PeerStatus, VERSION};
 pub use leases::{Leases, MAX_RENEWALS};
 pub use login::{IdentifyError, LoginError, Logins};
 pub use members::Members;
-pub use node::Node;
+pub use node::{Access, Node};
 pub use open::{ForceError, MemberDir, OpenError, Plan, Running, common_command_bytes};
 pub use process::Process;
 pub use proposer::{Proposer, Waiting};
@@ -82,6 +84,7 @@ pub use reader::{
     PAGE_BYTES, Pace, Pages, Pinned, RangeEncoder, RangeLimits, RangeOutput, RangeSummary, Reader,
     Scan, SnapshotSource, Waits,
 };
+pub use scope::Scope;
 pub use slow::SlowRequests;
 pub use spool::Spool;
 pub use state::State;

@@ -9,18 +9,21 @@ use std::time::Instant;
 
 use quorate_member::admission::{SpaceCheck, SpaceStep};
 use quorate_store::command::{Operation, Proposal, RequestId};
-use quorate_store::{Outcome, Refusal, Requester, Store};
+use quorate_store::{Outcome, Refusal, Requester, Store, StoreId, tenant};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
+use tracing::Instrument as _;
 
 use crate::audit::{Client, LeaseKeys, PendingWrite};
+use crate::auth::Identities;
 use crate::cluster::Cluster;
 use crate::error::{MAX_RESPONSE_BYTES, MAX_TXN_KEYS, TIMED_OUT, TimeoutCause, Unavailable};
 use crate::inbox::Inbox;
 use crate::links::Links;
 use crate::process::{Process, wall_clock};
 use crate::reader::Reader;
+use crate::scope::Scope;
 use crate::space::Space;
 use crate::state::State;
 use crate::waiters::ProposalResult;
@@ -37,6 +40,7 @@ pub struct Waiting {
 }
 
 /// Proposes writes.
+#[derive(Clone)]
 pub struct Proposer {
     pub(crate) process: Arc<Process>,
     pub(crate) state: Arc<State>,
@@ -145,7 +149,7 @@ impl Proposer {
         requester: &Requester,
         operation: &Operation,
     ) -> Result<Submitted, Unavailable> {
-        self.state.admit()?;
+        self.reader.admit()?;
         // A write without permission needs no log entry.
         if let Err(refusal) = self
             .reader
@@ -153,13 +157,21 @@ impl Proposer {
             .await?
         {
             return Ok(Submitted::Refused(Outcome {
-                revision: self.state.revision(),
+                revision: self.reader.revision(),
                 result: Err(refusal.into()),
             }));
         }
-        self.reader
-            .view(|store| check_size(store, operation))
-            .await?;
+        let checked = self.state.view(|state_machine| {
+            let store = self.reader.store_in(state_machine);
+            check_size(
+                store.ok_or(Unavailable::TenantClosed)?,
+                requester,
+                operation,
+            )
+        });
+        if let Some(outcome) = checked.await? {
+            return Ok(Submitted::Refused(outcome));
+        }
         if let Some(outcome) = self.refuse_for_space(operation).await? {
             return Ok(Submitted::Refused(outcome));
         }
@@ -183,7 +195,13 @@ impl Proposer {
                 incarnation: self.process.incarnation(),
                 counter: inbox.waiters.next_counter(),
             };
-            let proposal = Proposal::requested_by(requester, id, wall_clock(), operation);
+            let proposal = Proposal::for_store(
+                self.reader.scope.store(),
+                requester,
+                id,
+                wall_clock(),
+                operation,
+            );
             if proposal.len() > self.space.longest_entry {
                 return Err(Unavailable::TooLarge);
             }
@@ -206,6 +224,14 @@ impl Proposer {
     ) -> Result<Outcome, Unavailable> {
         let began = || deadline - self.process.request_timeout();
         match result {
+            // Clients retry this elsewhere, or later.
+            Ok((
+                Outcome {
+                    result: Err(Refusal::Tenant(tenant::Refusal::Closed)),
+                    ..
+                },
+                _,
+            )) => Err(Unavailable::TenantClosed),
             Ok((outcome, times)) => {
                 if let (Some(tracer), Some(times)) = (self.process.tracer(), times) {
                     tracer.write(began(), &times);
@@ -244,21 +270,34 @@ impl Proposer {
         };
         let (space, own_id) = (&self.space, self.process.member_id());
         loop {
-            let advanced = self.reader.view(|store| {
-                let step = check.advance(own_id, &space.limits, store, space.is_low_on_space());
-                (step, store.revision())
+            let advanced = self.state.view(|state_machine| {
+                let (default, store) =
+                    (state_machine.store(), self.reader.store_in(state_machine)?);
+                let step = check.advance(
+                    own_id,
+                    &space.limits,
+                    (default, store),
+                    space.is_low_on_space(),
+                );
+                Some((step, store.revision()))
             });
-            let (step, revision) = advanced.await;
+            let (step, revision) = advanced.await.ok_or(Unavailable::TenantClosed)?;
             match step {
                 SpaceStep::Admit => return Ok(None),
                 SpaceStep::AwaitReadIndex => self.reader.read_index().await?,
                 SpaceStep::AwaitPurge(limit) => {
-                    space.delayed_writes.fetch_add(1, Relaxed);
-                    let _ = timeout(limit, self.state.purged()).await;
+                    // The full quota of a tenant must not abort the walks of others.
+                    let is_default = self.reader.scope.store() == StoreId::DEFAULT;
+                    space.delayed_writes.fetch_add(is_default.into(), Relaxed);
+                    let _ = timeout(limit, self.reader.purged()).await;
                 }
                 SpaceStep::AwaitAlarm(refusal, limit) => {
-                    let mut has_alarm = space.has_alarm.subscribe();
-                    space.refusals().merge(refusal);
+                    let scope = match refusal.refused_for_disk {
+                        true => &self.state.scopes.default,
+                        false => &self.reader.scope,
+                    };
+                    let mut has_alarm = scope.has_alarm.subscribe();
+                    space.refuse(self.reader.scope.store(), refusal);
                     self.inbox.wake();
                     let raised = async { has_alarm.wait_for(|has_alarm| *has_alarm).await.is_ok() };
                     let _ = timeout(limit, raised).await;
@@ -271,10 +310,33 @@ impl Proposer {
         }
     }
 
+    /// The same for another store, whose clients are identified by `identities`.
+    pub(crate) fn for_scope(
+        &self,
+        scope: Arc<Scope>,
+        identities: Arc<Identities>,
+        is_operator: bool,
+    ) -> Arc<Self> {
+        let reader = Arc::new(Reader {
+            scope,
+            identities,
+            is_operator,
+            ..Reader::clone(&self.reader)
+        });
+        Arc::new(Self {
+            reader,
+            ..self.clone()
+        })
+    }
+
     /// Proposes a command that this member has decided on.
     pub(super) fn propose_own(self: &Arc<Self>, operation: Operation) {
         let proposer = self.clone();
-        tokio::spawn(async move {
+        let span = match self.reader.scope.tenant() {
+            Some(tenant) => tracing::info_span!("tenant", name = tenant.name),
+            None => tracing::Span::none(),
+        };
+        let task = async move {
             let outcome = proposer
                 .propose(&Requester::Member, operation.clone())
                 .await;
@@ -298,7 +360,8 @@ impl Proposer {
                     tracing::warn!(command = ?operation, %error, "an automatic command failed; retrying");
                 }
             }
-        });
+        };
+        tokio::spawn(task.instrument(span));
     }
 
     /// The likely reason why a request that was made at `began` timed out.
@@ -312,7 +375,7 @@ impl Proposer {
         let is_cut_off = match self.cluster.status().leader {
             None => false,
             Some(leader) if leader == own => {
-                let voters = self.reader.view(|store| Vec::from_iter(store.voters()));
+                let voters = self.reader.view_cluster(|it| Vec::from_iter(it.voters()));
                 let voters = voters.await;
                 voters.iter().filter(|id| is_connected(**id)).count() <= voters.len() / 2
             }
@@ -326,13 +389,26 @@ impl Proposer {
     }
 }
 
-/// Refuses a command that would take too long to apply, or whose response would be too long.
-fn check_size(store: &Store, operation: &Operation) -> Result<(), Unavailable> {
+/// Refuses a command that would take too long to apply, or whose response would be too long. Returns
+/// the outcome of one that the limits of its tenant refuse.
+fn check_size(
+    store: &Store,
+    requester: &Requester,
+    operation: &Operation,
+) -> Result<Option<Outcome>, Unavailable> {
+    match store.check_tenant(requester, operation) {
+        Ok(()) => {}
+        Err(tenant::Refusal::Closed) => return Err(Unavailable::TenantClosed),
+        Err(refusal) => {
+            let (revision, result) = (store.revision(), Err(refusal.into()));
+            return Ok(Some(Outcome { revision, result }));
+        }
+    }
     if matches!(operation, Operation::Txn(txn) if store.exceeds_work(txn, MAX_TXN_KEYS)) {
         return Err(Unavailable::TooMuchWork);
     }
     if store.response_bytes(operation, MAX_RESPONSE_BYTES) > MAX_RESPONSE_BYTES {
         return Err(Unavailable::ResponseTooLong);
     }
-    Ok(())
+    Ok(None)
 }

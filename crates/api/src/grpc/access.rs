@@ -12,8 +12,8 @@ use quorate_store::{KeyRange, Requester, Store};
 use tonic::Status;
 
 use super::{Api, status};
-use quorate_node::IdentifyError;
 use quorate_node::auth::Caller;
+use quorate_node::{IdentifyError, Unavailable};
 
 impl Api {
     /// Returns the user who makes a call.
@@ -57,12 +57,13 @@ impl Api {
         context: &mut Context<'_>,
         caller: &Caller,
     ) -> Result<(), Status> {
-        self.node.reader().view_in_poll(context, |store| {
+        let checked = self.node.reader().view_in_poll(context, |store| {
             let auth = store.auth();
             let requester = self.node.logins().identities().of(caller, auth);
             let requester =
                 requester.ok_or_else(|| status::unauthenticated(IdentifyError::Token))?;
             auth.rights(&requester).map(drop).map_err(status::auth)
-        })
+        });
+        checked.unwrap_or_else(|| Err(status::unavailable(Unavailable::TenantClosed)))
     }
 }

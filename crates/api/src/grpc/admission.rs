@@ -42,8 +42,8 @@ impl Api {
         }
         let state = match policy.requires {
             Requires::Nothing => Ok(()),
-            Requires::TrustedState => node.state().admit(),
-            Requires::AllKeys => node.state().admit_reader(),
+            Requires::TrustedState => node.reader().admit(),
+            Requires::AllKeys => node.reader().admit_reader(),
         };
         state.map_err(status::unavailable)?;
         if header("client-api-version").is_some_and(|text| std::str::from_utf8(text).is_err()) {

@@ -21,7 +21,7 @@ const EVICTED_TOKENS: usize = MAX_TOKENS / 100;
 const TIDY_EVERY: Duration = Duration::from_secs(1);
 
 pub(crate) struct SimpleTokens {
-    ttl: Duration,
+    pub(super) ttl: Duration,
     known: Mutex<Known>,
 }
 

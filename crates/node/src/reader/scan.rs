@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use quorate_store::{ReadError, Refusal, Revision, Store, Values};
+use quorate_store::{ReadError, Refusal, Revision, Store, Values, tenant};
 
 use super::access::Reader;
 use super::pinned::Pinned;
@@ -10,6 +10,8 @@ use crate::unlocked::{Unlocked, spawn_blocking};
 
 /// Approximate number of value bytes that one step reads.
 const STEP_BYTES: usize = 256 << 10;
+
+const CLOSED: Refusal = Refusal::Tenant(tenant::Refusal::Closed);
 
 /// A read in several steps, on a thread that may block.
 pub struct Scan<'a> {
@@ -31,7 +33,7 @@ impl Scan<'_> {
     ) -> Result<T, ReadError> {
         self.reader
             .read_blocking(self.thread, |state_machine, values| {
-                let store = state_machine.store();
+                let store = self.reader.store_in(state_machine).ok_or(CLOSED)?;
                 // Nobody receives this error.
                 if self.caller.has_left() {
                     return Err(store.refuse_compacted(0).into());
@@ -87,7 +89,8 @@ impl Reader {
             let version = |store: &Store| (store.compacted(), reader.state.state_number());
             loop {
                 let begin = |store: &Store| (store.resolve_revision(revision), version(store));
-                let (last, first_version) = begin(reader.state.read(thread).store());
+                let begun = reader.store_in(&reader.state.read(thread)).map(begin);
+                let (last, first_version) = begun.ok_or(CLOSED)?;
                 let last = last?;
                 let check = |store: &Store| match version(store) == first_version {
                     true => Ok(()),
