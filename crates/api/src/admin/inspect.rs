@@ -13,6 +13,7 @@ mod members;
 mod names;
 mod prefixes;
 mod recorder;
+mod tenants;
 
 use bytes::Bytes;
 use quorate_net::CONNECTION;
@@ -56,6 +57,10 @@ impl Api {
             InspectMethod::Members => framed(&self.inspect_members().await),
             InspectMethod::Resize => framed(&self.resize(requester, decode(message)?).await?),
             InspectMethod::Backups => framed(&self.backups(decode(message)?).await?),
+            InspectMethod::Tenants => framed(&self.tenants(decode(message)?).await?),
+            InspectMethod::ChangeTenant => {
+                framed(&self.change_tenant(requester, decode(message)?).await?)
+            }
             InspectMethod::Activity => framed(&self.activity(decode(message)?).await),
             InspectMethod::BackupPeriods => framed(&self.backup_periods().await?),
             InspectMethod::Clients => framed(&self.clients(&decode(message)?)),

@@ -268,6 +268,8 @@ const fn inspect(method: InspectMethod) -> Policy {
         // A preview is not logged.
         InspectMethod::Undo => other(Keys, &["inspect/undo"]).requires(AllKeys).audited(),
         InspectMethod::Backups => other(Root, &["inspect/backups"]),
+        InspectMethod::Tenants => read(Root, &["inspect/tenants"]),
+        InspectMethod::ChangeTenant => privileged(&["inspect/tenant/change"]),
     }
 }
 
