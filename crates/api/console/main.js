@@ -19,6 +19,7 @@ import { Dialog, Form, mayLeave, mayWrite, Messages } from "./parts.js";
 import { Reboot, ROOT as REBOOT_LOCK } from "./reboot.js";
 import { needsLeases, needsPrefix, needsRoot, useOffered } from "./rights.js";
 import { useLive, useStore } from "./state.js";
+import { Tenants } from "./tenants.js";
 import { chooseTheme, THEMES, useTheme } from "./theme.js";
 import { Users } from "./users.js";
 import { html, render, useEffect, useState } from "./vendor/preact.js";
@@ -35,6 +36,7 @@ const PAGES = [
   ["locks", "Locks", Locks, needsLeases],
   ["reboot", "Reboot lock", Reboot, needsPrefix(REBOOT_LOCK)],
   ["fleet", "Fleet", Fleet, needsPrefix(FLEET)],
+  ["tenants", "Tenants", Tenants, needsRoot],
   ["users", "Users", Users, needsRoot],
   ["backup", "Backup", Backup, needsRoot],
 ];
