@@ -389,8 +389,8 @@ impl Proposer {
     }
 }
 
-/// Refuses a command that would take too long to apply, or whose response would be too long. Returns
-/// the outcome of one that the limits of its tenant refuse.
+/// Refuses a command that would take too long to apply, or whose response would be too long.
+/// Returns the outcome of one that the limits of its tenant refuse.
 fn check_size(
     store: &Store,
     requester: &Requester,
