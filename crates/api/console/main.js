@@ -29,7 +29,7 @@ const PAGES = [
   ["", "Overview", Overview],
   ["events", "Events", Events, needsRoot],
   ["keys", "Keys", Keys],
-  ["changes", "Changes", Changes, needsPrefix("")],
+  ["changes", "Changes", Changes, needsPrefix("/registry/")],
   ["growth", "Growth", Growth, needsPrefix("")],
   ["clients", "Clients", Clients, needsRoot],
   ["leases", "Leases", Leases, needsLeases],
