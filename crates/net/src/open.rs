@@ -15,10 +15,14 @@ use std::time::{Duration, SystemTime};
 
 use quorate_metrics::Counter;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
 use crate::timeouts::Stage;
 use crate::tls::{ProvedSecret, Secured, Stream, split};
+
+/// Time for the open requests of a connection that is drained.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 tokio::task_local! {
     /// The connection that this task serves.
@@ -55,6 +59,8 @@ pub struct OpenConnection {
     user: Mutex<Option<Arc<str>>>,
     /// The common name of the client's certificate.
     pub common_name: OnceLock<Arc<str>>,
+    /// The name of the tenant that it has selected.
+    pub tenant: OnceLock<Arc<str>>,
     /// HTTP/1.1 or HTTP/2, once that is known.
     pub protocol: OnceLock<&'static str>,
     pub(crate) is_tls: AtomicBool,
@@ -62,6 +68,8 @@ pub struct OpenConnection {
     pub(crate) stage: Arc<Stage>,
     /// The task that serves it.
     pub(crate) task: OnceLock<AbortHandle>,
+    is_draining: AtomicBool,
+    pub(crate) draining: Notify,
 }
 
 impl OpenConnection {
@@ -77,11 +85,14 @@ impl OpenConnection {
             sent_bytes: Counter::default(),
             user: Mutex::default(),
             common_name: OnceLock::new(),
+            tenant: OnceLock::new(),
             protocol: OnceLock::new(),
             is_tls: AtomicBool::new(false),
             has_proved_secret: AtomicBool::new(false),
             stage: Stage::new(),
             task: OnceLock::new(),
+            is_draining: AtomicBool::new(false),
+            draining: Notify::new(),
         })
     }
 
@@ -110,6 +121,20 @@ impl OpenConnection {
     /// Whether it uses TLS.
     pub fn is_tls(&self) -> bool {
         self.is_tls.load(Relaxed)
+    }
+
+    /// Asks an HTTP/2 client to connect again, and closes the connection after a second at the
+    /// latest. Requests that are still open then are cancelled.
+    pub fn drain(self: &Arc<Self>) {
+        if self.is_draining.swap(true, Relaxed) {
+            return;
+        }
+        self.draining.notify_one();
+        let open = self.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(DRAIN_TIMEOUT).await;
+            open.task.get().into_iter().for_each(AbortHandle::abort);
+        });
     }
 
     /// Adds the extensions that describe this connection's TLS to those of a request.

@@ -36,7 +36,7 @@ use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
-pub use certificate::ClientCertificate;
+pub use certificate::{ClientCertificate, InvalidTenantUri};
 pub use client::{client_certificates, client_config};
 pub use error::TlsError;
 pub use files::CertificateFile;
@@ -46,7 +46,7 @@ pub use issue::{Authority, Holder, write_new};
 pub use secret::SECRETS_DIFFER;
 pub(crate) use secret::SecretError;
 pub use stream::{Socket, Stream};
-pub(crate) use stream::{has_proved_secret, split};
+pub(crate) use stream::{has_proved_secret, server_name, split};
 pub use verify::authority_error;
 
 pub use settings::{SUITES, Settings, TlsVersion, Transport};

@@ -73,7 +73,10 @@ fn client(open: &OpenConnection, watches: i64) -> Client {
             0 => String::new(),
             port => SocketAddr::new(open.address.ip().to_canonical(), port).to_string(),
         },
-        user: name(open.user().as_ref()),
+        user: match (name(open.user().as_ref()), open.tenant.get()) {
+            (user, None) => user,
+            (user, Some(tenant)) => format!("{user} (tenant {tenant})").trim_start().to_owned(),
+        },
         common_name: name(open.common_name.get()),
         is_tls: open.is_tls(),
         protocol: open.protocol.get().copied().unwrap_or_default().to_owned(),

@@ -141,7 +141,7 @@ impl Logins {
             _ => return Err(failed),
         };
         let token = match &self.identities.tokens {
-            Tokens::None | Tokens::Operator => return Err(failed),
+            Tokens::None | Tokens::Operator(_) => return Err(failed),
             Tokens::Jwt(jwt) => {
                 return jwt
                     .make(&name, revision, self.identities.tenant)

@@ -370,7 +370,7 @@ impl Node {
 
     /// Waits until the member refuses new requests, or the store is closed. Long-lived requests
     /// then end.
-    pub fn closed(&self) -> impl Future<Output = ()> + Send + 'static {
+    pub fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
         let (member, store) = (
             self.0.inbox.closed(),
             self.scope().closed(self.0.reader.is_operator),

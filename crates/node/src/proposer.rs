@@ -120,7 +120,7 @@ impl Proposer {
         let mut audited = Audited {
             pending: Some(PendingWrite::new(
                 log.clone(),
-                Client::new(api, requester),
+                self.audit_client(api, requester),
                 operation,
             )),
             receiver: None,
@@ -141,6 +141,16 @@ impl Proposer {
         };
         pending.finish(result.as_ref());
         result
+    }
+
+    /// The client that this task serves, for a line of the audit log.
+    pub fn audit_client(&self, api: &'static str, requester: &Requester) -> Client {
+        let client = Client::new(api, requester);
+        let Some(user) = self.reader.identities.operator() else {
+            return client;
+        };
+        let tenant = self.reader.scope.tenant();
+        client.in_tenant(tenant.as_ref().map_or("", |it| &it.name), user)
     }
 
     /// Checks a write, and queues it for the driver.

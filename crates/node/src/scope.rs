@@ -26,7 +26,7 @@ pub struct Scope {
     tenant_id: u64,
     /// `None` for the default store, and once the store is deleted.
     tenant: Mutex<Option<Arc<Tenant>>>,
-    /// How often the tenant has ceased to be active; `u64::MAX` once the store is deleted.
+    /// How often the tenant's connections were closed; `u64::MAX` once the store is deleted.
     closings: Sender<u64>,
     is_active: AtomicBool,
     revision: AtomicU64,
@@ -87,7 +87,7 @@ impl Scope {
     }
 
     /// Waits until the store is deleted or, unless `only_deleted`, ceases to be active.
-    pub(crate) fn closed(&self, only_deleted: bool) -> impl Future<Output = ()> + Send + 'static {
+    pub(crate) fn closed(&self, only_deleted: bool) -> impl Future<Output = ()> + Send + use<> {
         let mut closings = self.closings.subscribe();
         let (before, was_active) = (*closings.borrow(), self.is_active());
         let is_closed = move |count: &u64| {
@@ -117,7 +117,7 @@ impl Scope {
 
     /// Copies what requests read without the lock, and returns the state before (SCOPE-1).
     pub(crate) fn follow(&self, store: &Store) -> Mark {
-        self.identities.follow(store.auth());
+        self.follow_logins(store);
         self.is_incomplete
             .store(store.is_incomplete(), Ordering::Relaxed);
         self.revision
@@ -129,7 +129,21 @@ impl Scope {
         std::mem::replace(&mut self.published.lock(), Mark::of(store))
     }
 
+    /// Closes the connections of a tenant once its host name no longer gives access.
+    fn follow_logins(&self, store: &Store) {
+        let was_served = self.identities.serves_untrusted();
+        self.identities.follow(store.auth());
+        let Some(tenant) = store.tenant() else {
+            return self.identities.set_open(store.tenant_count() == 0);
+        };
+        self.identities.set_open(tenant.is_open);
+        if was_served && !self.identities.serves_untrusted() {
+            self.closings.send_modify(|count| *count += 1);
+        }
+    }
+
     fn follow_tenant(&self, store: &Store) {
+        self.follow_logins(store);
         let mut tenant = self.tenant.lock();
         if tenant.as_deref() == store.tenant() {
             return;
@@ -181,6 +195,7 @@ impl Scopes {
 
     /// Creates, updates and deletes the scopes of tenants (SCOPE-1).
     pub(crate) fn follow_tenants(&self, default: &Store) {
+        self.default.follow_logins(default);
         let mut scopes = self.tenants.lock();
         scopes.retain(|_, scope| {
             let store = scope.find(default);

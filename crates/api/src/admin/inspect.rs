@@ -47,7 +47,7 @@ impl Api {
             InspectMethod::Writes => self.writes(requester, decode(message)?).await?,
             InspectMethod::History => self.history(requester, decode(message)?).await?,
             InspectMethod::Decode => {
-                let mut response = self.decoder.decode(decode(message)?).await?;
+                let mut response = self.own.decoder.decode(decode(message)?).await?;
                 response.header = self.latest_header();
                 framed(&response)
             }

@@ -18,12 +18,18 @@ use quorate_node::{IdentifyError, Unavailable};
 impl Api {
     /// Returns the user who makes a call.
     pub(crate) async fn requester(&self, caller: &Caller) -> Result<Requester, Status> {
-        if !caller.has_token() && !self.node.logins().identities().is_enabled() {
-            return Ok(Requester::Anonymous);
+        let requester = if caller.has_token() || self.node.logins().identities().is_enabled() {
+            // Boxed to keep the future of the frequent calls small.
+            let requester = Box::pin(self.node.logins().identify(caller)).await;
+            requester.map_err(status::unauthenticated)?
+        } else {
+            Requester::Anonymous
+        };
+        // Not left to the store: authentication may be disabled before that checks the rights.
+        if matches!(requester, Requester::Anonymous) && self.needs_login() {
+            return Err(status::auth(Refusal::NoUser));
         }
-        // Boxed to keep the future of the frequent calls small.
-        let requester = Box::pin(self.node.logins().identify(caller)).await;
-        requester.map_err(status::unauthenticated)
+        Ok(requester)
     }
 
     /// Refuses a call unless `may` accepts the caller's rights.

@@ -1,6 +1,7 @@
 //! Serves admitted calls: receives their requests, counts them, and passes them to their handlers.
 //!
-//! A call takes these steps, however it has arrived:
+//! A call takes these steps, however it has arrived. With the operator's header, it takes them in
+//! the tenant that this names ([`Api::serve_operator`]).
 //!
 //! 1. [`Api::admit`] checks its method and metadata.
 //! 2. [`Api::unary`] receives its message, or [`Api::stream`] opens its streams.
@@ -17,16 +18,17 @@ use futures_util::{FutureExt as _, TryFutureExt as _};
 use http::{HeaderValue, Request, Response};
 use quorate_net::body::ArrivingBytes;
 use quorate_net::{CallResponse, Continuous};
-use tokio::sync::Semaphore;
 use tonic::{Code, Status};
 
 use super::admission::Admitted;
 use super::messages::{self, Messages, Responses};
+use super::own::Own;
 use super::policy::{Permission, Policy};
 use super::response::UnaryResponse;
 use super::unary::{self, PREFIX_BYTES, decode};
-use super::{Api, health, lease, limits, snapshot, status};
+use super::{Api, health, limits, status};
 use crate::audit::Source;
+use crate::tenant::{self, Selection};
 use quorate_node::Node;
 use quorate_node::auth::Caller;
 use quorate_node::metrics::{Call, Metrics};
@@ -45,16 +47,15 @@ impl Api {
     pub fn new(node: Node, progress_interval: Duration) -> Self {
         Self {
             receive_bytes: limits::receive_bytes(node.config()),
-            lease_ids: Arc::new(lease::Ids::new(node.member_id())),
+            own: Arc::new(Own::new(&node)),
+            tenants: Arc::default(),
             node,
             source: Source::Grpc,
-            hashes: Arc::default(),
+            tenant_domain: None,
+            selection: Selection::Default,
+            is_untrusted: false,
             progress_interval,
             range_limits: Default::default(),
-            recent_events: Arc::default(),
-            snapshots: Arc::new(Semaphore::new(snapshot::MAX_SNAPSHOTS)),
-            decoder: Default::default(),
-            mirror_proposed: Default::default(),
         }
     }
 
@@ -89,6 +90,15 @@ impl Api {
 
     /// Serves a call of `method`. Ignores the request's path.
     pub(crate) async fn serve(&self, method: Method, request: Request<Body>) -> Response<Body> {
+        match request.headers().contains_key(tenant::HEADER) {
+            // Boxed to keep the future of the frequent calls small.
+            true => Box::pin(self.serve_operator(method, request)).await,
+            false => self.serve_own(method, request).await,
+        }
+    }
+
+    /// Serves a call in this API's store.
+    pub(super) async fn serve_own(&self, method: Method, request: Request<Body>) -> Response<Body> {
         let header = |name: &str| request.headers().get(name).map(HeaderValue::as_bytes);
         let admitted = match self.admit(method, header, request.extensions().get()) {
             Ok(admitted) => admitted,

@@ -3,7 +3,7 @@
 
 mod activity;
 mod client;
-mod cluster;
+pub(crate) mod cluster;
 mod decode;
 mod inspect;
 mod peers;

@@ -62,6 +62,13 @@ impl Passwords {
         Ok(hash)
     }
 
+    /// Whether comparing a password with `hash` takes longer than with one of this member, and than
+    /// with one of etcd's default cost.
+    pub fn is_expensive(&self, hash: &str) -> bool {
+        let cost = hash.parse::<bcrypt::HashParts>().map(|it| it.get_cost());
+        cost.is_ok_and(|cost| cost > self.cost.max(10))
+    }
+
     /// Whether a password matches `hash`, the user's stored hash. `hash` is `None` if the user is
     /// unknown or has no password. `compared` counts the runs of bcrypt.
     ///

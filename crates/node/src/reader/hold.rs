@@ -29,8 +29,15 @@ impl Reader {
         spawn_blocking(move |thread| {
             let (header, _guard) = self.state.begin_walk(thread, |state_machine| {
                 let header = SnapshotHeader::of(state_machine);
-                let head = self.store_in(state_machine)?.head();
-                Some(SnapshotHeader { head, ..header })
+                let store = self.store_in(state_machine)?;
+                let (head, (index, term)) = (store.head(), header.applied);
+                // The index of the log would reveal how much other tenants write.
+                let index = store.tenant().map_or(index, |_| store.revision().get());
+                Some(SnapshotHeader {
+                    applied: (index, term),
+                    time: header.time,
+                    head,
+                })
             });
             // Dropping `write` fails the request.
             let Some(header) = header else {

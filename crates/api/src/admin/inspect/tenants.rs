@@ -42,7 +42,7 @@ impl Api {
         Ok(TenantsResponse {
             header: self.latest_header(),
             tenants,
-            domain: String::new(),
+            domain: self.tenant_domain.iter().map(ToString::to_string).collect(),
         })
     }
 
@@ -87,6 +87,7 @@ impl Api {
         };
         let change = match action {
             Action::Create => {
+                self.check_operator_is_protected().await?;
                 let mut tenant = Tenant::new(id, request.name);
                 tenant.is_open = is_open.unwrap_or(tenant.is_open);
                 tenant.status = status.unwrap_or(tenant.status);

@@ -142,7 +142,7 @@ impl WatchBody {
         let mut encoder = Encoder {
             identities: self.api.node.logins().identities(),
             caller: &self.caller,
-            cache: &self.api.recent_events,
+            cache: &self.api.own.recent_events,
             header: self.api.header(Revision::ZERO),
             out: &mut self.out,
         };

@@ -1,0 +1,10 @@
+//! Tests which tenant a connection reaches, and what it may see there.
+
+mod certificates;
+mod client;
+mod cluster;
+mod exposure;
+mod hosts;
+mod isolation;
+mod operator;
+mod recorded;
