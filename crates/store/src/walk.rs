@@ -5,6 +5,7 @@
 //!
 //! Format: docs/formats/state.md.
 
+use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Bound;
@@ -42,6 +43,8 @@ pub struct TenantHeads {
     last: StoreId,
     /// The tenants, by their stores.
     pub heads: Vec<(StoreId, Tenant, Head)>,
+    /// For a restore: heads that are emitted instead. Those above still select the versions.
+    pub replaced: BTreeMap<StoreId, Head>,
 }
 
 /// Everything but keys and directories. Copied when a walk begins, because it has no versions.
@@ -102,6 +105,7 @@ impl Store {
         TenantHeads {
             last: self.tenants.last,
             heads: heads.collect(),
+            replaced: BTreeMap::new(),
         }
     }
 
@@ -134,12 +138,13 @@ impl Store {
         let tenants = &cursor.tenants;
         let current = cursor.begun_tenants.checked_sub(1);
         let current = current.map(|position| &tenants.heads[position]);
-        let head = current.map_or(&*cursor.head, |(_, _, head)| head);
+        let mut head = current.map_or(&*cursor.head, |(_, _, head)| head);
         if let (Stage::Head, Some((_, tenant, _))) = (&cursor.stage, current) {
             head_row(out, TENANT, |row| {
                 row.u64(id.0);
                 tenant.encode(row);
             });
+            head = tenants.replaced.get(&id).unwrap_or(head);
         }
         let stage = core::mem::replace(&mut cursor.stage, Stage::Done);
         let was_done = matches!(stage, Stage::Done);
