@@ -62,9 +62,10 @@ pub struct Tenant {
 pub enum Status {
     /// It is.
     Active = 0,
-    /// Its clients are refused, its store does not change, and its leases do not expire.
+    /// Its clients are refused, and its leases do not expire. Only the operator can change its
+    /// store, by copying another one into it.
     Suspended = 1,
-    /// The same, for good: another cluster serves it (TENANT-3).
+    /// Its store never changes again: another cluster serves it (TENANT-3).
     Moved = 2,
 }
 

@@ -33,7 +33,9 @@ impl Store {
         let Some(tenant) = self.tenant() else {
             return Ok(());
         };
-        if tenant.status != Status::Active {
+        // A restore or a move fills a tenant while its clients are refused.
+        let is_copy = matches!(operation, Operation::Mirror(_)) && *requester == Requester::Member;
+        if tenant.status == Status::Moved || tenant.status == Status::Suspended && !is_copy {
             return Err(Refusal::Closed);
         }
         let max = |limit| tenant.limits.max(limit);

@@ -366,6 +366,25 @@ fn a_suspended_tenant_does_not_change_and_a_moved_one_never_returns() {
 }
 
 #[test]
+fn only_the_operator_can_copy_into_a_suspended_tenant_and_nobody_into_a_moved_one() {
+    let mut cluster = Cluster::with_tenants(1);
+    let copy = Operation::Mirror(mirror::Change::Leases(Vec::new()));
+    for (status, expected) in [
+        (Status::Suspended, Ok(())),
+        (Status::Moved, Err(Refusal::Closed)),
+    ] {
+        cluster.set(1, Some(status), &[]).unwrap();
+        let check = |requester, operation| cluster.store(1).check_tenant(&requester, operation);
+        assert_eq!(check(Requester::Member, &copy), expected);
+        assert_eq!(check(Requester::Anonymous, &copy), Err(Refusal::Closed));
+        assert_eq!(
+            check(Requester::Member, &Operation::Expire),
+            Err(Refusal::Closed)
+        );
+    }
+}
+
+#[test]
 fn a_restore_keeps_the_identity_and_compacts_all_earlier_revisions() {
     let mut cluster = Cluster::with_tenants(2);
     cluster.set(1, None, &[(Limit::Keys, 5)]).unwrap();
