@@ -1,6 +1,7 @@
 //! The tenants of a cluster.
 
 mod certificate;
+mod restore;
 mod settings;
 
 use std::collections::BTreeMap;
@@ -61,6 +62,8 @@ pub(crate) enum Tenant {
         force: bool,
     },
     Certificate(certificate::Certificate),
+    Restore(restore::Restore),
+    Clone(restore::CloneTenant),
 }
 
 impl Tenant {
@@ -104,6 +107,8 @@ impl Tenant {
                     .await
             }
             Self::Delete { name, force } => delete(context, name, force).await,
+            Self::Restore(restore) => restore.run(context).await,
+            Self::Clone(clone) => clone.run(context).await,
             Self::Certificate(certificate) => {
                 let (tenant, _) = find(context, certificate.name.clone()).await?;
                 certificate.run(context, &tenant).await
