@@ -39,6 +39,24 @@ struct State {
     open: BTreeMap<u64, Arc<OpenConnection>>,
 }
 
+/// Connections that share a part of the server's buffers and turns: those of one tenant.
+///
+/// GROUP-1: a group that exceeds its part is limited as the whole server would be, and long before
+///     that is. So its own clients are refused, slowed or disconnected, and no others.
+#[derive(Debug, Default)]
+pub struct ConnectionGroup {
+    pub(crate) arriving_bytes: Counter,
+    pub(crate) unread_bytes: Counter,
+}
+
+impl ConnectionGroup {
+    /// That of the connection that this task serves.
+    pub(crate) fn current() -> Option<Arc<Self>> {
+        let group = CONNECTION.try_with(|open| open.group().clone());
+        group.ok().flatten()
+    }
+}
+
 /// An open connection.
 #[derive(Debug)]
 pub struct OpenConnection {
@@ -61,6 +79,7 @@ pub struct OpenConnection {
     pub common_name: OnceLock<Arc<str>>,
     /// The name of the tenant that it has selected.
     pub tenant: OnceLock<Arc<str>>,
+    group: Mutex<Option<Arc<ConnectionGroup>>>,
     /// HTTP/1.1 or HTTP/2, once that is known.
     pub protocol: OnceLock<&'static str>,
     pub(crate) is_tls: AtomicBool,
@@ -86,6 +105,7 @@ impl OpenConnection {
             user: Mutex::default(),
             common_name: OnceLock::new(),
             tenant: OnceLock::new(),
+            group: Mutex::default(),
             protocol: OnceLock::new(),
             is_tls: AtomicBool::new(false),
             has_proved_secret: AtomicBool::new(false),
@@ -116,6 +136,15 @@ impl OpenConnection {
 
     fn last_user(&self) -> MutexGuard<'_, Option<Arc<str>>> {
         self.user.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Counts its further requests and responses for `group`.
+    pub fn join(&self, group: Arc<ConnectionGroup>) {
+        *self.group() = Some(group);
+    }
+
+    fn group(&self) -> MutexGuard<'_, Option<Arc<ConnectionGroup>>> {
+        self.group.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether it uses TLS.
@@ -282,4 +311,12 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Counted<S> {
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(context)
     }
+}
+
+/// Runs `work` for a new connection of `group`.
+#[cfg(test)]
+pub(crate) fn in_group<T>(group: &Arc<ConnectionGroup>, work: impl FnOnce() -> T) -> T {
+    let open = OpenConnection::new(0, ([127, 0, 0, 1], 0).into(), true);
+    open.join(group.clone());
+    CONNECTION.sync_scope(open, work)
 }
