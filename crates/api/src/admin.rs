@@ -11,6 +11,7 @@ mod undo;
 
 use axum_core::body::Body;
 use http::{Method, Request, Response, StatusCode};
+use quorate_net::limits::Role;
 use quorate_node::Node;
 
 use crate::version::{API_VERSION, CLUSTER_VERSION};
@@ -39,6 +40,7 @@ pub(crate) async fn respond(
         _ => {
             monitor(
                 node,
+                Role::Client,
                 request.method(),
                 &String::from_utf8_lossy(path),
                 request.uri().query(),
@@ -58,12 +60,13 @@ pub(crate) fn is_probe(path: &[u8]) -> bool {
 /// Serves the monitoring endpoints, which are all that a metrics port serves.
 pub(crate) async fn monitor(
     node: &Node,
+    port: Role,
     method: &Method,
     path: &str,
     query: Option<&str>,
 ) -> Response<Body> {
     match path {
-        "/metrics" => metrics::respond(node).await,
+        "/metrics" => metrics::respond(node, port).await,
         "/health" => health::health(node, method, query).await,
         path if path.starts_with("/livez") || path.starts_with("/readyz") => {
             health::probe(node, method, path, query).await

@@ -87,6 +87,11 @@ pub(crate) fn serves(path: &[u8]) -> bool {
     strip_prefix(path).is_some()
 }
 
+/// The method that a path names.
+pub(crate) fn method(path: &str) -> Option<Method> {
+    route(path.as_bytes()).map(|route| route.method)
+}
+
 /// Whether a path names a method that only reads.
 pub(crate) fn only_reads(path: &str) -> bool {
     route(path.as_bytes()).is_some_and(|route| Policy::of(route.method).effect == Effect::Read)
@@ -299,7 +304,7 @@ fn deadline(headers: &HeaderMap) -> Result<Option<Instant>, Status> {
     }
 }
 
-fn refused(status: &Status) -> Response<Body> {
+pub(crate) fn refused(status: &Status) -> Response<Body> {
     json_only(http_status(status.code()), error(status).to_string())
 }
 

@@ -45,7 +45,7 @@ use tonic::Status;
 
 use crate::audit::Source;
 use crate::tenant::Selection;
-use quorate_node::{Node, RangeLimits, Unavailable};
+use quorate_node::{Account, Node, RangeLimits, Unavailable};
 
 pub(crate) use maintenance::EMPTY_BYTES;
 pub(crate) use policy::Effect;
@@ -83,6 +83,8 @@ pub struct Api {
     /// Whether their connection proves no right to use it: they have selected a tenant only by its
     /// host name, or reach the default store from the network without a certificate.
     pub(crate) is_untrusted: bool,
+    /// The limits of a tenant's connection. The operator has none.
+    pub(crate) account: Option<Arc<Account>>,
     pub(crate) own: Arc<own::Own>,
     tenants: Arc<own::Tenants>,
 }

@@ -11,12 +11,14 @@
 //! | peer | any | `router::peers` |
 //!
 //! A connection has a router of its own, which first selects its store (`router::target`). Requests
-//! of web pages must then pass `origin`.
+//! of a tenant must then be within its limits (`router::metered`), and those of web pages must pass
+//! `origin`.
 
 pub(crate) mod fast_path;
 pub mod join;
 pub mod learner;
 mod members;
+mod metered;
 mod peers;
 mod route;
 mod target;
@@ -42,8 +44,9 @@ use crate::web::login::{self, Credentials, Untrusted};
 use crate::web::{self, path};
 use crate::{Config, admin, console, exposure, gateway, grpc, origin, tenant, v2};
 use fast_path::FastRequest;
+use metered::Format;
 use route::Route;
-use target::{Hosts, Selector, Target};
+use target::{Hosts, Refusal, Selector, Target};
 
 /// Serves the requests of one connection.
 pub struct Router {
@@ -91,7 +94,7 @@ impl Router {
             Role::Peer => peers::respond(node, request).await,
             Role::Metrics => {
                 let (method, uri) = (request.method(), request.uri());
-                admin::monitor(node, method, uri.path(), uri.query()).await
+                admin::monitor(node, self.role, method, uri.path(), uri.query()).await
             }
         };
         if let Some(allowed_origin) = allowed_origin {
@@ -205,10 +208,19 @@ impl Handler for Router {
                 let selecting = Box::pin(self.selector.select(Hosts::of(&request)));
                 match selecting.await {
                     Ok(target) => target,
+                    Err(Refusal::Exceeded(refusal)) => {
+                        let format = Format::of(&request, is_grpc(&request));
+                        return Box::pin(format.refuse(refusal)).await;
+                    }
                     Err(refusal) => return refusal.into_response(is_grpc(&request)),
                 }
             }
         };
+        if let Some(account) = &target.grpc.account {
+            let format = Format::of(&request, is_grpc(&request));
+            let respond = |request| self.respond_http(target, request);
+            return Box::pin(metered::serve(account, format, request, respond)).await;
+        }
         let is_from_page = request.headers().contains_key(ORIGIN);
         if self.role == Role::Client && is_grpc(&request) && !is_from_page {
             return target.grpc.respond(request).await;
@@ -240,15 +252,30 @@ impl Handler for Router {
         message: Bytes,
     ) -> impl Future<Output = CallResponse> + Send + use<> {
         let header = |name: &str| request.get(name.as_bytes());
-        let admitted = self
-            .target()
-            .grpc
-            .admit(Method::Unary(method), header, client);
-        let (router, payload) = (self.clone(), Payload::Received(message));
+        let api = &self.target().grpc;
+        let open = api.account.as_ref().map(|it| it.begin_request(false));
+        // A refused message is freed at once.
+        let admitted = open.transpose().map(|open| {
+            open.iter().for_each(|open| open.charge(message.len()));
+            let admitted = api.admit(Method::Unary(method), header, client);
+            (open, admitted, Payload::Received(message))
+        });
+        let router = self.clone();
         async move {
-            match admitted {
-                Ok(admitted) => router.target().grpc.unary(method, admitted, payload).await,
-                Err(status) => CallResponse::Http(status.into_http()),
+            let api = &router.target().grpc;
+            let (open, response) = match admitted {
+                Ok((open, Ok(admitted), payload)) => {
+                    (open, api.unary(method, admitted, payload).await)
+                }
+                Ok((_, Err(status), _)) => (None, CallResponse::Http(status.into_http())),
+                Err(refusal) => {
+                    let refusing = Box::pin(Format::Grpc.refuse(refusal));
+                    (None, CallResponse::Http(refusing.await))
+                }
+            };
+            match api.account.as_ref().zip(open) {
+                Some((account, open)) => metered::finish_call(account, open, response),
+                None => response,
             }
         }
     }

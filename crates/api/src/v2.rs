@@ -75,6 +75,15 @@ pub(crate) fn serves(path: &[u8]) -> bool {
     path.starts_with(b"/v2/") || path == b"/new" || discovery::key(path).is_some()
 }
 
+/// The response to a request that a limit has refused.
+pub(crate) fn refused(
+    status: http::StatusCode,
+    reason: quorate_node::Unavailable,
+) -> Response<Body> {
+    let body = error::unavailable(reason).body();
+    crate::web::response::json_only(status, body)
+}
+
 /// Serves a request to one of this API's paths. `path` is unescaped and clean.
 pub(crate) async fn respond(
     node: &Node,

@@ -124,13 +124,13 @@ impl Identities {
     pub(crate) fn for_tenant(&self, tenant: u64) -> Self {
         let tokens = match &self.tokens {
             Tokens::None | Tokens::Operator(_) => Tokens::None,
-            Tokens::Simple(tokens) => Tokens::Simple(SimpleTokens::new(tokens.ttl)),
+            Tokens::Simple(tokens) => Tokens::Simple(tokens.for_tenant()),
             Tokens::Jwt(jwt) => Tokens::Jwt(jwt.clone()),
         };
         Self {
             enabled: AtomicBool::new(false),
             is_open: AtomicBool::new(false),
-            passwords: self.passwords.clone(),
+            passwords: Arc::new(self.passwords.for_tenant(tenant)),
             tokens,
             takes_certificates: self.takes_certificates,
             tenant,

@@ -183,7 +183,9 @@ impl Driver {
         if ticked || self.space.has_refused() {
             self.propose_upkeep(unlocked);
         }
-        self.schedule(unlocked, arrived.done)
+        self.schedule(unlocked, arrived.done)?;
+        self.proposer.release_lanes();
+        Ok(())
     }
 
     fn tick(&mut self, unlocked: &mut Unlocked) -> Result<(), Halt> {

@@ -12,7 +12,7 @@
 //! Proposer                            writes
 //! Reader                              reads
 //! State    Cluster   Links            the stores; the `Member`; queues for other members
-//! Scope                               the watchers and logins of one store
+//! Scope                               the watchers, logins and limits of one store
 //! Process  Inbox     Space            identity, settings and counters; the driver's queue; the disk
 //! ```
 //!
@@ -27,12 +27,14 @@ mod backup;
 mod clients;
 mod cluster;
 pub mod config;
+mod cost;
 pub mod data_dir;
 pub mod disk;
 mod driver;
 mod error;
 mod inbox;
 mod inspect;
+mod lanes;
 mod leader;
 mod leases;
 mod links;
@@ -84,7 +86,7 @@ pub use reader::{
     PAGE_BYTES, Pace, Pages, Pinned, RangeEncoder, RangeLimits, RangeOutput, RangeSummary, Reader,
     Scan, SnapshotSource, Waits,
 };
-pub use scope::Scope;
+pub use scope::{Account, Counts, Load, OpenRequest, Rate, RateLimiter, Scope};
 pub use slow::SlowRequests;
 pub use spool::Spool;
 pub use state::State;

@@ -18,15 +18,17 @@ use tracing::Instrument as _;
 use crate::audit::{Client, LeaseKeys, PendingWrite};
 use crate::auth::Identities;
 use crate::cluster::Cluster;
-use crate::error::{MAX_RESPONSE_BYTES, MAX_TXN_KEYS, TIMED_OUT, TimeoutCause, Unavailable};
-use crate::inbox::Inbox;
+use crate::cost;
+use crate::error::{MAX_TXN_KEYS, TIMED_OUT, TimeoutCause, Unavailable};
+use crate::inbox::{Inbox, MAX_WAITING, Queue};
+use crate::lanes::{self, Decision, LaneId};
 use crate::links::Links;
 use crate::process::{Process, wall_clock};
 use crate::reader::Reader;
 use crate::scope::Scope;
 use crate::space::Space;
 use crate::state::State;
-use crate::waiters::ProposalResult;
+use crate::waiters::{ProposalResult, WaitingWrite};
 
 /// Number and size of the unanswered proposals.
 #[derive(Clone, Copy, Debug)]
@@ -173,57 +175,171 @@ impl Proposer {
         }
         let checked = self.state.view(|state_machine| {
             let store = self.reader.store_in(state_machine);
-            check_size(
+            self.check_size(
                 store.ok_or(Unavailable::TenantClosed)?,
                 requester,
                 operation,
             )
         });
-        if let Some(outcome) = checked.await? {
-            return Ok(Submitted::Refused(outcome));
-        }
+        let keys = match checked.await? {
+            Ok(keys) => keys,
+            Err(outcome) => return Ok(Submitted::Refused(outcome)),
+        };
         if let Some(outcome) = self.refuse_for_space(operation).await? {
             return Ok(Submitted::Refused(outcome));
         }
-        let deadline = self.process.deadline();
-        let (result, is_first) = {
-            let mut inbox = self.inbox.lock();
-            if inbox.closed {
-                return Err(Unavailable::Stopped);
+        self.queue(requester, operation, keys)
+    }
+
+    /// Refuses a command that would take too long to apply, or whose response would be too long.
+    /// Returns [`cost::keys`] for a tenant, or the outcome if its limits refuse the command.
+    fn check_size(
+        &self,
+        store: &Store,
+        requester: &Requester,
+        operation: &Operation,
+    ) -> Result<Result<u64, Outcome>, Unavailable> {
+        match store.check_tenant(requester, operation) {
+            Ok(()) => {}
+            Err(tenant::Refusal::Closed) => return Err(Unavailable::TenantClosed),
+            Err(refusal) => {
+                let (revision, result) = (store.revision(), Err(refusal.into()));
+                return Ok(Err(Outcome { revision, result }));
             }
-            let (requests, bytes) = (inbox.waiters.len(), inbox.waiters.bytes());
-            if !self
-                .space
-                .queue
-                .admits(operation, requests, bytes, inbox.others)
-            {
-                self.process.metrics().requests_refused.increment();
-                return Err(Unavailable::TooManyRequests);
+        }
+        if matches!(operation, Operation::Txn(txn) if store.exceeds_work(txn, MAX_TXN_KEYS)) {
+            return Err(Unavailable::TooMuchWork);
+        }
+        let max_bytes = self.reader.max_response_bytes();
+        if store.response_bytes(operation, max_bytes) > max_bytes {
+            return Err(Unavailable::ResponseTooLong(max_bytes));
+        }
+        if !self.reader.is_limited() {
+            return Ok(Ok(0));
+        }
+        if let Operation::Auth(change) = operation {
+            cost::check_auth(store.auth(), change)?;
+        }
+        Ok(Ok(cost::keys(store, operation)))
+    }
+
+    /// Queues a write for the driver, or in its tenant's lane.
+    fn queue(
+        &self,
+        requester: &Requester,
+        operation: &Operation,
+        keys: u64,
+    ) -> Result<Submitted, Unavailable> {
+        let (store, deadline) = (self.reader.scope.store(), self.process.deadline());
+        let (sender, receiver) = oneshot::channel();
+        let mut inbox = self.inbox.lock();
+        let proposal = self.proposal(&inbox, store, requester, operation)?;
+        let lane = self.reader.is_limited().then(|| {
+            let is_upkeep = *requester == Requester::Member;
+            (
+                LaneId { store, is_upkeep },
+                lanes::weight(proposal.len(), keys),
+            )
+        });
+        if let Some((lane, weight)) = lane {
+            match (inbox.waiters.lanes).decide(lane, weight, self.is_crowded(&inbox)) {
+                Decision::Propose => inbox.waiters.lanes.begin(lane, weight),
+                Decision::Refuse => return Err(self.too_many_requests()),
+                Decision::Wait => {
+                    let write = WaitingWrite {
+                        requester: requester.clone(),
+                        operation: operation.clone(),
+                        sender,
+                        deadline,
+                    };
+                    inbox.waiters.lanes.push(lane, weight, write);
+                    return Ok(Submitted::Queued(receiver, deadline));
+                }
             }
-            let id = RequestId {
-                member: self.process.member_id(),
-                incarnation: self.process.incarnation(),
-                counter: inbox.waiters.next_counter(),
-            };
-            let proposal = Proposal::for_store(
-                self.reader.scope.store(),
-                requester,
-                id,
-                wall_clock(),
-                operation,
-            );
-            if proposal.len() > self.space.longest_entry {
-                return Err(Unavailable::TooLarge);
-            }
-            let result = inbox.waiters.add(proposal.len(), deadline);
-            let is_first = !inbox.arrived.has_requests();
-            inbox.arrived.proposals.push(proposal);
-            (result, is_first)
-        };
+        }
+        inbox.waiters.add(sender, proposal.len(), lane, deadline);
+        let is_first = !inbox.arrived.has_requests();
+        inbox.arrived.proposals.push(proposal);
+        drop(inbox);
         if is_first {
             self.inbox.request_turn();
         }
-        Ok(Submitted::Queued(result, deadline))
+        Ok(Submitted::Queued(receiver, deadline))
+    }
+
+    /// Encodes the next proposal, if the member's queue has room for it.
+    fn proposal(
+        &self,
+        inbox: &Queue,
+        store: StoreId,
+        requester: &Requester,
+        operation: &Operation,
+    ) -> Result<Proposal, Unavailable> {
+        if inbox.closed {
+            return Err(Unavailable::Stopped);
+        }
+        let (requests, bytes) = (inbox.waiters.len(), inbox.waiters.bytes());
+        if !(self.space.queue).admits(operation, requests, bytes, inbox.others) {
+            return Err(self.too_many_requests());
+        }
+        let id = RequestId {
+            member: self.process.member_id(),
+            incarnation: self.process.incarnation(),
+            counter: inbox.waiters.next_counter(),
+        };
+        let proposal = Proposal::for_store(store, requester, id, wall_clock(), operation);
+        match proposal.len() > self.space.longest_entry {
+            true => Err(Unavailable::TooLarge),
+            false => Ok(proposal),
+        }
+    }
+
+    fn is_crowded(&self, inbox: &Queue) -> bool {
+        inbox.waiters.len() >= MAX_WAITING / 2
+            || inbox.waiters.bytes() >= self.space.queue.max_bytes(inbox.others) / 2
+    }
+
+    fn too_many_requests(&self) -> Unavailable {
+        self.process.metrics().requests_refused.increment();
+        Unavailable::TooManyRequests
+    }
+
+    /// Queues the waiting writes of all tenants that fit into their windows now, for the driver's
+    /// next turn.
+    pub(crate) fn release_lanes(&self) {
+        if !self.inbox.lock().waiters.lanes.has_ready() {
+            return;
+        }
+        // ADMISSION-1: the disk's reserve has no room for the writes that wait in lanes.
+        let is_full = self.space.is_low_on_space() || *self.state.scopes.default.has_alarm.borrow();
+        let (now, mut inbox) = (Instant::now(), self.inbox.lock());
+        loop {
+            let is_crowded = self.is_crowded(&inbox);
+            let Some((lane, weight, write)) = inbox.waiters.lanes.next(is_crowded) else {
+                break;
+            };
+            let proposal = if write.deadline <= now || write.sender.is_closed() {
+                Err(TIMED_OUT)
+            } else if is_full && write.operation.growth_bytes().is_some() {
+                Err(self.too_many_requests())
+            } else {
+                self.proposal(&inbox, lane.store, &write.requester, &write.operation)
+            };
+            match proposal {
+                Ok(proposal) => {
+                    let lane = Some((lane, weight));
+                    (inbox.waiters).add(write.sender, proposal.len(), lane, write.deadline);
+                    inbox.arrived.proposals.push(proposal);
+                }
+                Err(error) => {
+                    inbox.waiters.lanes.end(lane, weight);
+                    let _ = write.sender.send(Err(error));
+                }
+            }
+        }
+        if inbox.arrived.has_requests() {
+            self.inbox.wake();
+        }
     }
 
     /// Traces a write that was applied, or counts and explains its failure.
@@ -397,28 +513,4 @@ impl Proposer {
             TimeoutCause::Unknown
         }
     }
-}
-
-/// Refuses a command that would take too long to apply, or whose response would be too long. Returns
-/// the outcome of one that the limits of its tenant refuse.
-fn check_size(
-    store: &Store,
-    requester: &Requester,
-    operation: &Operation,
-) -> Result<Option<Outcome>, Unavailable> {
-    match store.check_tenant(requester, operation) {
-        Ok(()) => {}
-        Err(tenant::Refusal::Closed) => return Err(Unavailable::TenantClosed),
-        Err(refusal) => {
-            let (revision, result) = (store.revision(), Err(refusal.into()));
-            return Ok(Some(Outcome { revision, result }));
-        }
-    }
-    if matches!(operation, Operation::Txn(txn) if store.exceeds_work(txn, MAX_TXN_KEYS)) {
-        return Err(Unavailable::TooMuchWork);
-    }
-    if store.response_bytes(operation, MAX_RESPONSE_BYTES) > MAX_RESPONSE_BYTES {
-        return Err(Unavailable::ResponseTooLong);
-    }
-    Ok(None)
 }

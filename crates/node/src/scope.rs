@@ -1,23 +1,30 @@
-//! What this member keeps for each store beside the state: its watchers, logins and long reads, and
-//! what requests read without the lock.
+//! What this member keeps for each store beside the state: its watchers, logins, long reads and
+//! limits, and what requests read without the lock.
 //!
 //! SCOPE-1: scopes follow the state before its write lock is released. So a task that has seen a
 //!     tenant in the state finds its scope, and one that has seen it deleted finds that closed.
 
 mod long_reads;
+mod meter;
+mod usage;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use quorate_store::tenant::{Status, Tenant};
+use quorate_store::tenant::{Limit, Status, Tenant};
 use quorate_store::{AlarmKind, Revision, Store, StoreId};
 use quorate_stream::{Hubs, Mark};
+use tokio::sync::Semaphore;
 use tokio::sync::watch::Sender;
 
 use crate::auth::Identities;
+use crate::error::Unavailable;
 use crate::mutex::Mutex;
 use long_reads::LongReads;
+use meter::Meter;
+pub use meter::{Account, OpenRequest, RateLimiter};
+pub use usage::{Counts, Load, Rate};
 
 /// One store, as requests see it.
 pub struct Scope {
@@ -38,6 +45,11 @@ pub struct Scope {
     /// The state that `hubs` know.
     published: Mutex<Mark>,
     pub(crate) long_reads: LongReads,
+    /// One permit: the clients of a tenant scan on one blocking thread at a time.
+    pub(crate) scans: Arc<Semaphore>,
+    meter: Arc<Meter>,
+    /// For connections that have not identified a user yet (METER-1).
+    anonymous_meter: Arc<Meter>,
 }
 
 impl Scope {
@@ -55,6 +67,9 @@ impl Scope {
             hubs: Arc::default(),
             published: Mutex::new(Mark::of(store)),
             long_reads: LongReads::default(),
+            scans: Arc::new(Semaphore::new(1)),
+            meter: Meter::new(),
+            anonymous_meter: Meter::new(),
         };
         scope.follow(store);
         scope.follow_tenant(store);
@@ -84,6 +99,44 @@ impl Scope {
     /// Whether the store no longer exists, or belongs to another tenant now.
     pub fn is_deleted(&self) -> bool {
         *self.closings.borrow() == u64::MAX
+    }
+
+    /// Admits this task's connection to a tenant. `needs_login`: it has no rights yet.
+    ///
+    /// # Errors
+    /// [`Unavailable::Exceeded`].
+    pub fn connect(&self, needs_login: bool) -> Result<Account, Unavailable> {
+        match needs_login {
+            true => Account::open(&self.anonymous_meter, &self.meter),
+            false => Account::open(&self.meter, &self.meter),
+        }
+    }
+
+    /// Checks that a client may add a watch. Threads that do so at once may each add one.
+    ///
+    /// # Errors
+    /// [`Unavailable::Exceeded`], only for a tenant.
+    pub fn admit_watch(&self) -> Result<(), Unavailable> {
+        if self.tenant_id().is_none() {
+            return Ok(());
+        }
+        let watches = self.watches();
+        (self.meter).with(|usage| usage.check(Limit::Watches, watches))
+    }
+
+    fn watches(&self) -> u64 {
+        (self.hubs.keys.watchers() + self.hubs.tree.watchers()) as u64
+    }
+
+    pub(crate) fn load(&self) -> Load {
+        let meters = [&self.meter, &self.anonymous_meter];
+        let [own, anonymous] = meters.map(|meter| meter.with(|usage| usage.load()));
+        Load {
+            connections: own.connections + anonymous.connections,
+            watches: self.watches(),
+            total: own.total + anonymous.total,
+            last_minute: own.last_minute + anonymous.last_minute,
+        }
     }
 
     /// Waits until the store is deleted or, unless `only_deleted`, ceases to be active.
@@ -149,6 +202,11 @@ impl Scope {
             return;
         }
         *tenant = store.tenant().cloned().map(Arc::new);
+        if let Some(tenant) = &*tenant {
+            for meter in [&self.meter, &self.anonymous_meter] {
+                meter.with(|usage| usage.set_limits(tenant.limits));
+            }
+        }
         let is_active = tenant.as_ref().is_none_or(|it| it.status == Status::Active);
         if self.is_active.swap(is_active, Ordering::AcqRel) && !is_active {
             self.closings.send_modify(|count| *count += 1);

@@ -184,6 +184,12 @@ impl State {
             }
         }
     }
+
+    /// What the clients of a tenant use on this member; nothing if its store does not exist.
+    pub fn load(&self, store: quorate_store::StoreId) -> crate::scope::Load {
+        let scope = self.scopes.get(store);
+        scope.map(|scope| scope.load()).unwrap_or_default()
+    }
 }
 
 /// A walk over the state: nothing is purged until it is dropped.

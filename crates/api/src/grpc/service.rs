@@ -29,9 +29,9 @@ use super::unary::{self, PREFIX_BYTES, decode};
 use super::{Api, health, limits, status};
 use crate::audit::Source;
 use crate::tenant::{self, Selection};
-use quorate_node::Node;
 use quorate_node::auth::Caller;
 use quorate_node::metrics::{Call, Metrics};
+use quorate_node::{Node, Rate, RateLimiter};
 use quorate_proto::method::{Kind, Method, StreamMethod, UnaryMethod};
 
 /// The body of a unary call: one message with its prefix.
@@ -54,6 +54,7 @@ impl Api {
             tenant_domain: None,
             selection: Selection::Default,
             is_untrusted: false,
+            account: None,
             progress_interval,
             range_limits: Default::default(),
         }
@@ -240,11 +241,11 @@ impl Api {
         let (caller, over) = (admitted.caller, self.over(admitted.needs_leader));
         let responses = match method {
             StreamMethod::Watch => {
-                let requests = self.messages(&caller, body, &call);
+                let requests = self.messages(&caller, body, &call, Rate::WatchMessages);
                 return self.watch(call, caller, requests, over).await;
             }
             StreamMethod::LeaseKeepAlive => {
-                let requests = self.messages(&caller, body, &call);
+                let requests = self.messages(&caller, body, &call, Rate::KeepAlives);
                 Ok(self.keep_alives(caller, requests))
             }
             StreamMethod::KvRangeStream => {
@@ -275,11 +276,15 @@ impl Api {
         caller: &Caller,
         body: Body,
         call: &Call<Arc<Metrics>>,
+        rate: Rate,
     ) -> Messages<Q> {
         let (api, caller) = (self.clone(), caller.clone());
         let admit_long =
             Box::new(move |context: &mut Context<'_>| api.check_login(context, &caller));
-        Messages::new(body, self.max_request_bytes(call.method), call, admit_long)
+        let mut messages =
+            Messages::new(body, self.max_request_bytes(call.method), call, admit_long);
+        messages.limiter = (self.account.clone()).map(|account| RateLimiter::new(account, rate));
+        messages
     }
 
     /// Returns the request of a streaming call that has only one, and checks the permission.

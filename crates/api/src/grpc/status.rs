@@ -141,6 +141,7 @@ pub(crate) fn tenant(refusal: &tenant::Refusal) -> Status {
 /// Status of a request that this member could not execute, or whose result it does not know.
 pub(crate) fn unavailable(error: Unavailable) -> Status {
     let code = match error {
+        Unavailable::Exceeded(limit, max) => return tenant(&tenant::Refusal::Exceeded(limit, max)),
         Unavailable::TooLarge => Code::InvalidArgument,
         Unavailable::NotDone(NotDone::NotEnoughStarted) => Code::Unknown,
         Unavailable::NotDone(
@@ -152,7 +153,8 @@ pub(crate) fn unavailable(error: Unavailable) -> Status {
         // etcd declares this code, but sends Unknown by mistake.
         Unavailable::TooManyRequests
         | Unavailable::TooManyPasswords
-        | Unavailable::ResponseTooLong
+        | Unavailable::ResponseTooLong(_)
+        | Unavailable::TooManyUsers
         | Unavailable::TooMuchWork
         | Unavailable::NotDone(NotDone::TooMany) => Code::ResourceExhausted,
         Unavailable::NoLeader

@@ -75,6 +75,9 @@ pub(super) enum Refusal {
     NotServed,
     #[error("etcdserver: {0}")]
     Unavailable(Unavailable),
+    /// The tenant has too many connections.
+    #[error(transparent)]
+    Exceeded(Unavailable),
 }
 
 impl Selector {
@@ -155,7 +158,13 @@ impl Selector {
             None => {
                 let found = self.find(requested.as_deref(), hosts.single()).await?;
                 // Another request may have been faster, with another host.
-                self.target.get_or_init(|| found.bound())
+                match self.target.get() {
+                    Some(target) => target,
+                    None => {
+                        let bound = found.bound()?;
+                        self.target.get_or_init(|| bound)
+                    }
+                }
             }
         };
         // With TLS, a host need not name the tenant again: gRPC clients send arbitrary ones.
@@ -318,12 +327,15 @@ impl Target {
                 && (!api.is_untrusted || node.logins().identities().serves_untrusted())
     }
 
-    /// Notes the tenant in this task's connection, for logs and for the list of clients.
-    fn bound(self) -> Self {
+    /// Counts this task's connection for the tenant, and notes the tenant in it, for logs and for
+    /// the list of clients.
+    fn bound(mut self) -> Result<Self, Refusal> {
         if let Some(name) = self.name.as_deref() {
+            let account = self.grpc.node.scope().connect(self.grpc.needs_login());
+            self.grpc.account = Some(Arc::new(account.map_err(Refusal::Exceeded)?));
             let _ = quorate_net::CONNECTION.try_with(|open| open.tenant.set(name.into()));
         }
-        self
+        Ok(self)
     }
 }
 
@@ -354,6 +366,7 @@ impl Refusal {
             Self::Malformed(_) | Self::Contradictory => {
                 (Code::InvalidArgument, StatusCode::MISDIRECTED_REQUEST)
             }
+            Self::Exceeded(_) => (Code::ResourceExhausted, StatusCode::TOO_MANY_REQUESTS),
             // Clients retry this, as they must while their tenant is moved.
             Self::NotServed | Self::Unavailable(_) => {
                 (Code::Unavailable, StatusCode::SERVICE_UNAVAILABLE)

@@ -2,7 +2,7 @@
 //! `/readyz`, `/v2/stats/store`, `/debug/vars`, `/config/local/log` and the Inspect service.
 
 mod activity;
-mod client;
+pub(crate) mod client;
 pub(crate) mod cluster;
 mod decode;
 mod inspect;

@@ -6,5 +6,6 @@ mod cluster;
 mod exposure;
 mod hosts;
 mod isolation;
+mod limits;
 mod operator;
 mod recorded;

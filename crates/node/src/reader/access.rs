@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 use super::values::Waits;
 use crate::auth::Identities;
 use crate::cluster::Cluster;
-use crate::error::{TIMED_OUT, Unavailable};
+use crate::error::{MAX_RESPONSE_BYTES, MAX_TENANT_RESPONSE_BYTES, TIMED_OUT, Unavailable};
 use crate::inbox::{Inbox, MAX_WAITING};
 use crate::process::Process;
 use crate::repair::Repairer;
@@ -58,6 +58,20 @@ impl Reader {
         let store = self.scope.find(state_machine.store())?;
         let is_active = store.tenant().is_none_or(|it| it.status == Status::Active);
         (is_active || self.is_operator).then_some(store)
+    }
+
+    /// Whether it serves the clients of a tenant, and not the operator.
+    #[inline]
+    pub(crate) fn is_limited(&self) -> bool {
+        self.scope.tenant_id().is_some() && !self.is_operator
+    }
+
+    /// Length of the longest response that is built under the state's lock, in bytes.
+    pub(crate) fn max_response_bytes(&self) -> u64 {
+        match self.is_limited() {
+            true => MAX_TENANT_RESPONSE_BYTES.max(2 * self.process.config().max_request_bytes),
+            false => MAX_RESPONSE_BYTES,
+        }
     }
 
     /// Refuses new requests during a quarantine, and for a store that is closed.

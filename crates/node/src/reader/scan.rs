@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use quorate_store::{ReadError, Refusal, Revision, Store, Values, tenant};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::access::Reader;
 use super::pinned::Pinned;
@@ -84,8 +85,9 @@ impl Reader {
         revision: i64,
         work: impl Fn(&mut Scan<'_>, Revision, i64) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, ReadError> {
-        let reader = self.clone();
+        let (reader, permit) = (self.clone(), scan_permit(self).await);
         let scanned = on_thread(move |thread, caller| {
+            let _permit = permit;
             let version = |store: &Store| (store.compacted(), reader.state.state_number());
             loop {
                 let begin = |store: &Store| (store.resolve_revision(revision), version(store));
@@ -118,7 +120,9 @@ impl Pinned {
         self: Arc<Self>,
         work: impl FnOnce(&mut Scan<'_>) -> T + Send + 'static,
     ) -> T {
+        let permit = scan_permit(&self.reader).await;
         let scanned = on_thread(move |thread, caller| {
+            let _permit = permit;
             work(&mut Scan {
                 reader: &self.reader,
                 thread,
@@ -127,6 +131,14 @@ impl Pinned {
             })
         });
         scanned.await
+    }
+}
+
+/// Waits for the other scans of a tenant's clients.
+async fn scan_permit(reader: &Reader) -> Option<OwnedSemaphorePermit> {
+    match reader.is_limited() {
+        true => reader.scope.scans.clone().acquire_owned().await.ok(),
+        false => None,
     }
 }
 

@@ -1,6 +1,6 @@
 //! Lists and changes the tenants.
 
-use quorate_node::random;
+use quorate_node::{Load, random};
 use quorate_proto::inspect::change_tenant_request::{Action, Openness};
 use quorate_proto::inspect::{
     self, ChangeTenantRequest, ChangeTenantResponse, TenantLimit, TenantsRequest, TenantsResponse,
@@ -25,7 +25,9 @@ impl Api {
         while tenants.len() < count {
             let step = self.node.reader().view_in_turn(|default| {
                 let stores = default.stores(next).take(count.min(STEP_TENANTS));
-                Vec::from_iter(stores.map(|(id, store)| (id, describe(store))))
+                Vec::from_iter(
+                    stores.map(|(id, store)| (id, describe(store, self.node.state().load(id)))),
+                )
             });
             let step = step.await;
             let Some((last, _)) = step.last() else {
@@ -136,7 +138,7 @@ fn limits(limits: &[TenantLimit]) -> Result<Vec<(Limit, u64)>, Status> {
 }
 
 /// `None` for the default store.
-fn describe(store: &Store) -> Option<inspect::Tenant> {
+fn describe(store: &Store, load: Load) -> Option<inspect::Tenant> {
     let tenant = store.tenant()?;
     let limits = Limit::ALL.map(|limit| TenantLimit {
         name: limit.name().to_owned(),
@@ -156,6 +158,12 @@ fn describe(store: &Store) -> Option<inspect::Tenant> {
         is_auth_enabled: store.auth().is_enabled(),
         is_full: store.is_raised(AlarmKind::NoSpace),
         is_mirror: store.mirror().is_some(),
-        load: None,
+        load: Some(inspect::TenantLoad {
+            connections: load.connections,
+            watches: load.watches,
+            requests: load.total.requests,
+            refused_requests: load.total.refused,
+            transferred_bytes: load.total.bytes,
+        }),
     })
 }
