@@ -17,9 +17,8 @@ import { Member } from "./member.js";
 import { Overview } from "./overview.js";
 import { Dialog, Form, mayLeave, mayWrite, Messages } from "./parts.js";
 import { Reboot, ROOT as REBOOT_LOCK } from "./reboot.js";
-import { needsLeases, needsOperator, needsPrefix, needsRoot, useOffered } from "./rights.js";
+import { needsLeases, needsPrefix, needsRoot, useOffered } from "./rights.js";
 import { useLive, useStore } from "./state.js";
-import { Tenants } from "./tenants.js";
 import { chooseTheme, THEMES, useTheme } from "./theme.js";
 import { Users } from "./users.js";
 import { html, render, useEffect, useState } from "./vendor/preact.js";
@@ -27,18 +26,17 @@ import { html, render, useEffect, useState } from "./vendor/preact.js";
 /** Path, title and content of each page in the navigation, and the rights that it needs. */
 const PAGES = [
   ["", "Overview", Overview],
-  ["events", "Events", Events, needsOperator],
+  ["events", "Events", Events, needsRoot],
   ["keys", "Keys", Keys],
   ["changes", "Changes", Changes, needsPrefix("")],
   ["growth", "Growth", Growth, needsPrefix("")],
-  ["clients", "Clients", Clients, needsOperator],
+  ["clients", "Clients", Clients, needsRoot],
   ["leases", "Leases", Leases, needsLeases],
   ["locks", "Locks", Locks, needsLeases],
   ["reboot", "Reboot lock", Reboot, needsPrefix(REBOOT_LOCK)],
   ["fleet", "Fleet", Fleet, needsPrefix(FLEET)],
-  ["tenants", "Tenants", Tenants, needsOperator],
   ["users", "Users", Users, needsRoot],
-  ["backup", "Backup", Backup, needsOperator],
+  ["backup", "Backup", Backup, needsRoot],
 ];
 /** Only links lead to this page. */
 const MEMBER_PAGE = ["members", "Member", Member];

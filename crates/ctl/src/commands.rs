@@ -28,7 +28,6 @@ mod reboot_lock;
 mod recover;
 mod role;
 mod snapshot;
-mod tenant;
 mod top;
 mod txn;
 mod undo;
@@ -85,8 +84,6 @@ pub(crate) enum Command {
     Upgrade(upgrade::Upgrade),
     #[command(subcommand)]
     Cluster(cluster::Cluster),
-    #[command(subcommand)]
-    Tenant(tenant::Tenant),
     Doctor(doctor::Doctor),
     Top(top::Top),
     Du(du::Du),
@@ -151,7 +148,6 @@ impl Command {
             Self::MakeMirror(mirror) => mirror.run(context).await,
             Self::Downgrade(downgrade) => downgrade.run(context).await,
             Self::Upgrade(upgrade) => upgrade.run(context).await,
-            Self::Tenant(tenant) => tenant.run(context).await,
             Self::Cluster(cluster) => cluster.run(context).await,
             Self::Doctor(doctor) => doctor.run(context).await,
             Self::Top(top) => top.run(context).await,

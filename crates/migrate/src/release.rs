@@ -172,7 +172,7 @@ async fn freeze_unused(target: &Target, command: &Migrate) -> Result<(), Stop> {
             target.env.note("the new cluster refuses writes now");
             return Ok(());
         }
-        target.end_attempt(&frozen).await?;
+        target.unfreeze(&frozen).await?;
     }
     Err(Stop::Fail(format!(
         "the new cluster has writes after revision {copied_to} that etcd may lack: return with \

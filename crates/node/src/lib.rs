@@ -11,8 +11,7 @@
 //! Logins   Leases   Backups  Clients
 //! Proposer                            writes
 //! Reader                              reads
-//! State    Cluster   Links            the stores; the `Member`; queues for other members
-//! Scope                               the watchers and logins of one store
+//! State    Cluster   Hubs      Links  the store; the `Member`; watchers; queues for other members
 //! Process  Inbox     Space            identity, settings and counters; the driver's queue; the disk
 //! ```
 //!
@@ -51,7 +50,6 @@ mod quarantine;
 mod random;
 mod reader;
 mod repair;
-mod scope;
 mod slow;
 mod space;
 mod spool;
@@ -73,7 +71,7 @@ pub use inspect::{Inspector, PeerStatus, VERSION};
 pub use leases::{Leases, MAX_RENEWALS};
 pub use login::{IdentifyError, LoginError, Logins};
 pub use members::Members;
-pub use node::{Access, Node};
+pub use node::Node;
 pub use open::{ForceError, MemberDir, OpenError, Plan, Running, common_command_bytes};
 pub use process::Process;
 pub use proposer::{Proposer, Waiting};
@@ -84,7 +82,6 @@ pub use reader::{
     PAGE_BYTES, Pace, Pages, Pinned, RangeEncoder, RangeLimits, RangeOutput, RangeSummary, Reader,
     Scan, SnapshotSource, Waits,
 };
-pub use scope::Scope;
 pub use slow::SlowRequests;
 pub use spool::Spool;
 pub use state::State;

@@ -141,12 +141,8 @@ impl Logins {
             _ => return Err(failed),
         };
         let token = match &self.identities.tokens {
-            Tokens::None | Tokens::Operator(_) => return Err(failed),
-            Tokens::Jwt(jwt) => {
-                return jwt
-                    .make(&name, revision, self.identities.tenant)
-                    .ok_or(failed);
-            }
+            Tokens::None => return Err(failed),
+            Tokens::Jwt(jwt) => return jwt.make(&name, revision).ok_or(failed),
             Tokens::Simple(_) => auth::random_token(),
         };
         let login = Login {

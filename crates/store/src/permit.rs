@@ -95,7 +95,6 @@ impl Store {
             | Operation::Mirror(_)
             | Operation::Expire
             | Operation::Tick
-            | Operation::Tenant(_)
             | Operation::Member { .. } => false,
         };
         permitted.then_some(()).ok_or(Refusal::Denied)

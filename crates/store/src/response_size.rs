@@ -23,7 +23,6 @@ impl Store {
             | Operation::Alarm { .. }
             | Operation::Expire
             | Operation::Tick
-            | Operation::Tenant(_)
             | Operation::Member { .. }
             | Operation::Auth(_)
             | Operation::Mirror(_) => 0,

@@ -16,6 +16,7 @@ use quorate_proto::etcdserverpb::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use quorate_proto::method::LeaseMethod;
+use quorate_proto::time::unix_ms;
 use quorate_store::{AlarmKind, Operation, Refusal, Reply, Requester, Store};
 use quorate_stream::{KeepAliveLimits, KeepAliveStream, RenewalBatch};
 use tonic::Status;
@@ -56,7 +57,7 @@ impl Api {
     ) -> Result<LeaseGrantResponse, Status> {
         let bytes = request.encoded_len();
         let id = match request.id {
-            0 => self.own.lease_ids.next(),
+            0 => self.lease_ids.next(),
             id => id,
         };
         let ttl_s = request.ttl.max(self.minimum_ttl_s());
@@ -81,8 +82,7 @@ impl Api {
     ) -> Result<LeaseRevokeResponse, Status> {
         // The alarm is checked here, not by the store: expired leases are revoked by the same
         // command, which must work while the alarm is raised.
-        let alarms = crate::tenant::alarms(&self.node).await;
-        if alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
+        if self.view(|store| store.is_raised(AlarmKind::Corrupt)).await {
             return Err(status::refused(Refusal::Corrupt));
         }
         let (id, bytes) = (request.id, request.encoded_len());
@@ -239,13 +239,12 @@ impl Api {
 pub(super) struct Ids(AtomicU64);
 
 impl Ids {
-    /// Creates the ids of one store. They start at the time in 256ths of a millisecond, so that
-    /// they differ from those that this member has generated before.
+    /// Creates the ids for one run of a member. They start at the time in milliseconds, so that
+    /// runs do not share ids.
     pub(super) fn new(member: u64) -> Self {
-        let elapsed = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        let ticks = (elapsed.as_micros() * 256 / 1_000) as u64;
+        let ms = unix_ms(SystemTime::now());
         Self(AtomicU64::new(
-            (member & 0xffff << 48) | (ticks & 0x0000_ffff_ffff_ffff),
+            (member & 0xffff << 48) | ((ms << 8) & 0x0000_ffff_ffff_ffff),
         ))
     }
 

@@ -71,10 +71,7 @@ pub(super) fn found(
         status,
         kind: JSON,
         index: index.get(),
-        raft: Some((
-            crate::tenant::log_index(node, raft.committed, index),
-            raft.term,
-        )),
+        raft: Some((raft.committed, raft.term)),
         body,
     }
 }

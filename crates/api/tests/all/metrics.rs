@@ -3,7 +3,7 @@
 
 mod activity;
 mod client;
-pub(crate) mod cluster;
+mod cluster;
 mod decode;
 mod inspect;
 mod peers;

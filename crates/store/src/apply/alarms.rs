@@ -53,7 +53,6 @@ fn writes(operation: &Operation) -> bool {
         | Operation::Alarm { .. }
         | Operation::Expire
         | Operation::Tick
-        | Operation::Tenant(_)
         | Operation::Member { .. }
         | Operation::Auth(_) => false,
     }

@@ -75,7 +75,6 @@ impl Store {
             Operation::LeaseEnds { .. }
             | Operation::Alarm { .. }
             | Operation::Tick
-| Operation::Tenant(_)
             | Operation::Member { .. }
             | Operation::Auth(_)
             | Operation::Mirror(_) => false,

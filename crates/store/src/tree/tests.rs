@@ -49,7 +49,6 @@ pub(crate) fn apply_at(store: &mut Store, time_ms: u64, operation: Operation) ->
     store
         .apply(
             Command {
-                store: crate::StoreId::DEFAULT,
                 requester: crate::Requester::Anonymous,
                 id,
                 time,

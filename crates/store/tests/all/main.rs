@@ -8,4 +8,3 @@ mod mirror;
 mod model;
 mod scripts;
 mod support;
-mod tenants;

@@ -15,4 +15,3 @@ mod recovery;
 mod root_password;
 mod security;
 mod shutdown;
-mod tenant_copies;

@@ -80,9 +80,7 @@ impl Apply<'_> {
             }
             Operation::Auth(change) => Reply::Auth(self.model.users.change(change)?),
             Operation::Tick => Reply::Done,
-            Operation::Mirror(_) | Operation::Tenant(_) => {
-                unreachable!("the model is never a mirror, and has no tenants")
-            }
+            Operation::Mirror(_) => unreachable!("the model is never a mirror"),
         })
     }
 
@@ -98,7 +96,6 @@ impl Apply<'_> {
             | Operation::Alarm { .. }
             | Operation::Expire
             | Operation::Tick
-            | Operation::Tenant(_)
             | Operation::Member { .. }
             | Operation::Auth(_) => return Ok(()),
             Operation::DeleteRange(_) | Operation::Compact { .. } => true,
