@@ -4,11 +4,12 @@ import { call, session } from "./api.js";
 import { duration, percent, plural, size } from "./format.js";
 import { store } from "./state.js";
 
-const UNKNOWN = { header: {}, members: null, alarms: [], isPartial: false, error: null };
+const UNKNOWN = { header: {}, members: null, alarms: [], isPartial: false, isTenant: false, error: null };
 
 /**
  * The last response of `/v3/inspect/members`, and the error of the last attempt. `isPartial`: the
  * user may not see the state of the members, only their names. Each member then has `is_unknown`.
+ * `isTenant`: no user may, because this is the console of a tenant.
  */
 export const cluster = store(UNKNOWN);
 // The next user may have fewer rights.
@@ -19,10 +20,12 @@ const MAX_CLOCK_MS = 1000;
 const MIN_FREE_BYTES = 1 << 30;
 
 async function load(signal) {
+  let isTenant;
   try {
     return { isPartial: false, ...(await call("/v3/inspect/members", {}, signal)) };
   } catch (error) {
     if (error.status !== 403) throw error;
+    isTenant = error.message.includes("only the operator");
   }
   const [{ members }, { header, leader, errors = [] }] = await Promise.all(
     ["/v3/cluster/member/list", "/v3/maintenance/status"].map((path) => call(path, {}, signal)));
@@ -32,16 +35,18 @@ async function load(signal) {
   }));
   const alarms = errors.map((text) => ({
     member_id: /memberID:(\d+)/.exec(text)?.[1], name: /alarm:(\w+)/.exec(text)?.[1],
-    cause: "this alarm is raised, so writes are refused", action: "log in as a user with the role root to see its cause",
+    cause: "this alarm is raised, so writes are refused", action: isTenant
+      ? "delete keys and compact; if it stays, ask the operator of the cluster"
+      : "log in as a user with the role root to see its cause",
   }));
-  return { isPartial: true, header, members: known, alarms: alarms.filter(({ name }) => name) };
+  return { isPartial: true, isTenant, header, members: known, alarms: alarms.filter(({ name }) => name) };
 }
 
 export async function refresh(signal) {
   try {
-    const { header, members = [], alarms = [], advice, isPartial } = await load(signal);
+    const { header, members = [], alarms = [], advice, isPartial, isTenant } = await load(signal);
     members.sort((a, b) => nameOf(a).localeCompare(nameOf(b), "en", { numeric: true }));
-    cluster.set({ header, members, alarms, advice, isPartial, error: null });
+    cluster.set({ header, members, alarms, advice, isPartial, isTenant, error: null });
   } catch (error) {
     if (!signal.aborted) cluster.set((old) => ({ ...old, error }));
   }
@@ -67,7 +72,7 @@ function refusal({ member_id: id, name, cause }, members) {
 }
 
 /** One sentence about whether the cluster works, and what it can still lose. */
-export function verdict({ members, alarms, advice, isPartial }) {
+export function verdict({ members, alarms, advice, isPartial, isTenant }) {
   const voters = members.filter((member) => !member.is_learner);
   const up = voters.filter((member) => member.is_reachable).length;
   const quorum = Math.floor(voters.length / 2) + 1;
@@ -81,7 +86,9 @@ export function verdict({ members, alarms, advice, isPartial }) {
     return { state: "bad", title: `Writes are refused: ${refusal(alarms[0], members)}`, text };
   }
   if (isPartial) {
-    const text = "Log in as a user with the role root to see how they are.";
+    const text = isTenant
+      ? "This is a tenant of the cluster. Only its operator sees how the members are."
+      : "Log in as a user with the role root to see how they are.";
     return { state: "", title: plural(members.length, "member"), text };
   }
   if (up === voters.length && members.some(({ status }) => status?.backup?.error)) {

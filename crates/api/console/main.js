@@ -17,8 +17,9 @@ import { Member } from "./member.js";
 import { Overview } from "./overview.js";
 import { Dialog, Form, mayLeave, mayWrite, Messages } from "./parts.js";
 import { Reboot, ROOT as REBOOT_LOCK } from "./reboot.js";
-import { needsLeases, needsPrefix, needsRoot, useOffered } from "./rights.js";
+import { needsLeases, needsOperator, needsPrefix, needsRoot, useOffered } from "./rights.js";
 import { useLive, useStore } from "./state.js";
+import { Tenants } from "./tenants.js";
 import { chooseTheme, THEMES, useTheme } from "./theme.js";
 import { Users } from "./users.js";
 import { html, render, useEffect, useState } from "./vendor/preact.js";
@@ -26,17 +27,18 @@ import { html, render, useEffect, useState } from "./vendor/preact.js";
 /** Path, title and content of each page in the navigation, and the rights that it needs. */
 const PAGES = [
   ["", "Overview", Overview],
-  ["events", "Events", Events, needsRoot],
+  ["events", "Events", Events, needsOperator],
   ["keys", "Keys", Keys],
   ["changes", "Changes", Changes, needsPrefix("")],
   ["growth", "Growth", Growth, needsPrefix("")],
-  ["clients", "Clients", Clients, needsRoot],
+  ["clients", "Clients", Clients, needsOperator],
   ["leases", "Leases", Leases, needsLeases],
   ["locks", "Locks", Locks, needsLeases],
   ["reboot", "Reboot lock", Reboot, needsPrefix(REBOOT_LOCK)],
   ["fleet", "Fleet", Fleet, needsPrefix(FLEET)],
+  ["tenants", "Tenants", Tenants, needsOperator],
   ["users", "Users", Users, needsRoot],
-  ["backup", "Backup", Backup, needsRoot],
+  ["backup", "Backup", Backup, needsOperator],
 ];
 /** Only links lead to this page. */
 const MEMBER_PAGE = ["members", "Member", Member];

@@ -6,10 +6,12 @@ import { prefixEnd, toBase64 } from "./bytes.js";
 import { cluster } from "./cluster.js";
 import { useLive, useStore } from "./state.js";
 
-/** Tests of what a page needs. They are made only for users without the role root. */
-export const needsRoot = async () => false;
+/** Tests of what a page needs. They are made for all users but root of the default store. */
+export const needsOperator = async () => false;
 
 const mayCall = (path, request) => (signal) => call(path, request, signal).then(() => true, (error) => error.status !== 403);
+
+export const needsRoot = mayCall("/v3/auth/user/list", {});
 
 export const needsLeases = mayCall("/v3/lease/leases", {});
 

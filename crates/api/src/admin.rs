@@ -11,12 +11,13 @@ mod undo;
 
 use axum_core::body::Body;
 use http::{Method, Request, Response, StatusCode};
+use quorate_net::limits::Role;
 use quorate_node::Node;
 
-use crate::Config;
 use crate::version::{API_VERSION, CLUSTER_VERSION};
 use crate::web::response::json_only;
-use crate::web::{method_not_allowed, not_found};
+use crate::web::{method_not_allowed, not_found, text_response};
+use crate::{Config, tenant};
 
 /// Serves a request to a client port that belongs to no API. `path` is unescaped and clean.
 pub(crate) async fn respond(
@@ -26,12 +27,20 @@ pub(crate) async fn respond(
     request: &mut Request<Body>,
 ) -> Response<Body> {
     match path {
+        b"/metrics" | b"/debug/vars" | b"/config/local/log" if tenant::is_tenant(node) => {
+            text_response(
+                StatusCode::FORBIDDEN,
+                format!("{}\n", tenant::OPERATOR_ONLY),
+            )
+        }
+        _ if tenant::is_tenant(node) && !is_probe(path) => not_found(),
         b"/version" => version(request.method()),
         b"/debug/vars" => debug::vars(node, request).await,
         b"/config/local/log" => debug::log_level(node, config.set_log_level, request).await,
         _ => {
             monitor(
                 node,
+                Role::Client,
                 request.method(),
                 &String::from_utf8_lossy(path),
                 request.uri().query(),
@@ -41,15 +50,23 @@ pub(crate) async fn respond(
     }
 }
 
+/// Whether a path shows only the version, or whether this member serves. Every client may ask that.
+pub(crate) fn is_probe(path: &[u8]) -> bool {
+    matches!(path, b"/version" | b"/health")
+        || path.starts_with(b"/livez")
+        || path.starts_with(b"/readyz")
+}
+
 /// Serves the monitoring endpoints, which are all that a metrics port serves.
 pub(crate) async fn monitor(
     node: &Node,
+    port: Role,
     method: &Method,
     path: &str,
     query: Option<&str>,
 ) -> Response<Body> {
     match path {
-        "/metrics" => metrics::respond(node).await,
+        "/metrics" => metrics::respond(node, port).await,
         "/health" => health::health(node, method, query).await,
         path if path.starts_with("/livez") || path.starts_with("/readyz") => {
             health::probe(node, method, path, query).await

@@ -53,6 +53,9 @@ pub(crate) struct AuditEntry {
     is_authenticated: bool,
     address: Option<SocketAddr>,
     common_name: Option<Arc<str>>,
+    tenant: Option<Arc<str>>,
+    /// Whether the user is the operator, who acts in the tenant.
+    is_operator: bool,
     request: String,
     /// Whether the event gets a line in the server's log.
     is_security_event: bool,
@@ -72,6 +75,8 @@ impl AuditEntry {
             user: "unknown".to_owned(),
             is_authenticated: false,
             address: address.map(|from| SocketAddr::new(from.ip().to_canonical(), from.port())),
+            tenant: connection.as_ref().and_then(|it| it.tenant.get().cloned()),
+            is_operator: false,
             common_name: connection.and_then(|connection| connection.common_name.get().cloned()),
             request: String::new(),
             is_security_event: true,
@@ -82,11 +87,21 @@ impl AuditEntry {
 
     /// Also adds the event to the audit log, if `node` has one.
     pub(crate) fn with_audit_log(mut self, node: &Node) -> Self {
+        self.note_operator(node);
         if node.process().audit_log().is_some() {
-            let client = Client::new(self.source.name(), &Requester::Anonymous);
+            let client = (node.proposer()).audit_client(self.source.name(), &Requester::Anonymous);
             self.audited = Some((node.clone(), client));
         }
         self
+    }
+
+    /// Sets the tenant and the user, if `node` serves the operator in a tenant.
+    pub(crate) fn note_operator(&mut self, node: &Node) {
+        if let Some(user) = node.logins().identities().operator() {
+            self.set_claimed_user(user.map_or("anonymous", |name| name));
+            self.tenant = node.scope().tenant().map(|it| it.name.as_str().into());
+            self.is_operator = true;
+        }
     }
 
     /// Adds the event only to the audit log.
@@ -97,10 +112,13 @@ impl AuditEntry {
 
     /// Sets the user. `is_authenticated` is false if the store refuses all of this user's requests.
     pub(crate) fn set_requester(&mut self, requester: &Requester, is_authenticated: bool) {
-        self.set_claimed_user(match requester {
-            Requester::User { name, .. } => name,
-            Requester::Anonymous | Requester::Guest | Requester::Member => "anonymous",
-        });
+        match requester {
+            Requester::User { name, .. } => self.set_claimed_user(name),
+            Requester::Member if self.is_operator => {}
+            Requester::Anonymous | Requester::Guest | Requester::Member => {
+                self.set_claimed_user("anonymous");
+            }
+        }
         self.is_authenticated = is_authenticated;
     }
 
@@ -187,6 +205,8 @@ impl AuditEntry {
                     user = self.user,
                     remote_addr = address.as_deref().unwrap_or("unknown"),
                     common_name,
+                    tenant = self.tenant.as_deref(),
+                    is_operator = self.is_operator.then_some(true),
                     api,
                     call = self.call,
                     request = self.request,

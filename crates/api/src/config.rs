@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use quorate_net::Url;
 use tracing::Level;
 
+use crate::domain::TenantDomain;
+
 /// What a port serves, and which web pages and host names may use it.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -14,6 +16,8 @@ pub struct Config {
     pub cors: AllowList,
     /// Allowed host names of HTTP requests. If empty, they depend on the address of the listener.
     pub host_whitelist: AllowList,
+    /// The domain below which host names select tenants.
+    pub tenant_domain: Option<TenantDomain>,
     /// Whether `/v2` is served.
     pub enable_v2: bool,
     /// Whether v3 is also served as JSON over HTTP.
@@ -31,6 +35,7 @@ impl Default for Config {
             advertise_urls: Vec::new(),
             cors: AllowList::Only(BTreeSet::new()),
             host_whitelist: AllowList::Only(BTreeSet::new()),
+            tenant_domain: None,
             enable_v2: true,
             enable_grpc_gateway: true,
             console: Console::ReadLocally,

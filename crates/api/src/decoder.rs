@@ -4,14 +4,16 @@
 //!
 //! DECODER-1: one call is decoded at a time, on a blocking thread, and a bounded number waits. A
 //!     decoded object can take a hundred times the memory of its value. A call gets its [`Permit`]
-//!     before it copies values out of the store.
+//!     before it copies values out of the store. A tenant has only a share of the permits.
 
 use std::sync::Arc;
 
 use quorate_kubernetes::{Change, Error, Object, View, decode};
 use quorate_proto::inspect::{DecodeRequest, DecodeResponse, FieldDifference};
-use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
+use tokio::sync::Mutex;
 use tonic::Status;
+
+use crate::tenant::{Share, SharePermit};
 
 /// Maximum number of calls that run or wait.
 pub(crate) const MAX_CALLS: usize = 16;
@@ -23,29 +25,38 @@ const MAX_TEXT_BYTES: usize = 1 << 20;
 /// The queue of a member's calls of `Decode`, `Changes` and `Recover`.
 #[derive(Clone)]
 pub(crate) struct Decoder {
-    calls: Arc<Semaphore>,
-    recoveries: Arc<Semaphore>,
+    calls: Share,
+    recoveries: Share,
     running: Arc<Mutex<()>>,
 }
 
 /// Lets one call use the decoder's thread.
 pub(crate) struct Permit<'a> {
     running: &'a Arc<Mutex<()>>,
-    _call: SemaphorePermit<'a>,
-    _recovery: Option<SemaphorePermit<'a>>,
+    _call: SharePermit,
+    _recovery: Option<SharePermit>,
 }
 
 impl Default for Decoder {
     fn default() -> Self {
         Self {
-            calls: Arc::new(Semaphore::new(MAX_CALLS)),
-            recoveries: Arc::new(Semaphore::new(MAX_RECOVERIES)),
+            calls: Share::new(MAX_CALLS),
+            recoveries: Share::new(MAX_RECOVERIES),
             running: Arc::default(),
         }
     }
 }
 
 impl Decoder {
+    /// The same queue for a tenant.
+    pub(crate) fn for_tenant(&self) -> Self {
+        Self {
+            calls: self.calls.for_tenant(MAX_CALLS / 4),
+            recoveries: self.recoveries.for_tenant(MAX_RECOVERIES / 2),
+            running: self.running.clone(),
+        }
+    }
+
     /// Answers `Decode`, without a header.
     pub(crate) async fn decode(&self, request: DecodeRequest) -> Result<DecodeResponse, Status> {
         self.admit()?.run(move || respond(&request)).await
@@ -57,7 +68,7 @@ impl Decoder {
         let call = self.calls.try_acquire();
         Ok(Permit {
             running: &self.running,
-            _call: call.map_err(|_| Status::resource_exhausted(reason))?,
+            _call: call.ok_or_else(|| Status::resource_exhausted(reason))?,
             _recovery: None,
         })
     }
@@ -67,8 +78,8 @@ impl Decoder {
         let recovery = self.recoveries.acquire().await;
         Permit {
             running: &self.running,
-            _recovery: Some(recovery.expect("it is never closed")),
-            _call: self.calls.acquire().await.expect("it is never closed"),
+            _recovery: Some(recovery),
+            _call: self.calls.acquire().await,
         }
     }
 }

@@ -35,7 +35,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use crate::audit::Source;
-use crate::grpc::{Api, Effect, Policy, caller, descriptor};
+use crate::grpc::{Api, Effect, Policy, descriptor};
 use crate::web::response::json_only;
 use call::Replies;
 use encode::{encode, error, line};
@@ -85,6 +85,11 @@ fn route(path: &[u8]) -> Option<&'static Route> {
 /// Whether the gateway serves requests to a path.
 pub(crate) fn serves(path: &[u8]) -> bool {
     strip_prefix(path).is_some()
+}
+
+/// The method that a path names.
+pub(crate) fn method(path: &str) -> Option<Method> {
+    route(path.as_bytes()).map(|route| route.method)
 }
 
 /// Whether a path names a method that only reads.
@@ -235,7 +240,7 @@ impl Call<'_> {
     fn requests(&mut self) -> Requests {
         let metadata = metadata(self.request.headers());
         let header = |name: &str| metadata.get(name).map(HeaderValue::as_bytes);
-        let caller = caller(header, self.certificate.as_ref());
+        let caller = self.api.caller(header, self.certificate.as_ref());
         let body = std::mem::take(self.request.body_mut());
         let Route { method, input, .. } = self.route;
         Requests::new(self.api.clone(), *method, input.clone(), caller, body)
@@ -265,6 +270,9 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
         if let Some(value) = headers.get(name) {
             metadata.insert(name, value.clone());
         }
+    }
+    for value in headers.get_all(crate::tenant::HEADER) {
+        metadata.append(crate::tenant::HEADER, value.clone());
     }
     metadata
 }
@@ -296,7 +304,7 @@ fn deadline(headers: &HeaderMap) -> Result<Option<Instant>, Status> {
     }
 }
 
-fn refused(status: &Status) -> Response<Body> {
+pub(crate) fn refused(status: &Status) -> Response<Body> {
     json_only(http_status(status.code()), error(status).to_string())
 }
 

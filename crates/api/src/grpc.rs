@@ -20,6 +20,8 @@ pub(crate) mod limits;
 mod listing;
 mod maintenance;
 mod messages;
+mod operator;
+mod own;
 mod policy;
 mod range_stream;
 mod recipes;
@@ -39,17 +41,15 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::method::Method;
 use quorate_store::{Operation, Outcome, Reply, Requester, Revision, Store};
-use tokio::sync::Semaphore;
 use tonic::Status;
 
 use crate::audit::Source;
-use quorate_node::audit::Client;
-use quorate_node::{Node, RangeLimits, Unavailable};
+use crate::tenant::Selection;
+use quorate_node::{Account, Node, RangeLimits, Unavailable};
 
-pub(crate) use admission::caller;
 pub(crate) use maintenance::EMPTY_BYTES;
 pub(crate) use policy::Effect;
-pub use policy::{Permission, Policy};
+pub use policy::{Permission, Policy, Tenancy};
 pub(crate) use service::Payload;
 pub(crate) use unary::{PREFIX_BYTES, framed};
 
@@ -65,7 +65,7 @@ pub(crate) fn descriptor(method: Method) -> MethodDescriptor {
     found.expect("the methods are generated from these descriptors")
 }
 
-/// Implements all v3 services.
+/// Implements all v3 services, for the clients of one store.
 #[derive(Clone)]
 pub struct Api {
     pub(crate) node: Node,
@@ -73,20 +73,39 @@ pub struct Api {
     source: Source,
     /// Maximum request size, in bytes.
     receive_bytes: usize,
-    lease_ids: Arc<lease::Ids>,
-    hashes: Arc<hash::HashCache>,
     progress_interval: Duration,
     /// Limits of a range response that is sent as a whole. Larger ones are sent in pieces.
     range_limits: RangeLimits,
-    recent_events: Arc<event::EventCache>,
-    /// Permits for concurrent snapshots.
-    snapshots: Arc<Semaphore>,
-    pub(crate) decoder: crate::decoder::Decoder,
-    /// The last revision of the batch that the Mirror service proposed last.
-    pub(crate) mirror_proposed: tokio::sync::watch::Sender<Revision>,
+    /// The domain below which host names select tenants.
+    pub(crate) tenant_domain: Option<crate::TenantDomain>,
+    /// How the clients have selected the store.
+    pub(crate) selection: Selection,
+    /// Whether their connection proves no right to use it: they have selected a tenant only by its
+    /// host name, or reach the default store from the network without a certificate.
+    pub(crate) is_untrusted: bool,
+    /// The limits of a tenant's connection. The operator has none.
+    pub(crate) account: Option<Arc<Account>>,
+    pub(crate) own: Arc<own::Own>,
+    tenants: Arc<own::Tenants>,
 }
 
 impl Api {
+    /// The same API for clients of a tenant. `node` serves its store.
+    pub(crate) fn for_tenant(&self, node: Node, selection: Selection, is_untrusted: bool) -> Self {
+        Self {
+            own: self.tenants.get(&node, &self.own),
+            node,
+            selection,
+            is_untrusted,
+            ..self.clone()
+        }
+    }
+
+    /// Whether clients without a user are refused, even while authentication is disabled.
+    pub(crate) fn needs_login(&self) -> bool {
+        self.is_untrusted && !self.node.logins().identities().is_open()
+    }
+
     /// Returns a response header with `revision` and the current term.
     pub(crate) fn header(&self, revision: Revision) -> ResponseHeader {
         ResponseHeader {
@@ -118,15 +137,27 @@ impl Api {
         caught_up.map_err(status::unavailable)
     }
 
-    /// Waits for the error that ends a stream from the server side: the member stops, or the stream
-    /// needs a leader and there has been none for a while.
+    /// Waits until the member stops or the store is closed.
+    fn closed(&self) -> impl Future<Output = Status> + Send + use<> {
+        let (closed, scope) = (self.node.closed(), self.node.scope().clone());
+        async move {
+            closed.await;
+            status::unavailable(match scope.is_active() {
+                true => Unavailable::Stopped,
+                false => Unavailable::TenantClosed,
+            })
+        }
+    }
+
+    /// Waits for the error that ends a stream from the server side: that of [`Self::closed`], or
+    /// the stream needs a leader and there has been none for a while.
     fn over(&self, needs_leader: bool) -> impl Future<Output = Status> + Send + 'static {
         // The clients of a replica that is cut off must move to another member.
         let needs_leader = needs_leader || self.node.members().is_replica();
-        let (closed, leader_lost) = (self.node.closed(), self.node.cluster().leader_lost());
+        let (closed, leader_lost) = (self.closed(), self.node.cluster().leader_lost());
         async move {
             tokio::select! {
-                () = closed => status::unavailable(Unavailable::Stopped),
+                status = closed => status,
                 () = leader_lost, if needs_leader => status::no_leader(),
             }
         }
@@ -142,7 +173,8 @@ impl Api {
         let (api, proposer) = (self.source.name(), self.node.proposer());
         if let Err(refusal) = limits::check_request(request_bytes, self.node.config()) {
             if let Some(log) = self.node.process().audit_log() {
-                log.refuse(Client::new(api, requester), operation, &refusal.to_string());
+                let client = proposer.audit_client(api, requester);
+                log.refuse(client, operation, &refusal.to_string());
             }
             return Err(status::refused(refusal));
         }

@@ -10,17 +10,21 @@ mod audit;
 mod config;
 mod console;
 mod decoder;
+mod domain;
+mod exposure;
 #[cfg(fuzzing)]
 pub mod fuzz;
 mod gateway;
 pub mod grpc;
 mod origin;
 mod router;
+mod tenant;
 mod v2;
 pub mod version;
 mod web;
 
 pub use config::{AllowList, Config, Console};
+pub use domain::TenantDomain;
 pub use router::{Router, accept, join, learner};
 
 /// Maximum number of roles, patterns or URLs in one list of a request. Every member processes them

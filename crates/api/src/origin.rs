@@ -11,8 +11,8 @@
 //! ORIGIN-1: a browser changes nothing for a page of another origin, or under a host name that an
 //!     attacker could own, unless `--cors` or `--host-whitelist` allows it.
 //!
-//! The host of gRPC requests is not checked: browsers use HTTP/2 only with TLS, and gRPC clients
-//! put arbitrary names into `:authority`.
+//! The host of gRPC requests is not checked here: browsers use HTTP/2 only with TLS, and gRPC
+//! clients put arbitrary names into `:authority`.
 
 use std::net::IpAddr;
 
@@ -142,10 +142,11 @@ fn is_own_host(config: &Config, host: &str) -> bool {
     is_address || is_loopback(name) || is_configured(config, name)
 }
 
-/// Whether a host name is advertised, or listed in `--host-whitelist`.
+/// Whether a host name is advertised, listed in `--host-whitelist`, or below `--tenant-domain`.
 fn is_configured(config: &Config, name: &str) -> bool {
     config.host_whitelist.allows(name.trim_matches(['[', ']']))
         || (config.advertise_urls.iter()).any(|url| url.host.eq_ignore_ascii_case(name))
+        || (config.tenant_domain.as_ref()).is_some_and(|it| matches!(it.tenant(name), Ok(Some(_))))
 }
 
 /// Removes the port from a host, if it has one.

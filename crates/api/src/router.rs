@@ -10,14 +10,18 @@
 //! | metrics | any | `admin::monitor` |
 //! | peer | any | `router::peers` |
 //!
-//! Requests of web pages must pass `origin` first.
+//! A connection has a router of its own, which first selects its store (`router::target`). Requests
+//! of a tenant must then be within its limits (`router::metered`), and those of web pages must pass
+//! `origin`.
 
 pub(crate) mod fast_path;
 pub mod join;
 pub mod learner;
 mod members;
+mod metered;
 mod peers;
 mod route;
+mod target;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -29,59 +33,68 @@ use http::header::{CONNECTION, CONTENT_TYPE, ORIGIN};
 use http::{Request, Response, StatusCode, Version};
 use quorate_net::limits::Role;
 use quorate_net::tls::ClientCertificate;
-use quorate_net::{CallResponse, ClientThreads, Handler, Listener, Parsed, Port};
-use quorate_node::{Node, peer};
+use quorate_net::{CallResponse, ClientInfo, ClientThreads, Handler, Listener, Parsed, Port};
+use quorate_node::peer;
 use quorate_proto::method::{Method, UnaryMethod};
 use tokio::sync::watch;
 
 use crate::audit::Source;
-use crate::gateway::{self, Gateway};
 use crate::grpc::{Effect, Payload, Policy};
+use crate::web::login::{self, Credentials, Untrusted};
 use crate::web::{self, path};
-use crate::{Config, admin, console, grpc, origin, v2};
+use crate::{Config, admin, console, exposure, gateway, grpc, origin, tenant, v2};
 use fast_path::FastRequest;
+use metered::Format;
 use route::Route;
+use target::{Hosts, Refusal, Selector, Target};
 
-/// Serves the requests of one port.
+/// Serves the requests of one connection.
 pub struct Router {
     role: Role,
-    config: Config,
-    node: Node,
-    grpc: grpc::Api,
-    gateway: Gateway,
+    config: Arc<Config>,
+    selector: Selector,
 }
 
 impl Router {
-    /// The router of a port with this role.
-    pub fn new(role: Role, config: Config, grpc: grpc::Api) -> Self {
+    /// The router of a port with this role, from which those of its connections are made. It
+    /// serves requests like that of a local connection without TLS.
+    pub fn new(role: Role, mut config: Config, mut grpc: grpc::Api) -> Self {
+        if role != Role::Client {
+            config.tenant_domain = None;
+        }
+        grpc.tenant_domain.clone_from(&config.tenant_domain);
+        let config = Arc::new(config);
         Self {
             role,
+            selector: Selector::new(config.clone(), Arc::new(grpc), ClientInfo::default()),
             config,
-            node: grpc.node.clone(),
-            gateway: Gateway::new(grpc.clone()),
-            grpc,
         }
     }
 
+    fn target(&self) -> &Target {
+        self.selector.target().expect("`takes_call` has found it")
+    }
+
     /// Serves a request that a web page may have sent.
-    async fn respond_http(&self, request: Request<Body>) -> Response<Body> {
+    async fn respond_http(&self, target: &Target, request: Request<Body>) -> Response<Body> {
+        let node = &target.grpc.node;
         if self.role == Role::Peer && peer::is_upgrade(request.headers()) {
-            return peers::respond(&self.node, request).await;
+            return peers::respond(node, request).await;
         }
         if self.role == Role::Peer && join::is_trusted(&request) {
-            return join::respond(&self.node, request).await;
+            return join::respond(node, request).await;
         }
         let allowed_origin = match origin::check(&self.config, &request, || only_reads(&request)) {
             Ok(allowed_origin) => allowed_origin,
             Err((status, text)) => return web::text_response(status, text),
         };
         let mut response = match self.role {
-            Role::Client if is_grpc(&request) => self.grpc.respond(request).await,
-            Role::Client => self.respond_client(request).await,
-            Role::Peer => peers::respond(&self.node, request).await,
+            Role::Client if is_grpc(&request) => target.grpc.respond(request).await,
+            Role::Client => self.respond_client(target, request).await,
+            Role::Peer => peers::respond(node, request).await,
             Role::Metrics => {
                 let (method, uri) = (request.method(), request.uri());
-                admin::monitor(&self.node, method, uri.path(), uri.query()).await
+                admin::monitor(node, self.role, method, uri.path(), uri.query()).await
             }
         };
         if let Some(allowed_origin) = allowed_origin {
@@ -90,12 +103,15 @@ impl Router {
         response
     }
 
-    async fn respond_client(&self, mut request: Request<Body>) -> Response<Body> {
+    async fn respond_client(&self, target: &Target, mut request: Request<Body>) -> Response<Body> {
+        if target.grpc.is_untrusted {
+            request.extensions_mut().insert(Untrusted);
+        }
         let console = self.config.console;
         let mut response = if console::serves(console, &request) {
-            console::respond(console, &self.gateway, &mut request).await
+            console::respond(console, &target.gateway(), &mut request).await
         } else if let Ok(path) = path::unescape(request.uri().path().as_bytes(), false) {
-            self.respond_by_path(&path, &mut request).await
+            self.respond_by_path(target, &path, &mut request).await
         } else {
             return web::bad_request();
         };
@@ -104,17 +120,56 @@ impl Router {
     }
 
     /// `path` is unescaped.
-    async fn respond_by_path(&self, path: &[u8], request: &mut Request<Body>) -> Response<Body> {
-        let (node, config) = (&self.node, &self.config);
-        match Route::of(config, request.method(), path) {
+    async fn respond_by_path(
+        &self,
+        target: &Target,
+        path: &[u8],
+        request: &mut Request<Body>,
+    ) -> Response<Body> {
+        let (api, config) = (&target.grpc, &*self.config);
+        let route = Route::of(config, request.method(), path);
+        if matches!(route, Route::V2 | Route::Admin)
+            && let Some(refusal) = refuse_without_policy(api, path, request).await
+        {
+            return refusal;
+        }
+        match route {
             Route::Options => Response::new(Body::empty()),
             Route::Asterisk => (StatusCode::BAD_REQUEST, [(CONNECTION, "close")]).into_response(),
             Route::Redirect => web::redirect(&path::clean(path), request),
-            Route::V2 => v2::respond(node, path, request).await,
-            Route::Gateway => self.gateway.respond(path, request, Source::Gateway).await,
-            Route::Admin => admin::respond(node, config, path, request).await,
+            Route::V2 => v2::respond(&api.node, &api.selection, path, request).await,
+            Route::Gateway => {
+                let gateway = target.gateway();
+                gateway.respond(path, request, Source::Gateway).await
+            }
+            Route::Admin => admin::respond(&api.node, config, path, request).await,
         }
     }
+}
+
+/// Protects tenants on the paths that are not methods of v3, whose [`Policy`] does that.
+async fn refuse_without_policy(
+    api: &grpc::Api,
+    path: &[u8],
+    request: &mut Request<Body>,
+) -> Option<Response<Body>> {
+    if request.headers().contains_key(tenant::HEADER) {
+        let text = "the header quorate-tenant is only for the v3 API: \
+                    use the tenant's host name or certificate\n";
+        return Some(web::text_response(StatusCode::BAD_REQUEST, text));
+    }
+    if api.node.scope().tenant_id().is_some() || !api.needs_login() || admin::is_probe(path) {
+        return None;
+    }
+    if !api.node.logins().identities().is_enabled() {
+        let text = format!("{}\n", exposure::UNPROTECTED);
+        return Some(web::text_response(StatusCode::FORBIDDEN, text));
+    }
+    // Keys have their own permissions. The rest shows the load of the cluster.
+    if path::below(path, b"/v2/keys").is_some() {
+        return None;
+    }
+    login::root(&api.node, Credentials::of(request)).await.err()
 }
 
 /// Serves the connections of a listener on `threads` until the server stops, then waits for those
@@ -134,13 +189,43 @@ impl Handler for Router {
     type Method = UnaryMethod;
     type FastRequest = FastRequest;
 
+    fn for_connection(self: &Arc<Self>, client: ClientInfo) -> Arc<Self> {
+        Arc::new(Self {
+            role: self.role,
+            config: self.config.clone(),
+            selector: self.selector.for_connection(match self.role {
+                Role::Client => client,
+                Role::Peer | Role::Metrics => ClientInfo::default(),
+            }),
+        })
+    }
+
     async fn respond(&self, request: Request<Body>) -> Response<Body> {
+        let target = match self.selector.selected(|| Hosts::of(&request).single()) {
+            Some(target) => target,
+            None => {
+                // Boxed, like the following, to keep the future of each gRPC call small.
+                let selecting = Box::pin(self.selector.select(Hosts::of(&request)));
+                match selecting.await {
+                    Ok(target) => target,
+                    Err(Refusal::Exceeded(refusal)) => {
+                        let format = Format::of(&request, is_grpc(&request));
+                        return Box::pin(format.refuse(refusal)).await;
+                    }
+                    Err(refusal) => return refusal.into_response(is_grpc(&request)),
+                }
+            }
+        };
+        if let Some(account) = &target.grpc.account {
+            let format = Format::of(&request, is_grpc(&request));
+            let respond = |request| self.respond_http(target, request);
+            return Box::pin(metered::serve(account, format, request, respond)).await;
+        }
         let is_from_page = request.headers().contains_key(ORIGIN);
         if self.role == Role::Client && is_grpc(&request) && !is_from_page {
-            return self.grpc.respond(request).await;
+            return target.grpc.respond(request).await;
         }
-        // Boxed, because otherwise the future of each gRPC call would reserve space for this one.
-        Box::pin(self.respond_http(request)).await
+        Box::pin(self.respond_http(target, request)).await
     }
 
     fn method(path: &[u8]) -> Option<UnaryMethod> {
@@ -154,6 +239,11 @@ impl Handler for Router {
         Policy::of(Method::Unary(method)).effect == Effect::Write
     }
 
+    fn takes_call(&self, request: &quorate_http2::Request) -> bool {
+        let host = || request.get(b"host").is_none().then(|| request.authority());
+        self.selector.selected(host).is_some() && request.get(tenant::HEADER.as_bytes()).is_none()
+    }
+
     fn call(
         self: &Arc<Self>,
         method: UnaryMethod,
@@ -162,18 +252,38 @@ impl Handler for Router {
         message: Bytes,
     ) -> impl Future<Output = CallResponse> + Send + use<> {
         let header = |name: &str| request.get(name.as_bytes());
-        let admitted = self.grpc.admit(Method::Unary(method), header, client);
-        let (router, payload) = (self.clone(), Payload::Received(message));
+        let api = &self.target().grpc;
+        let open = api.account.as_ref().map(|it| it.begin_request(false));
+        // A refused message is freed at once.
+        let admitted = open.transpose().map(|open| {
+            open.iter().for_each(|open| open.charge(message.len()));
+            let admitted = api.admit(Method::Unary(method), header, client);
+            (open, admitted, Payload::Received(message))
+        });
+        let router = self.clone();
         async move {
-            match admitted {
-                Ok(admitted) => router.grpc.unary(method, admitted, payload).await,
-                Err(status) => CallResponse::Http(status.into_http()),
+            let api = &router.target().grpc;
+            let (open, response) = match admitted {
+                Ok((open, Ok(admitted), payload)) => {
+                    (open, api.unary(method, admitted, payload).await)
+                }
+                Ok((_, Err(status), _)) => (None, CallResponse::Http(status.into_http())),
+                Err(refusal) => {
+                    let refusing = Box::pin(Format::Grpc.refuse(refusal));
+                    (None, CallResponse::Http(refusing.await))
+                }
+            };
+            match api.account.as_ref().zip(open) {
+                Some((account, open)) => metered::finish_call(account, open, response),
+                None => response,
             }
         }
     }
 
     fn parse_fast(&self, input: &[u8]) -> Parsed<FastRequest> {
-        fast_path::parse(&self.config, Some(&self.node), input)
+        let node = &self.selector.default.node;
+        let takes_host = |host: &[u8]| self.selector.is_default(host);
+        fast_path::parse(&self.config, Some(node), takes_host, input)
     }
 
     async fn respond_fast(
@@ -182,7 +292,8 @@ impl Handler for Router {
         client: Option<&ClientCertificate>,
         is_last: impl Fn() -> bool + Send,
     ) -> (Vec<u8>, Option<Body>) {
-        request.respond(&self.node, client, is_last).await
+        let node = &self.selector.default.node;
+        request.respond(node, client, is_last).await
     }
 }
 

@@ -79,6 +79,17 @@ pub enum BackupError {
     /// The moment is before or after the backup, or in a gap.
     #[error("the backup does not contain {0}")]
     NotCovered(RecoveryTarget),
+    /// No tenant had this name at the requested moment.
+    #[error(
+        "the backup has no tenant {0} at that moment: check the name, or choose another moment"
+    )]
+    NoTenant(String),
+    /// The moment is in a gap of the log, and this tenant cannot be rolled back to it.
+    #[error(
+        "the log of the backup lacks that moment, and so does the history of tenant {0} in the \
+         next full copy: choose another moment"
+    )]
+    NoHistory(String),
     /// The new data directory cannot be written.
     #[error("cannot write the restored data: {0}")]
     Log(#[from] LogError),

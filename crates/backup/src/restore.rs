@@ -3,6 +3,9 @@
 //!
 //! If the log has a gap, the keys of that moment are taken from the history in the next full copy,
 //! unless it was compacted.
+//!
+//! Tenants share the log, so they are restored to the same entry as the default store. In a gap,
+//! each store is rolled back through its own history, and the restore fails if one cannot be.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -11,7 +14,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_log::{CopiedValue, Disk, EntryAt, Journal, LogError};
 use quorate_member::{Committed, DiskValues, Purged, StateMachine};
-use quorate_store::{Command, Head, LeaseTime, Revision, Store, UnixMs, Values};
+use quorate_store::{
+    Command, Head, LeaseTime, Revision, Store, StoreId, TenantHeads, UnixMs, Values,
+};
 
 use crate::BackupError::{Corrupt, NotCovered};
 use crate::copy::check_digest;
@@ -36,20 +41,41 @@ const NO_BOUNDARY: Boundary = Boundary {
 pub struct Restored {
     /// Has all versions up to the revision of `head`, and possibly later ones.
     pub state_machine: StateMachine,
+    /// The store of `head`: the default one, unless [`crate::restore_store`] has selected a tenant.
+    pub store: StoreId,
     /// The restored revision, with leases and users.
     pub head: Head,
+    /// The same for all tenants. Only [`restore`] sets them to the right moment.
+    pub tenants: TenantHeads,
     /// Warnings for the operator.
     pub notes: Vec<String>,
 }
 
-/// Restores a moment, and writes its values to `journal`. Tries other full copies if an object is
-/// corrupt.
+/// The stores that must be restored.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum Scope<'a> {
+    Cluster,
+    Default,
+    Tenant(&'a str),
+}
+
+/// Restores a moment of all stores, and writes their values to `journal`. A revision is one of the
+/// default store. Tries other full copies if an object is corrupt.
 ///
 /// # Errors
 /// The [`BackupError`] of the first attempt.
 pub fn restore<D: Disk>(
     repository: &Repository,
     catalog: &Catalog,
+    target: RecoveryTarget,
+    journal: &mut Journal<D>,
+) -> Result<Restored, BackupError> {
+    restore_scope((repository, catalog), Scope::Cluster, target, journal)
+}
+
+pub(crate) fn restore_scope<D: Disk>(
+    (repository, catalog): (&Repository, &Catalog),
+    scope: Scope<'_>,
     target: RecoveryTarget,
     journal: &mut Journal<D>,
 ) -> Result<Restored, BackupError> {
@@ -71,6 +97,7 @@ pub fn restore<D: Disk>(
     let mut recovery = Recovery {
         repository,
         catalog,
+        scope,
         target,
         boundary,
         repetition: match target {
@@ -112,19 +139,34 @@ pub fn restore<D: Disk>(
 /// [`BackupError::Corrupt`] and [`BackupError::NotCovered`] if the log ends early: the next copy
 /// may still have that history. Those of the repository and of `journal`.
 pub fn replay<D: Disk, B>(
-    (repository, catalog): (&Repository, &Catalog),
+    backup: (&Repository, &Catalog),
     position: usize,
     journal: &mut Journal<D>,
     visit: &mut dyn FnMut(&Store, &dyn Values) -> ControlFlow<B>,
 ) -> Result<ControlFlow<B>, BackupError> {
+    Ok(replay_until(backup, (position, u64::MAX), journal, &mut |_| {}, visit)?.1)
+}
+
+/// As [`replay`], at most up to the entry `last`. Calls `visit_entry` after the copy and after each
+/// entry.
+pub(crate) fn replay_until<D: Disk, B>(
+    (repository, catalog): (&Repository, &Catalog),
+    (position, last): (usize, u64),
+    journal: &mut Journal<D>,
+    visit_entry: &mut dyn FnMut(&StateMachine),
+    visit: &mut dyn FnMut(&Store, &dyn Values) -> ControlFlow<B>,
+) -> Result<(StateMachine, ControlFlow<B>), BackupError> {
     let values = DiskValues(journal.disk().clone());
-    let (target, boundary, repetition) = (RecoveryTarget::Latest, NO_BOUNDARY, None);
     let mut recovery = Recovery {
         repository,
         catalog,
-        target,
-        boundary,
-        repetition,
+        scope: Scope::Cluster,
+        target: RecoveryTarget::Latest,
+        boundary: Boundary {
+            next: last.saturating_add(1),
+            ..NO_BOUNDARY
+        },
+        repetition: None,
         journal,
     };
     let (copies, mut errors) = (catalog.copies.iter().take(position + 1), Vec::new());
@@ -132,8 +174,11 @@ pub fn replay<D: Disk, B>(
     let first_error = || Err(errors.into_iter().next().unwrap_or(BackupError::NoCopy));
     let mut state_machine = loaded.unwrap_or_else(first_error)?;
     recovery.journal.sync()?;
+    visit_entry(&state_machine);
     let next = catalog.copies.get(position + 1);
     let end = next.map_or(catalog.last_index(), |next| next.point.index);
+    // The last chunk of a period may reach into the next one.
+    let end = if last == u64::MAX { end } else { last };
     let mut chunks = catalog.log_after(state_machine.applied().0);
     chunks.retain(|chunk| chunk.first <= end);
     let mut chunks = chunks
@@ -142,13 +187,13 @@ pub fn replay<D: Disk, B>(
     loop {
         let flow = visit(state_machine.store(), &values);
         if flow.is_break() || state_machine.applied().0 >= end {
-            return Ok(flow);
+            return Ok((state_machine, flow));
         }
         while state_machine.purge(PURGE_CHANGES) == Purged::Part {}
         let missing = RecoveryTarget::Revision(state_machine.store().revision().next().get());
         let (chunk, content) = chunks.next().ok_or(NotCovered(missing))?;
         let entries = LogEntries::decode(chunk, content?)?;
-        recovery.replay(&mut state_machine, chunk, entries)?;
+        recovery.replay(&mut state_machine, chunk, entries, visit_entry)?;
     }
 }
 
@@ -179,6 +224,7 @@ fn clock_warning(jump: Duration, revision: Revision) -> String {
 struct Recovery<'a, D> {
     repository: &'a Repository,
     catalog: &'a Catalog,
+    scope: Scope<'a>,
     target: RecoveryTarget,
     boundary: Boundary,
     /// For a time: the search may have missed the chunks in which a clock first showed it.
@@ -209,9 +255,9 @@ impl<D: Disk> Recovery<'_, D> {
             && state_machine.applied().0 > self.boundary.reached
         {
             // BACKUP-6: the copy was chosen by its own time, so its history must agree.
-            let store = state_machine.store();
-            let newest = store.changes(store.oldest()).last();
-            if newest.is_some_and(|change| change.wall.0 > time.0.saturating_add(TOLERANCE_MS)) {
+            let stores = state_machine.store().stores(StoreId::DEFAULT);
+            let newest = stores.filter_map(|(_, it)| Some(it.changes(it.oldest()).last()?.wall.0));
+            if newest.max() > Some(time.0.saturating_add(TOLERANCE_MS)) {
                 return self.take_from_history(state_machine);
             }
         }
@@ -219,7 +265,7 @@ impl<D: Disk> Recovery<'_, D> {
         let contents = self.repository.get_all(chunks.iter().map(LogChunk::name));
         for (chunk, content) in chunks.iter().zip(contents) {
             let entries = LogEntries::decode(chunk, content?)?;
-            if let Some(revision) = self.replay(&mut state_machine, chunk, entries)? {
+            if let Some(revision) = self.replay(&mut state_machine, chunk, entries, &mut |_| {})? {
                 return Ok(Restored::at(state_machine, revision));
             }
             while state_machine.purge(PURGE_CHANGES) == Purged::Part {}
@@ -228,8 +274,7 @@ impl<D: Disk> Recovery<'_, D> {
         if !is_at_end || matches!(self.target, RecoveryTarget::Revision(_)) {
             return Err(NotCovered(self.target));
         }
-        let revision = state_machine.store().revision();
-        let mut restored = Restored::at(state_machine, revision);
+        let mut restored = Restored::latest(state_machine);
         let end = self.catalog.periods().pop();
         restored.notes.extend(end.map(|(_, end)| {
             format!("the backup ends with {end}: later writes, if there were any, are missing")
@@ -243,6 +288,7 @@ impl<D: Disk> Recovery<'_, D> {
         state_machine: &mut StateMachine,
         chunk: &LogChunk,
         LogEntries { entries, digest }: LogEntries,
+        visit: &mut dyn FnMut(&StateMachine),
     ) -> Result<Option<Revision>, BackupError> {
         let (name, applied) = (chunk.name(), state_machine.applied().0);
         let entries = self.store(chunk.first, entries)?;
@@ -266,6 +312,7 @@ impl<D: Disk> Recovery<'_, D> {
             }
             let applied = state_machine.apply(&[entry], &values);
             applied.map_err(|error| BackupError::corrupt(&name, error))?;
+            visit(state_machine);
             if let RecoveryTarget::Revision(revision) = self.target
                 && revision <= state_machine.store().revision().get()
             {
@@ -283,6 +330,7 @@ impl<D: Disk> Recovery<'_, D> {
         entries: Vec<(u64, Bytes)>,
     ) -> Result<Vec<Committed>, LogError> {
         let records = entries.iter().map(|(_, data)| CopiedValue {
+            store: 0,
             key: Bytes::new(),
             revision: 0,
             data: data.clone(),
@@ -306,9 +354,38 @@ impl<D: Disk> Recovery<'_, D> {
     }
 
     fn take_from_history(&mut self, state_machine: StateMachine) -> Result<Restored, BackupError> {
-        let revision = self.find_in_history(state_machine.store())?;
-        let copied = state_machine.store().revision();
+        let (default, mut tenants) = (state_machine.store(), state_machine.store().tenant_heads());
+        let copied = default.revision();
+        let revision = match self.scope {
+            Scope::Tenant(_) => copied,
+            Scope::Cluster if default.tenant_count() > 0 && copied == Revision::FIRST => copied,
+            Scope::Cluster | Scope::Default => self.find_in_history(default)?,
+        };
+        let time = match self.target {
+            RecoveryTarget::Time(time) => Some(time),
+            RecoveryTarget::Latest | RecoveryTarget::Revision(_) => {
+                let write = default.changes(revision).next();
+                write.filter(|it| it.revision == revision).map(|it| it.wall)
+            }
+        };
+        for (id, tenant, head) in &mut tenants.heads {
+            let store = default.get(*id).expect("it has this head");
+            // A copy that is in progress keeps its state: its source has the keys.
+            if store.mirror().is_none()
+                && [Scope::Cluster, Scope::Tenant(&tenant.name)].contains(&self.scope)
+            {
+                let found = time.and_then(|time| self.tenant_revision_at(store, time));
+                let no_history = || BackupError::NoHistory(tenant.name.clone());
+                *head = head_at(store, found.ok_or_else(no_history)?);
+            }
+        }
         let mut restored = Restored::at(state_machine, revision);
+        if !tenants.heads.is_empty() {
+            let note = "the tenants and their settings are those of a later full copy, so any \
+                        that were deleted in between are missing";
+            restored.notes.push(note.to_owned());
+        }
+        restored.tenants = tenants;
         restored.notes.push(format!(
             "the keys are from the history in the full copy of revision {copied}; users and leases \
              are those of that copy"
@@ -328,6 +405,16 @@ impl<D: Disk> Recovery<'_, D> {
         revision.ok_or(NotCovered(self.target))
     }
 
+    /// As [`Self::revision_at`]. In a restore of all stores, one may be empty at that time.
+    fn tenant_revision_at(&mut self, store: &Store, time: UnixMs) -> Option<Revision> {
+        let first = store.changes(store.oldest()).next();
+        let was_empty = self.scope == Scope::Cluster
+            && store.oldest() <= Revision::FIRST
+            && first.is_none_or(|change| change.wall > time);
+        let revision = self.revision_at(store, time).filter(|_| time.0 > 0);
+        revision.or(was_empty.then_some(Revision::FIRST))
+    }
+
     /// The last revision up to a time, by the history of a store.
     fn revision_at(&mut self, store: &Store, time: UnixMs) -> Option<Revision> {
         let changes = store.changes(store.oldest());
@@ -342,23 +429,35 @@ impl<D: Disk> Recovery<'_, D> {
 }
 
 impl Restored {
+    pub(crate) fn latest(state_machine: StateMachine) -> Self {
+        let revision = state_machine.store().revision();
+        Self::at(state_machine, revision)
+    }
+
+    /// `revision` is one of the default store. Tenants keep their latest one.
     fn at(state_machine: StateMachine, revision: Revision) -> Self {
-        let store = state_machine.store();
-        let mut head = store.begin_walk().head().clone();
-        head.revision = revision;
-        // If a lease has ended since that revision, its keys were deleted or moved to another one.
-        let changed = store.changes(revision.next());
-        let versions = changed.filter_map(|change| store.version_at(&change.key, revision));
-        let mut ended = BTreeSet::from_iter(versions.map(|version| version.expiry.lease()));
-        ended.retain(|id| *id != 0 && !store.leases().contains_key(id));
-        let (ttl_s, ends) = (UNKNOWN_TTL_S, None);
-        head.leases
-            .extend(ended.into_iter().map(|id| LeaseTime { id, ttl_s, ends }));
-        head.leases.sort_by_key(|lease| lease.id);
         Self {
+            store: StoreId::DEFAULT,
+            head: head_at(state_machine.store(), revision),
+            tenants: state_machine.store().tenant_heads(),
             state_machine,
-            head,
             notes: Vec::new(),
         }
     }
+}
+
+/// The head of a store, for a revision that is not compacted.
+pub(crate) fn head_at(store: &Store, revision: Revision) -> Head {
+    let mut head = store.head();
+    head.revision = revision;
+    // If a lease has ended since that revision, its keys were deleted or moved to another one.
+    let changed = store.changes(revision.next());
+    let versions = changed.filter_map(|change| store.version_at(&change.key, revision));
+    let mut ended = BTreeSet::from_iter(versions.map(|version| version.expiry.lease()));
+    ended.retain(|id| *id != 0 && !store.leases().contains_key(id));
+    let (ttl_s, ends) = (UNKNOWN_TTL_S, None);
+    head.leases
+        .extend(ended.into_iter().map(|id| LeaseTime { id, ttl_s, ends }));
+    head.leases.sort_by_key(|lease| lease.id);
+    head
 }

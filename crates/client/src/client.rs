@@ -27,6 +27,8 @@ use quorate_net::{Url, UrlError};
 use quorate_proto::Unary;
 use quorate_proto::etcdserverpb::AuthenticateRequest;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
+use quorate_proto::inspect::TenantsRequest;
+use quorate_proto::inspect::inspect_client::InspectClient;
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig};
 use tokio::net::TcpStream;
@@ -77,14 +79,19 @@ pub struct Client {
 /// A connection that adds the user's token to each request.
 pub type Connection = InterceptedService<Channel, Token>;
 
-/// The token that the server returned for the password, if any.
+/// The token that the server returned for the password, and the tenant of an operator, if any.
 #[derive(Clone, Debug)]
-pub struct Token(Option<MetadataValue<Ascii>>);
+pub struct Token {
+    token: Option<MetadataValue<Ascii>>,
+    tenant: Option<MetadataValue<Ascii>>,
+}
 
 impl Interceptor for Token {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(token) = &self.0 {
-            request.metadata_mut().insert("token", token.clone());
+        for (name, value) in [("token", &self.token), ("quorate-tenant", &self.tenant)] {
+            if let Some(value) = value {
+                request.metadata_mut().insert(name, value.clone());
+            }
         }
         Ok(request)
     }
@@ -473,25 +480,39 @@ impl Client {
     }
 
     async fn log_in(&self, channel: Channel) -> Result<Token, Status> {
+        let tenant = self.settings.tenant.as_deref().map(str::parse).transpose();
+        let tenant = tenant.map_err(|_| Status::invalid_argument("--tenant is not ASCII"))?;
+        let token = self.token(channel.clone()).await?;
+        // An etcd or an older member would ignore the header, and serve its only store.
+        if let Some(name) = self.settings.tenant.clone() {
+            let (token, tenant) = (token.clone(), None);
+            let connection = InterceptedService::new(channel, Token { token, tenant });
+            let mut inspect = InspectClient::new(connection);
+            inspect.tenants(TenantsRequest { name }).await?;
+        }
+        Ok(Token { token, tenant })
+    }
+
+    async fn token(&self, channel: Channel) -> Result<Option<MetadataValue<Ascii>>, Status> {
         if !self.settings.auth_jwt_token.is_empty() {
             let token = self.settings.auth_jwt_token.parse();
             let token =
                 token.map_err(|_| Status::invalid_argument("--auth-jwt-token is not ASCII"))?;
-            return Ok(Token(Some(token)));
+            return Ok(Some(token));
         }
         let (name, password) = (self.settings.user.clone(), self.settings.password.clone());
         if name.is_empty() {
-            return Ok(Token(None));
+            return Ok(None);
         }
         let request = AuthenticateRequest { name, password };
         match AuthClient::new(channel).authenticate(request).await {
             Ok(response) => {
                 let token = response.into_inner().token.parse();
                 let token = token.map_err(|_| Status::internal("the token is not ASCII"))?;
-                Ok(Token(Some(token)))
+                Ok(Some(token))
             }
             Err(status) if status.message() == "etcdserver: authentication is not enabled" => {
-                Ok(Token(None))
+                Ok(None)
             }
             Err(status) => Err(status),
         }

@@ -70,6 +70,9 @@ pub struct Settings {
     /// The password, if --user has none.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub password: String,
+    /// Act in this tenant, as the operator of the cluster.
+    #[arg(long, value_name = "NAME", value_parser = tenant_name)]
+    pub tenant: Option<String>,
     /// A file of trusted CA certificates; enables TLS.
     #[arg(long, value_name = "FILE", value_parser = any_path())]
     pub cacert: Option<PathBuf>,
@@ -88,6 +91,17 @@ pub struct Settings {
     /// Log connection attempts to standard error.
     #[arg(long)]
     pub debug: bool,
+}
+
+/// An empty name, as from a variable that is not set, must not mean the default store.
+fn tenant_name(text: &str) -> Result<String, &'static str> {
+    let is_name = !text.is_empty()
+        && text
+            .bytes()
+            .all(|it| it.is_ascii_alphanumeric() || it == b'-');
+    is_name
+        .then(|| text.to_owned())
+        .ok_or("a tenant's name has letters, digits and hyphens")
 }
 
 /// Also accepts an empty path, for which [`Settings::resolve`] has etcdctl's error.

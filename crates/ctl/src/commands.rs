@@ -28,6 +28,7 @@ mod reboot_lock;
 mod recover;
 mod role;
 mod snapshot;
+mod tenant;
 mod top;
 mod txn;
 mod undo;
@@ -84,6 +85,8 @@ pub(crate) enum Command {
     Upgrade(upgrade::Upgrade),
     #[command(subcommand)]
     Cluster(cluster::Cluster),
+    #[command(subcommand)]
+    Tenant(tenant::Tenant),
     Doctor(doctor::Doctor),
     Top(top::Top),
     Du(du::Du),
@@ -148,6 +151,7 @@ impl Command {
             Self::MakeMirror(mirror) => mirror.run(context).await,
             Self::Downgrade(downgrade) => downgrade.run(context).await,
             Self::Upgrade(upgrade) => upgrade.run(context).await,
+            Self::Tenant(tenant) => tenant.run(context).await,
             Self::Cluster(cluster) => cluster.run(context).await,
             Self::Doctor(doctor) => doctor.run(context).await,
             Self::Top(top) => top.run(context).await,

@@ -3,17 +3,20 @@
 //! The states are rebuilt in this process: their keys in memory, their values in `$TMPDIR`. Only
 //! the period of one full copy is there at a time.
 
+use std::cell::Cell;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 
-use quorate_backup::{BackupError, Catalog, KeyFile, Point, RecoveryTarget, Repository};
+use quorate_backup::{BackupError, Catalog, KeyFile, Point, RecoveryTarget, Repository, Restored};
 use quorate_backup_io::{Location, ScratchDisk};
 use quorate_client::failure::Failure;
 use quorate_member::DiskValues;
 use quorate_proto::inspect::Gap;
+use quorate_proto::time::rfc3339;
 use quorate_recorder::{Moment, Source};
-use quorate_store::Revision;
+use quorate_store::{Revision, Store};
 
+use crate::context::Context;
 use crate::print::note;
 
 /// The flags of the commands that can read a backup.
@@ -28,10 +31,14 @@ pub(crate) struct FromBackup {
     backup_key_file: Option<PathBuf>,
 }
 
-/// The newest generation of a backup.
+/// One store in the newest generation of a backup.
 pub(crate) struct Backup {
     repository: Repository,
     catalog: Catalog,
+    /// The name of the tenant; `None` for the default store.
+    tenant: Option<String>,
+    /// Its id, once a replay has seen it.
+    tenant_id: Cell<Option<u64>>,
 }
 
 /// Reads a state, and decides whether the replay continues.
@@ -65,18 +72,36 @@ impl FromBackup {
     }
 }
 
-/// Opens a backup, and runs `work` on a thread, because the backup has a runtime of its own.
+/// Opens a backup, and runs `work` on the store that `--tenant` selects.
 pub(crate) async fn read<T: Send + 'static>(
+    context: &Context,
     location: Location,
     work: impl FnOnce(&Backup) -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
-    let done = tokio::task::spawn_blocking(move || work(&Backup::open(&location).map_err(failed)?));
+    read_store(context.client.settings.tenant.clone(), location, work).await
+}
+
+/// The same for any tenant. Uses a thread, because the backup has a runtime of its own.
+pub(crate) async fn read_store<T: Send + 'static>(
+    tenant: Option<String>,
+    location: Location,
+    work: impl FnOnce(&Backup) -> Result<T, Failure> + Send + 'static,
+) -> Result<T, Failure> {
+    let done = tokio::task::spawn_blocking(move || {
+        let backup = Backup::open(&location, tenant).map_err(failed)?;
+        let result = work(&backup)?;
+        // An empty result must not hide a wrong name.
+        match backup.tenant.filter(|_| backup.tenant_id.get().is_none()) {
+            Some(name) => Err(failed(BackupError::NoTenant(name))),
+            None => Ok(result),
+        }
+    });
     done.await
         .map_err(|error| Failure::error(error.to_string()))?
 }
 
 impl Backup {
-    fn open(location: &Location) -> Result<Self, BackupError> {
+    fn open(location: &Location, tenant: Option<String>) -> Result<Self, BackupError> {
         let repository = location.open()?.newest()?;
         let catalog = repository.catalog()?;
         let is_empty = catalog.copies.is_empty();
@@ -84,6 +109,8 @@ impl Backup {
             .then_some(Self {
                 repository,
                 catalog,
+                tenant,
+                tenant_id: Cell::new(None),
             })
             .ok_or(BackupError::NoCopy)
     }
@@ -100,30 +127,78 @@ impl Backup {
         moment: Option<Moment>,
         read: impl FnOnce(Source<'_>, Revision) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
+        self.restore(moment, |restored, store, values| {
+            read(Source::of(store, values), restored.head.revision)
+        })
+    }
+
+    /// The same, with the head of that moment.
+    pub(crate) fn restore<T>(
+        &self,
+        moment: Option<Moment>,
+        read: impl FnOnce(&Restored, &Store, &DiskValues<ScratchDisk>) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
         let target = moment.map_or(RecoveryTarget::Latest, |moment| match moment {
             Moment::Revision(revision) => RecoveryTarget::Revision(revision.get()),
             Moment::Time(time) => RecoveryTarget::Time(time),
         });
-        let mut journal = ScratchDisk::journal().map_err(failed)?;
-        let restored =
-            quorate_backup::restore(&self.repository, &self.catalog, target, &mut journal);
-        let restored = restored.map_err(|error| self.explain(error))?;
+        let (backup, tenant) = ((&self.repository, &self.catalog), self.tenant.as_deref());
+        let restored = quorate_backup::restore_store(backup, tenant, target, &ScratchDisk::journal);
+        let (restored, mut journal) = restored.map_err(|error| self.explain(error))?;
         journal.sync().map_err(failed)?;
         restored.notes.iter().for_each(note);
         let values = DiskValues(journal.disk().clone());
-        read(
-            Source::of(restored.state_machine.store(), &values),
-            restored.head.revision,
-        )
+        let store = restored.state_machine.store().get(restored.store);
+        let store = store.expect("it was restored");
+        self.tenant_id.set(store.tenant().map(|tenant| tenant.id));
+        read(&restored, store, &values)
+    }
+
+    /// The selected store within the `default` one, if it exists at that moment.
+    fn select<'a>(&self, default: &'a Store) -> Result<Option<&'a Store>, Failure> {
+        let Some(name) = &self.tenant else {
+            return Ok(Some(default));
+        };
+        // A store that was just deleted has the last writes of its tenant.
+        let is_named = |store: &&Store| store.tenant().is_some_and(|it| it.name == *name);
+        let store = default.find_by_name(name).and_then(|id| default.get(id));
+        let store = store.or_else(|| default.walked_stores().map(|(_, it)| it).find(is_named));
+        let Some(id) = store.and_then(|store| Some(store.tenant()?.id)) else {
+            return Ok(None);
+        };
+        match self.tenant_id.replace(Some(id)) {
+            Some(other) if other != id => Err(failed(format!(
+                "two tenants had the name {name} in this period of the backup: choose a shorter \
+                 one by its times"
+            ))),
+            _ => Ok(store),
+        }
+    }
+
+    /// The revision of a point is one of the default store.
+    fn describe(&self, point: Point) -> String {
+        match self.tenant {
+            None => point.to_string(),
+            Some(_) => rfc3339(point.time.0),
+        }
     }
 
     fn explain(&self, error: BackupError) -> Failure {
         let periods = self.catalog.periods().into_iter();
-        let periods = periods.map(|(first, last)| format!("\nit has {first} to {last}"));
+        let periods = periods.map(|(first, last)| {
+            format!(
+                "\nit has {} to {}",
+                self.describe(first),
+                self.describe(last)
+            )
+        });
         match &error {
             BackupError::NotCovered(_) => failed(format!("{error}{}", String::from_iter(periods))),
             BackupError::Corrupt(name, _) => match self.catalog.before(name) {
-                Some(end) => failed(format!("{error}\nto read up to {end}, name a revision")),
+                Some(end) => failed(format!(
+                    "{error}\nto read up to {}, name a revision",
+                    self.describe(end)
+                )),
                 None => failed(error),
             },
             _ => failed(error),
@@ -133,6 +208,8 @@ impl Backup {
     /// Returns the position of the last full copy before a moment; 0 if there is none.
     fn copy_before(&self, moment: Moment) -> usize {
         let position = self.catalog.copies.iter().rposition(|copy| match moment {
+            // The catalog has only the revisions of the default store.
+            Moment::Revision(_) if self.tenant.is_some() => false,
             Moment::Revision(revision) => copy.point.revision < revision.get(),
             Moment::Time(time) => copy.point.time < time,
         });
@@ -161,6 +238,11 @@ impl Backup {
             let backup = (&self.repository, &self.catalog);
             let flow =
                 quorate_backup::replay(backup, position, &mut journal, &mut |store, values| {
+                    let store = match self.select(store) {
+                        Ok(Some(store)) => store,
+                        Ok(None) => return ControlFlow::Continue(()),
+                        Err(failure) => return ControlFlow::Break(Err(failure)),
+                    };
                     revision = revision.max(store.revision());
                     let oldest = store.oldest_unpurged();
                     match visit(Source {
@@ -187,7 +269,10 @@ impl Backup {
                 Err(error) => return Err(self.explain(error)),
             }
         }
-        note(format_args!("the backup ends with {}", self.end()));
+        note(format_args!(
+            "the backup ends with {}",
+            self.describe(self.end())
+        ));
         Ok(ReplayEnd::Complete)
     }
 
@@ -200,7 +285,10 @@ impl Backup {
             .log
             .last()
             .map_or(0, |chunk| chunk.end.revision);
-        let last_revision = logged.max(self.end().revision).cast_signed();
+        let last_revision = match self.tenant {
+            None => logged.max(self.end().revision).cast_signed(),
+            Some(_) => 0,
+        };
         Gap {
             first_revision,
             last_revision: last_revision.max(first_revision),

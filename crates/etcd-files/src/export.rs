@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_log::{Config as JournalConfig, DirectoryId, Disk, DiskError};
 use quorate_member::{Committed, OpenError, Opened};
-use quorate_store::Values;
+use quorate_store::{StoreId, Values};
 
 use super::file::Hashing;
 use super::source::{SnapshotHeader, Source};
@@ -21,6 +21,9 @@ pub enum ExportError {
     /// The directory is a mirror that lacks keys.
     #[error("`quorate migrate` has not copied all keys into this data directory: let it finish")]
     Incomplete,
+    /// The directory has no tenant of this name.
+    #[error("this data directory has no tenant {0}: an export without --tenant lists them")]
+    NoTenant(String),
     /// The snapshot cannot be written.
     #[error("{}: {error}", path.display())]
     Write {
@@ -32,40 +35,54 @@ pub enum ExportError {
 }
 
 /// What was exported.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Exported {
     /// The store's revision.
     pub revision: u64,
     /// The file's length without its SHA-256.
     pub bytes: u64,
+    /// The names of the tenants that the exported store has. They are not in the file.
+    pub tenants: Vec<String>,
 }
 
 /// Writes a snapshot of the data directory `disk`, whose id is `directory`, to the new file `path`.
-/// Does not change the data directory.
+/// It has the store of `tenant`, or the default one. Does not change the data directory.
 ///
 /// # Errors
 /// [`ExportError`]; the file does not exist then.
 pub fn export<D: Disk>(
     disk: D,
     directory: DirectoryId,
+    tenant: Option<&str>,
     path: &Path,
 ) -> Result<Exported, ExportError> {
     let values = DiskValues(disk.clone());
     let config = JournalConfig::default();
     let mut opened = Opened::read(ReadOnly(disk), directory, config, 0, &values, &mut |_| {})?;
     apply_rest(&mut opened, &values)?;
-    let state_machine = &mut opened.state_machine;
-    let header = SnapshotHeader::of(state_machine);
+    let (state_machine, default) = (&opened.state_machine, opened.state_machine.store());
+    let find = |name: &str| {
+        let store = default.find_by_name(name).and_then(|id| default.get(id));
+        store.ok_or_else(|| ExportError::NoTenant(name.to_owned()))
+    };
+    let store = tenant.map_or(Ok(default), find)?;
+    let header = SnapshotHeader {
+        applied: state_machine.applied(),
+        time: state_machine.time(),
+        head: store.head(),
+    };
     if header.head.is_incomplete() {
         return Err(ExportError::Incomplete);
     }
     let revision = header.head.revision.get();
-    let mut writer = SnapshotWriter::new((state_machine.store(), &values), header);
+    let mut writer = SnapshotWriter::new((store, &values), header);
     write(&mut writer, path).map_err(|error| ExportError::Write {
         path: path.to_owned(),
         error,
     })?;
+    let tenants = store.stores(StoreId(1)).filter_map(|(_, it)| it.tenant());
     Ok(Exported {
+        tenants: tenants.map(|tenant| tenant.name.clone()).collect(),
         revision,
         bytes: writer.bytes(),
     })

@@ -1,12 +1,16 @@
 //! Reads the history in a snapshot, to repeat it in another cluster.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 
+use bytes::Bytes;
+use quorate_proto::mirrorpb::{Lease, V2Node, V2Write};
 use quorate_proto::mvccpb::KeyValue;
-use quorate_store::Auth;
+use quorate_store::tree::View;
+use quorate_store::{Auth, Deadline, Head, Loader, Revision};
 
 use super::bolt::Database;
-use super::database::{Metadata, Row};
+use super::database::{Metadata, Row, state_rows};
 use super::error::ImportError;
 
 /// A snapshot's versions of all keys.
@@ -33,6 +37,72 @@ impl<'a> History<'a> {
     /// The users and roles.
     pub fn auth(&self) -> &Auth {
         &self.metadata.auth
+    }
+
+    /// The leases, with the TTLs that were granted.
+    pub fn leases(&self) -> Vec<Lease> {
+        let rows = self.metadata.leases.values();
+        Vec::from_iter(rows.map(|row| Lease {
+            id: row.id,
+            ttl: row.ttl_s.max(1),
+        }))
+    }
+
+    /// What [`Self::versions`] cannot express in a snapshot of Quorate: the directories of the v2
+    /// API, and the keys that have a v2 TTL. Their `revision` is not set.
+    ///
+    /// # Errors
+    /// [`ImportError`].
+    pub fn v2_nodes(mut self) -> Result<Vec<V2Write>, ImportError> {
+        let Some(head) = self.metadata.quorate else {
+            return Ok(Vec::new());
+        };
+        let node = |path, value: Option<Bytes>, create: Revision, deadline: Option<&Deadline>| {
+            let left_ms = deadline.map(|deadline| deadline.at.0.saturating_sub(head.time.0));
+            V2Write {
+                revision: 0,
+                create_revision: create.to_wire(),
+                node: Some(V2Node {
+                    path,
+                    is_dir: value.is_none(),
+                    value: value.unwrap_or_default(),
+                    ttl: left_ms.map_or(0, |left_ms| left_ms.div_ceil(1_000).max(1)),
+                }),
+            }
+        };
+        let (mut loader, mut rows) = (Loader::default(), Vec::new());
+        let without_keys = Head {
+            revision: head.revision,
+            compacted: -1,
+            ..Head::default()
+        };
+        without_keys.rows(&mut |row| rows.push(Bytes::copy_from_slice(row)));
+        rows.into_iter().try_for_each(|row| loader.row(row))?;
+        state_rows(self.database, &mut |row| {
+            Ok(loader.row(Bytes::copy_from_slice(row))?)
+        })?;
+        let store = loader.finish()?;
+        let entries = View::new(&store, head.revision).entries_below(b"");
+        let dirs = BTreeMap::from_iter(entries.map(|(path, dir)| {
+            let (path, deadline) = (Bytes::copy_from_slice(path), dir.deadline.as_deref());
+            (path.clone(), node(path, None, dir.created, deadline))
+        }));
+        let mut nodes = dirs.clone();
+        self.metadata.versions(self.database, &mut |row| {
+            let (key, version) = (row.key, row.version);
+            // A key hides a directory of the same name, and writing that would delete the key.
+            let current = match version.expiry.deadline() {
+                _ if version.count == 0 => dirs.get(&key).cloned(),
+                None => None,
+                ttl => Some(node(key.clone(), Some(row.value), version.create, ttl)),
+            };
+            match current {
+                Some(node) => nodes.insert(key, node),
+                None => nodes.remove(&key),
+            };
+            Ok(())
+        })?;
+        Ok(nodes.into_values().collect())
     }
 
     /// Passes all versions that the snapshot has kept to `out`, in the order in which they were

@@ -192,7 +192,7 @@ impl<'a, D: Disk> Import<'a, D> {
         self.keys.flush()?;
         self.head = Head {
             written: Some(0),
-            ..replay.store.begin_walk().head().clone()
+            ..replay.store.head()
         };
         Ok(())
     }

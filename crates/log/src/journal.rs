@@ -23,8 +23,8 @@ use crate::disk::{Disk, DiskError};
 use crate::error::LogError;
 use crate::position::{EntryAt, Link, Position, ReplayPoint, ReplayPoints};
 use crate::record::{
-    CopiedValue, ENTRY_HEAD, Entry, HARD_STATE_BYTES, HardState, MOVED_HEAD, encode_entry,
-    encode_hard_state, encode_moved, encode_sealed,
+    CopiedValue, ENTRY_HEAD, Entry, HARD_STATE_BYTES, HardState, encode_entry, encode_hard_state,
+    encode_moved, encode_sealed,
 };
 use crate::replay::{Committed, Recovered, Replayed, replay};
 use crate::reserve::{Batches, prepare_segment};
@@ -267,7 +267,7 @@ impl<D: Disk> Journal<D> {
     ) -> Result<(), LogError> {
         self.check_alive()?;
         for moved in moved {
-            self.make_room(MOVED_HEAD + moved.key.len() + moved.data.len())?;
+            self.make_room(moved.record_bytes())?;
             encode_moved(moved, &mut self.batch);
             locations.push(self.location_of_last(moved.data.len()));
         }
@@ -329,9 +329,7 @@ impl<D: Disk> Journal<D> {
     /// Whether appending and syncing these may need the next segment.
     pub fn may_roll(&self, entries: &[Entry], moved: &[CopiedValue]) -> bool {
         let entries = entries.iter().map(|entry| ENTRY_HEAD + entry.data.len());
-        let moved = moved
-            .iter()
-            .map(|moved| MOVED_HEAD + moved.key.len() + moved.data.len());
+        let moved = moved.iter().map(CopiedValue::record_bytes);
         let data: usize = entries.chain(moved).sum();
         // Large appends are split into several batches; a sixteenth is more than enough for their
         // headers.

@@ -34,6 +34,8 @@ pub struct Entry {
 /// Each member copies values independently. The version then refers to the copy.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct CopiedValue {
+    /// The store that has the key; 0 for the default one.
+    pub store: u64,
     /// The key whose value it is.
     pub key: Bytes,
     /// The revision that wrote the version.
@@ -78,13 +80,15 @@ const KIND_ENTRY: u8 = 1;
 const KIND_HARD_STATE: u8 = 2;
 const KIND_SEALED: u8 = 3;
 const KIND_MOVED: u8 = 4;
+/// The same for another store than the default one. Versions without tenants cannot read it.
+const KIND_MOVED_IN_STORE: u8 = 5;
 
 /// Length prefix, format byte and kind byte.
 const RECORD_HEAD: usize = 6;
 /// Bytes before an entry's data: head, index, term, entry kind.
 pub(crate) const ENTRY_HEAD: usize = RECORD_HEAD + 17;
 /// Bytes before a moved value's key and data: head, revision, length of the key.
-pub(crate) const MOVED_HEAD: usize = RECORD_HEAD + 12;
+const MOVED_HEAD: usize = RECORD_HEAD + 12;
 pub(crate) const HARD_STATE_BYTES: usize = RECORD_HEAD + 24;
 pub(crate) const SEALED_BYTES: usize = RECORD_HEAD;
 
@@ -143,11 +147,26 @@ pub(crate) fn encode_hard_state(hard: HardState, into: &mut Vec<u8>) {
     assert!(into.len() == end, "the length of a hard state's record");
 }
 
+impl CopiedValue {
+    /// The length of its record, in bytes.
+    pub(crate) fn record_bytes(&self) -> usize {
+        let store_bytes = if self.store == 0 { 0 } else { size_of::<u64>() };
+        MOVED_HEAD + store_bytes + self.key.len() + self.data.len()
+    }
+}
+
 /// Appends the record of a moved value; its data comes last.
 pub(crate) fn encode_moved(moved: &CopiedValue, into: &mut Vec<u8>) {
-    let length = MOVED_HEAD + moved.key.len() + moved.data.len();
+    let length = moved.record_bytes();
     into.reserve(length);
-    let end = head(length, KIND_MOVED, into);
+    let end = match moved.store {
+        0 => head(length, KIND_MOVED, into),
+        store => {
+            let end = head(length, KIND_MOVED_IN_STORE, into);
+            into.extend_from_slice(&store.to_le_bytes());
+            end
+        }
+    };
     into.extend_from_slice(&moved.revision.to_le_bytes());
     let key = u32::try_from(moved.key.len()).expect("a record is shorter than its segment");
     into.extend_from_slice(&key.to_le_bytes());
@@ -184,7 +203,7 @@ impl Records {
             None => return Err(BadRecord::Malformed),
         }
         match body.get(1) {
-            Some(&(KIND_ENTRY | KIND_HARD_STATE | KIND_SEALED | KIND_MOVED)) => {}
+            Some(KIND_ENTRY..=KIND_MOVED_IN_STORE) => {}
             // A later version may add kinds without changing the format byte.
             Some(_) => return Err(BadRecord::Newer(RECORD_FORMAT)),
             None => return Err(BadRecord::Malformed),
@@ -227,10 +246,12 @@ fn decode_body(kind: u8, body: Bytes, end: usize) -> Option<Record> {
             fields.0.is_empty().then_some(Record::HardState(hard))
         }
         KIND_SEALED => fields.0.is_empty().then_some(Record::Sealed),
-        KIND_MOVED => {
+        KIND_MOVED | KIND_MOVED_IN_STORE => {
+            let store = if kind == KIND_MOVED { 0 } else { fields.u64()? };
             let revision = fields.u64()?;
             let length = fields.u32()? as usize;
             let copy = CopiedValue {
+                store,
                 key: body.slice_ref(fields.take(length)?),
                 revision,
                 data: body.slice_ref(fields.0),

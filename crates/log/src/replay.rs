@@ -38,6 +38,8 @@ pub struct Recovered {
 /// The new location of a copied value.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct CopyLocation {
+    /// The store that has the key; 0 for the default one.
+    pub store: u64,
     /// The key whose value it is.
     pub key: Bytes,
     /// The revision that wrote the version.
@@ -281,6 +283,7 @@ impl ReplayState {
                 }
                 Record::HardState(hard) => self.hard = hard,
                 Record::CopiedValue(copy, data_offset) => self.moved.push(CopyLocation {
+                    store: copy.store,
                     // A slice would keep the whole batch in memory.
                     key: Bytes::copy_from_slice(&copy.key),
                     revision: copy.revision,

@@ -83,19 +83,22 @@ impl SpaceCheck {
         })
     }
 
-    /// Returns the next step. `is_disk_low`: only the reserve is left on this member's disk.
+    /// Returns the next step. `limits` are those of the `default` store, and the write is for
+    /// `store`. `is_disk_low`: only the reserve is left on this member's disk.
     #[inline]
     pub fn advance(
         &mut self,
         own_id: u64,
         limits: &StateLimits,
-        store: &Store,
+        (default, store): (&Store, &Store),
         is_disk_low: bool,
     ) -> SpaceStep {
+        let limits = limits.of(store);
         let is_full = [limits.is_over_quota(store, self.growth_bytes), is_disk_low];
-        let [is_over_quota, is_disk_low] = is_full.map(|it| it && !store.is_replica(own_id));
+        let [is_over_quota, is_disk_low] = is_full.map(|it| it && !default.is_replica(own_id));
         // With the CORRUPT alarm, the write is refused for that reason when it is applied.
-        let has_alarm = store.is_raised(AlarmKind::NoSpace) && !store.is_raised(AlarmKind::Corrupt);
+        let is_raised = |kind| default.is_raised(kind) || store.is_raised(kind);
+        let has_alarm = is_raised(AlarmKind::NoSpace) && !is_raised(AlarmKind::Corrupt);
         // A write that is larger than the whole quota raises no alarm: smaller ones may still fit.
         let needs_alarm = !has_alarm && (is_disk_low || limits.fits_quota(self.growth_bytes));
         match self.stage {

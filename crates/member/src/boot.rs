@@ -1,10 +1,11 @@
 //! The settings and the recovered state that a member starts with.
 
-use quorate_store::{ClusterTime, LeaseTime, MemberInfo};
+use quorate_store::{ClusterTime, MemberInfo};
 
 use crate::clocks::Now;
 use crate::quarantine::Quarantine;
 use crate::storage::RaftStorage;
+use crate::timers::Timers;
 
 /// Settings with which a member is started.
 #[derive(Clone, Copy, Debug)]
@@ -61,10 +62,8 @@ pub struct Boot {
     pub time: ClusterTime,
     /// Newest command format applied.
     pub format: u8,
-    /// The leases that exist.
-    pub leases: Vec<LeaseTime>,
-    /// When the next v2 TTL expires.
-    pub next_deadline: Option<ClusterTime>,
+    /// The leases and v2 TTLs that exist.
+    pub(crate) timers: Timers,
     /// Why another member's state must replace this one, if so.
     pub quarantine: Option<Quarantine>,
 }

@@ -64,9 +64,9 @@ impl StateMachine {
     /// Keeps only the segments of a position that hold values of this state. No copies of values
     /// may be in flight to the log meanwhile: see [`StateMachine::moved`].
     pub fn keep_needed(&self, position: &mut Position) {
-        position.retain(|segment| {
-            !planted!(CheckpointOmitsSegments) && self.store().needs_segment(segment)
-        });
+        let needed = self.store().bytes_by_segment();
+        position
+            .retain(|segment| !planted!(CheckpointOmitsSegments) && needed.contains_key(&segment));
     }
 }
 

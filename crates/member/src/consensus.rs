@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use quorate_planted::planted;
 use quorate_store::command::{Operation, Proposal};
-use quorate_store::{ClusterTime, Command, MemberInfo, Role};
+use quorate_store::{ClusterTime, Command, MemberInfo, Role, StoreId};
 
 use self::hand_over::HandOver;
 use self::reads::{Reads, Round};
@@ -40,12 +40,12 @@ use crate::clocks::{ClusterClock, Monotonic, Now};
 use crate::effect::{Effect, LeaseRemaining, NotDone, Renewal, Status};
 use crate::frame::{Frame, finish_raft};
 use crate::input::Input;
-use crate::leases::LeaseClocks;
 use crate::log_writer::Persisted;
 use crate::progress::{PeerProgress, quorum};
 use crate::quarantine::Quarantine;
 use crate::raw_raft::{Outgoing, RawRaft};
 use crate::state_machine::Notice;
+use crate::timers::Timers;
 
 /// How far a peer's cluster time may be ahead of this member's: 35 years. Later times are forged.
 const MAX_TIME_STEP_MS: u64 = 1 << 40;
@@ -83,14 +83,11 @@ pub struct Consensus {
     led_from: Option<u64>,
     /// The read round that must be confirmed before this leader may act on its clock.
     unconfirmed: Option<u64>,
-    leases: LeaseClocks,
-    next_deadline: Option<ClusterTime>,
+    timers: Timers,
     stall: Stall,
     lag: Lag,
     hand_over: Option<HandOver>,
     stop: Option<Stop>,
-    /// Number of `Expire` commands in flight.
-    expiring: usize,
     members: Vec<MemberInfo>,
     /// The number of voters that the cluster keeps by itself, if any.
     size: Option<u32>,
@@ -127,7 +124,7 @@ impl Consensus {
     ///
     /// # Errors
     /// [`Halt::Raft`] if the log and the configuration do not match.
-    pub fn new(boot: Boot) -> Result<Self, Halt> {
+    pub fn new(mut boot: Boot) -> Result<Self, Halt> {
         // Stamps of unapplied entries count too (CONSENSUS-2).
         let entries = boot.storage.newest_first();
         let stamps = entries.filter_map(|data| Command::stamp_of(data));
@@ -157,13 +154,11 @@ impl Consensus {
             },
             led_from: None,
             unconfirmed: None,
-            leases: LeaseClocks::new(&boot.leases, time),
-            next_deadline: boot.next_deadline,
+            timers: std::mem::take(&mut boot.timers),
             stall: Stall::default(),
             lag: Lag::default(),
             hand_over: None,
             stop: None,
-            expiring: 0,
             members: boot.members.clone(),
             size: boot.size,
             watched_since: BTreeMap::new(),
@@ -329,26 +324,28 @@ impl Consensus {
     }
 
     /// Renews a lease, if that needs no log entry. Valid only on the leader.
-    pub fn renew(&mut self, now: Now, lease: i64) -> Renewal {
-        let time = self.clock.at(now.monotonic);
-        self.leases.renew(lease, time)
+    pub fn renew(&mut self, now: Now, store: StoreId, lease: i64) -> Renewal {
+        let (time, timers) = (self.time(now), self.timers.0.get_mut(&store));
+        timers.map_or(Renewal::Unknown, |it| it.leases.renew(lease, time))
     }
 
     /// Remaining time and TTL of a lease. Valid only on the leader.
-    pub fn lease_left(&self, now: Now, lease: i64) -> Option<LeaseRemaining> {
-        let (left_ms, ttl_s) = self.leases.left(lease, self.clock.at(now.monotonic))?;
+    pub fn lease_left(&self, now: Now, store: StoreId, lease: i64) -> Option<LeaseRemaining> {
+        let (left_ms, ttl_s) = self.timers.leases(store)?.left(lease, self.time(now))?;
         Some(LeaseRemaining { left_ms, ttl_s })
     }
 
     /// Whether a committed entry that ends or renews a lease is not applied yet. Followers may have
     /// acknowledged it to their clients already. Valid only on the leader.
-    pub fn is_lease_outdated(&self, lease: i64) -> bool {
-        self.leases.is_changed_up_to(lease, self.raft.committed())
+    pub fn is_lease_outdated(&self, store: StoreId, lease: i64) -> bool {
+        let leases = self.timers.leases(store);
+        leases.is_some_and(|it| it.is_changed_up_to(lease, self.raft.committed()))
     }
 
-    /// All leases, earliest expiration first.
-    pub fn leases_by_end(&self) -> Vec<i64> {
-        self.leases.by_end()
+    /// All leases of a store, earliest expiration first.
+    pub fn leases_by_end(&self, store: StoreId) -> Vec<i64> {
+        let leases = self.timers.leases(store);
+        leases.map_or(Vec::new(), |leases| leases.by_end())
     }
 
     /// Processes an input, and appends what the owner must do to `out`.
@@ -481,9 +478,7 @@ impl Consensus {
             self.led_from = leads.then(|| self.raft.last_index());
             self.unconfirmed = None;
             self.watched_since.clear();
-            // `Expire` commands of an earlier term may never be applied, and must not block new
-            // ones.
-            self.expiring = 0;
+            self.timers.change_role(leads);
             if leads {
                 assert!(
                     self.raft.term_of(self.raft.last_index()) == self.raft.term(),
@@ -493,7 +488,6 @@ impl Consensus {
                 self.last_stamp = self.raft.last_stamp().unwrap_or_default().max(self.time);
                 self.clock.raise(self.last_stamp, now.monotonic);
                 self.delay_next_transfer(now);
-                self.leases.begin_term();
                 // An unapplied entry of an earlier leader may change the configuration.
                 self.conf_index = self.raft.last_index();
             } else {

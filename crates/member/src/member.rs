@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 
 use quorate_log::{LogError, ReserveState};
 use quorate_planted::planted;
-use quorate_store::{MemberInfo, Revision};
+use quorate_store::{MemberInfo, Purged};
 
 use self::install::Install;
 use crate::Halt;
@@ -34,7 +34,7 @@ use crate::input::Input;
 use crate::progress::others_are_quorum;
 use crate::quarantine::Quarantine;
 use crate::schedule::CheckpointSchedule;
-use crate::state_machine::{Purged, StateMachine};
+use crate::state_machine::StateMachine;
 
 /// How long a removed member keeps running, so that the others learn of its removal, in
 /// milliseconds.
@@ -107,11 +107,9 @@ pub struct Member {
     is_reclaiming: bool,
     /// Segments that hold a value that no member can read.
     unreadable: BTreeSet<u32>,
-    /// The oldest revision that is not compacted.
-    compacted: Revision,
     is_purged: bool,
-    /// The value of `compacted` when the last purge began.
-    purge_target: Revision,
+    /// There is more to purge since the last purge began.
+    has_compacted: bool,
     /// Changes made since the last purge.
     changes: usize,
     install: Install,
@@ -146,9 +144,8 @@ impl Member {
             forced_checkpoints: 0,
             is_reclaiming: false,
             unreadable: BTreeSet::new(),
-            compacted: Revision::ZERO,
             is_purged: false,
-            purge_target: Revision::ZERO,
+            has_compacted: false,
             changes: 0,
             install: Install::None,
             is_low_on_space: false,
@@ -240,9 +237,8 @@ impl Member {
                 (self.applied, self.has_unsynced) = (notice.index, notice.unsynced > 0);
                 self.changes += notice.changes;
                 self.is_incomplete = notice.is_incomplete;
-                if notice.compacted > self.compacted {
-                    self.compacted = notice.compacted;
-                    self.is_purged = false;
+                if notice.has_compacted {
+                    (self.has_compacted, self.is_purged) = (true, false);
                 }
                 let own = self.settings.member;
                 let is_in = |members: &[MemberInfo]| members.iter().any(|member| member.id == own);
@@ -303,7 +299,7 @@ impl Member {
             }
             Done::Purge(purged) => {
                 // Another compaction may have been applied since the purge ran.
-                self.is_purged = purged == Purged::All && self.purge_target == self.compacted;
+                self.is_purged = purged == Purged::All && !self.has_compacted;
                 if self.is_purged && self.is_low_on_space {
                     // The purged versions may have been the last ones in some segments.
                     self.free_early();
@@ -339,7 +335,7 @@ impl Member {
         if !self.is_purged && !self.is_checkpointing {
             // Purge faster than changes are added, or history would grow under a steady load.
             let max_changes = self.sizes.purge_changes.max(2 * changes);
-            self.purge_target = self.compacted;
+            self.has_compacted = false;
             out.push(Effect::Start(Task::Purge(max_changes)));
         }
         let has_ticked = std::mem::take(&mut self.has_ticked);
@@ -455,7 +451,7 @@ impl Member {
         self.consensus.install(state_machine, settings)?;
         (self.applied, self.has_unsynced) = (state_machine.applied().0, false);
         // The received state has its own compaction point, and its values are at new locations.
-        (self.compacted, self.is_purged) = (Revision::ZERO, false);
+        (self.has_compacted, self.is_purged) = (true, false);
         self.unreadable.clear();
         match std::mem::take(&mut self.install) {
             Install::Saved(saved) => {

@@ -10,7 +10,7 @@ use quorate_log::{
     newest_checkpoint, segment_name,
 };
 use quorate_store::{
-    ClusterTime, Command, Cursor, Head, Loader, MemberInfo, Store, ValueError, Values,
+    ClusterTime, Command, Cursor, Head, Loader, MemberInfo, Purged, Store, ValueError, Values,
 };
 
 use crate::Halt;
@@ -20,8 +20,9 @@ use crate::effect::Committed;
 use crate::progress::others_are_quorum;
 use crate::quarantine::Quarantine;
 use crate::schedule::{CheckpointSchedule, log_bytes};
-use crate::state_machine::{FIRST_FORMAT, Purged, StateMachine};
+use crate::state_machine::{FIRST_FORMAT, StateMachine};
 use crate::storage::RaftStorage;
+use crate::timers::Timers;
 
 /// Why a data directory cannot be opened.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -100,7 +101,7 @@ pub fn write_genesis<D: Disk>(
     let position = Position::after(index, committed_up_to(index, term));
     let meta = StateMachine::meta(state_machine.format(), state_machine.time());
     let writer = CheckpointWriter::begin(disk, directory, index, term, &position, &meta)?;
-    let head = state_machine.store().begin_walk().head().clone();
+    let head = state_machine.store().head();
     let versions = Cursor::of_versions(&head);
     write_rows(writer, &head, state_machine.store(), versions)
 }
@@ -328,8 +329,7 @@ impl Boot {
             digest: store.digest(),
             time: state_machine.time(),
             format: state_machine.format(),
-            leases: store.running_leases().collect(),
-            next_deadline: store.next_deadline(),
+            timers: Timers::of(store, state_machine.time()),
             quarantine: None,
         }
     }

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_log::{CopiedValue, Disk};
-use quorate_store::{Key, Revision, Store, Value, ValueAt, Values};
+use quorate_store::{Key, Revision, Store, StoreId, Value, ValueAt, Values};
 
 use crate::values::DiskValues;
 
@@ -20,6 +20,8 @@ use crate::values::DiskValues;
 #[derive(Debug)]
 pub struct Reclaim {
     segments: BTreeSet<u32>,
+    /// The store that is being searched, and the last version that was seen in it.
+    store: StoreId,
     after: Option<(Key, Revision)>,
     /// Bytes of live values that were not found yet; an upper limit, because some may have been
     /// compacted.
@@ -29,6 +31,8 @@ pub struct Reclaim {
 /// A live value that is to be copied.
 #[derive(Clone, Debug)]
 pub struct LiveValue {
+    /// The store that has the key.
+    pub store: StoreId,
     /// The key.
     pub key: Key,
     /// The revision that wrote the version.
@@ -49,6 +53,7 @@ impl LiveValue {
     /// The copy, as it is written to the log.
     pub fn with(&self, data: Bytes) -> CopiedValue {
         CopiedValue {
+            store: self.store.0,
             key: Bytes::copy_from_slice(&self.key),
             revision: self.revision.get(),
             data,
@@ -67,7 +72,8 @@ impl Reclaim {
         min_bytes: u64,
     ) -> Option<Self> {
         let size = u64::from(segment_bytes);
-        let live = value_segments.map(|segment| (store.bytes_in_segment(segment), segment));
+        let bytes = store.bytes_by_segment();
+        let live = value_segments.map(|it| (bytes.get(&it).copied().unwrap_or(0), it));
         // Copying half a segment or more would free less than it writes.
         let mut sparse: Vec<_> = live.filter(|(live, _)| *live < size / 2).collect();
         // The emptiest segments free the most space per copied byte.
@@ -85,6 +91,7 @@ impl Reclaim {
         // Segments are freed only after two more checkpoints, which a small gain does not justify.
         (freed >= min_bytes).then_some(Self {
             segments,
+            store: StoreId::DEFAULT,
             after: None,
             left,
         })
@@ -99,13 +106,17 @@ impl Reclaim {
     /// values have `max_bytes` bytes or more. Returns whether more may be left.
     pub fn gather(
         &mut self,
-        store: &Store,
+        default: &Store,
         (max_versions, max_bytes): (usize, u64),
         live_values: &mut Vec<LiveValue>,
     ) -> bool {
         let mut bytes = 0;
-        if self.left == 0 {
+        let Some((id, store)) = default.stores(self.store).next().filter(|_| self.left > 0) else {
             return false;
+        };
+        // The previous store is finished, or was deleted.
+        if std::mem::replace(&mut self.store, id) != id {
+            self.after = None;
         }
         // There is no index from segments to keys, so all versions are scanned.
         let more =
@@ -113,6 +124,7 @@ impl Reclaim {
                 if self.segments.contains(&at.segment) {
                     bytes += u64::from(at.len);
                     live_values.push(LiveValue {
+                        store: id,
                         key: key.clone(),
                         revision,
                         at,
@@ -121,7 +133,10 @@ impl Reclaim {
                 bytes < max_bytes
             });
         self.left = self.left.saturating_sub(bytes);
+        if !more {
+            (self.store, self.after) = (StoreId(id.0 + 1), None);
+        }
         // Stop early once all live bytes of the segments were found.
-        more && self.left > 0
+        self.left > 0 && (more || default.stores(self.store).next().is_some())
     }
 }

@@ -10,11 +10,11 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use quorate_log::{CopyLocation, EntryAt};
 use quorate_store::codec::{DecodeError, Read, Write};
-use quorate_store::command::{FORMAT, JOIN_FORMAT, Operation, RequestId};
+use quorate_store::command::{FORMAT, JOIN_FORMAT, Operation, RequestId, TENANT_FORMAT};
 use quorate_store::mirror::Change;
 use quorate_store::{
     ClusterTime, Command, Cursor, LeaseTime, Loader, LogPosition, MemberInfo, Outcome, Paused,
-    Revision, Sliced, Store, ValueAt, Values,
+    Purged, Revision, Sliced, Store, StoreId, ValueAt, Values,
 };
 
 use crate::Halt;
@@ -52,19 +52,13 @@ pub struct StateMachine {
 struct Started {
     id: RequestId,
     time: ClusterTime,
+    /// The store that it is for, or that of the tenant which it changes.
+    store: StoreId,
     lease_events: Vec<LeaseEvent>,
-    was_mirror: bool,
-}
-
-/// Progress of a purge.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Purged {
-    /// Nothing is left.
-    All,
-    /// More is left.
-    Part,
-    /// The state is being read: nothing can be purged now.
-    Blocked,
+    was_time_running: bool,
+    /// The store's oldest revision before it.
+    oldest: Revision,
+    changes_tenants: bool,
 }
 
 /// The result of applying a batch of entries.
@@ -76,8 +70,6 @@ pub struct Applied {
     pub located: Vec<Committed>,
     /// An answer for each command, in order.
     pub outcomes: Vec<(RequestId, Outcome)>,
-    /// The first revision that may contain changes of this batch.
-    pub changes_from: Revision,
     /// What the consensus layer needs to know about it.
     pub notice: Notice,
 }
@@ -103,18 +95,29 @@ pub struct Notice {
     pub members: Option<Vec<MemberInfo>>,
     /// The number of voters that the cluster keeps by itself, if any.
     pub size: Option<u32>,
+    /// The stores that the entries were for, or whose tenants they changed.
+    pub stores: BTreeMap<StoreId, StoreNotice>,
+    /// A tenant was created, changed or deleted.
+    pub has_changed_tenants: bool,
+    /// Number of changes added to the histories.
+    pub changes: usize,
+    /// A store was compacted or deleted, so there is something to purge.
+    pub has_compacted: bool,
+    /// The default store is a mirror that still lacks keys.
+    pub is_incomplete: bool,
+}
+
+/// What applied entries have done to one store.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct StoreNotice {
+    /// The store no longer exists.
+    pub is_deleted: bool,
     /// Changes of leases, in order.
     pub leases: Vec<LeaseEvent>,
     /// When the next v2 TTL expires.
     pub next_deadline: Option<ClusterTime>,
     /// Number of `Expire` commands applied. Some expired keys may be left.
     pub expire_commands: usize,
-    /// Number of changes added to the history.
-    pub changes: usize,
-    /// The oldest revision that is not compacted.
-    pub compacted: Revision,
-    /// The store is a mirror that still lacks keys.
-    pub is_incomplete: bool,
     /// A mirror has applied revisions without all of their events.
     pub has_history_gap: bool,
 }
@@ -168,13 +171,30 @@ impl LeaseEvent {
                 };
                 leases.iter().map(noted).collect()
             }
+            Operation::Mirror(Change::ResumeExpiry) => {
+                Vec::from_iter(store.paused_leases().map(|id| Self::Renewed { id }))
+            }
             _ => Vec::new(),
+        }
+    }
+
+    /// The events of all leases of a store whose time has just started or stopped.
+    fn of_start_or_stop(store: &Store, events: &mut Vec<Self>) {
+        let is_running = store.is_time_running();
+        for LeaseTime { id, ttl_s, ends } in store.lease_times() {
+            events.push(match is_running {
+                true => Self::Granted { id, ttl_s },
+                false => Self::Ended { id },
+            });
+            // MIRROR-3: copied leases start paused, because their holders may still renew them in
+            // the source. Other logged times hold, as they would after a restart.
+            events.extend(ends.map(|ends| Self::Noted { id, ends, keys: 0 }));
         }
     }
 }
 
 impl StateMachine {
-    /// The key space.
+    /// The default store, which has the members and the stores of the tenants.
     pub fn store(&self) -> &Store {
         &self.store
     }
@@ -252,12 +272,10 @@ impl StateMachine {
     }
 
     fn apply_queue(&mut self, values: &dyn Values, mut budget: usize) -> Result<Applied, Halt> {
-        let history_before = self.store.history_len();
         let mut applied = Applied {
             entries: Vec::with_capacity(self.queue.len().min(budget)),
             located: Vec::new(),
             outcomes: Vec::with_capacity(self.queue.len().min(budget)),
-            changes_from: self.store.revision().next(),
             notice: Notice::default(),
         };
         while let Some(entry) = self.queue.pop_front() {
@@ -290,9 +308,11 @@ impl StateMachine {
         (notice.unsynced, notice.is_paused) = (self.unsynced, self.paused.is_some());
         (notice.time, notice.format) = (self.time, self.format);
         notice.size = self.store.cluster_size().map(|size| size.voters);
-        notice.next_deadline = self.store.next_deadline();
-        notice.changes = self.store.history_len() - history_before;
-        notice.compacted = self.store.oldest();
+        for (id, changed) in &mut notice.stores {
+            let store = self.store.get(*id);
+            changed.is_deleted = store.is_none();
+            changed.next_deadline = store.and_then(Store::next_deadline);
+        }
         notice.is_incomplete = self.store.is_incomplete();
         Ok(applied)
     }
@@ -308,7 +328,12 @@ impl StateMachine {
         }: &mut Applied,
     ) -> Result<bool, Halt> {
         let index = entry.index;
-        let (mut started, outcome) = match self.paused.take() {
+        let history_len = |store: &Store| {
+            let store = store.get(Command::store_of(&entry.data));
+            store.map_or(0, Store::history_len)
+        };
+        let history_before = history_len(&self.store);
+        let (started, outcome) = match self.paused.take() {
             Some((started, paused)) => (started, self.store.resume(*paused, values, budget)),
             None => {
                 let command = Command::decode(&entry.data);
@@ -327,6 +352,7 @@ impl StateMachine {
                 )
             }
         };
+        notice.changes += history_len(&self.store) - history_before;
         let outcome = match outcome.map_err(|reason| Halt::Value { index, reason })? {
             Sliced::Done(outcome) => outcome,
             Sliced::Paused(paused) => {
@@ -336,50 +362,58 @@ impl StateMachine {
         };
         // The first byte of a command is its format.
         (self.time, self.format) = (started.time, self.format.max(entry.data[0]));
-        // The time of leases does not run in a mirror.
-        let (was_mirror, lease_events) = (started.was_mirror, &mut started.lease_events);
-        if was_mirror != self.store.mirror().is_some() {
-            let leases = self.store.lease_times();
-            lease_events.extend(leases.map(|LeaseTime { id, ttl_s, .. }| match was_mirror {
-                true => LeaseEvent::Granted { id, ttl_s },
-                false => LeaseEvent::Ended { id },
-            }));
-            // MIRROR-3: copied leases start paused, because their holders may still renew them in
-            // the source.
-            let (paused, ends) = (self.store.paused_leases(), ClusterTime::NEVER);
-            lease_events.extend(paused.map(|id| LeaseEvent::Noted { id, ends, keys: 0 }));
-        }
-        // A refused command has changed no lease (STORE-5).
-        if outcome.result.is_ok() {
-            notice.leases.append(lease_events);
-            if Command::changes_members(&entry.data) {
-                notice.members = Some(self.members());
-            }
-        }
+        let is_ok = outcome.result.is_ok();
         outcomes.push((started.id, outcome));
+        // Also after a refusal: the leader waits for the entry.
+        let changed = notice.stores.entry(started.store).or_default();
+        // A refused command has changed nothing (STORE-5).
+        if !is_ok {
+            return Ok(true);
+        }
+        let store = self.store.get(started.store);
+        changed.leases.extend(started.lease_events);
+        if let Some(store) = store.filter(|it| it.is_time_running() != started.was_time_running) {
+            LeaseEvent::of_start_or_stop(store, &mut changed.leases);
+        }
+        notice.has_compacted |= store.is_none_or(|store| store.oldest() > started.oldest);
+        notice.has_changed_tenants |= started.changes_tenants;
+        if Command::changes_members(&entry.data) {
+            notice.members = Some(self.members());
+        }
         Ok(true)
     }
 
     /// Collects everything that depends on a command, before the store consumes it.
     fn start(&self, command: &Command, notice: &mut Notice) -> Started {
-        let mut lease_events = LeaseEvent::of(&command.operation, &self.store);
-        match &command.operation {
-            Operation::Mirror(Change::ResumeExpiry) => {
-                let paused = self.store.paused_leases();
-                lease_events.extend(paused.map(|id| LeaseEvent::Renewed { id }));
+        let changed_store = match &command.operation {
+            Operation::Tenant(change) if command.store == StoreId::DEFAULT => {
+                self.store.find_by_id(change.id())
             }
-            Operation::Mirror(Change::WriteV2(_)) => notice.has_history_gap = true,
-            Operation::Mirror(Change::Write(_)) => {
-                notice.has_history_gap |= self.store.is_incomplete()
+            _ => None,
+        };
+        let id = changed_store.unwrap_or(command.store);
+        let store = self.store.get(id);
+        let mut lease_events = Vec::new();
+        if let Some(store) = store {
+            lease_events = LeaseEvent::of(&command.operation, store);
+            let changed = notice.stores.entry(id).or_default();
+            match &command.operation {
+                Operation::Mirror(Change::WriteV2(_)) => changed.has_history_gap = true,
+                Operation::Mirror(Change::Write(_)) => {
+                    changed.has_history_gap |= store.is_incomplete()
+                }
+                Operation::Expire => changed.expire_commands += 1,
+                _ => {}
             }
-            Operation::Expire => notice.expire_commands += 1,
-            _ => {}
         }
         Started {
             id: command.id,
             time: command.time,
+            store: id,
             lease_events,
-            was_mirror: self.store.mirror().is_some(),
+            was_time_running: store.is_some_and(Store::is_time_running),
+            oldest: store.map_or(Revision::ZERO, Store::oldest),
+            changes_tenants: matches!(command.operation, Operation::Tenant(_)),
         }
     }
 
@@ -401,7 +435,8 @@ impl StateMachine {
                 offset: to.offset,
                 ..value.at
             };
-            self.store.moved(&value.key, value.revision, to);
+            self.store
+                .moved(value.store, &value.key, value.revision, to);
         }
     }
 
@@ -416,17 +451,26 @@ impl StateMachine {
             };
             let revision = i64::try_from(moved.revision).ok();
             if let Some(revision) = revision.and_then(Revision::from_wire) {
-                self.store.moved(&moved.key, revision, to);
+                self.store
+                    .moved(StoreId(moved.store), &moved.key, revision, to);
             }
         }
     }
 
     /// Purges up to `max` compacted changes.
     pub fn purge(&mut self, max: usize) -> Purged {
+        self.purge_unless(max, |_, _| false)
+    }
+
+    /// The same, except in the stores for which `is_read` returns true.
+    pub fn purge_unless(
+        &mut self,
+        max: usize,
+        is_read: impl FnMut(StoreId, &Store) -> bool,
+    ) -> Purged {
         match self.walks {
             // A walk reads old versions, which a purge would remove.
-            0 if self.store.purge(max) => Purged::Part,
-            0 => Purged::All,
+            0 => self.store.purge_unless(max, is_read),
             _ => Purged::Blocked,
         }
     }
@@ -463,9 +507,14 @@ impl StateMachine {
         // commands for joining, and must be able to replace one that never connects.
         let is_founder =
             |member: &MemberInfo| member.has_started() && member.storage.directory == 0;
-        let format = match store.members().values().any(is_founder) {
-            true => format.max(JOIN_FORMAT),
-            false => format,
+        let format = match (
+            store.has_had_tenants(),
+            store.members().values().any(is_founder),
+        ) {
+            // A restored state has the first format, whatever its rows need.
+            (true, _) => format.max(TENANT_FORMAT),
+            (false, true) => format.max(JOIN_FORMAT),
+            (false, false) => format,
         };
         Ok(Self {
             store,

@@ -16,8 +16,8 @@ use quorate_planted::planted;
 use quorate_store::codec::{DecodeError, Read, Write};
 use quorate_store::command::Blob;
 use quorate_store::{
-    ClusterTime, Key, KeyVersion, Loader, Store, Value, ValueAt, ValueError, Values, key_row,
-    key_versions,
+    ClusterTime, Key, KeyVersion, Loader, Store, StoreId, Value, ValueAt, ValueError, Values,
+    key_row, key_versions,
 };
 
 use crate::Halt;
@@ -28,6 +28,8 @@ const FORMAT: u8 = 1;
 const VALUE: u8 = 1;
 const ROW: u8 = 2;
 const END: u8 = 3;
+/// The same as [`VALUE`], after the id of a store that is not the default one.
+const VALUE_IN_STORE: u8 = 4;
 
 /// A state that is being sent. A clone continues from the same place.
 #[derive(Clone, Debug)]
@@ -76,6 +78,9 @@ impl Sending {
         out: &mut Vec<u8>,
     ) -> Result<bool, ValueError> {
         let mut max_versions = max_versions.min(self.versions);
+        let id = self.walk.cursor.store();
+        let store = state_machine.store().get_walked(id);
+        let store = store.expect("nothing is purged during a walk");
         loop {
             // Walk a copy of the cursor, so that a frame that is too large or fails can be tried
             // again.
@@ -92,7 +97,7 @@ impl Sending {
             }
             let logged = rows.iter().flat_map(Item::logged);
             rows.iter()
-                .try_for_each(|row| row.write(state_machine.store(), values, out))
+                .try_for_each(|row| row.write(id, store, values, out))
                 .inspect_err(|_| logged.for_each(|(.., at)| values.prefetch(at)))?;
             // All values were readable: only now does the transfer advance.
             self.rows += rows.len() as u64;
@@ -141,13 +146,20 @@ impl Item {
 
     fn write(
         &self,
+        id: StoreId,
         store: &Store,
         values: &dyn Values,
         out: &mut Vec<u8>,
     ) -> Result<(), ValueError> {
         // The values come before their row, so that the receiver knows their new locations by then.
         for (key, version, at) in self.logged() {
-            out.u8(VALUE);
+            match id {
+                StoreId::DEFAULT => out.u8(VALUE),
+                StoreId(id) => {
+                    out.u8(VALUE_IN_STORE);
+                    out.u64(id);
+                }
+            }
             out.u64(version.revision.get());
             out.u32(at.crc);
             out.bytes(key);
@@ -232,13 +244,15 @@ impl Receiving {
         let mut read = Read::new(frame.clone());
         while !read.is_empty() {
             match read.u8()? {
-                VALUE => {
+                kind @ (VALUE | VALUE_IN_STORE) => {
+                    let store = if kind == VALUE { 0 } else { read.u64()? };
                     let (revision, crc) = (read.u64()?, read.u32()?);
                     let (key, data) = (read.bytes()?, read.bytes()?);
                     if Blob::new(data.clone()).crc != crc {
                         return Err(DecodeError::Bad("checksum of a value"));
                     }
                     moved.push(CopiedValue {
+                        store,
                         key,
                         revision,
                         data,
@@ -269,7 +283,10 @@ impl Receiving {
                 return Err(DecodeError::Bad("end of a state"));
             }
             match read.u8()? {
-                VALUE => {
+                kind @ (VALUE | VALUE_IN_STORE) => {
+                    if kind == VALUE_IN_STORE {
+                        read.u64()?;
+                    }
                     let (_, crc) = (read.u64()?, read.u32()?);
                     let (_, data) = (read.bytes()?, read.bytes()?);
                     let at = locations.next().expect("a place for each value");

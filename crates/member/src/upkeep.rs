@@ -14,7 +14,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use quorate_planted::planted;
-use quorate_store::{Alarm, AlarmBy, AlarmKind, Operation, Revision, Store};
+use quorate_store::tenant::{Limit, Status};
+use quorate_store::{Alarm, AlarmBy, AlarmKind, Operation, Revision, Store, StoreId};
 
 use crate::clocks::{Monotonic, Now};
 use crate::member::Member;
@@ -63,6 +64,18 @@ pub struct StateLimits {
 }
 
 impl StateLimits {
+    /// The limits of `store`, if these are the limits of the default store. A tenant has its own,
+    /// which are the same on all members.
+    #[inline]
+    #[must_use]
+    pub fn of(&self, store: &Store) -> Self {
+        store.tenant().map_or(*self, |tenant| Self {
+            quota_bytes: Some(tenant.limits.get(Limit::QuotaBytes)).filter(|bytes| *bytes > 0),
+            history_bytes: tenant.limits.max(Limit::HistoryBytes),
+            compaction: self.compaction,
+        })
+    }
+
     /// Whether the quota has no space for `more` bytes.
     pub fn is_over_quota(&self, store: &Store, more: u64) -> bool {
         self.quota_bytes
@@ -111,6 +124,77 @@ impl Space {
 /// Decides for one member, at its ticks and after refused writes.
 #[derive(Debug)]
 pub struct Upkeep {
+    default: StoreUpkeep,
+    tenants: BTreeMap<StoreId, StoreUpkeep>,
+    /// When all tenants are checked next. They share this timer.
+    next_tenants: Monotonic,
+}
+
+impl Upkeep {
+    /// Starts at `now`. `limits` are those of the default store.
+    pub fn new(member: u64, limits: StateLimits, now: Monotonic) -> Self {
+        Self {
+            default: StoreUpkeep::new(member, limits, now),
+            tenants: BTreeMap::new(),
+            next_tenants: now,
+        }
+    }
+
+    /// The commands to propose now for the default store, which `own_member` has applied.
+    pub fn decide(
+        &mut self,
+        now: Now,
+        store: &Store,
+        own_member: &Member,
+        space: Space,
+    ) -> Vec<Operation> {
+        self.default.decide(now, (store, store), own_member, space)
+    }
+
+    /// The same for the stores of the tenants. `refusals` has the size of the largest write that
+    /// each has refused because of its quota, in bytes.
+    pub fn decide_for_tenants(
+        &mut self,
+        now: Now,
+        default: &Store,
+        own_member: &Member,
+        refusals: &BTreeMap<StoreId, u64>,
+    ) -> Vec<(StoreId, Operation)> {
+        let due = match now.monotonic >= self.next_tenants {
+            true => {
+                self.next_tenants = after(now.monotonic, INTERVAL_MS);
+                self.tenants.retain(|id, _| default.get(*id).is_some());
+                Vec::from_iter(default.stores(StoreId(1)))
+            }
+            false => Vec::from_iter(
+                refusals
+                    .keys()
+                    .filter_map(|id| Some((*id, default.get(*id)?))),
+            ),
+        };
+        let mut commands = Vec::new();
+        let is_active =
+            |store: &Store| store.tenant().is_some_and(|it| it.status == Status::Active);
+        for (id, store) in due.into_iter().filter(|(_, store)| is_active(store)) {
+            let (member, limits) = (self.default.own.member, self.default.limits.of(store));
+            let upkeep = self.tenants.entry(id);
+            let upkeep = upkeep.or_insert_with(|| StoreUpkeep::new(member, limits, now.monotonic));
+            upkeep.limits = limits;
+            // A full disk raises the alarm of the default store, which stops all tenants.
+            let space = Space {
+                refused_for_quota: refusals.get(&id).copied().unwrap_or(0),
+                ..Space::default()
+            };
+            let decided = upkeep.decide(now, (default, store), own_member, space);
+            commands.extend(decided.into_iter().map(|operation| (id, operation)));
+        }
+        commands
+    }
+}
+
+/// Decides for one store.
+#[derive(Debug)]
+struct StoreUpkeep {
     limits: StateLimits,
     own: Alarm,
     was_low_on_space: bool,
@@ -132,9 +216,8 @@ pub struct Upkeep {
     next_compaction: Monotonic,
 }
 
-impl Upkeep {
-    /// Starts at `now`.
-    pub fn new(member: u64, limits: StateLimits, now: Monotonic) -> Self {
+impl StoreUpkeep {
+    fn new(member: u64, limits: StateLimits, now: Monotonic) -> Self {
         let first_ms = match limits.compaction {
             AutoCompaction::Off => u64::MAX,
             AutoCompaction::Periodic { retention, .. } => ms(retention),
@@ -160,28 +243,27 @@ impl Upkeep {
         }
     }
 
-    /// The commands to propose now. `store` is the state that `member` has applied.
-    pub fn decide(
+    fn decide(
         &mut self,
         now: Now,
-        store: &Store,
+        (default, store): (&Store, &Store),
         own_member: &Member,
         space: Space,
     ) -> Vec<Operation> {
-        if store.is_replica(self.own.member) {
+        if default.is_replica(self.own.member) {
             return self.clear_alarm_of_replica(now.monotonic, store);
         }
         let leads = own_member.consensus().leads();
         let is_silent = |member| leads && !own_member.consensus().heard_from(now, member);
         let now = now.monotonic;
         let orphaned = self.clear_orphaned_alarms(now, store, is_silent);
-        let alarm = self.alarm(now, store, space);
+        let alarm = self.alarm(now, store, space, default.members().len() > 1);
         // Followers take samples, too, so that a new leader can continue the schedule.
         let scheduled = self.scheduled_compaction(now, store.revision().get());
         let scheduled =
             scheduled.filter(|revision| leads && *revision > store.oldest().get().max(1));
         // Compacted versions count until they are purged.
-        let history = if own_member.is_purged() && now >= self.next_history {
+        let history = if store.is_purged() && now >= self.next_history {
             self.next_history = after(now, INTERVAL_MS);
             self.full_history(store, leads)
         } else {
@@ -236,7 +318,13 @@ impl Upkeep {
         commands
     }
 
-    fn alarm(&mut self, now: Monotonic, store: &Store, space: Space) -> Option<Operation> {
+    fn alarm(
+        &mut self,
+        now: Monotonic,
+        store: &Store,
+        space: Space,
+        has_peers: bool,
+    ) -> Option<Operation> {
         let refused = space.refused_for_quota;
         // A write that would not even fit into an empty store is its client's problem.
         let is_over = refused > 0 && self.limits.fits_quota(refused);
@@ -245,7 +333,7 @@ impl Upkeep {
         // Zero means that this is the first check, which has nothing to compare with.
         let has_grown = ![Revision::ZERO, store.revision()].contains(&before);
         let is_full = space.is_low_on_space || self.limits.is_over_quota(store, 0);
-        let is_overrun = has_grown && store.members().len() > 1 && is_full;
+        let is_overrun = has_grown && has_peers && is_full;
         let was_low_on_space = std::mem::replace(&mut self.was_low_on_space, space.is_low_on_space);
         // A full disk raises the alarm once, and again only after another refused write (UPKEEP-1).
         let is_low_on_space =
@@ -345,7 +433,7 @@ mod tests {
 
     const MINUTE: Duration = Duration::from_secs(60);
 
-    fn upkeep(retention: Duration, keep_at_least: u64) -> Upkeep {
+    fn upkeep(retention: Duration, keep_at_least: u64) -> StoreUpkeep {
         let limits = StateLimits {
             quota_bytes: None,
             history_bytes: u64::MAX,
@@ -354,7 +442,7 @@ mod tests {
                 keep_at_least,
             },
         };
-        Upkeep::new(1, limits, Monotonic(0))
+        StoreUpkeep::new(1, limits, Monotonic(0))
     }
 
     fn at(minutes: u64) -> Monotonic {
@@ -412,19 +500,22 @@ mod tests {
                 by: AlarmBy::Member,
             })
         };
-        assert_eq!(upkeep.alarm(at(0), &store, low_on_space), raised(true));
         assert_eq!(
-            upkeep.alarm(at(0), &store, low_on_space),
+            upkeep.alarm(at(0), &store, low_on_space, true),
+            raised(true)
+        );
+        assert_eq!(
+            upkeep.alarm(at(0), &store, low_on_space, true),
             None,
             "it is proposed"
         );
         assert_eq!(
-            upkeep.alarm(at(1), &store, low_on_space),
+            upkeep.alarm(at(1), &store, low_on_space, true),
             raised(true),
             "it was lost"
         );
         apply(&mut store, raised(true));
-        assert_eq!(upkeep.alarm(at(2), &store, low_on_space), None);
+        assert_eq!(upkeep.alarm(at(2), &store, low_on_space, true), None);
         apply(
             &mut store,
             Some(Operation::Alarm {
@@ -433,14 +524,17 @@ mod tests {
                 by: AlarmBy::Client,
             }),
         );
-        assert_eq!(upkeep.alarm(at(3), &store, low_on_space), None);
+        assert_eq!(upkeep.alarm(at(3), &store, low_on_space, true), None);
         let refused = Space {
             refused_for_disk: true,
             ..low_on_space
         };
-        assert_eq!(upkeep.alarm(at(4), &store, refused), raised(true));
+        assert_eq!(upkeep.alarm(at(4), &store, refused, true), raised(true));
         apply(&mut store, raised(true));
-        assert_eq!(upkeep.alarm(at(5), &store, Space::default()), raised(false));
+        assert_eq!(
+            upkeep.alarm(at(5), &store, Space::default(), true),
+            raised(false)
+        );
         apply(
             &mut store,
             Some(Operation::Alarm {
@@ -449,7 +543,7 @@ mod tests {
                 by: AlarmBy::Client,
             }),
         );
-        assert_eq!(upkeep.alarm(at(6), &store, Space::default()), None);
+        assert_eq!(upkeep.alarm(at(6), &store, Space::default(), true), None);
     }
 
     fn no_space(member: u64, raise: bool, by: AlarmBy) -> Option<Operation> {
@@ -492,9 +586,9 @@ mod tests {
             ..Space::default()
         };
         let raise = no_space(1, true, AlarmBy::Member);
-        assert_eq!(upkeep.alarm(at(0), &store, full), raise);
+        assert_eq!(upkeep.alarm(at(0), &store, full, true), raise);
         apply(&mut store, raise.clone());
-        assert_eq!(upkeep.alarm(at(1), &store, full), None);
+        assert_eq!(upkeep.alarm(at(1), &store, full, true), None);
         apply(&mut store, no_space(1, false, AlarmBy::Member));
         let put = Put {
             key: "key".into(),
@@ -505,7 +599,7 @@ mod tests {
             ignore_lease: false,
         };
         apply(&mut store, Some(Operation::Put(put)));
-        assert_eq!(upkeep.alarm(at(2), &store, full), raise);
+        assert_eq!(upkeep.alarm(at(2), &store, full, true), raise);
     }
 
     fn apply(store: &mut Store, operation: Option<Operation>) {

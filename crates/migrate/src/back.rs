@@ -112,7 +112,7 @@ async fn cancel(pair: Pair<'_>, may_have_returned: bool) -> String {
     let unfreeze = async || {
         let status = target.status().await?;
         if status.is_frozen {
-            target.unfreeze(&status).await?;
+            target.end_attempt(&status).await?;
         }
         Ok(status.ended_at > 0)
     };

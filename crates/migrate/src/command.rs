@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Parser;
+use clap::builder::NonEmptyStringValueParser;
 use quorate_proto::shell;
 
 /// Copy a running etcd into a new cluster, and keep the copy up to date until clients switch.
@@ -28,6 +29,26 @@ pub struct Migrate {
     /// Client URLs of the new cluster.
     #[arg(long, value_name = "URLS", default_value = "http://127.0.0.1:2379")]
     pub(crate) to: String,
+    /// Copy into this tenant of the new cluster, which must exist and be empty.
+    #[arg(long, value_name = "NAME", conflicts_with = "with_v2")]
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) to_tenant: Option<String>,
+    /// Move this tenant of the Quorate at --from to the one at --to, with its id, settings and
+    /// users.
+    ///
+    /// --cut-over closes the connections of its clients, and the old cluster never serves it again.
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(conflicts_with_all = [
+        "to_tenant", "prefix", "back", "confirm_switch", "without_auth", "with_v2", "without_v2",
+    ])]
+    pub(crate) from_tenant: Option<String>,
+    /// Copy only the v3 keys with this prefix, and their leases, but no users.
+    ///
+    /// etcd is not changed, because others use it: stop the clients of the prefix before
+    /// --cut-over.
+    #[arg(long, conflicts_with_all = ["back", "abort", "with_v2"])]
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) prefix: Option<String>,
     /// Make etcd refuse writes, compare both clusters, and let clients write to the new one.
     ///
     /// Otherwise, this command runs until you stop it. Afterwards, change the URLs of the clients.
@@ -93,7 +114,8 @@ pub struct Migrate {
     /// The key of --from-cert.
     #[arg(long, value_name = "FILE", requires = "from_cert")]
     pub(crate) from_key: Option<PathBuf>,
-    /// Like --from-user, for the new cluster. By default the same, because users are copied.
+    /// Like --from-user, for the new cluster. By default the same, because users are copied. For
+    /// a tenant: the root of the cluster.
     #[arg(long, value_name = "USER")]
     pub(crate) to_user: Option<String>,
     /// Like --from-cacert, for the new cluster.
@@ -135,6 +157,9 @@ impl Migrate {
         let name = |user: &Option<String>| Some(user.as_ref()?.split(':').next()?.to_owned());
         let path = |file: &Option<PathBuf>| Some(file.as_ref()?.display().to_string());
         for (flag, value) in [
+            ("from-tenant", self.from_tenant.clone()),
+            ("to-tenant", self.to_tenant.clone()),
+            ("prefix", self.prefix.clone()),
             ("v2-hidden", hidden),
             ("from-user", name(&self.from_user)),
             ("from-cacert", path(&self.from_cacert)),
@@ -150,6 +175,16 @@ impl Migrate {
             }
         }
         format!("`{line} {flags}`")
+    }
+
+    /// What messages call the source.
+    pub(crate) fn source_name(&self) -> &'static str {
+        self.from_tenant.as_ref().map_or("etcd", |_| "the tenant")
+    }
+
+    /// The tenant that is the target, if any.
+    pub(crate) fn target_tenant(&self) -> Option<&String> {
+        self.to_tenant.as_ref().or(self.from_tenant.as_ref())
     }
 
     pub(crate) fn source_urls(&self) -> &str {

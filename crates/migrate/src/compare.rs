@@ -43,7 +43,13 @@ pub(crate) async fn run(source: &Source, target: &Target, revision: i64) -> Resu
         return Err(changed());
     }
     source.env.watchdog.step();
-    if old.hash == new.hash || have_equal_snapshots(source, target, revision).await? {
+    if old.hash == new.hash {
+        return Ok(());
+    }
+    source.env.note(
+        "the checksums differ: comparing snapshots, in case etcd has written a key twice at once",
+    );
+    if have_equal_snapshots(source, target, revision).await? {
         return Ok(());
     }
     Err(Stop::Fail(format!(
@@ -57,19 +63,26 @@ fn changed() -> Stop {
     Stop::retry("a member is behind, or has changed during the comparison")
 }
 
-async fn have_equal_snapshots(
+pub(crate) async fn have_equal_snapshots(
     source: &Source,
     target: &Target,
     revision: i64,
 ) -> Result<bool, Stop> {
     let env = &source.env;
-    env.note(
-        "the checksums differ: comparing snapshots, in case etcd has written a key twice at once",
-    );
     let step = || env.watchdog.step();
     let (old, new) = try_join(source.snapshot(), target.client.snapshot(&step)).await?;
+    are_equal(env, &old, &new, revision).await
+}
+
+/// Whether both have the same versions up to `revision`, apart from compacted ones.
+pub(crate) async fn are_equal(
+    env: &Env,
+    old: &Snapshot,
+    new: &Snapshot,
+    revision: i64,
+) -> Result<bool, Stop> {
     let revisions = old.compacted.max(new.compacted)..=revision;
-    Ok(digest(env, &old, &revisions).await? == digest(env, &new, &revisions).await?)
+    Ok(digest(env, old, &revisions).await? == digest(env, new, &revisions).await?)
 }
 
 /// A checksum of the keys at the first of `revisions`, and of the last write of each key in each

@@ -16,17 +16,24 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesOrdered;
 use quorate_planted::planted;
 use quorate_proto::etcdserverpb::ResponseHeader;
-use quorate_proto::mirrorpb::Write;
+use quorate_proto::mirrorpb::{StatusResponse, Write};
 use quorate_proto::mvccpb::KeyValue;
 
 use crate::host::Snapshot;
 use crate::limits::write_bytes;
 use crate::pair::Pair;
 use crate::progress::Progress;
-use crate::source::Source;
+use crate::source::LeaseTtls;
 use crate::stop::Stop;
 use crate::target::Target;
 use crate::users;
+
+/// Whether a watch of the source can bring the target up to date. `compacted` is of the source.
+pub(crate) fn is_complete(status: &StatusResponse, compacted: i64) -> bool {
+    let revision = status.header.unwrap_or_default().revision;
+    // Old versions of etcd lose deletions at the compacted revision.
+    status.is_mirror && revision >= status.complete_at && revision >= compacted
+}
 
 /// Copies what is missing up to a snapshot that is taken now. `latest` is of a read before.
 /// `is_repeated`: the target is a mirror already, so older batches may be in flight.
@@ -38,7 +45,10 @@ pub(crate) async fn run(
     let (source, target, command) = pair.parts();
     // First, so that the target refuses writes and stale reads during the download.
     target.begin(latest.cluster_id, latest.revision).await?;
-    source.env.note("reading a snapshot of etcd");
+    source.env.note(format_args!(
+        "reading a snapshot of {}",
+        command.source_name()
+    ));
     let snapshot = source.snapshot().await?;
     // Before the keys, so that they are never readable without a login.
     if !command.without_auth {
@@ -50,12 +60,12 @@ pub(crate) async fn run(
     }
     target.compacted.set(snapshot.compacted);
     write(source, target, &snapshot, latest.revision, is_repeated).await?;
-    target.set_leases(source.leases(false).await?).await
+    target.copy_leases(source, false).await
 }
 
 /// Sends all versions after the target's revision. `goal` is only for the progress lines.
-async fn write(
-    source: &Source,
+pub(crate) async fn write(
+    source: &impl LeaseTtls,
     target: &Target,
     snapshot: &Snapshot,
     goal: i64,
@@ -79,11 +89,11 @@ async fn write(
             false => 0,
         },
         goal,
-        progress: Progress::new(&source.env, "copied", after),
+        progress: Progress::new(&target.env, "copied", after),
     };
     let (mut chunks, mut latest) = ((snapshot.read)(), 0);
     while let Some(chunk) = chunks.try_next().await? {
-        source.env.watchdog.step();
+        target.env.watchdog.step();
         latest = chunk.latest;
         for (kv, sub) in chunk.versions().filter(|(kv, _)| kv.mod_revision > after) {
             if let Some(batch) = batcher.add(kv, sub) {
@@ -114,8 +124,8 @@ async fn deleted_keys(target: &Target, snapshot: &Snapshot) -> Result<BTreeSet<B
 }
 
 /// Sends batches, several at a time.
-struct Pipeline<'a> {
-    source: &'a Source,
+struct Pipeline<'a, S> {
+    source: &'a S,
     target: &'a Target,
     /// Each returns the size of its batch.
     in_flight: FuturesOrdered<LocalBoxFuture<'a, Result<usize, Stop>>>,
@@ -128,7 +138,7 @@ struct Pipeline<'a> {
     progress: Progress<'a>,
 }
 
-impl Pipeline<'_> {
+impl<S: LeaseTtls> Pipeline<'_, S> {
     async fn send(&mut self, batch: Batch) -> Result<(), Stop> {
         let (source, target) = (self.source, self.target);
         let after = std::mem::replace(&mut self.sent, batch.revision);

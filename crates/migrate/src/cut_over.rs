@@ -3,16 +3,18 @@
 //!
 //! CUTOVER-1: clients can write to the target only after both clusters had the same checksum of all
 //!     versions at the same revision, and while the source refuses writes. For a source with only
-//!     v2 keys, all nodes are compared instead.
+//!     v2 keys, all nodes are compared instead. The writes to a prefix are stopped by the operator.
 
 use std::cell::Cell;
 
 use quorate_planted::planted;
+use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::mirrorpb::{EndRequest, StatusResponse};
 
 use crate::command::Migrate;
 use crate::pair::Pair;
 use crate::release::{self, StoppedBy};
+use crate::source::Source;
 use crate::stop::Stop;
 use crate::target::{Target, has_v2_copy};
 use crate::{alarm, compare, follow, users, v2};
@@ -27,20 +29,74 @@ pub(crate) async fn run(pair: Pair<'_>, stopped_by: &Cell<Option<StoppedBy>>) ->
     if !command.without_auth && stopped_by.get().is_none() {
         users::copy_again(source, target).await?;
     }
-    // Clients cannot write during the next step, so copy most of the backlog before it.
-    loop {
-        let latest = source.latest().await?.revision;
-        if latest - target.revision() <= target.env.limits.max_behind {
-            break;
-        }
-        follow::run(source, target, Some(latest)).await?;
-    }
+    follow::approach(source, target).await?;
     stop_writes(pair, stopped_by).await?;
     let equal_at = finish(pair).await?;
     if command.with_v2 {
         v2::compare_ended(pair, v2::COPY_DELAY_S).await?;
     }
     report_end(target, command, End::Revision(equal_at)).await
+}
+
+/// For a prefix. Other clients use the source, so nothing stops its writes: the operator has
+/// stopped the clients of the prefix, and this checks that they have written no more keys.
+pub(crate) async fn run_prefix(pair: Pair<'_>) -> Result<(), Stop> {
+    let (source, target, command) = pair.parts();
+    let began = source.latest().await?.revision;
+    follow::run(source, target, Some(began)).await?;
+    follow::synchronize(source, target, source.latest().await?.revision, true).await?;
+    let revision = target.revision();
+    if !compare::have_equal_snapshots(source, target, revision).await? {
+        return Err(Stop::Fail(format!(
+            "the clusters differ at revision {revision}: migrate to an empty tenant or cluster"
+        )));
+    }
+    let status = target.status().await?;
+    target.begin_attempt(&status, status.complete_at).await?;
+    let advice = "stop the clients of the prefix, and repeat this command";
+    check_unwritten(source, began, advice).await?;
+    target.end(EndRequest::default()).await?;
+    confirm_prefix(source, target, command, revision).await
+}
+
+async fn confirm_prefix(
+    source: &Source,
+    target: &Target,
+    command: &Migrate,
+    ended_at: i64,
+) -> Result<(), Stop> {
+    let advice = "the new cluster lacks that write, and accepts writes of its own. Stop the \
+                  clients of the prefix; unless some have switched, migrate again to an empty \
+                  tenant or cluster";
+    check_unwritten(source, ended_at, advice).await?;
+    source.env.note(
+        "warning: etcd still accepts writes to the prefix: revoke the permission of its clients",
+    );
+    report_end(target, command, End::Revision(ended_at)).await
+}
+
+/// Fails if a key of the prefix was written after `revision`. Deletions do not count, because the
+/// leases of the stopped clients expire.
+async fn check_unwritten(source: &Source, revision: i64, advice: &str) -> Result<(), Stop> {
+    let prefix = source.prefix.clone().unwrap_or_default();
+    let mut end = prefix.to_vec();
+    // The prefix is UTF-8, so its last byte is not the highest one.
+    end.last_mut().into_iter().for_each(|last| *last += 1);
+    let request = RangeRequest {
+        range_end: end.into(),
+        min_mod_revision: revision + 1,
+        keys_only: true,
+        limit: 1,
+        ..RangeRequest::of(prefix)
+    };
+    match source.client.request(request, true).await?.kvs.first() {
+        None => Ok(()),
+        Some(kv) => Err(Stop::Fail(format!(
+            "a client has written \"{}\" to etcd at revision {}: {advice}",
+            kv.key.escape_ascii(),
+            kv.mod_revision
+        ))),
+    }
 }
 
 /// For a source that has only v2 keys.
@@ -94,6 +150,9 @@ pub(crate) async fn confirm(pair: Pair<'_>, status: &StatusResponse) -> Result<(
         return source.env.report(format_args!(
             "the migration has ended at revision {ended_at}: there is nothing to follow"
         ));
+    }
+    if source.prefix.is_some() {
+        return confirm_prefix(source, target, command, ended_at).await;
     }
     let v3_end = if status.is_v2 { 1 } else { ended_at };
     let has_v3_stopped = source.is_etcd_2

@@ -45,6 +45,17 @@ pub(crate) async fn run(source: &Source, target: &Target, end: Option<i64>) -> R
     Ok(())
 }
 
+/// Copies most of the backlog, so that a cut-over stops the writes of clients only briefly.
+pub(crate) async fn approach(source: &Source, target: &Target) -> Result<(), Stop> {
+    loop {
+        let latest = source.latest().await?.revision;
+        if latest - target.revision() <= target.env.limits.max_behind {
+            return Ok(());
+        }
+        run(source, target, Some(latest)).await?;
+    }
+}
+
 /// Splits between revisions: a watch that catches up gets up to 1,000 at once, of any size.
 async fn write_in_batches(
     source: &Source,
@@ -56,8 +67,11 @@ async fn write_in_batches(
     while let Some(write) = writes.next() {
         let kv = write.kv.as_ref().expect("it is from an event");
         let revision = kv.mod_revision;
-        bytes += write_bytes(kv);
-        batch.push(write);
+        // The revisions of other keys are repeated without writes.
+        if source.has(&kv.key) {
+            bytes += write_bytes(kv);
+            batch.push(write);
+        }
         let is_full = bytes >= target.env.limits.batch_bytes;
         if writes.peek().is_none_or(|next| is_full && next.sub == 0) {
             let batch = std::mem::take(&mut batch);
@@ -79,7 +93,7 @@ pub(crate) async fn synchronize(
     if compacted > target.compacted.replace(compacted) || is_last {
         target.write(source, Vec::new(), target.revision()).await?;
     }
-    target.set_leases(source.leases(is_last).await?).await
+    target.copy_leases(source, is_last).await
 }
 
 /// Returns the writes of a response, and of those that have arrived since.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::LocalBoxStream;
 use quorate_proto::etcdserverpb::{LeaseKeepAliveResponse, WatchResponse};
-use quorate_proto::mirrorpb::Write;
+use quorate_proto::mirrorpb::{Lease, V2Write, Write};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::Auth;
 
@@ -83,6 +83,12 @@ pub trait Cluster {
     /// If a certificate file can no longer be read.
     fn duplicate(&self) -> Result<Box<dyn Cluster>, String>;
 
+    /// The same for the operator in this tenant, or in the default store.
+    ///
+    /// # Errors
+    /// As [`Self::duplicate`].
+    fn for_tenant(&self, name: Option<&str>) -> Result<Box<dyn Cluster>, String>;
+
     /// The client URLs of the members.
     fn endpoints(&self) -> &[String];
 
@@ -105,6 +111,10 @@ pub struct Snapshot {
     pub compacted: i64,
     /// The users and roles.
     pub auth: Auth,
+    /// The leases, by id.
+    pub leases: Vec<Lease>,
+    /// Reads the v2 directories, and the keys with a v2 TTL. Only snapshots of Quorate have them.
+    pub read_v2: Box<dyn Fn() -> Result<Vec<V2Write>, Stop>>,
     /// Reads all versions that compaction has left, in the order in which they were written.
     pub read: Box<dyn Fn() -> LocalBoxStream<'static, Result<Chunk, Stop>>>,
 }

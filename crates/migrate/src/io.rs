@@ -4,17 +4,27 @@ mod cluster;
 mod settings;
 mod snapshot;
 
+use std::cell::RefCell;
+use std::fs::File;
 use std::io::{self, Write as _};
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
 use quorate_client::client::Client;
+use quorate_client::settings::Settings;
+use quorate_etcd_files::bolt::Database;
+use quorate_proto::inspect::TenantsRequest;
 
 use crate::command::Migrate;
+use crate::env::{Env, race};
 use crate::host::{Cluster, Host, Side};
 use crate::limits::Limits;
 use crate::migration::migrate;
+use crate::restore::Destination;
+use crate::stop::Stop;
 
 /// Executes the command. `--back` and `--cut-over` stop when `shutdown` resolves.
 ///
@@ -23,16 +33,82 @@ use crate::migration::migrate;
 pub fn run(command: &Migrate, shutdown: impl Future<Output = ()>) -> Result<(), String> {
     let runtime = quorate_client::runtime().map_err(|failure| failure.text)?;
     let limits = Limits::divided_by(command.divide_limits);
-    let host = Rc::new(Process {
-        command: command.clone(),
-        started_at: Instant::now(),
-    });
-    runtime.block_on(migrate(command.clone(), limits, host, Box::pin(shutdown)))
+    let host = Process::new("quorate", [command.source(), command.target()]);
+    runtime.block_on(async {
+        migrate(command.clone(), limits, host.clone(), Box::pin(shutdown)).await?;
+        if command.back && command.cut_over && command.to_tenant.is_none() {
+            host.warn_of_tenants().await;
+        }
+        Ok(())
+    })
+}
+
+/// Fills a tenant of the cluster of `client` from a snapshot, and returns the snapshot's revision.
+/// Cleans up if `shutdown` resolves.
+///
+/// # Errors
+/// The text for the operator, which says what was changed.
+pub async fn restore(
+    client: &Client,
+    data: Data,
+    destination: &Destination,
+    shutdown: impl Future<Output = ()>,
+) -> Result<i64, String> {
+    let mut shutdown = pin!(shutdown);
+    let snapshot = match data {
+        Data::File(database) => snapshot::open(database),
+        Data::Tenant(name) => {
+            let source = client.for_tenant(Some(&name))?;
+            let interrupted = (&mut shutdown).map(|()| Err(Stop::fail("interrupted")));
+            race(source.snapshot(&|| {}), interrupted).await
+        }
+    };
+    let snapshot = snapshot.map_err(Stop::into_text)?;
+    let host = Process::new("note", [client.settings.clone(), client.settings.clone()]);
+    let env = Env::new(host, Limits::divided_by(1).for_tenant());
+    crate::restore::run(&env, client, (&snapshot, destination), shutdown).await
+}
+
+/// What [`restore`] copies.
+pub enum Data {
+    /// A snapshot.
+    File(Database<File>),
+    /// The current state of the tenant with this name.
+    Tenant(String),
 }
 
 struct Process {
-    command: Migrate,
+    /// The first word of each note.
+    label: &'static str,
+    /// By [`Side`]. They have the passwords once those were entered.
+    settings: [RefCell<Settings>; 2],
     started_at: Instant,
+}
+
+impl Process {
+    fn new(label: &'static str, settings: [Settings; 2]) -> Rc<Self> {
+        Rc::new(Self {
+            label,
+            settings: settings.map(RefCell::new),
+            started_at: Instant::now(),
+        })
+    }
+
+    /// After a return to etcd, the operator may think that the new cluster is no longer needed.
+    async fn warn_of_tenants(&self) {
+        let client = Client::new(self.settings[Side::Target as usize].borrow().clone());
+        if let Ok(client) = client
+            && let Ok(response) = client.read(TenantsRequest::default()).await
+            && !response.tenants.is_empty()
+        {
+            self.note(&format!(
+                "warning: only the default store has returned to etcd. The new cluster still \
+                 serves {} tenants: keep it, or save each with `quoratectl --tenant NAME snapshot \
+                 save`",
+                response.tenants.len()
+            ));
+        }
+    }
 }
 
 impl Host for Process {
@@ -45,7 +121,12 @@ impl Host for Process {
     }
 
     fn note(&self, text: &str) {
-        let _ = writeln!(io::stderr(), "quorate: {}", quorate_net::redact(text));
+        let _ = writeln!(
+            io::stderr(),
+            "{}: {}",
+            self.label,
+            quorate_net::redact(text)
+        );
     }
 
     fn print(&self, text: &str) -> Result<(), String> {
@@ -59,12 +140,12 @@ impl Host for Process {
     }
 
     fn connect(&self, side: Side) -> LocalBoxFuture<'_, Result<Box<dyn Cluster>, String>> {
-        let settings = match side {
-            Side::Source => self.command.source(),
-            Side::Target => self.command.target(),
-        };
-        Box::pin(async {
-            let client = settings.resolve().await.and_then(Client::new);
+        Box::pin(async move {
+            let settings = self.settings[side as usize].borrow().clone();
+            let client = settings.resolve().await.and_then(|settings| {
+                self.settings[side as usize].replace(settings.clone());
+                Client::new(settings)
+            });
             Ok(Box::new(client.map_err(|failure| failure.text)?) as Box<dyn Cluster>)
         })
     }

@@ -15,6 +15,9 @@
 //! | `--back`: repeat the target's writes | `back` | written by us | writable |
 //! | `--back --cut-over`: freeze, compare | `back` | writable | read-only |
 //!
+//! The target may be a tenant, and the source a prefix. `moving` uses the same steps for a tenant
+//! of another cluster, and `restore` for a snapshot.
+//!
 //! The program keeps no state. Each attempt reads the status of both clusters, and continues from
 //! there. So a retry after an error and a new process after a kill take the same path.
 //!
@@ -58,13 +61,17 @@ mod host;
 mod io;
 mod limits;
 mod migration;
+mod moving;
 mod pair;
 mod progress;
 mod release;
 mod request;
+#[cfg_attr(not(feature = "io"), allow(dead_code, reason = "only `io` calls it"))]
+mod restore;
 mod source;
 mod stop;
 mod target;
+mod tenants;
 mod users;
 mod v2;
 mod watchdog;
@@ -73,8 +80,10 @@ mod window;
 pub use command::Migrate;
 pub use host::{Chunk, Cluster, Host, Side, Snapshot, Watch};
 #[cfg(feature = "io")]
-pub use io::run;
+pub use io::{Data, restore, run};
 pub use limits::Limits;
 pub use migration::migrate;
 pub use request::{Request, Response};
+#[cfg(feature = "io")]
+pub use restore::Destination;
 pub use stop::{RequestError, Stop};

@@ -40,6 +40,16 @@ impl Limits {
             txn_ops: 32,
         }
     }
+
+    /// The same for a target that is a tenant: the writes of other tenants wait for each batch.
+    #[must_use]
+    pub fn for_tenant(self) -> Self {
+        Self {
+            batch_bytes: self.batch_bytes.div_ceil(8),
+            in_flight_bytes: 1,
+            ..self
+        }
+    }
 }
 
 /// The approximate size of a write, in bytes.

@@ -18,16 +18,22 @@ use crate::release::StoppedBy;
 use crate::source::Source;
 use crate::stop::Stop;
 use crate::target::Target;
-use crate::{alarm, back, copy, follow, release, users, v2};
+use crate::{alarm, back, copy, follow, moving, release, users, v2};
 
 /// Executes the command. `--back` and `--cut-over` stop when `shutdown` resolves. Dropping the
 /// future is like killing the process. Its error is one that does not pass by itself.
 pub fn migrate<'a>(
-    command: Migrate,
+    mut command: Migrate,
     limits: Limits,
     host: Rc<dyn Host>,
     shutdown: LocalBoxFuture<'a, ()>,
 ) -> LocalBoxFuture<'a, Result<(), String>> {
+    // The users and the v2 store of a shared etcd also belong to other prefixes.
+    command.without_auth |= command.prefix.is_some();
+    command.without_v2 |= command.prefix.is_some();
+    let limits = command
+        .target_tenant()
+        .map_or(limits, |_| limits.for_tenant());
     Box::pin(async move { execute(&command, &Env::new(host, limits), shutdown).await })
 }
 
@@ -40,9 +46,22 @@ async fn execute(
     if command.confirm_switch {
         return env.retry(async || confirm_switch(&target).await).await;
     }
-    let mut source = Source::new(Client(env.host.connect(Side::Source).await?), env);
+    let mut source = Source::new(Client(env.host.connect(Side::Source).await?), env, command);
     // The prompts for passwords do not count as a stall.
     env.watchdog.step();
+    if let Some(name) = &command.from_tenant {
+        let (source, target) = (&source, &target);
+        return moving::run(
+            Pair {
+                source,
+                target,
+                command,
+            },
+            name,
+            shutdown,
+        )
+        .await;
+    }
     let version = env.retry(async || v2::is_etcd_2(&source, command).await);
     let version = env.supervise(command, &mut shutdown, version).await;
     source.is_etcd_2 = version.map_err(|reason| match command.cut_over {
@@ -86,7 +105,7 @@ async fn forward(pair: Pair<'_>, shutdown: impl Future<Output = ()>) -> Result<(
         env.retry(step).await
     };
     match env.supervise(command, shutdown, work).await {
-        Err(reason) if command.cut_over => {
+        Err(reason) if command.cut_over && command.prefix.is_none() => {
             Err(release::after_failure(pair, stopped_by.get(), reason).await)
         }
         result => result,
@@ -130,17 +149,14 @@ async fn advance(
     }
     v2::check(pair).await?;
     check_alarms(source, command).await?;
-    let is_complete = status.is_mirror
-        && target.revision() >= status.complete_at
-        // Old versions of etcd lose deletions at the compacted revision.
-        && target.revision() >= compacted;
-    if !is_complete || copy_again {
+    if !copy::is_complete(&status, compacted) || copy_again {
         copy::run(pair, &latest, status.is_mirror).await?;
     }
-    if command.cut_over {
-        return cut_over::run(pair, stopped_by).await;
+    match (command.cut_over, &command.prefix) {
+        (true, None) => cut_over::run(pair, stopped_by).await,
+        (true, Some(_)) => cut_over::run_prefix(pair).await,
+        (false, _) => follow::run(source, target, None).await,
     }
-    follow::run(source, target, None).await
 }
 
 /// As [`advance`], for a source that has only v2 keys.

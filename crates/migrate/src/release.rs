@@ -172,7 +172,7 @@ async fn freeze_unused(target: &Target, command: &Migrate) -> Result<(), Stop> {
             target.env.note("the new cluster refuses writes now");
             return Ok(());
         }
-        target.unfreeze(&frozen).await?;
+        target.end_attempt(&frozen).await?;
     }
     Err(Stop::Fail(format!(
         "the new cluster has writes after revision {copied_to} that etcd may lack: return with \

@@ -16,7 +16,8 @@ macro_rules! with_requests {
             Begin(mirror::BeginRequest), End(mirror::EndRequest), Freeze(mirror::FreezeRequest),
             Write(mirror::WriteRequest), WriteV2(mirror::WriteV2Request),
             SetLeases(mirror::SetLeasesRequest), SetUsers(mirror::SetUsersRequest),
-            ResumeExpiry(mirror::ResumeExpiryRequest),
+            ResumeExpiry(mirror::ResumeExpiryRequest), AuthStatus(etcd::AuthStatusRequest),
+            Tenants(inspect::TenantsRequest), ChangeTenant(inspect::ChangeTenantRequest),
         }
     };
 }

@@ -1,15 +1,18 @@
 //! What is read from the running etcd, apart from its changes.
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
-use futures_util::{StreamExt as _, stream};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quorate_proto::etcdserverpb::{
     LeaseTimeToLiveRequest, RangeRequest, ResponseHeader, StatusRequest,
 };
 use quorate_proto::mirrorpb::{self, Lease};
+use quorate_proto::mvccpb::KeyValue;
 
 use crate::client::Client;
+use crate::command::Migrate;
 use crate::env::Env;
 use crate::host::Snapshot;
 use crate::stop::Stop;
@@ -21,12 +24,21 @@ const EXPIRED_TTL_S: i64 = 5;
 const MISSING_TTL_S: i64 = 9_000_000_000;
 pub(crate) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
-/// The running etcd.
+/// Knows the TTLs of leases.
+pub(crate) trait LeaseTtls {
+    /// Leases to which keys are attached, also if they have ended.
+    async fn leases_of_keys(&self, ids: Vec<i64>) -> Result<Vec<Lease>, Stop>;
+}
+
+/// The running etcd, a prefix of it, or a tenant.
 pub(crate) struct Source {
     pub(crate) client: Client,
     pub(crate) env: Env,
     /// It has only the v2 API.
     pub(crate) is_etcd_2: bool,
+    /// Only keys that begin with this are copied.
+    pub(crate) prefix: Option<Bytes>,
+    is_tenant: bool,
     /// Revisions below this one are compacted.
     oldest: Cell<i64>,
     /// TTLs in seconds, by lease id; `None` if etcd did not have it.
@@ -34,11 +46,13 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    pub(crate) fn new(client: Client, env: &Env) -> Self {
+    pub(crate) fn new(client: Client, env: &Env, command: &Migrate) -> Self {
         Self {
             client,
             env: env.clone(),
             is_etcd_2: false,
+            prefix: command.prefix.clone().map(Bytes::from),
+            is_tenant: command.from_tenant.is_some(),
             oldest: Cell::new(1),
             ttls: RefCell::default(),
         }
@@ -48,9 +62,10 @@ impl Source {
     pub(crate) async fn check_version(&self) -> Result<(), Stop> {
         let only_in_quorate = mirrorpb::StatusRequest::default();
         match self.client.request(only_in_quorate, true).await {
+            Ok(_) if self.prefix.is_some() => return Ok(()),
             Ok(_) => {
-                let reason =
-                    "--from is a cluster of Quorate, not of etcd: add members to it instead";
+                let reason = "--from is a cluster of Quorate, not of etcd: add members to it \
+                              instead, or use --from-tenant or --prefix";
                 return Err(Stop::fail(reason));
             }
             Err(error) if error.is_temporary => return Err(error.into()),
@@ -70,11 +85,22 @@ impl Source {
     }
 
     /// The header of a linearizable read: every write that was acknowledged before has at most its
-    /// revision.
+    /// revision. Each prefix has a cluster id of its own, so that a copy cannot mix two.
     pub(crate) async fn latest(&self) -> Result<ResponseHeader, Stop> {
         let response = self.client.request(one_key(0), true).await?;
-        let header = response.header;
-        header.ok_or_else(|| Stop::fail("etcd sends no headers: is this a proxy?"))
+        let no_header = || Stop::fail("etcd sends no headers: is this a proxy?");
+        let mut header = response.header.ok_or_else(no_header)?;
+        for byte in self.prefix.iter().flatten() {
+            // FNV-1a.
+            header.cluster_id =
+                (header.cluster_id ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
+        }
+        Ok(header)
+    }
+
+    /// Whether this key is to be copied.
+    pub(crate) fn has(&self, key: &[u8]) -> bool {
+        self.prefix.as_ref().is_none_or(|it| key.starts_with(it))
     }
 
     /// The revision of the last compaction; -1 if there was none. No request of all versions
@@ -104,22 +130,45 @@ impl Source {
     }
 
     pub(crate) async fn snapshot(&self) -> Result<Snapshot, Stop> {
-        self.client.snapshot(&|| self.env.watchdog.step()).await
+        let mut snapshot = self.client.snapshot(&|| self.env.watchdog.step()).await?;
+        if let Some(prefix) = self.prefix.clone() {
+            let read_all = snapshot.read;
+            snapshot.read = Box::new(move || {
+                let prefix = prefix.clone();
+                Box::pin(read_all().map_ok(move |mut chunk| {
+                    let has = |kv: &KeyValue| kv.key.starts_with(&prefix);
+                    chunk.writes.retain(|it| it.kv.as_ref().is_some_and(has));
+                    chunk
+                }))
+            });
+        }
+        Ok(snapshot)
     }
 
-    /// All leases. `is_last`: reads all TTLs again, because a client may have granted an id again
-    /// with another one.
-    pub(crate) async fn leases(&self, is_last: bool) -> Result<Vec<Lease>, Stop> {
-        let ids = self.client.lease_ids().await?;
+    /// All leases, or those among `only`. `is_last`: reads all TTLs again, because a client may
+    /// have granted an id again with another one.
+    pub(crate) async fn leases(
+        &self,
+        is_last: bool,
+        only: Option<BTreeSet<i64>>,
+    ) -> Result<Vec<Lease>, Stop> {
+        if self.is_tenant {
+            return self.tenant_leases().await;
+        }
+        let mut ids = self.client.lease_ids().await?;
+        ids.retain(|id| only.as_ref().is_none_or(|only| only.contains(id)));
         self.read_ttls(&ids, |known| is_last || known.is_none())
             .await?;
         Ok(self.with_ttls(ids, EXPIRED_TTL_S))
     }
 
-    /// Leases to which keys are attached, also if they have ended.
-    pub(crate) async fn leases_of_keys(&self, ids: Vec<i64>) -> Result<Vec<Lease>, Stop> {
-        self.read_ttls(&ids, |_| false).await?;
-        Ok(self.with_ttls(ids, MISSING_TTL_S))
+    /// One request has all TTLs, also while the time of the tenant stands still.
+    async fn tenant_leases(&self) -> Result<Vec<Lease>, Stop> {
+        let request = mirrorpb::StatusRequest { with_leases: true };
+        let leases = self.client.request(request, true).await?.leases;
+        let ttls = leases.iter().map(|lease| (lease.id, Some(lease.ttl)));
+        self.ttls.borrow_mut().extend(ttls);
+        Ok(leases)
     }
 
     /// Reads the TTLs of unknown leases, and those that are to be read again.
@@ -130,6 +179,13 @@ impl Source {
     ) -> Result<(), Stop> {
         let needs_reading = |id: &i64| self.ttls.borrow().get(id).is_none_or(|ttl| again(*ttl));
         let unread = Vec::from_iter(ids.iter().copied().filter(needs_reading));
+        if self.is_tenant && !unread.is_empty() {
+            self.tenant_leases().await?;
+            for id in unread {
+                self.ttls.borrow_mut().entry(id).or_default();
+            }
+            return Ok(());
+        }
         let requests = unread.into_iter().map(async |id| {
             let request = LeaseTimeToLiveRequest { id, keys: false };
             let ttl = self.client.request(request, true).await?.granted_ttl;
@@ -153,6 +209,26 @@ impl Source {
         let ttl = |id: i64| ttls.get(&id).copied().flatten().unwrap_or(unknown_ttl_s);
         let leases = ids.into_iter().map(|id| Lease { id, ttl: ttl(id) });
         leases.collect()
+    }
+}
+
+impl LeaseTtls for Source {
+    async fn leases_of_keys(&self, ids: Vec<i64>) -> Result<Vec<Lease>, Stop> {
+        self.read_ttls(&ids, |_| false).await?;
+        Ok(self.with_ttls(ids, MISSING_TTL_S))
+    }
+}
+
+impl LeaseTtls for Snapshot {
+    async fn leases_of_keys(&self, ids: Vec<i64>) -> Result<Vec<Lease>, Stop> {
+        let lease = |id| match self.leases.binary_search_by_key(&id, |lease| lease.id) {
+            Ok(position) => self.leases[position],
+            Err(_) => Lease {
+                id,
+                ttl: MISSING_TTL_S,
+            },
+        };
+        Ok(ids.into_iter().map(lease).collect())
     }
 }
 

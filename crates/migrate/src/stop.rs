@@ -42,6 +42,14 @@ impl Stop {
         Self::Retry(reason.to_owned())
     }
 
+    /// The message of a step that is not retried.
+    pub(crate) fn into_text(self) -> String {
+        match self {
+            Self::Retry(text) | Self::Fail(text) => text,
+            Self::CopyAgain => "the source has compacted changes that were not copied".to_owned(),
+        }
+    }
+
     pub(crate) fn fail(reason: &str) -> Self {
         Self::Fail(reason.to_owned())
     }

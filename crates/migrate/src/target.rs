@@ -6,15 +6,16 @@ use std::collections::{BTreeSet, HashSet};
 use bytes::Bytes;
 use quorate_proto::inspect::NamesRequest;
 use quorate_proto::mirrorpb::{
-    BeginRequest, EndRequest, Lease, SetLeasesRequest, StatusRequest, StatusResponse, Write,
-    WriteRequest,
+    BeginRequest, EndRequest, Lease, SetLeasesRequest, StatusRequest, StatusResponse, V2Write,
+    Write, WriteRequest, WriteV2Request,
 };
 
 use crate::client::Client;
 use crate::env::Env;
+use crate::host::Snapshot;
 use crate::limits::write_bytes;
 use crate::request::Call;
-use crate::source::Source;
+use crate::source::{LeaseTtls, Source};
 use crate::stop::{QUEUE_FULL, Stop};
 use crate::window::Window;
 
@@ -108,7 +109,7 @@ impl Target {
     /// Repeats writes, up to `revision`.
     pub(crate) async fn write(
         &self,
-        source: &Source,
+        source: &impl LeaseTtls,
         writes: Vec<Write>,
         revision: i64,
     ) -> Result<(), Stop> {
@@ -120,7 +121,7 @@ impl Target {
     /// `after`.
     pub(crate) async fn write_after(
         &self,
-        source: &Source,
+        source: &impl LeaseTtls,
         after: i64,
         writes: Vec<Write>,
         revision: i64,
@@ -153,6 +154,41 @@ impl Target {
         Ok(())
     }
 
+    /// Makes the leases equal to those of the source. Of a shared one, it gets only those that its
+    /// keys have used.
+    pub(crate) async fn copy_leases(&self, source: &Source, is_last: bool) -> Result<(), Stop> {
+        let mut only = None;
+        if source.prefix.is_some() {
+            let used = self.status_with_leases().await?.leases;
+            only = Some(used.iter().map(|lease| lease.id).collect());
+        }
+        self.set_leases(source.leases(is_last, only).await?).await
+    }
+
+    /// Adds the v2 directories and TTLs of a snapshot whose keys were copied. Each takes a new
+    /// revision, and all earlier ones are compacted.
+    pub(crate) async fn copy_v2_nodes(&self, snapshot: &Snapshot) -> Result<(), Stop> {
+        let mut nodes = (snapshot.read_v2)()?.into_iter().peekable();
+        while nodes.peek().is_some() {
+            let (after, mut writes, mut bytes) = (self.revision(), Vec::new(), 0);
+            while let Some(write) = nodes.next_if(|_| bytes < self.env.limits.batch_bytes) {
+                let sizes = write.node.iter().map(|it| it.path.len() + it.value.len());
+                bytes += 32 + sizes.sum::<usize>();
+                let revision = after + 1 + writes.len() as i64;
+                writes.push(V2Write { revision, ..write });
+            }
+            let revision = after + writes.len() as i64;
+            let request = WriteV2Request {
+                after,
+                revision,
+                writes,
+            };
+            self.send(request, false).await?;
+            self.env.watchdog.copied(revision);
+        }
+        Ok(())
+    }
+
     pub(crate) async fn set_leases(&self, leases: Vec<Lease>) -> Result<(), Stop> {
         self.send(SetLeasesRequest { leases }, true).await.map(drop)
     }
@@ -171,8 +207,8 @@ impl Target {
         Ok(())
     }
 
-    /// Lets clients write again. `status` is that of the frozen cluster.
-    pub(crate) async fn unfreeze(&self, status: &StatusResponse) -> Result<(), Stop> {
+    /// Ends the attempt of this status, or its freeze.
+    pub(crate) async fn end_attempt(&self, status: &StatusResponse) -> Result<(), Stop> {
         self.attempt.set(status.attempt);
         self.end(EndRequest::default()).await
     }

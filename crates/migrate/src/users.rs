@@ -17,7 +17,7 @@ pub(crate) async fn copy_again(source: &Source, target: &Target) -> Result<(), S
     if users.users.is_empty() && roles.roles.is_empty() {
         return copy(&Auth::default(), target).await;
     }
-    source.env.note("reading a snapshot of etcd for its users");
+    source.env.note("reading a snapshot for its users");
     copy(&source.snapshot().await?.auth, target).await
 }
 

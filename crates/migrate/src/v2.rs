@@ -57,7 +57,7 @@ pub(crate) async fn is_only_api(source: &Source, command: &Migrate) -> Result<bo
     if source.is_etcd_2 || !command.with_v2 {
         return Ok(source.is_etcd_2);
     }
-    Ok(source.latest().await?.revision == 1 && source.leases(false).await?.is_empty())
+    Ok(source.latest().await?.revision == 1 && source.leases(false, None).await?.is_empty())
 }
 
 /// The hidden paths at or below which the target has keys.

@@ -15,12 +15,14 @@ use futures_util::FutureExt;
 use http_body_util::BodyExt;
 use hyper::body::Frame;
 
-use crate::Counters;
+use crate::{ConnectionGroup, Counters};
 
 /// Maximum time between two pieces of a body.
 pub const PAUSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum total size of all incomplete bodies, in bytes.
 pub const MAX_ARRIVING_BYTES: u64 = 256 << 20;
+/// A body does not grow while the other ones of its group have this many bytes (GROUP-1).
+const MAX_GROUP_BYTES: u64 = MAX_ARRIVING_BYTES / 8;
 /// A body of up to this many bytes is never refused: it needs less memory than its stream does, and
 /// lease keepalives must continue while long requests use up the limit.
 const ALWAYS_ACCEPTED_BYTES: u64 = 1 << 10;
@@ -76,6 +78,7 @@ pub async fn next_frame(body: &mut Body) -> Option<Result<Frame<Bytes>, BodyErro
 /// The bytes of an incomplete body, counted until this is dropped.
 pub struct ArrivingBytes {
     counters: Arc<Counters>,
+    group: Option<Arc<ConnectionGroup>>,
     bytes: u64,
 }
 
@@ -84,6 +87,7 @@ impl ArrivingBytes {
     pub fn new(counters: &Arc<Counters>) -> Self {
         Self {
             counters: counters.clone(),
+            group: ConnectionGroup::current(),
             bytes: 0,
         }
     }
@@ -96,12 +100,15 @@ impl ArrivingBytes {
         let (bytes, total) = (bytes as u64, &self.counters.arriving_bytes);
         if bytes > self.bytes {
             let growth = bytes - self.bytes;
-            let is_over = total.get().saturating_add(growth) > MAX_ARRIVING_BYTES;
+            let group = self.group.as_ref().map(|group| &group.arriving_bytes);
+            let is_over = total.get().saturating_add(growth) > MAX_ARRIVING_BYTES
+                || group.is_some_and(|group| group.get() >= MAX_GROUP_BYTES + self.bytes);
             if is_over && bytes > ALWAYS_ACCEPTED_BYTES {
                 self.counters.requests_refused.increment();
                 return Err(OverBudget);
             }
             total.add(growth);
+            group.inspect(|group| group.add(growth));
         } else {
             self.shrink(bytes as usize);
         }
@@ -115,6 +122,9 @@ impl ArrivingBytes {
         if freed > 0 {
             self.bytes -= freed;
             self.counters.arriving_bytes.take(freed);
+            if let Some(group) = &self.group {
+                group.arriving_bytes.take(freed);
+            }
         }
     }
 }
@@ -128,6 +138,22 @@ impl Drop for ArrivingBytes {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::open::in_group;
+
+    #[test]
+    fn group_1_a_group_gets_only_its_part_of_the_arriving_bytes() {
+        let (counters, [flooding, other]) = (Arc::default(), [Arc::default(), Arc::default()]);
+        let receive = |group, bytes| {
+            let mut body = in_group(group, || ArrivingBytes::new(&counters));
+            body.set(bytes).ok().map(|()| body)
+        };
+        let bodies = Vec::from_iter((0..10_000).filter_map(|_| receive(&flooding, 1 << 20)));
+        assert_eq!(bodies.len() as u64, MAX_GROUP_BYTES >> 20);
+        assert!(receive(&flooding, 100).is_some(), "a keep-alive");
+        assert!(receive(&other, 2 * MAX_GROUP_BYTES as usize).is_some());
+        drop(bodies);
+        assert_eq!(flooding.arriving_bytes.get(), 0);
+    }
 
     #[test]
     fn request_bodies_share_one_memory_limit() {

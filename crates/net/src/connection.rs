@@ -26,10 +26,12 @@ use crate::http2::Serving;
 use crate::limits::Role;
 use crate::open::{Counted, OpenConnection};
 use crate::output::{self, Buffered, Paced};
-use crate::port::{Handler, Port, shutdown};
+use crate::port::{ClientInfo, Handler, Port, shutdown};
 use crate::protocol::{self, Protocol, Rewind};
 use crate::timeouts::{HeadTimeout, Stage, close_with};
-use crate::tls::{Accepted, ClientCertificate, Stream, TLS_TO_HTTP_PORT, has_proved_secret};
+use crate::tls::{
+    Accepted, ClientCertificate, Stream, TLS_TO_HTTP_PORT, has_proved_secret, server_name,
+};
 use crate::unread::Unread;
 use crate::{fast_path, panics};
 
@@ -44,6 +46,7 @@ struct Connection<H> {
     first: BytesMut,
     client: Option<ClientCertificate>,
     port: Arc<Port<H>>,
+    handler: Arc<H>,
     stage: Arc<Stage>,
     head_timeout: HeadTimeout,
     stopping: watch::Receiver<bool>,
@@ -91,18 +94,25 @@ pub(crate) async fn serve<H: Handler>(
         Protocol::Http2 => "HTTP/2",
         Protocol::Http1 | Protocol::Tls => "HTTP/1.1",
     });
+    let handler = port.handler.for_connection(ClientInfo {
+        has_network_listener: !stream.open.has_loopback_listener,
+        is_tls: stream.open.is_tls(),
+        server_name: server_name(&stream.stream).map(str::to_owned),
+        certificate: client.clone(),
+    });
     let connection = Connection {
         stream,
         first,
         client,
         port,
+        handler,
         stage,
         head_timeout,
         stopping,
     };
     // Over HTTP/1.1, closing the connection is the only way to fail a response that has begun.
     match (protocol, role) {
-        (Protocol::Http2, _) if !connection.port.handler.accepts_http2() => {}
+        (Protocol::Http2, _) if !connection.handler.accepts_http2() => {}
         (Protocol::Http2, _) => connection.serve_http2().await,
         (_, Role::Peer) => _ = panics::catch_future(&counters, pin!(connection.serve_peer())).await,
         (_, Role::Client | Role::Metrics) => {
@@ -123,16 +133,17 @@ impl<H: Handler> Connection<H> {
     > + use<H> {
         let (port, client) = (self.port.clone(), self.client.clone());
         let (stage, open) = (self.stage.clone(), self.stream.open.clone());
+        let handler = self.handler.clone();
         service_fn(move |mut request: Request<Incoming>| {
             open.add_extensions(request.extensions_mut());
             if let Some(client) = &client {
                 request.extensions_mut().insert(client.clone());
             }
-            let (port, stage) = (port.clone(), stage.clone());
+            let (port, handler, stage) = (port.clone(), handler.clone(), stage.clone());
             stage.request_received();
             async move {
                 let response = {
-                    let response = pin!(port.handler.respond(request.map(Body::new)));
+                    let response = pin!(handler.respond(request.map(Body::new)));
                     panics::catch_future(&port.counters, response).await
                 };
                 let response = response.unwrap_or_else(|| panics::response(false));
@@ -203,7 +214,7 @@ impl<H: Handler> Connection<H> {
     /// Serves requests on the [`fast_path`] until another kind of request arrives. Returns whether
     /// the connection is still open.
     async fn serve_fast(&mut self, unread: &mut Unread) -> bool {
-        let handler = &*self.port.handler;
+        let handler = &*self.handler;
         let (stream, first) = (&mut self.stream, &mut self.first);
         let client = self.client.as_ref();
         let (stage, stopping) = (&self.stage, &self.stopping);
@@ -248,8 +259,15 @@ impl<H: Handler> Connection<H> {
     async fn serve_http2(mut self) {
         let (port, mut stopping) = (self.port, self.stopping);
         let (role, from) = (port.role, self.stream.open.address);
-        let shutdown = async move { shutdown(&mut stopping).await };
-        let mut serving = Serving::new(self.stream, &self.first, port, self.client, shutdown);
+        let open = self.stream.open.clone();
+        let shutdown = async move {
+            tokio::select! {
+                () = shutdown(&mut stopping) => {}
+                () = open.draining.notified() => {}
+            }
+        };
+        let (handler, client) = (self.handler, self.client);
+        let mut serving = Serving::new(self.stream, &self.first, port, handler, client, shutdown);
         let served = poll_fn(|context| {
             let served = serving.poll(context);
             let is_idle = role != Role::Client && serving.is_idle();

@@ -88,6 +88,7 @@ pub(crate) struct Serving<H: Handler> {
     wakers: Wakers,
     woken: Vec<u32>,
     port: Arc<Port<H>>,
+    handler: Arc<H>,
     client: Option<ClientCertificate>,
     /// Ready when the server stops. It uses the waker of stream 0, which no call has.
     shutdown: Option<(Shutdown, Arc<CallWaker>)>,
@@ -114,6 +115,7 @@ impl<H: Handler> Serving<H> {
         stream: Counted<Stream>,
         first: &[u8],
         port: Arc<Port<H>>,
+        handler: Arc<H>,
         client: Option<ClientCertificate>,
         shutdown: impl Future<Output = ()> + Send + 'static,
     ) -> Self {
@@ -141,6 +143,7 @@ impl<H: Handler> Serving<H> {
             wakers,
             woken: vec![0],
             port,
+            handler,
             client,
         }
     }
@@ -314,6 +317,7 @@ impl<H: Handler> Serving<H> {
             && is_grpc(&request)
             && request.get(b"origin").is_none()
             && let Some(method) = H::method(request.path())
+            && self.handler.takes_call(&request)
         {
             self.expected.push((stream, method, request));
         } else {
@@ -340,7 +344,7 @@ impl<H: Handler> Serving<H> {
     /// Starts a call whose message has arrived completely.
     fn call(&mut self, stream: u32, method: H::Method, request: &Request, message: &[u8]) {
         let message = Bytes::copy_from_slice(message);
-        let handler = &self.port.handler;
+        let handler = &self.handler;
         let call = || -> Answering {
             let called = handler.call(method, request, self.client.as_ref(), message);
             // Not an `async` block, which would have room for the large future twice.
@@ -365,7 +369,7 @@ impl<H: Handler> Serving<H> {
             let (sender, body) = body::channel(&self.port.counters);
             (Some(sender), Body::new(body))
         };
-        let (port, is_grpc) = (self.port.clone(), is_grpc(head));
+        let (handler, is_grpc) = (self.handler.clone(), is_grpc(head));
         let mut request = convert::request(head, body);
         if let (Some(request), Some(client)) = (&mut request, &self.client) {
             request.extensions_mut().insert(client.clone());
@@ -380,7 +384,7 @@ impl<H: Handler> Serving<H> {
                 return Encoded::new(bad, false, false);
             };
             let is_head = request.method() == Method::HEAD;
-            Encoded::new(port.handler.respond(request).await, is_grpc, is_head)
+            Encoded::new(handler.respond(request).await, is_grpc, is_head)
         };
         let answering = self.in_turn(H::method(head.path()), Box::pin(answering));
         self.start(stream, answering, is_grpc, sender);

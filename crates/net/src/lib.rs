@@ -32,9 +32,11 @@ pub use connection::http1_builder;
 pub use counters::{Counters, TlsResults};
 pub use http2::{Continuous, WakesItself};
 pub use listener::{ListenError, Listener};
-pub use open::{CONNECTION, OpenConnection, OpenConnections, connection_id, note_user};
+pub use open::{
+    CONNECTION, ConnectionGroup, OpenConnection, OpenConnections, connection_id, note_user,
+};
 pub use pacer::PacedWaker;
-pub use port::{CallResponse, Handler, Parsed, Port};
+pub use port::{CallResponse, ClientInfo, Handler, Parsed, Port};
 pub use recent::RecentErrors;
 pub use redact::{redact, redact_arguments};
 pub use threads::{ClientThreads, runtime};

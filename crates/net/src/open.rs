@@ -15,10 +15,14 @@ use std::time::{Duration, SystemTime};
 
 use quorate_metrics::Counter;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
 use crate::timeouts::Stage;
 use crate::tls::{ProvedSecret, Secured, Stream, split};
+
+/// Time for the open requests of a connection that is drained.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 tokio::task_local! {
     /// The connection that this task serves.
@@ -33,6 +37,24 @@ pub struct OpenConnections(Mutex<State>);
 struct State {
     last_id: u64,
     open: BTreeMap<u64, Arc<OpenConnection>>,
+}
+
+/// Connections that share a part of the server's buffers and turns: those of one tenant.
+///
+/// GROUP-1: a group that exceeds its part is limited as the whole server would be, and long before
+///     that is. So its own clients are refused, slowed or disconnected, and no others.
+#[derive(Debug, Default)]
+pub struct ConnectionGroup {
+    pub(crate) arriving_bytes: Counter,
+    pub(crate) unread_bytes: Counter,
+}
+
+impl ConnectionGroup {
+    /// That of the connection that this task serves.
+    pub(crate) fn current() -> Option<Arc<Self>> {
+        let group = CONNECTION.try_with(|open| open.group().clone());
+        group.ok().flatten()
+    }
 }
 
 /// An open connection.
@@ -55,6 +77,9 @@ pub struct OpenConnection {
     user: Mutex<Option<Arc<str>>>,
     /// The common name of the client's certificate.
     pub common_name: OnceLock<Arc<str>>,
+    /// The name of the tenant that it has selected.
+    pub tenant: OnceLock<Arc<str>>,
+    group: Mutex<Option<Arc<ConnectionGroup>>>,
     /// HTTP/1.1 or HTTP/2, once that is known.
     pub protocol: OnceLock<&'static str>,
     pub(crate) is_tls: AtomicBool,
@@ -62,6 +87,8 @@ pub struct OpenConnection {
     pub(crate) stage: Arc<Stage>,
     /// The task that serves it.
     pub(crate) task: OnceLock<AbortHandle>,
+    is_draining: AtomicBool,
+    pub(crate) draining: Notify,
 }
 
 impl OpenConnection {
@@ -77,11 +104,15 @@ impl OpenConnection {
             sent_bytes: Counter::default(),
             user: Mutex::default(),
             common_name: OnceLock::new(),
+            tenant: OnceLock::new(),
+            group: Mutex::default(),
             protocol: OnceLock::new(),
             is_tls: AtomicBool::new(false),
             has_proved_secret: AtomicBool::new(false),
             stage: Stage::new(),
             task: OnceLock::new(),
+            is_draining: AtomicBool::new(false),
+            draining: Notify::new(),
         })
     }
 
@@ -107,9 +138,32 @@ impl OpenConnection {
         self.user.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Counts its further requests and responses for `group`.
+    pub fn join(&self, group: Arc<ConnectionGroup>) {
+        *self.group() = Some(group);
+    }
+
+    fn group(&self) -> MutexGuard<'_, Option<Arc<ConnectionGroup>>> {
+        self.group.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Whether it uses TLS.
     pub fn is_tls(&self) -> bool {
         self.is_tls.load(Relaxed)
+    }
+
+    /// Asks an HTTP/2 client to connect again, and closes the connection after a second at the
+    /// latest. Requests that are still open then are cancelled.
+    pub fn drain(self: &Arc<Self>) {
+        if self.is_draining.swap(true, Relaxed) {
+            return;
+        }
+        self.draining.notify_one();
+        let open = self.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(DRAIN_TIMEOUT).await;
+            open.task.get().into_iter().for_each(AbortHandle::abort);
+        });
     }
 
     /// Adds the extensions that describe this connection's TLS to those of a request.
@@ -257,4 +311,12 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Counted<S> {
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(context)
     }
+}
+
+/// Runs `work` for a new connection of `group`.
+#[cfg(test)]
+pub(crate) fn in_group<T>(group: &Arc<ConnectionGroup>, work: impl FnOnce() -> T) -> T {
+    let open = OpenConnection::new(0, ([127, 0, 0, 1], 0).into(), true);
+    open.join(group.clone());
+    CONNECTION.sync_scope(open, work)
 }

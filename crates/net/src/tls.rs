@@ -17,6 +17,7 @@ mod endpoint;
 mod error;
 mod files;
 mod handshake;
+mod issue;
 mod secret;
 mod self_signed;
 mod settings;
@@ -35,16 +36,17 @@ use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
-pub use certificate::ClientCertificate;
+pub use certificate::{ClientCertificate, InvalidTenantUri};
 pub use client::{client_certificates, client_config};
 pub use error::TlsError;
 pub use files::CertificateFile;
 pub use handshake::MAX_HANDSHAKES;
 pub(crate) use handshake::{HandshakeError, TLS_TO_HTTP_PORT, detect_scheme};
+pub use issue::{Authority, Holder, write_new};
 pub use secret::SECRETS_DIFFER;
 pub(crate) use secret::SecretError;
 pub use stream::{Socket, Stream};
-pub(crate) use stream::{has_proved_secret, split};
+pub(crate) use stream::{has_proved_secret, server_name, split};
 pub use verify::authority_error;
 
 pub use settings::{SUITES, Settings, TlsVersion, Transport};

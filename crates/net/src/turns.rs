@@ -1,18 +1,25 @@
 //! Lets long reads on a thread take turns, so that a short request waits behind one of them,
-//! however many there are.
+//! however many there are. Groups of connections take turns first, so that the many reads of one
+//! tenant count as one for the others (GROUP-1).
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::task::Poll;
 
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
+use crate::ConnectionGroup;
+
+/// The waiting reads of each group that has some, by its address.
+type Waiting = VecDeque<(Option<usize>, VecDeque<oneshot::Sender<()>>)>;
+
 thread_local! {
     /// The long reads that wait for their turn on this thread, or `None` if the next one need not
     /// wait.
-    static WAITING: RefCell<Option<VecDeque<oneshot::Sender<()>>>> = const { RefCell::new(None) };
+    static WAITING: RefCell<Option<Waiting>> = const { RefCell::new(None) };
     static GATE: Cell<Gate> = const { Cell::new(Gate::Open) };
 }
 
@@ -66,7 +73,11 @@ pub async fn thread_turn() {
             return None;
         };
         let (sender, turn) = oneshot::channel();
-        waiting.push_back(sender);
+        let group = ConnectionGroup::current().map(|group| Arc::as_ptr(&group).addr());
+        match waiting.iter_mut().find(|(other, _)| *other == group) {
+            Some((_, reads)) => reads.push_back(sender),
+            None => waiting.push_back((group, [sender].into())),
+        }
         Some(turn)
     });
     match turn {
@@ -98,14 +109,23 @@ impl Turns {
         loop {
             yield_now().await;
             // A read whose client has left does not use its turn.
-            let give = |waiting: &mut VecDeque<oneshot::Sender<()>>| {
-                std::iter::from_fn(|| waiting.pop_front()).any(|turn| turn.send(()).is_ok())
+            let give = |waiting: &mut Waiting| {
+                std::iter::from_fn(|| take_next(waiting)).any(|turn| turn.send(()).is_ok())
             };
             if !WAITING.with_borrow_mut(|waiting| waiting.as_mut().is_some_and(give)) {
                 return;
             }
         }
     }
+}
+
+fn take_next(waiting: &mut Waiting) -> Option<oneshot::Sender<()>> {
+    let (group, mut reads) = waiting.pop_front()?;
+    let next = reads.pop_front();
+    if !reads.is_empty() {
+        waiting.push_back((group, reads));
+    }
+    next
 }
 
 impl Drop for Turns {
@@ -147,6 +167,22 @@ mod tests {
             assert!(seen.is_sorted_by(|a, b| a < b), "{seen:?}");
         };
         LocalSet::new().run_until(run).await;
+    }
+
+    #[tokio::test]
+    async fn group_1_the_reads_of_a_group_count_as_one() {
+        let [flooding, other] = [Arc::default(), Arc::default()];
+        let wait = |group| {
+            let mut turn = Box::pin(thread_turn());
+            let polled = crate::open::in_group(group, || turn.as_mut().now_or_never());
+            assert!(polled.is_none());
+            turn
+        };
+        thread_turn().await;
+        let mut flood = Vec::from_iter((0..1_000).map(|_| wait(&flooding)));
+        wait(&other).await;
+        flood.retain_mut(|turn| turn.as_mut().now_or_never().is_none());
+        assert!(flood.len() > 990, "{}", flood.len());
     }
 
     #[tokio::test]

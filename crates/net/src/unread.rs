@@ -12,11 +12,13 @@ use std::time::Duration;
 
 use tokio::time::{Sleep, sleep};
 
-use crate::Counters;
+use crate::{ConnectionGroup, Counters};
 
 /// Total number of unread bytes at which each HTTP/2 connection is limited to one response at a
 /// time, and stalled connections are closed.
 pub const MAX_UNREAD_BYTES: u64 = 256 << 20;
+/// The same for the other connections of a group (GROUP-1).
+const MAX_GROUP_BYTES: u64 = MAX_UNREAD_BYTES / 4;
 /// Connections with fewer unread bytes are not closed.
 pub(crate) const LONG_BYTES: usize = 64 << 10;
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,6 +27,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// dropped.
 pub struct Unread {
     counters: Arc<Counters>,
+    group: Option<Arc<ConnectionGroup>>,
     bytes: usize,
     /// Runs while the client does not read a long response.
     stalled: Option<Pin<Box<Sleep>>>,
@@ -35,6 +38,7 @@ impl Unread {
     pub fn new(counters: &Arc<Counters>) -> Self {
         Self {
             counters: counters.clone(),
+            group: None,
             bytes: 0,
             stalled: None,
         }
@@ -49,6 +53,13 @@ impl Unread {
         if before != bytes {
             self.counters.buffered_response_bytes.add(bytes as u64);
             self.counters.buffered_response_bytes.take(before as u64);
+            if before == 0 {
+                self.group = ConnectionGroup::current();
+            }
+            if let Some(group) = &self.group {
+                group.unread_bytes.add(bytes as u64);
+                group.unread_bytes.take(before as u64);
+            }
         }
         if bytes < before {
             self.stalled = None;
@@ -57,7 +68,14 @@ impl Unread {
 
     /// Whether each connection is limited to one response.
     pub(crate) fn is_limited(&self) -> bool {
-        self.counters.buffered_response_bytes.get() >= MAX_UNREAD_BYTES
+        self.has_reached(1)
+    }
+
+    /// Whether the server or the group has reached this multiple of its limit.
+    fn has_reached(&self, factor: u64) -> bool {
+        let max_group_bytes = factor * MAX_GROUP_BYTES + self.bytes as u64;
+        self.counters.buffered_response_bytes.get() >= factor * MAX_UNREAD_BYTES
+            || (self.group.as_ref()).is_some_and(|it| it.unread_bytes.get() >= max_group_bytes)
     }
 
     /// Ready if the connection must be closed (UNREAD-1).
@@ -65,7 +83,7 @@ impl Unread {
         if self.bytes < LONG_BYTES {
             return Poll::Pending;
         }
-        while self.counters.buffered_response_bytes.get() < 2 * MAX_UNREAD_BYTES {
+        while !self.has_reached(2) {
             let stalled = self
                 .stalled
                 .get_or_insert_with(|| Box::pin(sleep(STALL_TIMEOUT)));
@@ -91,6 +109,23 @@ mod tests {
     use super::*;
     use futures_util::FutureExt;
     use std::future::poll_fn;
+
+    #[tokio::test]
+    async fn group_1_a_group_that_reads_nothing_loses_only_its_own_connections() {
+        let (counters, [stalled, other]) = (Arc::default(), [Arc::default(), Arc::default()]);
+        let respond = |group| {
+            let mut unread = Unread::new(&counters);
+            crate::open::in_group(group, || unread.set(4 << 20));
+            let closed = poll_fn(|context| unread.poll_stalled(context)).now_or_never();
+            closed.is_none().then_some(unread)
+        };
+        let open = Vec::from_iter((0..1_000).filter_map(|_| respond(&stalled)));
+        assert_eq!(open.len() as u64, 2 * MAX_GROUP_BYTES / (4 << 20));
+        assert!(open[0].is_limited());
+        assert!(!respond(&other).unwrap().is_limited());
+        drop(open);
+        assert_eq!(stalled.unread_bytes.get(), 0);
+    }
 
     /// UNREAD-1
     #[tokio::test(start_paused = true)]

@@ -3,6 +3,8 @@
 //! Supports simple tokens ([`tokens`]), JSON Web Tokens ([`jwt`]), passwords ([`passwords`]) and
 //! the common names of client certificates. `quorate_store::auth` decides what a user may do.
 //!
+//! ISSUER-1: a token or a certificate names a user only in the store for which it was issued.
+//!
 //! Costs are bounded:
 //! - While authentication is disabled, a call only checks whether it has a token, and reads one
 //!   atomic flag.
@@ -17,8 +19,8 @@ mod passwords;
 mod queue;
 mod tokens;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use quorate_store::auth::Login;
 use quorate_store::{Auth, Requester};
@@ -35,24 +37,32 @@ pub use tokens::random as random_token;
 pub struct Identities {
     /// Whether authentication is enabled in the state that this member has applied.
     enabled: AtomicBool,
+    /// See [`Self::is_open`].
+    is_open: AtomicBool,
     /// Hashes and compares passwords.
-    pub passwords: Passwords,
+    pub passwords: Arc<Passwords>,
     pub(crate) tokens: Tokens,
     /// Whether clients without a token are identified by the common name of their certificate.
     takes_certificates: bool,
+    /// The id of the tenant whose users these are; 0 for the default store.
+    pub(crate) tenant: u64,
 }
 
 pub(crate) enum Tokens {
     None,
     Simple(SimpleTokens),
-    Jwt(Box<Jwt>),
+    Jwt(Arc<Jwt>),
+    /// The default store has identified every caller as its root, who may have a name.
+    Operator(OnceLock<Arc<str>>),
 }
 
 /// The credentials of a call.
 #[derive(Clone, Debug, Default)]
 pub struct Caller {
     token: Option<Arc<str>>,
-    common_name: Option<Arc<str>>,
+    certificate: Option<ClientCertificate>,
+    /// Whether its connection proves no right to use the store; see [`Identities::is_open`].
+    pub is_untrusted: bool,
 }
 
 impl Caller {
@@ -62,10 +72,10 @@ impl Caller {
             let text = String::from_utf8_lossy(text);
             Arc::from(text.strip_prefix("Bearer ").unwrap_or(&text))
         });
-        let name = certificate.map(|certificate| &certificate.common_name);
         Self {
             token,
-            common_name: name.filter(|name| !name.is_empty()).cloned(),
+            certificate: certificate.cloned(),
+            is_untrusted: false,
         }
     }
 
@@ -81,24 +91,105 @@ impl Identities {
     ///
     /// # Errors
     /// [`KeyError`].
-    pub fn load(config: &Config, auth: &Auth) -> Result<Self, KeyError> {
+    pub fn load(config: &Config) -> Result<Self, KeyError> {
         let logins = &config.logins;
         let tokens = match &logins.tokens {
             TokenKind::None => Tokens::None,
             TokenKind::Simple => Tokens::Simple(SimpleTokens::new(logins.simple_ttl)),
-            TokenKind::Jwt(keys) => Tokens::Jwt(Box::new(Jwt::load(keys)?)),
+            TokenKind::Jwt(keys) => Tokens::Jwt(Arc::new(Jwt::load(keys)?)),
         };
         Ok(Self {
-            enabled: AtomicBool::new(auth.is_enabled()),
-            passwords: Passwords::new(logins.bcrypt_cost),
+            enabled: AtomicBool::new(false),
+            is_open: AtomicBool::new(false),
+            passwords: Arc::new(Passwords::new(logins.bcrypt_cost)),
             tokens,
             takes_certificates: config.client_cert_auth,
+            tenant: 0,
         })
+    }
+
+    #[cfg(test)]
+    pub(crate) fn for_test() -> Self {
+        Self {
+            enabled: AtomicBool::new(false),
+            is_open: AtomicBool::new(false),
+            passwords: Arc::new(Passwords::new(4)),
+            tokens: Tokens::None,
+            takes_certificates: false,
+            tenant: 0,
+        }
+    }
+
+    /// The same settings for the users of a tenant. No token is valid for both.
+    pub(crate) fn for_tenant(&self, tenant: u64) -> Self {
+        let tokens = match &self.tokens {
+            Tokens::None | Tokens::Operator(_) => Tokens::None,
+            Tokens::Simple(tokens) => Tokens::Simple(tokens.for_tenant()),
+            Tokens::Jwt(jwt) => Tokens::Jwt(jwt.clone()),
+        };
+        Self {
+            enabled: AtomicBool::new(false),
+            is_open: AtomicBool::new(false),
+            passwords: Arc::new(self.passwords.for_tenant(tenant)),
+            tokens,
+            takes_certificates: self.takes_certificates,
+            tenant,
+        }
+    }
+
+    /// Identifies every caller as [`Requester::Member`], who may do everything.
+    pub(crate) fn for_operator(&self) -> Self {
+        Self {
+            enabled: AtomicBool::new(true),
+            tokens: Tokens::Operator(OnceLock::new()),
+            ..self.for_tenant(self.tenant)
+        }
     }
 
     /// Whether clients must authenticate.
     pub fn is_enabled(&self) -> bool {
         self.enabled.load(Ordering::Relaxed)
+    }
+
+    /// Whether every client may use the store without logging in, while authentication is
+    /// disabled. True for a tenant that was created as open, and for the default store of a cluster
+    /// without tenants. Otherwise, a connection must prove its right, as by a certificate.
+    pub fn is_open(&self) -> bool {
+        self.is_open.load(Ordering::Relaxed)
+    }
+
+    /// Whether a connection that proves nothing is served at all.
+    pub fn serves_untrusted(&self) -> bool {
+        self.is_open() || self.is_enabled()
+    }
+
+    /// Called under the write lock, like [`Self::follow`].
+    pub(crate) fn set_open(&self, is_open: bool) {
+        if self.is_open() != is_open {
+            self.is_open.store(is_open, Ordering::Relaxed);
+        }
+    }
+
+    /// The user that a certificate names in this store, with `--client-cert-auth` (ISSUER-1).
+    pub fn user_of<'a>(&self, certificate: &'a ClientCertificate) -> Option<&'a Arc<str>> {
+        let is_own = certificate.tenant.map(Option::unwrap_or_default) == Ok(self.tenant);
+        let name = &certificate.common_name;
+        (self.takes_certificates && is_own && !name.is_empty()).then_some(name)
+    }
+
+    /// `Some` if the caller is the operator in a tenant: with its user, if it has one.
+    pub fn operator(&self) -> Option<Option<&Arc<str>>> {
+        match &self.tokens {
+            Tokens::Operator(user) => Some(user.get()),
+            Tokens::None | Tokens::Simple(_) | Tokens::Jwt(_) => None,
+        }
+    }
+
+    /// Sets the user of the operator, for logs.
+    pub fn name_operator(&self, name: &Arc<str>) {
+        if let Tokens::Operator(user) = &self.tokens {
+            user.get_or_init(|| name.clone());
+        }
     }
 
     /// Updates the flag from the applied state. Called before the write lock of that state is
@@ -119,26 +210,29 @@ impl Identities {
     /// Identifies a caller from this member's applied state.
     ///
     /// Returns `None` for an invalid or expired token, and if this member has not applied the login
-    /// yet.
+    /// yet. Also for an untrusted caller that the store does not serve.
     pub fn of(&self, caller: &Caller, auth: &Auth) -> Option<Requester> {
-        if !auth.is_enabled() {
-            return Some(Requester::Anonymous);
+        if matches!(self.tokens, Tokens::Operator(_)) {
+            return Some(Requester::Member);
+        } else if !auth.is_enabled() {
+            return (!caller.is_untrusted || self.is_open()).then_some(Requester::Anonymous);
         }
         let Some(token) = &caller.token else {
-            return Some(match &caller.common_name {
-                Some(name) if self.takes_certificates => Requester::User {
+            let certificate = caller.certificate.as_ref();
+            return Some(match certificate.and_then(|it| self.user_of(it)) {
+                Some(name) => Requester::User {
                     name: name.clone(),
                     revision: auth.revision(),
                 },
-                _ => Requester::Anonymous,
+                None => Requester::Anonymous,
             });
         };
         let found = match &self.tokens {
-            Tokens::None => None,
+            Tokens::None | Tokens::Operator(_) => None,
             Tokens::Simple(tokens) => tokens
                 .user(token)
                 .filter(|(name, revision)| auth.is_logged_in(name, *revision)),
-            Tokens::Jwt(jwt) => jwt.user(token),
+            Tokens::Jwt(jwt) => jwt.user(token, self.tenant),
         };
         found.map(|(name, revision)| Requester::User { name, revision })
     }

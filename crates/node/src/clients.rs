@@ -41,7 +41,7 @@ impl Clients {
 
     /// The `limit` watches that are furthest behind, and the number of all. `limit` is not 0.
     pub fn watches(&self, limit: usize) -> (Vec<Watch>, i64) {
-        let latest = self.state.revision();
+        let latest = self.state.scopes.default.revision();
         let mut furthest = Largest::new(limit);
         let mut count = 0;
         self.for_each_watch(&mut |watch| {
@@ -73,7 +73,10 @@ fn client(open: &OpenConnection, watches: i64) -> Client {
             0 => String::new(),
             port => SocketAddr::new(open.address.ip().to_canonical(), port).to_string(),
         },
-        user: name(open.user().as_ref()),
+        user: match (name(open.user().as_ref()), open.tenant.get()) {
+            (user, None) => user,
+            (user, Some(tenant)) => format!("{user} (tenant {tenant})").trim_start().to_owned(),
+        },
         common_name: name(open.common_name.get()),
         is_tls: open.is_tls(),
         protocol: open.protocol.get().copied().unwrap_or_default().to_owned(),

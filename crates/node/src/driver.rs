@@ -22,12 +22,10 @@ use quorate_member::{
     Committed, Conditions, Done, Effect, Halt, Input, LogRequest, Member, StateMachine, Upkeep,
 };
 use quorate_store::command::RequestId;
-use quorate_store::{Operation, Outcome, Reply, Role, ValueAt, Values as _, auth};
-use quorate_stream::{Hubs, Mark};
+use quorate_store::{Command, Operation, Outcome, Reply, Role, ValueAt, Values as _, auth};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use crate::auth::Identities;
 use crate::backup::Backups;
 use crate::cluster::Cluster;
 use crate::data_dir::WipeAdvice;
@@ -54,8 +52,6 @@ pub(crate) struct Driver {
     pub(crate) space: Arc<Space>,
     pub(crate) reader: Arc<Reader>,
     pub(crate) proposer: Arc<Proposer>,
-    pub(crate) identities: Arc<Identities>,
-    pub(crate) watches: Arc<Hubs>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) backups: Arc<Backups>,
     pub(crate) log: LogThread,
@@ -142,7 +138,9 @@ impl Driver {
         }
         inbox.close();
         self.peers.links.close();
-        self.watches.tree.close();
+        for scope in self.state.scopes.all() {
+            scope.hubs.tree.close();
+        }
         // Blocking is harmless here: the member has already stopped.
         self.tasks.finish();
         if let Err(error) = self.log.stop() {
@@ -182,10 +180,12 @@ impl Driver {
         if ticked {
             self.tick(unlocked)?;
         }
-        if ticked || self.space.refusals().has_refused() {
+        if ticked || self.space.has_refused() {
             self.propose_upkeep(unlocked);
         }
-        self.schedule(unlocked, arrived.done)
+        self.schedule(unlocked, arrived.done)?;
+        self.proposer.release_lanes();
+        Ok(())
     }
 
     fn tick(&mut self, unlocked: &mut Unlocked) -> Result<(), Halt> {
@@ -227,12 +227,21 @@ impl Driver {
         };
         let (state_machine, upkeep) = (self.state.read(unlocked), &mut self.upkeep);
         let store = state_machine.store();
-        let commands = self
-            .cluster
-            .with_member(|member, now| upkeep.decide(now, store, member, space));
+        let refusals = mem::take(&mut *self.space.tenant_refusals.lock());
+        let (commands, for_tenants) = self.cluster.with_member(|member, now| {
+            let for_tenants = upkeep.decide_for_tenants(now, store, member, &refusals);
+            (upkeep.decide(now, store, member, space), for_tenants)
+        });
         drop(state_machine);
         for command in commands {
             self.proposer.propose_own(command);
+        }
+        for (id, command) in for_tenants {
+            let scope = self.state.scopes.get(id).expect("SCOPE-1");
+            let identities = scope.identities.clone();
+            self.proposer
+                .for_scope(scope, identities, false)
+                .propose_own(command);
         }
     }
 
@@ -338,8 +347,10 @@ impl Driver {
         let commands = batch.iter().filter(|entry| !entry.data.is_empty());
         for ((id, outcome), entry) in outcomes.into_iter().zip(commands) {
             metrics.add(&entry.data, &id, &outcome, share);
-            if let Ok(Reply::Auth(auth::Reply::Login(login))) = &outcome.result {
-                self.identities.logged_in(login);
+            if let Ok(Reply::Auth(auth::Reply::Login(login))) = &outcome.result
+                && let Some(scope) = self.state.scopes.get(Command::store_of(&entry.data))
+            {
+                scope.identities.logged_in(login);
             }
             if id.member == self.process.member_id() && id.incarnation == self.process.incarnation()
             {
@@ -400,11 +411,9 @@ impl Driver {
             .with_member(|member, now| member.replace_state(now, &state_machine))?;
         let old = {
             let mut current = self.state.write(unlocked);
-            let before = Mark::of(current.store());
             let old = mem::replace(&mut *current, state_machine);
-            self.follow(current.store());
             self.state.installs.fetch_add(1, Ordering::Relaxed);
-            self.watches.publish_replacement(before);
+            self.publish_replacement(current.store());
             old
         };
         // Dropping an index of millions of keys takes a while.

@@ -1,9 +1,14 @@
 //! Why a member cannot process a request now.
 
 use quorate_member::NotDone;
+use quorate_store::tenant::{Limit, Refusal};
 
 /// Longest answer to a transaction or a deletion, in bytes (approximate).
 pub const MAX_RESPONSE_BYTES: u64 = 256 << 20;
+/// The same for a tenant, unless twice the longest request is more.
+pub(crate) const MAX_TENANT_RESPONSE_BYTES: u64 = 16 << 20;
+/// Size of a tenant's users and roles, in bytes.
+pub(crate) const MAX_TENANT_AUTH_BYTES: usize = 1 << 20;
 /// Number of keys that a transaction may examine beyond one pass over the store.
 pub const MAX_TXN_KEYS: u64 = 4_000_000;
 
@@ -23,12 +28,18 @@ pub enum Unavailable {
     /// Not done: the entry would be longer than the log accepts.
     #[error("request is too large")]
     TooLarge,
-    /// Not done: the answer would be longer than [`MAX_RESPONSE_BYTES`].
+    /// Not done: the answer would be longer than this many bytes; see [`MAX_RESPONSE_BYTES`].
+    #[error("the response would be longer than {} MiB: request fewer keys", .0 >> 20)]
+    ResponseTooLong(u64),
+    /// Not done: the tenant has reached a limit on this member, which has this value.
+    #[error("{}", Refusal::Exceeded(*.0, *.1))]
+    Exceeded(Limit, u64),
+    /// Not done: the tenant's users and roles are too large.
     #[error(
-        "the response would be longer than {} MiB: request fewer keys",
-        MAX_RESPONSE_BYTES >> 20
+        "the tenant's users and roles would exceed {} MiB: delete users, roles or permissions",
+        MAX_TENANT_AUTH_BYTES >> 20
     )]
-    ResponseTooLong,
+    TooManyUsers,
     /// Not done: it would block other requests for too long; see [`MAX_TXN_KEYS`].
     #[error("the txn examines the same keys too often: split it, or use smaller ranges")]
     TooMuchWork,
@@ -47,6 +58,9 @@ pub enum Unavailable {
     /// Not done: this member's state is quarantined.
     #[error("this member's state is being rebuilt")]
     Quarantined,
+    /// Not done: the store no longer exists, or its tenant is not active.
+    #[error("{}", Refusal::Closed)]
+    TenantClosed,
     /// The request timed out; it may still take effect.
     #[error("request timed out{}", .0.text())]
     TimedOut(TimeoutCause),

@@ -184,7 +184,7 @@ impl Inbox {
     }
 
     /// Waits until the member refuses new requests; long-lived requests then end.
-    pub(crate) fn closed(&self) -> impl Future<Output = ()> + Send + 'static {
+    pub(crate) fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut closed = self.closed.subscribe();
         async move {
             // The sender is dropped only with the member.

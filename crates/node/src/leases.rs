@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use quorate_member::{LeaseCall, LeaseQuery, LeaseRemaining, LeaseStep, NotDone};
 use quorate_store::codec::{Read, Write};
-use quorate_store::{Operation, Reply, Requester};
+use quorate_store::{Operation, Reply, Requester, StoreId};
 
 use crate::cluster::Cluster;
 use crate::error::{TIMED_OUT, Unavailable};
@@ -21,6 +21,7 @@ use crate::state::State;
 pub const MAX_RENEWALS: usize = 1024;
 
 /// The leases of the cluster.
+#[derive(Clone)]
 pub struct Leases {
     pub(crate) process: Arc<Process>,
     pub(crate) state: Arc<State>,
@@ -31,10 +32,15 @@ pub struct Leases {
 }
 
 impl Leases {
+    fn store(&self) -> StoreId {
+        self.reader.scope.store()
+    }
+
     /// The ids of all leases, in the order in which they expire.
     pub fn leases_by_end(&self) -> Vec<i64> {
+        let store = self.store();
         self.cluster
-            .with_member(|member, _| member.consensus().leases_by_end())
+            .with_member(|member, _| member.consensus().leases_by_end(store))
     }
 
     /// Renews one or more leases together. Returns the time of each; `None` if it is unknown or
@@ -62,7 +68,7 @@ impl Leases {
         query: LeaseQuery,
         leases: &[i64],
     ) -> Result<Vec<Option<LeaseRemaining>>, Unavailable> {
-        let mut call = LeaseCall::new(query, leases, self.process.request_timeout());
+        let mut call = LeaseCall::new(query, self.store(), leases, self.process.request_timeout());
         let mut step = self.ask(&mut call);
         loop {
             step = match step {
@@ -71,11 +77,16 @@ impl Leases {
                     self.ask(&mut call)
                 }
                 LeaseStep::Forward(leader, timeout) => {
-                    let kind = match query {
-                        LeaseQuery::Renew => RequestKind::RenewLeases,
-                        LeaseQuery::TimeLeft => RequestKind::LeaseTime,
+                    let kind = match (query, self.store()) {
+                        (LeaseQuery::Renew, StoreId::DEFAULT) => RequestKind::RenewLeases,
+                        (LeaseQuery::TimeLeft, StoreId::DEFAULT) => RequestKind::LeaseTime,
+                        (LeaseQuery::Renew, _) => RequestKind::RenewTenantLeases,
+                        (LeaseQuery::TimeLeft, _) => RequestKind::TenantLeaseTime,
                     };
                     let (mut request, deadline) = (Vec::new(), Instant::now() + timeout);
+                    if self.store() != StoreId::DEFAULT {
+                        request.u64(self.store().0);
+                    }
                     leases.iter().for_each(|lease| request.i64(*lease));
                     let response = self.links.request(leader, kind, &request, deadline).await;
                     call.receive(response.unwrap_or_default())
@@ -87,6 +98,12 @@ impl Leases {
                 LeaseStep::Propose(commands) => {
                     let proposals = commands.into_iter().map(|command| self.propose(command));
                     call.logged(try_join_all(proposals).await?)
+                }
+                // A lease is unknown in a closed store, but may live on in another cluster.
+                LeaseStep::Respond(_)
+                    if !self.reader.scope.is_active() && !self.reader.is_operator =>
+                {
+                    return Err(Unavailable::TenantClosed);
                 }
                 LeaseStep::Respond(results) => return Ok(results),
                 LeaseStep::NoLeader => return Err(Unavailable::NoLeader),
@@ -109,9 +126,9 @@ impl Leases {
     }
 
     /// The response to another member, whose request has the ids of the leases.
-    pub(crate) fn respond(&self, query: LeaseQuery, mut request: Read) -> Bytes {
+    pub(crate) fn respond(&self, query: LeaseQuery, store: StoreId, mut request: Read) -> Bytes {
         let leases = Vec::from_iter(std::iter::from_fn(|| request.i64().ok()).take(MAX_RENEWALS));
         self.cluster
-            .with_member(|member, now| query.respond(member.consensus_mut(), now, &leases))
+            .with_member(|member, now| query.respond(member.consensus_mut(), now, store, &leases))
     }
 }

@@ -11,7 +11,8 @@
 //! Logins   Leases   Backups  Clients
 //! Proposer                            writes
 //! Reader                              reads
-//! State    Cluster   Hubs      Links  the store; the `Member`; watchers; queues for other members
+//! State    Cluster   Links            the stores; the `Member`; queues for other members
+//! Scope                               the watchers, logins and limits of one store
 //! Process  Inbox     Space            identity, settings and counters; the driver's queue; the disk
 //! ```
 //!
@@ -26,12 +27,14 @@ mod backup;
 mod clients;
 mod cluster;
 pub mod config;
+mod cost;
 pub mod data_dir;
 pub mod disk;
 mod driver;
 mod error;
 mod inbox;
 mod inspect;
+mod lanes;
 mod leader;
 mod leases;
 mod links;
@@ -50,6 +53,7 @@ mod quarantine;
 mod random;
 mod reader;
 mod repair;
+mod scope;
 mod slow;
 mod space;
 mod spool;
@@ -71,7 +75,7 @@ pub use inspect::{Inspector, PeerStatus, VERSION};
 pub use leases::{Leases, MAX_RENEWALS};
 pub use login::{IdentifyError, LoginError, Logins};
 pub use members::Members;
-pub use node::Node;
+pub use node::{Access, Node};
 pub use open::{ForceError, MemberDir, OpenError, Plan, Running, common_command_bytes};
 pub use process::Process;
 pub use proposer::{Proposer, Waiting};
@@ -82,6 +86,7 @@ pub use reader::{
     PAGE_BYTES, Pace, Pages, Pinned, RangeEncoder, RangeLimits, RangeOutput, RangeSummary, Reader,
     Scan, SnapshotSource, Waits,
 };
+pub use scope::{Account, Counts, Load, OpenRequest, Rate, RateLimiter, Scope};
 pub use slow::SlowRequests;
 pub use spool::Spool;
 pub use state::State;

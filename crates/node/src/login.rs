@@ -141,8 +141,12 @@ impl Logins {
             _ => return Err(failed),
         };
         let token = match &self.identities.tokens {
-            Tokens::None => return Err(failed),
-            Tokens::Jwt(jwt) => return jwt.make(&name, revision).ok_or(failed),
+            Tokens::None | Tokens::Operator(_) => return Err(failed),
+            Tokens::Jwt(jwt) => {
+                return jwt
+                    .make(&name, revision, self.identities.tenant)
+                    .ok_or(failed);
+            }
             Tokens::Simple(_) => auth::random_token(),
         };
         let login = Login {

@@ -17,6 +17,7 @@ use crate::state::State;
 use quorate_net::Url;
 
 /// This member's role, and changes of the members.
+#[derive(Clone)]
 pub struct Members {
     pub(crate) process: Arc<Process>,
     pub(crate) state: Arc<State>,

@@ -9,7 +9,6 @@ use quorate_net::tls::Tls;
 use quorate_stream::Hubs;
 
 use crate::activity::Activity;
-use crate::auth::Identities;
 use crate::backup::Backups;
 use crate::clients::Clients;
 use crate::cluster::Cluster;
@@ -28,21 +27,35 @@ use crate::process::Process;
 use crate::proposer::Proposer;
 use crate::reader::Reader;
 use crate::repair::Repairer;
+use crate::scope::Scope;
 use crate::slow::SlowRequests;
 use crate::space::Space;
 use crate::state::State;
 
-/// A running member. Clones are cheap.
+/// Who uses the store of a tenant.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Access {
+    /// Its own clients, who are identified by its users.
+    Client,
+    /// A caller whom the default store has identified as its root. It has all rights, and can also
+    /// read a tenant that is not active.
+    Operator,
+}
+
+/// A running member, for the requests to one store. Clones are cheap.
+///
+/// [`Self::backups`], [`Self::inspector`], [`Self::activity`], [`Self::clients`], [`Self::peers`]
+/// and the metrics concern the whole member, and are not for the clients of a tenant.
 #[derive(Clone)]
 pub struct Node(Arc<Parts>);
 
+#[derive(Clone)]
 struct Parts {
     inbox: Arc<Inbox>,
     process: Arc<Process>,
     cluster: Arc<Cluster>,
     reader: Arc<Reader>,
     proposer: Arc<Proposer>,
-    watches: Arc<Hubs>,
     leases: Arc<Leases>,
     logins: Arc<Logins>,
     members: Arc<Members>,
@@ -59,7 +72,6 @@ pub(crate) struct Base {
     pub inbox: Arc<Inbox>,
     pub state: Arc<State>,
     pub space: Arc<Space>,
-    pub identities: Arc<Identities>,
     pub tls: Arc<Tls>,
     pub member: Member,
     /// The applied entries that a backup may still need.
@@ -75,12 +87,13 @@ impl Node {
             inbox,
             state,
             space,
-            identities,
             tls,
             member,
             backlog,
             handshake,
         } = base;
+        let scope = state.scopes.default.clone();
+        let identities = scope.identities.clone();
         let links = Arc::new(Links::default());
         let cluster = Arc::new(Cluster {
             process: process.clone(),
@@ -102,7 +115,8 @@ impl Node {
             space: space.clone(),
             repairer: repairer.clone(),
             identities: identities.clone(),
-            long_reads: Default::default(),
+            scope: scope.clone(),
+            is_operator: false,
         });
         let proposer = Arc::new(Proposer {
             process: process.clone(),
@@ -147,7 +161,6 @@ impl Node {
             tls: tls.clone(),
             backups: backups.clone(),
         });
-        let watches = Arc::<Hubs>::default();
         let activity = Arc::new(Activity {
             process: process.clone(),
             state: state.clone(),
@@ -157,7 +170,7 @@ impl Node {
             clients: Clients {
                 process: process.clone(),
                 state: state.clone(),
-                hubs: watches.clone(),
+                hubs: scope.hubs.clone(),
             },
             events: Default::default(),
             samples: Default::default(),
@@ -202,7 +215,6 @@ impl Node {
             cluster,
             reader,
             proposer,
-            watches,
             leases,
             logins,
             members,
@@ -212,6 +224,48 @@ impl Node {
             activity,
             slow_requests,
         }))
+    }
+
+    /// The same member for the store of a tenant; `None` if that does not exist. Find its id with
+    /// [`Reader::view_cluster`].
+    pub fn for_tenant(&self, store: quorate_store::StoreId, access: Access) -> Option<Self> {
+        let scope = self.state().scopes.get(store)?;
+        scope.tenant_id()?;
+        let identities = match access {
+            Access::Client => scope.identities.clone(),
+            Access::Operator => Arc::new(scope.identities.for_operator()),
+        };
+        let proposer =
+            (self.0.proposer).for_scope(scope, identities.clone(), access == Access::Operator);
+        let reader = proposer.reader.clone();
+        Some(Self(Arc::new(Parts {
+            leases: Arc::new(Leases {
+                reader: reader.clone(),
+                proposer: proposer.clone(),
+                ..Leases::clone(&self.0.leases)
+            }),
+            logins: Arc::new(Logins {
+                process: self.0.process.clone(),
+                reader: reader.clone(),
+                proposer: proposer.clone(),
+                identities,
+            }),
+            // The tenant's store refuses these changes. The default store would take the tenant's
+            // user for one of its own.
+            members: Arc::new(Members {
+                reader: reader.clone(),
+                proposer: proposer.clone(),
+                ..Members::clone(&self.0.members)
+            }),
+            reader,
+            proposer,
+            ..Parts::clone(&self.0)
+        })))
+    }
+
+    /// The store that this handle serves.
+    pub fn scope(&self) -> &Arc<Scope> {
+        &self.0.reader.scope
     }
 
     /// The identity, settings and counters of this run.
@@ -241,7 +295,7 @@ impl Node {
 
     /// The watchers of both APIs.
     pub fn watches(&self) -> &Arc<Hubs> {
-        &self.0.watches
+        &self.scope().hubs
     }
 
     /// Renews leases.
@@ -289,9 +343,9 @@ impl Node {
         &self.0.slow_requests
     }
 
-    /// The cluster's id.
+    /// The cluster's id for clients. A tenant has its own.
     pub fn cluster_id(&self) -> u64 {
-        self.process().cluster_id()
+        (self.scope().tenant_id()).unwrap_or_else(|| self.process().cluster_id())
     }
 
     /// This member's id.
@@ -314,8 +368,18 @@ impl Node {
         self.0.inbox.halted().await
     }
 
-    /// Waits until the member refuses new requests; long-lived requests then end.
-    pub fn closed(&self) -> impl Future<Output = ()> + Send + 'static {
-        self.0.inbox.closed()
+    /// Waits until the member refuses new requests, or the store is closed. Long-lived requests
+    /// then end.
+    pub fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (member, store) = (
+            self.0.inbox.closed(),
+            self.scope().closed(self.0.reader.is_operator),
+        );
+        async move {
+            tokio::select! {
+                () = member => {}
+                () = store => {}
+            }
+        }
     }
 }

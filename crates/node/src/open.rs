@@ -211,12 +211,13 @@ impl Running {
             compaction: config.auto_compaction,
         };
         let space = Space::new(disk.clone(), limits, config_of_journal, reserved);
-        let identities = Arc::new(Identities::load(&config, state_machine.store().auth())?);
+        let identities = Identities::load(&config)?;
         let (space, inbox) = (Arc::new(space), Arc::new(Inbox::new()));
         let process = Arc::new(Process::new(config, identity, times, audit_log));
         let (queue, requests) = LogQueue::new();
         let state = Arc::new(State::new(
             state_machine,
+            identities,
             queue.clone(),
             segments.clone(),
             inbox.clone(),
@@ -226,7 +227,6 @@ impl Running {
             inbox: inbox.clone(),
             state: state.clone(),
             space: space.clone(),
-            identities: identities.clone(),
             tls,
             member: own_member,
             backlog,
@@ -254,11 +254,9 @@ impl Running {
             state,
             inbox,
             space,
-            identities,
             cluster: node.cluster().clone(),
             reader: node.reader().clone(),
             proposer: node.proposer().clone(),
-            watches: node.watches().clone(),
             peers: node.peers().clone(),
             backups: node.backups().clone(),
         };

@@ -9,21 +9,26 @@ use std::time::Instant;
 
 use quorate_member::admission::{SpaceCheck, SpaceStep};
 use quorate_store::command::{Operation, Proposal, RequestId};
-use quorate_store::{Outcome, Refusal, Requester, Store};
+use quorate_store::{Outcome, Refusal, Requester, Store, StoreId, tenant};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
+use tracing::Instrument as _;
 
 use crate::audit::{Client, LeaseKeys, PendingWrite};
+use crate::auth::Identities;
 use crate::cluster::Cluster;
-use crate::error::{MAX_RESPONSE_BYTES, MAX_TXN_KEYS, TIMED_OUT, TimeoutCause, Unavailable};
-use crate::inbox::Inbox;
+use crate::cost;
+use crate::error::{MAX_TXN_KEYS, TIMED_OUT, TimeoutCause, Unavailable};
+use crate::inbox::{Inbox, MAX_WAITING, Queue};
+use crate::lanes::{self, Decision, LaneId};
 use crate::links::Links;
 use crate::process::{Process, wall_clock};
 use crate::reader::Reader;
+use crate::scope::Scope;
 use crate::space::Space;
 use crate::state::State;
-use crate::waiters::ProposalResult;
+use crate::waiters::{ProposalResult, WaitingWrite};
 
 /// Number and size of the unanswered proposals.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +42,7 @@ pub struct Waiting {
 }
 
 /// Proposes writes.
+#[derive(Clone)]
 pub struct Proposer {
     pub(crate) process: Arc<Process>,
     pub(crate) state: Arc<State>,
@@ -116,7 +122,7 @@ impl Proposer {
         let mut audited = Audited {
             pending: Some(PendingWrite::new(
                 log.clone(),
-                Client::new(api, requester),
+                self.audit_client(api, requester),
                 operation,
             )),
             receiver: None,
@@ -139,13 +145,23 @@ impl Proposer {
         result
     }
 
+    /// The client that this task serves, for a line of the audit log.
+    pub fn audit_client(&self, api: &'static str, requester: &Requester) -> Client {
+        let client = Client::new(api, requester);
+        let Some(user) = self.reader.identities.operator() else {
+            return client;
+        };
+        let tenant = self.reader.scope.tenant();
+        client.in_tenant(tenant.as_ref().map_or("", |it| &it.name), user)
+    }
+
     /// Checks a write, and queues it for the driver.
     async fn submit(
         &self,
         requester: &Requester,
         operation: &Operation,
     ) -> Result<Submitted, Unavailable> {
-        self.state.admit()?;
+        self.reader.admit()?;
         // A write without permission needs no log entry.
         if let Err(refusal) = self
             .reader
@@ -153,49 +169,177 @@ impl Proposer {
             .await?
         {
             return Ok(Submitted::Refused(Outcome {
-                revision: self.state.revision(),
+                revision: self.reader.revision(),
                 result: Err(refusal.into()),
             }));
         }
-        self.reader
-            .view(|store| check_size(store, operation))
-            .await?;
+        let checked = self.state.view(|state_machine| {
+            let store = self.reader.store_in(state_machine);
+            self.check_size(
+                store.ok_or(Unavailable::TenantClosed)?,
+                requester,
+                operation,
+            )
+        });
+        let keys = match checked.await? {
+            Ok(keys) => keys,
+            Err(outcome) => return Ok(Submitted::Refused(outcome)),
+        };
         if let Some(outcome) = self.refuse_for_space(operation).await? {
             return Ok(Submitted::Refused(outcome));
         }
-        let deadline = self.process.deadline();
-        let (result, is_first) = {
-            let mut inbox = self.inbox.lock();
-            if inbox.closed {
-                return Err(Unavailable::Stopped);
+        self.queue(requester, operation, keys)
+    }
+
+    /// Refuses a command that would take too long to apply, or whose response would be too long.
+    /// Returns [`cost::keys`] for a tenant, or the outcome if its limits refuse the command.
+    fn check_size(
+        &self,
+        store: &Store,
+        requester: &Requester,
+        operation: &Operation,
+    ) -> Result<Result<u64, Outcome>, Unavailable> {
+        match store.check_tenant(requester, operation) {
+            Ok(()) => {}
+            Err(tenant::Refusal::Closed) => return Err(Unavailable::TenantClosed),
+            Err(refusal) => {
+                let (revision, result) = (store.revision(), Err(refusal.into()));
+                return Ok(Err(Outcome { revision, result }));
             }
-            let (requests, bytes) = (inbox.waiters.len(), inbox.waiters.bytes());
-            if !self
-                .space
-                .queue
-                .admits(operation, requests, bytes, inbox.others)
-            {
-                self.process.metrics().requests_refused.increment();
-                return Err(Unavailable::TooManyRequests);
+        }
+        if matches!(operation, Operation::Txn(txn) if store.exceeds_work(txn, MAX_TXN_KEYS)) {
+            return Err(Unavailable::TooMuchWork);
+        }
+        let max_bytes = self.reader.max_response_bytes();
+        if store.response_bytes(operation, max_bytes) > max_bytes {
+            return Err(Unavailable::ResponseTooLong(max_bytes));
+        }
+        if !self.reader.is_limited() {
+            return Ok(Ok(0));
+        }
+        if let Operation::Auth(change) = operation {
+            cost::check_auth(store.auth(), change)?;
+        }
+        Ok(Ok(cost::keys(store, operation)))
+    }
+
+    /// Queues a write for the driver, or in its tenant's lane.
+    fn queue(
+        &self,
+        requester: &Requester,
+        operation: &Operation,
+        keys: u64,
+    ) -> Result<Submitted, Unavailable> {
+        let (store, deadline) = (self.reader.scope.store(), self.process.deadline());
+        let (sender, receiver) = oneshot::channel();
+        let mut inbox = self.inbox.lock();
+        let proposal = self.proposal(&inbox, store, requester, operation)?;
+        let lane = self.reader.is_limited().then(|| {
+            let is_upkeep = *requester == Requester::Member;
+            (
+                LaneId { store, is_upkeep },
+                lanes::weight(proposal.len(), keys),
+            )
+        });
+        if let Some((lane, weight)) = lane {
+            match (inbox.waiters.lanes).decide(lane, weight, self.is_crowded(&inbox)) {
+                Decision::Propose => inbox.waiters.lanes.begin(lane, weight),
+                Decision::Refuse => return Err(self.too_many_requests()),
+                Decision::Wait => {
+                    let write = WaitingWrite {
+                        requester: requester.clone(),
+                        operation: operation.clone(),
+                        sender,
+                        deadline,
+                    };
+                    inbox.waiters.lanes.push(lane, weight, write);
+                    return Ok(Submitted::Queued(receiver, deadline));
+                }
             }
-            let id = RequestId {
-                member: self.process.member_id(),
-                incarnation: self.process.incarnation(),
-                counter: inbox.waiters.next_counter(),
-            };
-            let proposal = Proposal::requested_by(requester, id, wall_clock(), operation);
-            if proposal.len() > self.space.longest_entry {
-                return Err(Unavailable::TooLarge);
-            }
-            let result = inbox.waiters.add(proposal.len(), deadline);
-            let is_first = !inbox.arrived.has_requests();
-            inbox.arrived.proposals.push(proposal);
-            (result, is_first)
-        };
+        }
+        inbox.waiters.add(sender, proposal.len(), lane, deadline);
+        let is_first = !inbox.arrived.has_requests();
+        inbox.arrived.proposals.push(proposal);
+        drop(inbox);
         if is_first {
             self.inbox.request_turn();
         }
-        Ok(Submitted::Queued(result, deadline))
+        Ok(Submitted::Queued(receiver, deadline))
+    }
+
+    /// Encodes the next proposal, if the member's queue has room for it.
+    fn proposal(
+        &self,
+        inbox: &Queue,
+        store: StoreId,
+        requester: &Requester,
+        operation: &Operation,
+    ) -> Result<Proposal, Unavailable> {
+        if inbox.closed {
+            return Err(Unavailable::Stopped);
+        }
+        let (requests, bytes) = (inbox.waiters.len(), inbox.waiters.bytes());
+        if !(self.space.queue).admits(operation, requests, bytes, inbox.others) {
+            return Err(self.too_many_requests());
+        }
+        let id = RequestId {
+            member: self.process.member_id(),
+            incarnation: self.process.incarnation(),
+            counter: inbox.waiters.next_counter(),
+        };
+        let proposal = Proposal::for_store(store, requester, id, wall_clock(), operation);
+        match proposal.len() > self.space.longest_entry {
+            true => Err(Unavailable::TooLarge),
+            false => Ok(proposal),
+        }
+    }
+
+    fn is_crowded(&self, inbox: &Queue) -> bool {
+        inbox.waiters.len() >= MAX_WAITING / 2
+            || inbox.waiters.bytes() >= self.space.queue.max_bytes(inbox.others) / 2
+    }
+
+    fn too_many_requests(&self) -> Unavailable {
+        self.process.metrics().requests_refused.increment();
+        Unavailable::TooManyRequests
+    }
+
+    /// Queues the waiting writes of all tenants that fit into their windows now, for the driver's
+    /// next turn.
+    pub(crate) fn release_lanes(&self) {
+        if !self.inbox.lock().waiters.lanes.has_ready() {
+            return;
+        }
+        // ADMISSION-1: the disk's reserve has no room for the writes that wait in lanes.
+        let is_full = self.space.is_low_on_space() || *self.state.scopes.default.has_alarm.borrow();
+        let (now, mut inbox) = (Instant::now(), self.inbox.lock());
+        loop {
+            let is_crowded = self.is_crowded(&inbox);
+            let Some((lane, weight, write)) = inbox.waiters.lanes.next(is_crowded) else {
+                break;
+            };
+            let proposal = if write.deadline <= now || write.sender.is_closed() {
+                Err(TIMED_OUT)
+            } else if is_full && write.operation.growth_bytes().is_some() {
+                Err(self.too_many_requests())
+            } else {
+                self.proposal(&inbox, lane.store, &write.requester, &write.operation)
+            };
+            match proposal {
+                Ok(proposal) => {
+                    let lane = Some((lane, weight));
+                    (inbox.waiters).add(write.sender, proposal.len(), lane, write.deadline);
+                    inbox.arrived.proposals.push(proposal);
+                }
+                Err(error) => {
+                    inbox.waiters.lanes.end(lane, weight);
+                    let _ = write.sender.send(Err(error));
+                }
+            }
+        }
+        if inbox.arrived.has_requests() {
+            self.inbox.wake();
+        }
     }
 
     /// Traces a write that was applied, or counts and explains its failure.
@@ -206,6 +350,14 @@ impl Proposer {
     ) -> Result<Outcome, Unavailable> {
         let began = || deadline - self.process.request_timeout();
         match result {
+            // Clients retry this elsewhere, or later.
+            Ok((
+                Outcome {
+                    result: Err(Refusal::Tenant(tenant::Refusal::Closed)),
+                    ..
+                },
+                _,
+            )) => Err(Unavailable::TenantClosed),
             Ok((outcome, times)) => {
                 if let (Some(tracer), Some(times)) = (self.process.tracer(), times) {
                     tracer.write(began(), &times);
@@ -244,21 +396,34 @@ impl Proposer {
         };
         let (space, own_id) = (&self.space, self.process.member_id());
         loop {
-            let advanced = self.reader.view(|store| {
-                let step = check.advance(own_id, &space.limits, store, space.is_low_on_space());
-                (step, store.revision())
+            let advanced = self.state.view(|state_machine| {
+                let (default, store) =
+                    (state_machine.store(), self.reader.store_in(state_machine)?);
+                let step = check.advance(
+                    own_id,
+                    &space.limits,
+                    (default, store),
+                    space.is_low_on_space(),
+                );
+                Some((step, store.revision()))
             });
-            let (step, revision) = advanced.await;
+            let (step, revision) = advanced.await.ok_or(Unavailable::TenantClosed)?;
             match step {
                 SpaceStep::Admit => return Ok(None),
                 SpaceStep::AwaitReadIndex => self.reader.read_index().await?,
                 SpaceStep::AwaitPurge(limit) => {
-                    space.delayed_writes.fetch_add(1, Relaxed);
-                    let _ = timeout(limit, self.state.purged()).await;
+                    // The full quota of a tenant must not abort the walks of others.
+                    let is_default = self.reader.scope.store() == StoreId::DEFAULT;
+                    space.delayed_writes.fetch_add(is_default.into(), Relaxed);
+                    let _ = timeout(limit, self.reader.purged()).await;
                 }
                 SpaceStep::AwaitAlarm(refusal, limit) => {
-                    let mut has_alarm = space.has_alarm.subscribe();
-                    space.refusals().merge(refusal);
+                    let scope = match refusal.refused_for_disk {
+                        true => &self.state.scopes.default,
+                        false => &self.reader.scope,
+                    };
+                    let mut has_alarm = scope.has_alarm.subscribe();
+                    space.refuse(self.reader.scope.store(), refusal);
                     self.inbox.wake();
                     let raised = async { has_alarm.wait_for(|has_alarm| *has_alarm).await.is_ok() };
                     let _ = timeout(limit, raised).await;
@@ -271,10 +436,33 @@ impl Proposer {
         }
     }
 
+    /// The same for another store, whose clients are identified by `identities`.
+    pub(crate) fn for_scope(
+        &self,
+        scope: Arc<Scope>,
+        identities: Arc<Identities>,
+        is_operator: bool,
+    ) -> Arc<Self> {
+        let reader = Arc::new(Reader {
+            scope,
+            identities,
+            is_operator,
+            ..Reader::clone(&self.reader)
+        });
+        Arc::new(Self {
+            reader,
+            ..self.clone()
+        })
+    }
+
     /// Proposes a command that this member has decided on.
     pub(super) fn propose_own(self: &Arc<Self>, operation: Operation) {
         let proposer = self.clone();
-        tokio::spawn(async move {
+        let span = match self.reader.scope.tenant() {
+            Some(tenant) => tracing::info_span!("tenant", name = tenant.name),
+            None => tracing::Span::none(),
+        };
+        let task = async move {
             let outcome = proposer
                 .propose(&Requester::Member, operation.clone())
                 .await;
@@ -298,7 +486,8 @@ impl Proposer {
                     tracing::warn!(command = ?operation, %error, "an automatic command failed; retrying");
                 }
             }
-        });
+        };
+        tokio::spawn(task.instrument(span));
     }
 
     /// The likely reason why a request that was made at `began` timed out.
@@ -312,7 +501,7 @@ impl Proposer {
         let is_cut_off = match self.cluster.status().leader {
             None => false,
             Some(leader) if leader == own => {
-                let voters = self.reader.view(|store| Vec::from_iter(store.voters()));
+                let voters = self.reader.view_cluster(|it| Vec::from_iter(it.voters()));
                 let voters = voters.await;
                 voters.iter().filter(|id| is_connected(**id)).count() <= voters.len() / 2
             }
@@ -324,15 +513,4 @@ impl Proposer {
             TimeoutCause::Unknown
         }
     }
-}
-
-/// Refuses a command that would take too long to apply, or whose response would be too long.
-fn check_size(store: &Store, operation: &Operation) -> Result<(), Unavailable> {
-    if matches!(operation, Operation::Txn(txn) if store.exceeds_work(txn, MAX_TXN_KEYS)) {
-        return Err(Unavailable::TooMuchWork);
-    }
-    if store.response_bytes(operation, MAX_RESPONSE_BYTES) > MAX_RESPONSE_BYTES {
-        return Err(Unavailable::ResponseTooLong);
-    }
-    Ok(())
 }

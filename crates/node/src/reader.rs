@@ -6,17 +6,21 @@
 //! | to read | call |
 //! |---|---|
 //! | the latest revision | [`Reader::revision`] |
-//! | members, users, leases, alarms | [`Reader::view`] |
+//! | users, leases, alarms | [`Reader::view`] |
+//! | members, tenants | [`Reader::view_cluster`] |
 //! | a few keys with their values | [`Reader::read`] |
 //! | a range or a transaction of any size | [`Reader::range`], [`Reader::txn`] |
 //! | one revision in several steps | [`Reader::pin`] |
 //! | all versions of all keys | [`Reader::scan_history`], [`Reader::hold`] |
 //!
+//! A reader belongs to one store. Once that is closed, its reads never complete: there is nothing
+//! that they could return. The caller drops them when [`crate::Node::closed`] resolves.
+//!
 //! None of these waits for other members. A linearizable read calls [`Reader::read_index`] first.
 //!
 //! The reader repeats a closure after it has loaded or repaired a value (`values`). It lets the
 //! long reads of a thread take turns, so that a small request waits behind at most one step of
-//! them. It delays the purge of a pinned revision (`long_reads`), and retries a range whose
+//! them. It delays the purge of a pinned revision (`scope`), and retries a range whose
 //! revision was purged nevertheless (`range`).
 //!
 //! # A read within a read does not compile
@@ -33,7 +37,7 @@
 //!
 //! fn in_poll(reader: &Reader, context: &mut Context<'_>) -> bool {
 //!     let oldest = reader.view_in_poll(context, |store| store.oldest());
-//!     reader.view_in_poll(context, |store| store.revision() == oldest)
+//!     reader.view_in_poll(context, |store| Some(store.revision()) == oldest) == Some(true)
 //! }
 //! ```
 //!
@@ -54,15 +58,14 @@
 //! # use quorate_node::Reader;
 //! fn in_poll(reader: &Reader, context: &mut Context<'_>) -> bool {
 //!     reader.view_in_poll(context, |store| {
-//!         store.revision() == reader.view_in_poll(context, |store| store.oldest())
-//!     })
+//!         Some(store.revision()) == reader.view_in_poll(context, |store| store.oldest())
+//!     }) == Some(true)
 //! }
 //! ```
 
 mod access;
 mod encoder;
 mod hold;
-mod long_reads;
 mod pace;
 mod pages;
 mod pinned;

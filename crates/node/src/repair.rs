@@ -13,7 +13,7 @@ use bytes::Bytes;
 use quorate_log::segment_name;
 use quorate_member::{LiveValue, StateMachine};
 use quorate_store::codec::Write as _;
-use quorate_store::{CorruptValue, Value};
+use quorate_store::{CorruptValue, Store, StoreId, Value};
 
 use crate::links::{Links, RequestKind};
 use crate::process::Process;
@@ -34,20 +34,23 @@ impl Repairer {
     pub(crate) async fn repair_value(self: &Arc<Self>, corrupt: &CorruptValue) -> bool {
         // Another task may have repaired it in the meantime.
         let _turn = self.repairing.lock().await;
-        let is_referenced = |state: &StateMachine| {
-            let version = state
-                .store()
-                .version_written_at(&corrupt.key, corrupt.revision);
+        // No two stores refer to the same place in the log.
+        let is_referenced = |(_, store): &(StoreId, &Store)| {
+            let version = store.version_written_at(&corrupt.key, corrupt.revision);
             version.is_some_and(|version| version.value == Value::Logged(corrupt.at))
         };
-        if !self.state.view(is_referenced).await {
+        let owner = |state: &StateMachine| {
+            let mut stores = state.store().walked_stores();
+            stores.find(is_referenced).map(|(id, _)| id)
+        };
+        let Some(store) = self.state.view(owner).await else {
             return true;
-        }
+        };
         let CorruptValue { key, revision, at } = corrupt;
         let (file, offset) = (segment_name(at.segment), at.offset);
         let key = key.escape_ascii().to_string();
         let revision = revision.get();
-        let Some(data) = self.fetch_intact(corrupt).await else {
+        let Some(data) = self.fetch_intact(store, corrupt).await else {
             let hint = "restore the key from a backup, overwrite it, or delete it";
             tracing::error!(
                 key,
@@ -60,7 +63,8 @@ impl Repairer {
             return false;
         };
         let (repairer, corrupt) = (self.clone(), corrupt.clone());
-        let put = spawn_blocking(move |thread| repairer.store_copy(thread, &corrupt, data)).await;
+        let put =
+            spawn_blocking(move |thread| repairer.store_copy(thread, store, &corrupt, data)).await;
         let is_repaired = put.is_ok_and(|put| put.is_some());
         if is_repaired {
             self.process.metrics().values_repaired.increment();
@@ -76,10 +80,13 @@ impl Repairer {
     }
 
     /// Fetches an intact copy of the value from another member (VALUE-1).
-    async fn fetch_intact(&self, corrupt: &CorruptValue) -> Option<Bytes> {
+    async fn fetch_intact(&self, store: StoreId, corrupt: &CorruptValue) -> Option<Bytes> {
         let mut request = Vec::new();
         request.u64(corrupt.revision.get());
         request.bytes(&corrupt.key);
+        if store != StoreId::DEFAULT {
+            request.u64(store.0);
+        }
         for link in self.links.states().iter().filter(|link| link.is_up) {
             let deadline = Instant::now() + self.process.config().election_timeout;
             // An empty response means that the member has no such value.
@@ -94,10 +101,21 @@ impl Repairer {
         None
     }
 
-    fn store_copy(&self, thread: &mut Unlocked, corrupt: &CorruptValue, data: Bytes) -> Option<()> {
+    fn store_copy(
+        &self,
+        thread: &mut Unlocked,
+        store: StoreId,
+        corrupt: &CorruptValue,
+        data: Bytes,
+    ) -> Option<()> {
         let CorruptValue { key, revision, at } = corrupt.clone();
         assert!(Value::verifies(&at, &data), "VALUE-1");
-        let live = LiveValue { key, revision, at };
+        let live = LiveValue {
+            store,
+            key,
+            revision,
+            at,
+        };
         let moved = live.with(data);
         self.state.relocate(thread, vec![live], vec![moved])
     }

@@ -1,12 +1,13 @@
 //! The disk's reserve and the limits on writes, for [`quorate_member::admission`].
 
+use std::collections::BTreeMap;
 use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use quorate_log::{Config, ReserveState};
 use quorate_member::StateLimits;
 use quorate_member::admission::QueueLimits;
-use quorate_store::{AlarmKind, Store};
+use quorate_store::{Store, StoreId};
 use tokio::sync::watch;
 
 use crate::disk::FsDisk;
@@ -26,8 +27,9 @@ pub(super) struct Space {
     refusals: Mutex<quorate_member::Space>,
     /// Number of writes that had to wait for purging since the start.
     pub(super) delayed_writes: AtomicU64,
-    /// Whether the state had a NOSPACE alarm when it last changed.
-    pub(super) has_alarm: watch::Sender<bool>,
+    /// The largest write that each tenant has refused because of its quota since the last decision,
+    /// in bytes.
+    pub(super) tenant_refusals: Mutex<BTreeMap<StoreId, u64>>,
 }
 
 impl Space {
@@ -45,15 +47,7 @@ impl Space {
             reserve,
             refusals: Mutex::default(),
             delayed_writes: AtomicU64::new(0),
-            has_alarm: watch::Sender::new(false),
-        }
-    }
-
-    /// Wakes the requests that wait for the alarm.
-    pub(super) fn follow(&self, store: &Store) {
-        let has_alarm = store.is_raised(AlarmKind::NoSpace);
-        if *self.has_alarm.borrow() != has_alarm {
-            self.has_alarm.send_replace(has_alarm);
+            tenant_refusals: Mutex::default(),
         }
     }
 
@@ -80,7 +74,11 @@ impl Space {
 
     /// Whether the disk is short of space, or more than half of the quota is used.
     pub(super) fn is_low(&self, store: &Store) -> bool {
-        self.is_low_on_space() || self.limits.is_over_quota(store, store.live_bytes())
+        self.is_low_on_space()
+            || self
+                .limits
+                .of(store)
+                .is_over_quota(store, store.live_bytes())
     }
 
     pub(super) fn delayed_writes(&self) -> u64 {
@@ -88,8 +86,24 @@ impl Space {
     }
 
     /// The writes that were refused since the last [`Self::take`].
-    pub(super) fn refusals(&self) -> MutexGuard<'_, quorate_member::Space> {
+    fn refusals(&self) -> MutexGuard<'_, quorate_member::Space> {
         self.refusals.lock()
+    }
+
+    /// Notes a refused write for the next decision. A full disk concerns the default store.
+    pub(super) fn refuse(&self, store: StoreId, mut refusal: quorate_member::Space) {
+        if store != StoreId::DEFAULT {
+            let bytes = std::mem::take(&mut refusal.refused_for_quota);
+            let mut refusals = self.tenant_refusals.lock();
+            let largest = refusals.entry(store).or_default();
+            *largest = bytes.max(*largest);
+        }
+        self.refusals().merge(refusal);
+    }
+
+    /// Whether a write was refused, so that a decision is due.
+    pub(super) fn has_refused(&self) -> bool {
+        self.refusals().has_refused() || !self.tenant_refusals.lock().is_empty()
     }
 
     /// The space for the next decision about the alarm; `None` before the disk's reserve is known.

@@ -3,19 +3,21 @@
 //! What every request needs of it can be read without the lock. Taking the lock needs an
 //! [`Unlocked`] (LOCKS-1).
 
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use quorate_log::CopiedValue;
 use quorate_member::{LiveValue, Quarantine, StateMachine};
-use quorate_store::{Revision, Role, Store};
+use quorate_store::Role;
 use tokio::sync::watch::Sender;
 
+use crate::auth::Identities;
 use crate::disk::{self, Fetched, LogQueue, Segments};
 use crate::error::Unavailable;
 use crate::inbox::Inbox;
 use crate::mutex::Mutex;
 use crate::quarantine::Gate;
+use crate::scope::Scopes;
 use crate::unlocked::{Unlocked, unlocked};
 
 /// Why the lock of the state machine is never poisoned.
@@ -40,9 +42,7 @@ pub struct State {
     pub(crate) installs: AtomicU64,
     /// The number of this member's [`Role`].
     pub(crate) role: AtomicU8,
-    /// See [`quorate_store::Store::is_incomplete`].
-    pub(crate) is_incomplete: AtomicBool,
-    revision: AtomicU64,
+    pub(crate) scopes: Scopes,
     /// The state numbers of walks that were dropped, but that `state_machine` still counts.
     dropped_walks: Mutex<Vec<u64>>,
     inbox: Arc<Inbox>,
@@ -51,13 +51,13 @@ pub struct State {
 impl State {
     pub(crate) fn new(
         state_machine: StateMachine,
+        identities: Identities,
         log: LogQueue,
         segments: Arc<Segments>,
         inbox: Arc<Inbox>,
     ) -> Self {
         Self {
-            is_incomplete: AtomicBool::new(state_machine.store().is_incomplete()),
-            revision: AtomicU64::new(state_machine.store().revision().get()),
+            scopes: Scopes::new(state_machine.store(), identities),
             dropped_walks: Mutex::default(),
             state_machine: RwLock::new(state_machine),
             writer_waits: Mutex::default(),
@@ -115,18 +115,6 @@ impl State {
         self.state_machine.write().expect(NEVER_POISONED)
     }
 
-    pub(crate) fn revision(&self) -> Revision {
-        Revision::new(self.revision.load(Ordering::Acquire))
-    }
-
-    /// Copies what requests read without the lock. Call this before the write lock is released.
-    pub(crate) fn follow(&self, store: &Store) {
-        self.is_incomplete
-            .store(store.is_incomplete(), Ordering::Relaxed);
-        self.revision
-            .store(store.revision().get(), Ordering::Release);
-    }
-
     pub(crate) fn copies(&self) -> MutexGuard<'_, ()> {
         self.copies.lock()
     }
@@ -154,19 +142,6 @@ impl State {
     pub fn admit(&self) -> Result<(), Unavailable> {
         match self.gate.is_shut() {
             true => Err(Unavailable::Quarantined),
-            false => Ok(()),
-        }
-    }
-
-    /// Refuses new requests that read keys while some are missing, because another cluster is still
-    /// being copied.
-    ///
-    /// # Errors
-    /// [`Unavailable::Incomplete`], and those of [`Self::admit`].
-    pub fn admit_reader(&self) -> Result<(), Unavailable> {
-        self.admit()?;
-        match self.is_incomplete.load(Ordering::Relaxed) {
-            true => Err(Unavailable::Incomplete),
             false => Ok(()),
         }
     }
@@ -208,6 +183,12 @@ impl State {
                 state_machine.end_walk();
             }
         }
+    }
+
+    /// What the clients of a tenant use on this member; nothing if its store does not exist.
+    pub fn load(&self, store: quorate_store::StoreId) -> crate::scope::Load {
+        let scope = self.scopes.get(store);
+        scope.map(|scope| scope.load()).unwrap_or_default()
     }
 }
 

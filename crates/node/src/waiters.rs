@@ -9,18 +9,29 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use quorate_member::NotDone;
-use quorate_store::Outcome;
+use quorate_store::{Operation, Outcome, Requester};
 use tokio::sync::oneshot;
 
 use super::trace::WriteTimes;
 use crate::error::{TIMED_OUT, Unavailable};
+use crate::lanes::{LaneId, Lanes};
 
 /// The times are present if requests are traced.
 pub(super) type ProposalResult = Result<(Outcome, Option<Arc<WriteTimes>>), Unavailable>;
 
+/// A write that waits in its tenant's lane.
+pub(super) struct WaitingWrite {
+    pub(super) requester: Requester,
+    pub(super) operation: Operation,
+    pub(super) sender: oneshot::Sender<ProposalResult>,
+    pub(super) deadline: Instant,
+}
+
 struct Slot {
     sender: Option<oneshot::Sender<ProposalResult>>,
     bytes: usize,
+    /// The lane of a tenant's write, and its weight there.
+    lane: Option<(LaneId, u64)>,
     deadline: Instant,
 }
 
@@ -30,6 +41,7 @@ pub(super) struct Waiters {
     slots: VecDeque<Slot>,
     bytes: usize,
     open: usize,
+    pub(super) lanes: Lanes<WaitingWrite>,
 }
 
 impl Default for Waiters {
@@ -40,6 +52,7 @@ impl Default for Waiters {
             slots: VecDeque::new(),
             bytes: 0,
             open: 0,
+            lanes: Lanes::default(),
         }
     }
 }
@@ -60,20 +73,22 @@ impl Waiters {
         self.bytes
     }
 
+    /// The write must be counted as in flight in its `lane`, if it has one.
     pub(super) fn add(
         &mut self,
+        sender: oneshot::Sender<ProposalResult>,
         bytes: usize,
+        lane: Option<(LaneId, u64)>,
         deadline: Instant,
-    ) -> oneshot::Receiver<ProposalResult> {
-        let (sender, receiver) = oneshot::channel();
+    ) {
         self.slots.push_back(Slot {
             sender: Some(sender),
             bytes,
+            lane,
             deadline,
         });
         self.bytes += bytes;
         self.open += 1;
-        receiver
     }
 
     pub(super) fn complete(&mut self, counter: u64, result: ProposalResult) {
@@ -85,6 +100,9 @@ impl Waiters {
         {
             self.bytes -= slot.bytes;
             self.open -= 1;
+            if let Some((lane, weight)) = slot.lane {
+                self.lanes.end(lane, weight);
+            }
             // The task that asked may have ended.
             let _ = sender.send(result);
         }
@@ -123,6 +141,9 @@ impl Waiters {
     pub(super) fn close(&mut self) {
         while !self.slots.is_empty() {
             self.complete(self.first, Err(Unavailable::Stopped));
+        }
+        for write in self.lanes.clear() {
+            let _ = write.sender.send(Err(Unavailable::Stopped));
         }
     }
 

@@ -9,7 +9,7 @@ use quorate_recorder::{Changes, InvalidSelection, Recovery, Source, TooLarge};
 use quorate_store::command::{Blob, DeleteRange, Put, RequestId};
 use quorate_store::{
     BytesError, ClusterTime, Command, KeyRange, LogPosition, Operation, Requester, Revision, Store,
-    UnixMs, ValueAt, Values,
+    StoreId, UnixMs, ValueAt, Values,
 };
 use serde_json::{Value, json};
 
@@ -26,6 +26,7 @@ impl Values for Cluster {
 impl Cluster {
     fn apply(&mut self, operation: Operation) -> i64 {
         let command = Command {
+            store: StoreId::DEFAULT,
             id: RequestId::default(),
             time: ClusterTime(0),
             wall: UnixMs(10 * self.0.revision().next().get()),

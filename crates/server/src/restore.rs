@@ -14,7 +14,7 @@ use quorate_member::handshake::restored_cluster_id;
 use quorate_member::{DiskValues, Opened, begin_restored, write_rows};
 use quorate_node::disk::FsDisk;
 use quorate_node::{Plan, data_dir, random};
-use quorate_store::{Cursor, Head};
+use quorate_store::{Cursor, Head, Store, TenantHeads};
 
 use crate::bootstrap;
 use crate::config::RestoreBackup;
@@ -68,6 +68,11 @@ pub fn run(command: &RestoreBackup) -> Done {
     let restore = |journal: &mut Journal<FsDisk>| {
         let restored = quorate_backup::restore(&repository, &catalog, command.at, journal);
         let restored = restored.map_err(|error| explain(&error, &catalog))?;
+        if matches!(command.at, RecoveryTarget::Revision(_)) && !restored.tenants.heads.is_empty() {
+            note(
+                "a revision is one of the default store: tenants return to the time of that write",
+            );
+        }
         Ok((restored, command.member.options()))
     };
     let created = data_dir::create(directory, |path| -> Result<_, RestoreError> {
@@ -241,7 +246,9 @@ fn write_checkpoint(
     Restored {
         state_machine,
         head,
+        mut tenants,
         mut notes,
+        ..
     }: Restored,
     plan: &Plan,
     journal: &mut Journal<FsDisk>,
@@ -251,7 +258,8 @@ fn write_checkpoint(
             "`quorate migrate` had not copied all keys at that moment: restore a later one".into(),
         );
     }
-    let versions = Cursor::of_versions(&head);
+    restore_tenants(options, state_machine.store(), &mut tenants, &mut notes)?;
+    let versions = Cursor::of_versions(&head).with_tenants(tenants);
     let mut head = Head {
         members: plan.first_members().collect(),
         removed: Vec::new(),
@@ -266,6 +274,43 @@ fn write_checkpoint(
     Ok(notes)
 }
 
+/// Bumps and compacts the revisions of all tenants as those of the `default` store.
+fn restore_tenants(
+    options: Options,
+    default: &Store,
+    tenants: &mut TenantHeads,
+    notes: &mut Vec<String>,
+) -> Result<(), RestoreError> {
+    // The flag is for an operator who has lost the password.
+    let options = Options {
+        without_auth: false,
+        ..options
+    };
+    for (id, tenant, head) in &tenants.heads {
+        let mut head = Head {
+            alarms: Vec::new(),
+            ..head.clone()
+        };
+        // A mirror must keep the revision of its source, and goes on refusing clients.
+        if default.get(*id).is_some_and(|it| it.mirror().is_some()) {
+            notes.push(format!(
+                "tenant {} was being copied at that moment: finish that, or delete it",
+                tenant.name
+            ));
+        } else {
+            options.apply(&mut head, notes)?;
+        }
+        tenants.replaced.insert(*id, head);
+    }
+    if !tenants.heads.is_empty() {
+        notes.push(format!(
+            "restored {} tenants. Delete any that have moved to another cluster since that moment",
+            tenants.heads.len()
+        ));
+    }
+    Ok(())
+}
+
 fn explain(error: &BackupError, catalog: &Catalog) -> String {
     match error {
         BackupError::Corrupt(name, _) => match catalog.before(name) {
@@ -275,6 +320,7 @@ fn explain(error: &BackupError, catalog: &Catalog) -> String {
             ),
             None => error.to_string(),
         },
+        BackupError::NoHistory(_) => format!("{error}\n{}", periods(catalog)),
         BackupError::NotCovered(_) => format!(
             "{error}: choose another moment with --at\n{}",
             periods(catalog)

@@ -56,7 +56,11 @@ fn execute(command: &UtilCommand) -> Done {
         } => crate::recover::request(data_dir, *ignore_backup)
             .map_or_else(|error| Err(error.into()), print),
         UtilCommand::Import(command) => import(command),
-        UtilCommand::Export { data_dir, file } => export(data_dir, file),
+        UtilCommand::Export {
+            data_dir,
+            file,
+            tenant,
+        } => export(data_dir, tenant.as_deref(), file),
         UtilCommand::Certificates {
             directory,
             subjects,
@@ -186,12 +190,18 @@ fn explain(error: ImportError, file: &Path, data_dir: &Path) -> String {
     }
 }
 
-fn export(data_dir: &Path, file: &Path) -> Done {
+fn export(data_dir: &Path, tenant: Option<&str>, file: &Path) -> Done {
     data_dir::check(data_dir)?;
     let disk = FsDisk::open(data_dir)?;
     let _lock = DirLock::take_to_read(&disk)?;
     let identity = Identity::load(&disk)?.ok_or("the data directory has no identity")?;
-    let exported = etcd_files::export(disk, identity.directory, file)?;
+    let exported = etcd_files::export(disk, identity.directory, tenant, file)?;
+    if !exported.tenants.is_empty() {
+        note(format!(
+            "warning: the file has only the default store. Export each tenant with --tenant: {}",
+            exported.tenants.join(" ")
+        ));
+    }
     print(format!(
         "{} holds revision {} in {} bytes",
         file.display(),

@@ -9,6 +9,7 @@ mod job;
 mod members;
 mod mirror;
 mod reply;
+mod tenant;
 mod txn;
 
 use alloc::boxed::Box;
@@ -22,8 +23,8 @@ pub use self::reply::{Outcome, RangeReply, Reply, TxnReply};
 use crate::command::{Command, Operation, Put};
 use crate::store::{NewVersion, WriteBatch};
 use crate::{
-    Action, Expiry, Key, KeyRange, KeyVersion, LeaseTime, LogPosition, Refusal, Store, V2Event,
-    ValueError, Values, tree,
+    Action, Expiry, Key, KeyRange, KeyVersion, LeaseTime, LogPosition, Refusal, Revision, Store,
+    StoreId, V2Event, ValueError, Values, tree,
 };
 
 /// What follows the checks of a command.
@@ -60,19 +61,26 @@ impl Store {
     /// If a command is paused.
     pub fn apply_slice(
         &mut self,
-        command: Command,
+        mut command: Command,
         position: LogPosition,
         values: &dyn Values,
         budget: &mut usize,
     ) -> Result<Sliced, ValueError> {
         assert!(!self.is_paused(), "commands are applied one after another");
+        let id = core::mem::take(&mut command.store);
+        if id != StoreId::DEFAULT {
+            return self.apply_to_tenant(id, command, position, values, budget);
+        }
         let (before, totals) = (self.summary(), self.totals());
         // The batch has the next revision, but the store advances only if something is written.
         let mut batch = self.begin(command.wall, command.time, position);
         // Permissions may have changed since the command was proposed.
         let step = match self.permit(&command.requester, &command.operation) {
             Err(refusal) if !planted!(SkipsPermissionCheck) => Err(refusal.into()),
-            _ => self.perform(command.operation, &mut batch, values)?,
+            _ => match self.check_tenant(&command.requester, &command.operation) {
+                Ok(()) => self.perform(command.operation, &mut batch, values)?,
+                Err(refusal) => Err(refusal.into()),
+            },
         };
         let result = match step {
             Ok(Step::Run(job)) => return self.run(job, batch, totals, values, budget),
@@ -86,6 +94,29 @@ impl Store {
         assert!(result.is_ok() || is_unchanged, "STORE-5: {result:?}");
         let revision = self.revision;
         Ok(Sliced::Done(Outcome { revision, result }))
+    }
+
+    /// TENANT-1.
+    fn apply_to_tenant(
+        &mut self,
+        id: StoreId,
+        command: Command,
+        position: LogPosition,
+        values: &dyn Values,
+        budget: &mut usize,
+    ) -> Result<Sliced, ValueError> {
+        let refuse = |revision, refusal| {
+            let result = Err(refusal);
+            Ok(Sliced::Done(Outcome { revision, result }))
+        };
+        // The disks and the agreement of the members concern all stores.
+        let alarm = self.check_alarms(&command.operation);
+        let applied = self.tenants.update(id, |store| match alarm {
+            Ok(()) => store.apply_slice(command, position, values, budget),
+            Err(refusal) => refuse(store.revision, refusal),
+        });
+        let closed = || refuse(Revision::ZERO, crate::tenant::Refusal::Closed.into());
+        Ok(applied.unwrap_or_else(closed)?.in_store(id))
     }
 
     /// Values that show whether a command has changed something.
@@ -166,6 +197,10 @@ impl Store {
             Operation::Mirror(change) => {
                 let done = self.change_mirror(change, batch);
                 done.map(|()| Reply::Done).map_err(Refusal::Mirror)
+            }
+            Operation::Tenant(change) => {
+                let done = self.tenants.change(change);
+                done.map(|()| Reply::Done).map_err(Refusal::Tenant)
             }
         };
         Ok(reply.map(Step::Done))

@@ -24,6 +24,8 @@ pub(crate) mod row {
     pub(crate) const USER: u8 = 11;
     pub(crate) const MIRROR: u8 = 12;
     pub(crate) const SIZE: u8 = 13;
+    pub(crate) const LAST_STORE: u8 = 14;
+    pub(crate) const TENANT: u8 = 15;
 }
 
 /// Why bytes cannot be decoded.

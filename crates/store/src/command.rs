@@ -14,13 +14,15 @@ mod writes;
 
 pub use blob::Blob;
 pub use check::Limits;
-pub use wire::{COMPRESSION_FORMAT, DecodeError, FORMAT, JOIN_FORMAT, Proposal};
+pub use wire::{COMPRESSION_FORMAT, DecodeError, FORMAT, JOIN_FORMAT, Proposal, TENANT_FORMAT};
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-use crate::{Alarm, AlarmBy, ClusterTime, KeyRange, MemberChange, Requester, UnixMs, auth};
+use crate::{
+    Alarm, AlarmBy, ClusterTime, KeyRange, MemberChange, Requester, StoreId, UnixMs, auth, tenant,
+};
 
 /// Identifies a request in the cluster.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
@@ -42,6 +44,8 @@ pub struct Command {
     pub time: ClusterTime,
     /// The proposing member's wall clock.
     pub wall: UnixMs,
+    /// The store that it is for.
+    pub store: StoreId,
     /// Who sent the request.
     pub requester: Requester,
     /// The operation.
@@ -116,6 +120,8 @@ pub enum Operation {
     Auth(auth::Change),
     /// Repeats what another cluster did.
     Mirror(mirror::Change),
+    /// Creates, changes or deletes a tenant.
+    Tenant(tenant::Change),
 }
 
 /// Writes one key.

@@ -83,8 +83,9 @@ impl History {
         match last {
             Some(last) => last.push(change),
             None => {
-                // The full capacity at once: a piece is never reallocated.
-                let mut piece = Vec::with_capacity(PIECE);
+                // The full capacity at once, so that a piece is never reallocated. Only the first
+                // one grows: most of a thousand tenants may have few changes.
+                let mut piece = Vec::with_capacity(if self.len == 0 { 1 } else { PIECE });
                 piece.push(change);
                 self.pieces.push_back(piece);
             }
@@ -113,6 +114,11 @@ impl History {
         }
         assert_eq!(self.len == 0, self.pieces.is_empty(), "no piece is empty");
         Some(change)
+    }
+
+    /// Drops the newest piece, and returns its length. The history can only be dropped afterwards.
+    pub(crate) fn pop_piece(&mut self) -> Option<usize> {
+        self.pieces.pop_back().map(|piece| piece.len())
     }
 
     /// The index of the first change for which `before` is false.

@@ -64,6 +64,7 @@
 //!   only by a command.
 //! - Users and roles ([`auth`]), members and alarms are replicated like keys, but have no history.
 //! - A [`mirror`] repeats the writes of another cluster during a migration.
+//! - Each [`tenant`] has a store of its own within this one.
 //!
 //! [`Store::walk`] encodes the state as rows, for a checkpoint or another member, while commands
 //! are still applied. A [`Loader`] builds a store from such rows. Members compare
@@ -170,6 +171,7 @@ mod response_size;
 mod revision;
 mod since;
 mod store;
+pub mod tenant;
 mod value;
 mod walk;
 mod work;
@@ -191,9 +193,10 @@ pub use range::{Bounds, KeyEnd, KeyRange};
 pub use read::{RangeRows, ReadError, Row};
 pub use refusal::Refusal;
 pub use revision::{ClusterTime, Revision, UnixMs};
-pub use store::{KeyValue, Store};
+pub use store::{KeyValue, Purged, Store};
+pub use tenant::StoreId;
 pub use value::{
     BytesError, CorruptValue, InlineValue, LogPosition, UnsyncedValue, Value, ValueAt, ValueError,
     Values,
 };
-pub use walk::{Cursor, Head, dir_row, key_row};
+pub use walk::{Cursor, Head, TenantHeads, dir_row, key_row};

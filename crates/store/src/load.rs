@@ -11,17 +11,20 @@ use quorate_planted::planted;
 
 use crate::chain::{Chain, Versioned};
 use crate::codec::row::{
-    ALARM, AUTH, CLOCK_TIMES, DIR, HEAD, KEY, LEASE, MEMBER, MIRROR, REMOVED, ROLE, SIZE, USER,
+    ALARM, AUTH, CLOCK_TIMES, DIR, HEAD, KEY, LAST_STORE, LEASE, MEMBER, MIRROR, REMOVED, ROLE,
+    SIZE, TENANT, USER,
 };
 use crate::codec::{DecodeError, Read};
 use crate::digest;
 use crate::history::PIECE;
 use crate::mirror::Mirror;
 use crate::quota::dir_bytes;
+use crate::tenant::Tenant;
 use crate::walk::unzigzag;
 use crate::{
     Action, Alarm, AlarmBy, Change, ClusterTime, Deadline, DirVersion, Expiry, InlineValue, Key,
-    KeyKind, KeyVersion, LeaseTime, MemberInfo, Revision, Store, UnixMs, V2Event, Value, ValueAt,
+    KeyKind, KeyVersion, LeaseTime, MemberInfo, Revision, Store, StoreId, UnixMs, V2Event, Value,
+    ValueAt,
 };
 
 /// Builds a store from the rows of a walk.
@@ -39,6 +42,8 @@ pub struct Loader {
     /// Rows of wall-clock times, by ascending revision, and their last revision.
     clock_times: Vec<Bytes>,
     timed: Revision,
+    /// The tenant whose rows are being read. They follow those of the default store.
+    tenant: Option<(StoreId, Box<Loader>)>,
 }
 
 /// Changes that are read in the order of their keys, and sorted by revision.
@@ -86,7 +91,37 @@ impl Loader {
     /// [`DecodeError`] for invalid bytes.
     pub fn row(&mut self, row: Bytes) -> Result<(), DecodeError> {
         let mut read = Read::new(row);
-        let kind = read.u8()?;
+        match (read.u8()?, &mut self.tenant) {
+            (TENANT, _) => self.begin_tenant(read),
+            (MEMBER | REMOVED | SIZE | LAST_STORE, Some(_)) => {
+                Err(DecodeError::Bad("row of a tenant"))
+            }
+            (kind, Some((_, tenant))) => tenant.own_row(kind, read),
+            (kind, None) => self.own_row(kind, read),
+        }
+    }
+
+    fn begin_tenant(&mut self, mut read: Read) -> Result<(), DecodeError> {
+        let (id, mut loader) = (StoreId(read.u64()?), Box::<Self>::default());
+        loader.store.tenant = Some(Tenant::decode(&mut read)?);
+        // TENANT-2
+        if id <= self.end_tenant()? || id > self.store.tenants.last {
+            return Err(DecodeError::Bad("order of stores"));
+        }
+        self.tenant = Some((id, loader));
+        read.finish()
+    }
+
+    /// Completes the store of the last tenant, if there is one, and returns its id.
+    fn end_tenant(&mut self) -> Result<StoreId, DecodeError> {
+        let Some((id, loader)) = self.tenant.take() else {
+            return Ok(StoreId::DEFAULT);
+        };
+        let inserted = self.store.tenants.insert(id, loader.finish()?);
+        inserted.map(|()| id).or(Err(DecodeError::Bad("tenant")))
+    }
+
+    fn own_row(&mut self, kind: u8, mut read: Read) -> Result<(), DecodeError> {
         // Exactly one head, and first: the other rows are checked against its revision.
         if (kind == HEAD) == self.has_head {
             return Err(DecodeError::Bad("place of the head"));
@@ -106,6 +141,8 @@ impl Loader {
                 self.store.alarms.insert(alarm, AlarmBy::decode(&mut read)?);
             }
             SIZE => self.store.size = Some(crate::ClusterSize::decode(&mut read)?),
+            // A count that a cluster cannot have reached might overflow.
+            LAST_STORE => self.store.tenants.last = StoreId(read.revision()?.get()),
             MIRROR => self.store.mirror = Some(Mirror::decode(&mut read)?),
             AUTH | ROLE | USER => self.store.auth.take_row(kind, &mut read)?,
             CLOCK_TIMES => return self.clock_times(read),
@@ -133,6 +170,7 @@ impl Loader {
         if !self.has_head {
             return Err(DecodeError::Bad("checkpoint without a head"));
         }
+        self.end_tenant()?;
         // No further row will complete the last key and the last directory.
         let (key, dir) = (self.key.take(), self.dir.take());
         self.take_key(key)?;

@@ -316,6 +316,12 @@ impl<V: Lifetime> KeyMap<V> {
         Blocks { groups, from, to }
     }
 
+    /// Drops the last group, and returns how many keys it had at most.
+    pub(crate) fn pop_group(&mut self) -> Option<usize> {
+        let last = self.groups.entries.len().checked_sub(1)?;
+        Some(self.groups.remove(last).blocks.entries.len() * MAX_ENTRIES)
+    }
+
     /// Counts the keys within `bounds` that existed at `revision`. Stops after about `max_steps`
     /// groups, blocks and keys, and then also returns the first key that it has not counted.
     pub(crate) fn count(

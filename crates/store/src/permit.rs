@@ -95,6 +95,7 @@ impl Store {
             | Operation::Mirror(_)
             | Operation::Expire
             | Operation::Tick
+            | Operation::Tenant(_)
             | Operation::Member { .. } => false,
         };
         permitted.then_some(()).ok_or(Refusal::Denied)

@@ -23,6 +23,7 @@ impl Store {
             | Operation::Alarm { .. }
             | Operation::Expire
             | Operation::Tick
+            | Operation::Tenant(_)
             | Operation::Member { .. }
             | Operation::Auth(_)
             | Operation::Mirror(_) => 0,

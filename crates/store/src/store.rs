@@ -8,6 +8,7 @@ mod history_digest;
 mod leases;
 mod locations;
 mod mirror;
+mod tenants;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -16,6 +17,8 @@ use bytes::Bytes;
 
 use quorate_planted::planted;
 
+pub use self::tenants::Purged;
+use self::tenants::Tenants;
 use crate::auth::Auth;
 use crate::chain::{Chain, Versioned};
 use crate::command::Blob;
@@ -24,6 +27,7 @@ use crate::history::History;
 use crate::map::KeyMap;
 use crate::mirror::Mirror;
 use crate::quota::dir_bytes;
+use crate::tenant::Tenant;
 use crate::value::UnsyncedValue;
 use crate::{
     Alarm, AlarmBy, AlarmKind, Change, ClusterSize, ClusterTime, Deadline, DirVersion, ExpiresBy,
@@ -75,6 +79,9 @@ pub struct Store {
     pub(crate) alarms: BTreeMap<Alarm, AlarmBy>,
     pub(crate) auth: Auth,
     pub(crate) mirror: Option<Mirror>,
+    /// Whose store this is; `None` for the default store.
+    pub(crate) tenant: Option<Tenant>,
+    pub(crate) tenants: Tenants,
     pub(crate) live_bytes: u64,
     /// Sum of the digests of all live keys, live directories and leases.
     pub(crate) digest: u64,
@@ -120,6 +127,8 @@ impl Default for Store {
             alarms: BTreeMap::new(),
             auth: Auth::default(),
             mirror: None,
+            tenant: None,
+            tenants: Tenants::default(),
             live_bytes: 0,
             digest: 0,
             written: Some(0),
@@ -240,12 +249,14 @@ impl Store {
         self.live_bytes + self.auth.bytes()
     }
 
-    /// Digest of the live keys, directories, leases and users, the revision, and all past writes.
+    /// Digest of the live keys, directories, leases and users, the revision, all past writes, and
+    /// the same of all tenants.
     ///
     /// Equal on all members that applied the same commands, regardless of compaction. Not
     /// cryptographic.
     pub fn digest(&self) -> u64 {
         let state = self.digest.wrapping_add(self.auth.digest());
+        let state = state.wrapping_add(self.tenants.digest());
         // The revision is included, because some commands change nothing else.
         state ^ mix(self.written.unwrap_or(0) ^ mix(self.revision.get()))
     }
@@ -297,9 +308,9 @@ impl Store {
         &self.leases
     }
 
-    /// The earliest v2 deadline. A mirror has none: its source reports what has expired.
+    /// The earliest v2 deadline, if [`Self::is_time_running`].
     pub fn next_deadline(&self) -> Option<ClusterTime> {
-        let first = self.deadlines.first().filter(|_| self.mirror().is_none());
+        let first = self.deadlines.first().filter(|_| self.is_time_running());
         first.map(|(at, ..)| *at)
     }
 
@@ -596,10 +607,8 @@ impl Store {
         }
     }
 
-    /// Removes up to `max` compacted changes, and versions that can no longer be read.
-    ///
-    /// Not part of the replicated state: reads return the same. Returns whether more is left.
-    pub fn purge(&mut self, max: usize) -> bool {
+    /// [`Self::purge`] for this store alone.
+    fn purge_own(&mut self, max: usize) -> bool {
         let oldest = self.oldest();
         // From now on, reads that began before the compaction cannot continue.
         if core::mem::replace(&mut self.unpurged, oldest) != oldest {

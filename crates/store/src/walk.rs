@@ -5,6 +5,7 @@
 //!
 //! Format: docs/formats/state.md.
 
+use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Bound;
@@ -12,21 +13,38 @@ use core::ops::Bound;
 use crate::auth::Auth;
 use crate::chain::{Chain, Versioned};
 use crate::codec::Write;
-use crate::codec::row::{ALARM, CLOCK_TIMES, DIR, HEAD, KEY, LEASE, MEMBER, MIRROR, REMOVED, SIZE};
+use crate::codec::row::{
+    ALARM, CLOCK_TIMES, DIR, HEAD, KEY, LAST_STORE, LEASE, MEMBER, MIRROR, REMOVED, SIZE, TENANT,
+};
 use crate::map::KeyMap;
 use crate::mirror::Mirror;
+use crate::tenant::Tenant;
 use crate::{
     Alarm, AlarmBy, ClusterSize, Deadline, DirVersion, ExpiresBy, Key, KeyVersion, LeaseTime,
-    MemberInfo, Revision, Store, UnixMs, V2Event, Value, ValueAt,
+    MemberInfo, Revision, Store, StoreId, UnixMs, V2Event, Value, ValueAt,
 };
 
 /// The position of a walk.
 #[derive(Clone, Debug)]
 pub struct Cursor {
     head: Arc<Head>,
+    tenants: Arc<TenantHeads>,
+    /// The number of tenants whose rows have begun.
+    begun_tenants: usize,
     stage: Stage,
     /// End after the first stage.
     one_stage: bool,
+}
+
+/// The tenants of a walk.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct TenantHeads {
+    /// The newest store, also if it no longer exists.
+    last: StoreId,
+    /// The tenants, by their stores.
+    pub heads: Vec<(StoreId, Tenant, Head)>,
+    /// For a restore: heads that are emitted instead. Those above still select the versions.
+    pub replaced: BTreeMap<StoreId, Head>,
 }
 
 /// Everything but keys and directories. Copied when a walk begins, because it has no versions.
@@ -74,11 +92,28 @@ enum Stage {
 }
 
 impl Store {
-    /// Begins a walk of the current state.
+    /// Begins a walk of the current state, with all tenants.
     pub fn begin_walk(&self) -> Cursor {
+        let cursor = Cursor::new(self.head(), Stage::Head);
+        cursor.with_tenants(self.tenant_heads())
+    }
+
+    /// Copies what has no versions in the stores of all tenants.
+    pub fn tenant_heads(&self) -> TenantHeads {
+        let stores = self.stores(StoreId::DEFAULT);
+        let heads = stores.filter_map(|(id, it)| Some((id, it.tenant.clone()?, it.head())));
+        TenantHeads {
+            last: self.tenants.last,
+            heads: heads.collect(),
+            replaced: BTreeMap::new(),
+        }
+    }
+
+    /// Copies what has no versions in this store.
+    pub fn head(&self) -> Head {
         let is_valid = self.compacted <= self.revision.to_wire();
         assert!(is_valid, "the loader refuses a later compaction");
-        let head = Head {
+        Head {
             revision: self.revision,
             compacted: self.compacted,
             written: self.written,
@@ -89,50 +124,77 @@ impl Store {
             alarms: self.alarms.clone().into_iter().collect(),
             auth: self.auth.clone(),
             mirror: self.mirror,
-        };
-        Cursor {
-            head: Arc::new(head),
-            stage: Stage::Head,
-            one_stage: false,
         }
     }
 
     /// Emits the next rows: at most `max` versions (not 0), and as many keys. Returns whether more
-    /// are left.
+    /// are left. All rows of a step are of the store [`Cursor::store`].
     pub fn walk(&self, cursor: &mut Cursor, max: usize, out: &mut dyn FnMut(&[u8])) -> bool {
         assert!(max > 0, "a step leads on");
+        let id = cursor.store();
+        let store = self
+            .get_walked(id)
+            .expect("nothing is purged during a walk");
+        let tenants = &cursor.tenants;
+        let current = cursor.begun_tenants.checked_sub(1);
+        let current = current.map(|position| &tenants.heads[position]);
+        let mut head = current.map_or(&*cursor.head, |(_, _, head)| head);
+        if let (Stage::Head, Some((_, tenant, _))) = (&cursor.stage, current) {
+            head_row(out, TENANT, |row| {
+                row.u64(id.0);
+                tenant.encode(row);
+            });
+            head = tenants.replaced.get(&id).unwrap_or(head);
+        }
+        let stage = core::mem::replace(&mut cursor.stage, Stage::Done);
+        let was_done = matches!(stage, Stage::Done);
+        cursor.stage = match store.walk_stage(head, stage, max, out) {
+            Stage::Keys(None) if cursor.one_stage => Stage::Done,
+            Stage::Done if !was_done => {
+                // TENANT-4
+                if id == StoreId::DEFAULT && tenants.last > id {
+                    head_row(out, LAST_STORE, |row| row.u64(tenants.last.0));
+                }
+                let has_more = cursor.begun_tenants < tenants.heads.len();
+                cursor.begun_tenants += usize::from(has_more);
+                if has_more { Stage::Head } else { Stage::Done }
+            }
+            stage => stage,
+        };
+        !matches!(cursor.stage, Stage::Done)
+    }
+
+    /// Emits the next rows of this store alone, and returns the stage that follows them.
+    fn walk_stage(
+        &self,
+        head: &Head,
+        stage: Stage,
+        max: usize,
+        out: &mut dyn FnMut(&[u8]),
+    ) -> Stage {
         // The bounds are those of the walk's start. Later writes and compactions do not affect it.
-        let revision = cursor.head.revision;
-        let oldest = Revision::oldest_after(cursor.head.compacted);
-        cursor.stage = match core::mem::replace(&mut cursor.stage, Stage::Done) {
+        let bounds = (Revision::oldest_after(head.compacted), head.revision);
+        match stage {
             Stage::Head => {
                 // Leases, members and users have no versions, so they come from the copy in the
                 // cursor.
-                cursor.head.rows(out);
+                head.rows(out);
                 Stage::ClockTimes(Revision::ZERO)
             }
-            Stage::ClockTimes(resume_after) => {
-                match self.clock_times(resume_after, revision, max, out) {
-                    Some(last) => Stage::ClockTimes(last),
-                    None if cursor.one_stage => Stage::Done,
-                    None => Stage::Keys(None),
-                }
-            }
-            Stage::Keys(after) => {
-                match walk_map(&self.keys, after, (oldest, revision), max, out, key_row) {
-                    Some(last) => Stage::Keys(Some(last)),
-                    None => Stage::Dirs(None),
-                }
-            }
-            Stage::Dirs(after) => {
-                match walk_map(&self.dirs, after, (oldest, revision), max, out, dir_row) {
-                    Some(last) => Stage::Dirs(Some(last)),
-                    None => Stage::Done,
-                }
-            }
+            Stage::ClockTimes(after) => match self.clock_times(after, head.revision, max, out) {
+                Some(last) => Stage::ClockTimes(last),
+                None => Stage::Keys(None),
+            },
+            Stage::Keys(after) => match walk_map(&self.keys, after, bounds, max, out, key_row) {
+                Some(last) => Stage::Keys(Some(last)),
+                None => Stage::Dirs(None),
+            },
+            Stage::Dirs(after) => match walk_map(&self.dirs, after, bounds, max, out, dir_row) {
+                Some(last) => Stage::Dirs(Some(last)),
+                None => Stage::Done,
+            },
             Stage::Done => Stage::Done,
-        };
-        !matches!(cursor.stage, Stage::Done)
+        }
     }
 
     /// Emits a row of the wall-clock times of up to `max` revisions after `resume_after`. Returns
@@ -215,13 +277,33 @@ fn walk_map<V: Versioned>(
 }
 
 impl Cursor {
-    /// A walk of all rows after those of `head`, whose revision may be any that is not compacted.
-    pub fn of_versions(head: &Head) -> Self {
+    fn new(head: Head, stage: Stage) -> Self {
         Self {
-            head: Arc::new(head.clone()),
-            stage: Stage::ClockTimes(Revision::ZERO),
+            head: Arc::new(head),
+            tenants: Arc::default(),
+            begun_tenants: 0,
+            stage,
             one_stage: false,
         }
+    }
+
+    /// A walk of the rows of one store after those of `head`, whose revision may be any that is not
+    /// compacted.
+    pub fn of_versions(head: &Head) -> Self {
+        Self::new(head.clone(), Stage::ClockTimes(Revision::ZERO))
+    }
+
+    /// The same walk of the default store, followed by the rows of these tenants.
+    #[must_use]
+    pub fn with_tenants(self, tenants: TenantHeads) -> Self {
+        let tenants = Arc::new(tenants);
+        Self { tenants, ..self }
+    }
+
+    /// The store whose rows the next step emits.
+    pub fn store(&self) -> StoreId {
+        let current = self.begun_tenants.checked_sub(1);
+        current.map_or(StoreId::DEFAULT, |position| self.tenants.heads[position].0)
     }
 
     /// A walk of only the wall-clock times up to this revision.
@@ -240,9 +322,8 @@ impl Cursor {
             ..Head::default()
         };
         Self {
-            head: Arc::new(head),
-            stage,
             one_stage: true,
+            ..Self::new(head, stage)
         }
     }
 

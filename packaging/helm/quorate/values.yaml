@@ -111,6 +111,13 @@ backup:
   # Restore the backup by itself after all volumes were lost.
   restoreIfEmpty: false
 
+# Tenants to create or change after each installation and upgrade. A tenant that is removed from the
+# list is not deleted. For example, with the flags of `quoratectl tenant create` as limits:
+#   - {name: shop, open: false, limits: {quota-bytes: 1GiB, max-keys: 200000}}
+tenants: []
+# The host name NAME.DOMAIN selects the tenant NAME. The DNS records are yours to create.
+tenantDomain: ""
+
 # A Job that copies a running etcd with `quorate migrate`.
 migration:
   # Client URLs of etcd, separated by commas.

@@ -15,7 +15,7 @@ pub(super) const KEYS: u32 = 100_000;
 pub(super) const VALUE_BYTES: usize = 256;
 const POD_BYTES: usize = 6_000;
 /// Keys in a listing.
-const LISTED: u32 = 1_000;
+pub(super) const LISTED: u32 = 1_000;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
@@ -58,7 +58,7 @@ const fn case(
 }
 
 const ONE: Spread = Spread::single_clients(1);
-const THOUSAND: Spread = Spread {
+pub(super) const THOUSAND: Spread = Spread {
     connections: 100,
     clients: 10,
 };

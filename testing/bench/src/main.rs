@@ -28,6 +28,7 @@ mod rounds;
 mod sizes;
 mod sync;
 mod targets;
+mod tenants;
 mod train;
 mod waits;
 mod watch;
@@ -96,6 +97,12 @@ struct Bench {
     /// Measure the cost of requests from 10,000 to 10 M keys instead.
     #[arg(long, conflicts_with_all = ["against", "only", "backup", "migrate", "sizes", "endurance"])]
     growth: bool,
+    /// Measure the cost of tenants, and the delay that a noisy one causes, instead.
+    ///
+    /// Cases: thousand, etcd, noisy-flood, noisy-list, noisy-quota, noisy-expiry, noisy-delete,
+    /// noisy-drop.
+    #[arg(long, conflicts_with_all = ["save", "against", "backup", "audit", "changes", "migrate", "sizes", "endurance", "growth"])]
+    tenants: bool,
     /// Run all loads on a server that was built with counters, for profile-guided optimisation.
     #[arg(long, hide = true, requires = "server")]
     train: bool,
@@ -194,6 +201,11 @@ impl Bench {
             return Ok(());
         }
         let divisor = if self.quick { 50 } else { 1 };
+        if self.tenants {
+            self.check_names(&Vec::from_iter(tenants::names()))?;
+            let [(_, etcd), (_, server)] = self.programs()?;
+            return tenants::measure([&etcd, &server], |case| self.wants(case), divisor);
+        }
         if self.endurance {
             self.check_names(&Vec::from_iter(endurance::names()))?;
             return endurance::measure(&self.dist_server()?, |case| self.wants(case), divisor);

@@ -45,13 +45,23 @@ pub(super) struct Disk {
 impl Side {
     /// Starts up to three members with empty directories.
     pub(super) fn start(name: &'static str, program: &Path, members: usize) -> Result<Self> {
+        Self::start_with(name, program, members, &[])
+    }
+
+    /// The same with further flags.
+    pub(super) fn start_with(
+        name: &'static str,
+        program: &Path,
+        members: usize,
+        flags: &[&str],
+    ) -> Result<Self> {
         let mut others = Vec::from(Member::named(program, ["m1", "m2", "m3"]));
         others.truncate(members);
         Member::connect(&mut others);
         others
             .iter_mut()
             .for_each(|member| member.client_threads = None);
-        let mut others = start_all(others, FLAGS);
+        let mut others = start_all(others, &[FLAGS, flags].concat());
         let leader = others
             .iter()
             .position(Member::is_leader)
@@ -62,6 +72,10 @@ impl Side {
             member,
             others,
         })
+    }
+
+    pub(super) fn members(&self) -> impl Iterator<Item = &Member> {
+        self.others.iter().chain([&self.member])
     }
 
     pub(super) fn members_mut(&mut self) -> impl Iterator<Item = &mut Member> {
@@ -149,6 +163,17 @@ impl Side {
             disk.allocated += metadata.blocks() * 512;
         }
         Ok(disk)
+    }
+
+    /// The blocks of all members on the disk.
+    pub(super) fn allocated_megabytes(&self) -> Result<f64> {
+        let mut bytes = 0;
+        for member in self.members() {
+            let files = workspace::walk(&member.data_dir())?.into_iter();
+            let sizes = files.filter_map(|path| Some(path.metadata().ok()?.blocks() * 512));
+            bytes += sizes.sum::<u64>();
+        }
+        Ok(bytes as f64 / 1e6)
     }
 
     /// A value from `/metrics`; 0 if the server does not have it.

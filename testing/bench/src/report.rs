@@ -211,7 +211,12 @@ impl<'a> Page<'a> {
             date.trim(),
             self.text()
         );
-        fs::write(docs.join("performance.md"), wrap(&text))?;
+        // Sections have figures of other runs, and are written by hand.
+        let previous = fs::read_to_string(docs.join("performance.md")).unwrap_or_default();
+        let sections = previous
+            .find("\n## ")
+            .map_or("", |start| &previous[start..]);
+        fs::write(docs.join("performance.md"), wrap(&text) + sections)?;
         Ok(fs::write(
             docs.join("performance.svg"),
             plot::svg(self.results),

@@ -32,7 +32,9 @@ impl Connection {
         let mut out = Vec::new();
         let protocol = match &template.dialect {
             Dialect::Http => Protocol::Http1(Http1::default()),
-            Dialect::Grpc { token, .. } => Protocol::Http2(Box::new(Http2::new(token, &mut out))),
+            Dialect::Grpc { token, host, .. } => {
+                Protocol::Http2(Box::new(Http2::new(token, host, &mut out)))
+            }
         };
         Ok(Self {
             socket,

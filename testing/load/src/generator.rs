@@ -10,18 +10,18 @@ use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFl
 
 use crate::connection::Connection;
 use crate::cpu;
-use crate::event::Event;
+use crate::event::{Event, ResponseError};
 use crate::histogram::Histogram;
 use crate::template::Template;
-use crate::watch;
+use crate::watch::{self, WatchSummary};
 use crate::work::{Pace, Schedule, Work};
 
 /// Maximum time without any response while requests are pending.
-const SILENCE_MS: u16 = 20_000;
+pub(crate) const SILENCE_MS: u16 = 20_000;
 /// Distinguishes the epoll tokens of watchers from those of request connections.
 const WATCHER: u64 = 1 << 32;
-const TIMER: u64 = u64::MAX;
-const BUFFER_BYTES: usize = 256 << 10;
+pub(crate) const TIMER: u64 = u64::MAX;
+pub(crate) const BUFFER_BYTES: usize = 256 << 10;
 
 /// Distribution of the clients over connections. Each client has one pending request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -76,13 +76,41 @@ pub struct Report {
     pub event_latencies: Histogram,
     /// CPU time of the load generator.
     pub own_cpu: Duration,
-    created: u64,
+    pub(crate) created: u64,
 }
 
 impl Report {
     /// Successful requests per second.
     pub fn per_second(&self) -> f64 {
         self.done as f64 / self.elapsed.as_secs_f64()
+    }
+
+    pub(crate) fn add_response(&mut self, result: Result<(), ResponseError>, latency: u64) {
+        match result {
+            Ok(()) => {
+                self.done += 1;
+                self.latencies.record(latency);
+            }
+            Err(error) => {
+                self.failed += 1;
+                self.failure.get_or_insert_with(|| error.to_string());
+            }
+        }
+    }
+
+    pub(crate) fn add_events(
+        &mut self,
+        response: Option<WatchSummary>,
+        now: u64,
+    ) -> io::Result<()> {
+        let response = response.filter(|response| !response.is_canceled);
+        let response = response.ok_or_else(|| io::Error::other("a watch was canceled"))?;
+        self.created += u64::from(response.is_created);
+        self.events += response.events;
+        if let Some(due) = response.due {
+            self.event_latencies.record(now.saturating_sub(due));
+        }
+        Ok(())
     }
 
     /// The same report with watch events in place of requests.
@@ -271,17 +299,7 @@ impl Generator {
             let Event::Done { slot, result } = event else {
                 continue;
             };
-            match result {
-                Ok(()) => {
-                    report.done += 1;
-                    let latency = now - self.connections[at].due[slot];
-                    report.latencies.record(latency);
-                }
-                Err(error) => {
-                    report.failed += 1;
-                    report.failure.get_or_insert_with(|| error.to_string());
-                }
-            }
+            report.add_response(result, now - self.connections[at].due[slot]);
             let is_exhausted = self.connections[at].is_exhausted();
             match if is_exhausted {
                 None
@@ -320,13 +338,7 @@ impl Generator {
                     return Err(io::Error::other(format!("a watch ended: {result:?}")));
                 }
             };
-            let response = watch::read(&message).filter(|response| !response.is_canceled);
-            let response = response.ok_or_else(|| io::Error::other("a watch was canceled"))?;
-            report.created += u64::from(response.is_created);
-            report.events += response.events;
-            if let Some(due) = response.due {
-                report.event_latencies.record(now.saturating_sub(due));
-            }
+            report.add_events(watch::read(&message), now)?;
         }
         self.events = events;
         Ok(())

@@ -20,7 +20,7 @@ use quorate_member::{
     Upkeep,
 };
 use quorate_store::command::{Proposal, RequestId};
-use quorate_store::{Operation, Outcome, Values};
+use quorate_store::{Operation, Outcome, StoreId, Values};
 
 use crate::disk::SimDisk;
 use crate::rng::Rng;
@@ -221,7 +221,9 @@ impl SimMember {
     }
 
     pub(crate) fn renew(&mut self, now: Now, lease: i64) -> Renewal {
-        self.member.consensus_mut().renew(now, lease)
+        self.member
+            .consensus_mut()
+            .renew(now, StoreId::DEFAULT, lease)
     }
 
     /// Runs one iteration of the event loop.

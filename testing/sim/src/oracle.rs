@@ -136,7 +136,11 @@ impl Oracle {
         let last = self.positions.values().next_back();
         for segment in 0..=last.map_or(0, |place| place.segment) {
             let is_needed = needed.contains(&segment);
-            assert_eq!(store.needs_segment(segment), is_needed, "segment {segment}");
+            assert_eq!(
+                store.bytes_by_segment().contains_key(&segment),
+                is_needed,
+                "segment {segment}"
+            );
         }
     }
 }

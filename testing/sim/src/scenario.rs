@@ -30,6 +30,8 @@ pub enum Scenario {
     KeepAlives,
     /// `quorate migrate` between the reference model and a store, with kills and late requests.
     Migration,
+    /// The same for a tenant that moves between two stores.
+    Move,
     /// Continuous backups to a faulty object store.
     Backup,
 }
@@ -53,6 +55,7 @@ impl Scenario {
             Self::Watches => crate::watch::run(seed, trace),
             Self::KeepAlives => keep_alive_streams(seed, trace).tally,
             Self::Migration => migration::run(seed, trace).0,
+            Self::Move => migration::run_move(seed, trace).0,
             Self::Backup => backup(seed, trace).tally,
         };
         tally.runs = 1;

@@ -216,7 +216,8 @@ impl Applier for Applying<'_> {
     }
 
     fn publish(&mut self, applied: &Applied) {
-        let (state, has_gap) = (&self.world.state, applied.notice.has_history_gap);
+        let has_gap = applied.notice.stores.values().any(|it| it.has_history_gap);
+        let state = &self.world.state;
         state.hubs.publish(state.store(), self.before, has_gap);
         self.world.run_tasks(1);
     }

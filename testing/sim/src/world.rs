@@ -9,7 +9,9 @@ use quorate_log::{Disk as _, DiskErrorKind, LogError};
 use quorate_member::OpenError;
 use quorate_planted::planted;
 use quorate_store::command::{Operation, Proposal};
-use quorate_store::{Alarm, AlarmBy, AlarmKind, ClusterTime, Command, MemberChange, StorageId};
+use quorate_store::{
+    Alarm, AlarmBy, AlarmKind, ClusterTime, Command, MemberChange, StorageId, StoreId,
+};
 
 use crate::compare::READS;
 use crate::disk::{Crash, SimDisk};
@@ -435,7 +437,7 @@ impl World {
         let Some(lease) = self.oracle.ledger.model.leases.get(&id).copied() else {
             return;
         };
-        let left = member.consensus().lease_left(now, id);
+        let left = member.consensus().lease_left(now, StoreId::DEFAULT, id);
         let left_ms = left.expect("a lease that exists").left_ms;
         let expected = lease.ends.saturating_sub(now_ms);
         assert_eq!(left_ms, expected, "P5: what is left of lease {id}");

@@ -54,11 +54,16 @@ impl Authority {
         self.sign("server", "server", &["127.0.0.1"])
     }
 
-    /// Signs for a common name, hosts and addresses. `file` names the files.
+    /// Signs for a common name, hosts, addresses and URIs. `file` names the files.
     pub fn sign(&self, file: &str, common_name: &str, hosts: &[&str]) -> Result<Identity> {
         let serial = fastrand::u64(1..);
-        let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
+        let names = hosts.iter().map(|host| (*host).to_owned());
+        let (uris, hosts): (Vec<_>, Vec<_>) = names.partition(|name| name.contains('/'));
         let mut params = CertificateParams::new(hosts)?;
+        for uri in uris {
+            let uri = rcgen::SanType::URI(uri.try_into()?);
+            params.subject_alt_names.push(uri);
+        }
         params.distinguished_name = called(common_name);
         params.serial_number = Some(SerialNumber::from(serial));
         let own = KeyPair::generate()?;

@@ -7,12 +7,13 @@ use std::time::Duration;
 use axum_core::body::Body;
 use axum_core::response::IntoResponse;
 use http::{Method, Response, StatusCode};
-use quorate_store::{AlarmKind, Store};
+use quorate_store::{Alarm, AlarmKind, Store};
 
+use crate::tenant;
 use crate::web::form::Form;
 use crate::web::{NOSNIFF, json, method_not_allowed, not_found, text_response};
 use quorate_node::metrics::CHECKS;
-use quorate_node::{Node, Unavailable, describe};
+use quorate_node::{Node, Unavailable};
 
 /// Timeout of a linearizable read.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -24,9 +25,9 @@ pub(super) async fn health(node: &Node, method: &Method, query: Option<&str>) ->
         return method_not_allowed("GET");
     }
     let form = form(query);
-    let alarm = node.reader().view(|store| alarm(store, &form)).await;
-    let health_error = match (node.state().quarantine(), alarm) {
-        (Some(cause), _) => Err(format!("QUARANTINE {}", describe(cause))),
+    let alarm = alarm(&tenant::alarms(node).await, &form);
+    let health_error = match (tenant::quarantine(node), alarm) {
+        (Some(cause), _) => Err(format!("QUARANTINE {cause}")),
         (None, Some(alarm)) => Err(format!("ALARM {alarm}")),
         (None, None) => health_error(node, form.get("serializable") == Some(b"true")).await,
     };
@@ -49,8 +50,8 @@ fn form(query: Option<&str>) -> Form {
 }
 
 /// Returns the first raised alarm that is not excluded.
-fn alarm(store: &Store, form: &Form) -> Option<&'static str> {
-    let mut names = store.alarms().keys().map(|alarm| match alarm.kind {
+fn alarm(alarms: &[Alarm], form: &Form) -> Option<&'static str> {
+    let mut names = alarms.iter().map(|alarm| match alarm.kind {
         AlarmKind::NoSpace => "NOSPACE",
         AlarmKind::Corrupt => "CORRUPT",
     });
@@ -144,22 +145,24 @@ pub(super) async fn probe(
 
 /// Runs one check.
 async fn run(node: &Node, check: &str) -> Result<(), String> {
-    let is_corrupt = |store: &Store| store.is_raised(AlarmKind::Corrupt);
+    let is_corrupt = |alarm: &Alarm| alarm.kind == AlarmKind::Corrupt;
     let is_voter = |store: &Store| store.voters().any(|id| id == node.member_id());
     match check {
-        "data_corruption" => match node.state().quarantine() {
-            Some(reason) => Err(format!("in quarantine: {}", describe(reason))),
-            None if node.reader().view(is_corrupt).await => {
+        "data_corruption" => match tenant::quarantine(node) {
+            Some(reason) => Err(format!("in quarantine: {reason}")),
+            None if tenant::alarms(node).await.iter().any(is_corrupt) => {
                 Err("alarm activated: CORRUPT".to_owned())
             }
             None => Ok(()),
         },
         "serializable_read" => local_read(node).await,
         "linearizable_read" => linearizable_read(node).await,
-        "non_learner" => match node.members().is_replica() || node.reader().view(is_voter).await {
-            true => Ok(()),
-            false => Err("not supported for learner".to_owned()),
-        },
+        "non_learner" => {
+            match node.members().is_replica() || node.reader().view_cluster(is_voter).await {
+                true => Ok(()),
+                false => Err("not supported for learner".to_owned()),
+            }
+        }
         other => unreachable!("{other} is none of the checks"),
     }
 }

@@ -13,6 +13,7 @@ mod members;
 mod names;
 mod prefixes;
 mod recorder;
+mod tenants;
 
 use bytes::Bytes;
 use quorate_net::CONNECTION;
@@ -46,7 +47,7 @@ impl Api {
             InspectMethod::Writes => self.writes(requester, decode(message)?).await?,
             InspectMethod::History => self.history(requester, decode(message)?).await?,
             InspectMethod::Decode => {
-                let mut response = self.decoder.decode(decode(message)?).await?;
+                let mut response = self.own.decoder.decode(decode(message)?).await?;
                 response.header = self.latest_header();
                 framed(&response)
             }
@@ -56,6 +57,10 @@ impl Api {
             InspectMethod::Members => framed(&self.inspect_members().await),
             InspectMethod::Resize => framed(&self.resize(requester, decode(message)?).await?),
             InspectMethod::Backups => framed(&self.backups(decode(message)?).await?),
+            InspectMethod::Tenants => framed(&self.tenants(decode(message)?).await?),
+            InspectMethod::ChangeTenant => {
+                framed(&self.change_tenant(requester, decode(message)?).await?)
+            }
             InspectMethod::Activity => framed(&self.activity(decode(message)?).await),
             InspectMethod::BackupPeriods => framed(&self.backup_periods().await?),
             InspectMethod::Clients => framed(&self.clients(&decode(message)?)),

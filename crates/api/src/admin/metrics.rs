@@ -5,6 +5,8 @@
 //!
 //! Source: docs/spec/v3-api.md §3.5, docs/spec/v2-api.md §3.2.
 
+mod tenants;
+
 use std::sync::atomic::Ordering::Relaxed;
 
 use axum_core::body::Body;
@@ -20,17 +22,21 @@ use crate::version::{API_VERSION, GIT_SHA, QUORATE_VERSION, minor};
 use crate::web::text_response;
 use quorate_net::MAX_UNREAD_BYTES;
 use quorate_net::body::MAX_ARRIVING_BYTES;
+use quorate_net::limits::Role;
 use quorate_net::tls::MAX_HANDSHAKES;
 use quorate_node::metrics::{CHECKS, Metrics, StepBounds};
 use quorate_node::{MAX_WAITING, Node};
 use quorate_store::Store;
 
-/// Answers `/metrics`.
-pub(super) async fn respond(node: &Node) -> Response<Body> {
+/// Answers `/metrics`. Only a metrics port names tenants: their clients can reach the others.
+pub(super) async fn respond(node: &Node, port: Role) -> Response<Body> {
     let mut out = Text::new(include_str!("../../../../docs/metrics.md"));
     let (reader, node) = (node.reader(), node.clone());
     reader.view(|store| state(&mut out, &node, store)).await;
     out.gauge("quorate_data_format", reader.format().await);
+    if port == Role::Metrics {
+        tenants::render(&mut out, &node).await;
+    }
     // This lists the process's open files and the data directory, which may block.
     let rendered = tokio::task::spawn_blocking(move || render(out, &node)).await;
     let Ok(text) = rendered else {

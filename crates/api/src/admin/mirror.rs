@@ -55,10 +55,10 @@ impl Api {
     /// Several batches may be in flight, and arrive in any order. The store refuses one that still
     /// comes too early.
     async fn await_turn(&self, batch: &Batch) {
-        let mut proposed = self.mirror_proposed.subscribe();
+        let mut proposed = self.own.mirror_proposed.subscribe();
         let is_next = |last: &Revision| *last == batch.after || self.revision() >= batch.after;
         let _ = timeout(ORDER_TIMEOUT, proposed.wait_for(is_next)).await;
-        self.mirror_proposed.send_replace(batch.revision);
+        self.own.mirror_proposed.send_replace(batch.revision);
     }
 
     async fn mirror_status(&self, with_leases: bool) -> Bytes {

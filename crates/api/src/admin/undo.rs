@@ -123,7 +123,8 @@ impl Api {
     /// Length in bytes of the longest command that every member can log now, at most
     /// [`MAX_COMMAND_BYTES`].
     async fn longest_command(&self) -> usize {
-        let members = self.view(|store| Vec::from_iter(store.members().keys().copied()));
+        let reader = self.node.reader();
+        let members = reader.view_cluster(|store| Vec::from_iter(store.members().keys().copied()));
         let reports = join_all(members.await.into_iter().map(|id| self.status_of(id))).await;
         let accepted = reports.into_iter().map(|report| {
             let status = report.and_then(|report| report.status);

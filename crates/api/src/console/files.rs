@@ -54,6 +54,7 @@ const FILES: &[(&str, &[u8])] = files! {
     "recover.js"
     "rights.js"
     "state.js"
+    "tenants.js"
     "text.js"
     "theme.js"
     "tree.js"

@@ -12,18 +12,24 @@ use quorate_store::{KeyRange, Requester, Store};
 use tonic::Status;
 
 use super::{Api, status};
-use quorate_node::IdentifyError;
 use quorate_node::auth::Caller;
+use quorate_node::{IdentifyError, Unavailable};
 
 impl Api {
     /// Returns the user who makes a call.
     pub(crate) async fn requester(&self, caller: &Caller) -> Result<Requester, Status> {
-        if !caller.has_token() && !self.node.logins().identities().is_enabled() {
-            return Ok(Requester::Anonymous);
+        let requester = if caller.has_token() || self.node.logins().identities().is_enabled() {
+            // Boxed to keep the future of the frequent calls small.
+            let requester = Box::pin(self.node.logins().identify(caller)).await;
+            requester.map_err(status::unauthenticated)?
+        } else {
+            Requester::Anonymous
+        };
+        // Not left to the store: authentication may be disabled before that checks the rights.
+        if matches!(requester, Requester::Anonymous) && self.needs_login() {
+            return Err(status::auth(Refusal::NoUser));
         }
-        // Boxed to keep the future of the frequent calls small.
-        let requester = Box::pin(self.node.logins().identify(caller)).await;
-        requester.map_err(status::unauthenticated)
+        Ok(requester)
     }
 
     /// Refuses a call unless `may` accepts the caller's rights.
@@ -57,12 +63,13 @@ impl Api {
         context: &mut Context<'_>,
         caller: &Caller,
     ) -> Result<(), Status> {
-        self.node.reader().view_in_poll(context, |store| {
+        let checked = self.node.reader().view_in_poll(context, |store| {
             let auth = store.auth();
             let requester = self.node.logins().identities().of(caller, auth);
             let requester =
                 requester.ok_or_else(|| status::unauthenticated(IdentifyError::Token))?;
             auth.rights(&requester).map(drop).map_err(status::auth)
-        })
+        });
+        checked.unwrap_or_else(|| Err(status::unavailable(Unavailable::TenantClosed)))
     }
 }

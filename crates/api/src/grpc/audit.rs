@@ -31,8 +31,10 @@ const LOGGED: &[&str] = &[
     "is_enabled",
     "key",
     "lease",
+    "limits",
     "memberID",
     "name",
+    "openness",
     "overwrite",
     "peerURLs",
     "permType",
@@ -40,6 +42,8 @@ const LOGGED: &[&str] = &[
     "revision",
     "role",
     "size",
+    "source",
+    "status",
     "targetID",
     "to_revision",
     "user",
@@ -97,6 +101,7 @@ impl Api {
 
     /// Sets the user of a call before it is executed, because the call may end the login.
     pub(super) async fn begin_audit(&self, mut entry: AuditEntry, caller: &Caller) -> AuditEntry {
+        entry.note_operator(&self.node);
         // Another member may have processed the login just now. The call itself reports an error.
         if !self.identify(&mut entry, caller).await && self.requester(caller).await.is_ok() {
             self.identify(&mut entry, caller).await;

@@ -98,8 +98,8 @@ impl Api {
 
     async fn members(&self) -> MemberListResponse {
         let header = Some(self.header(Revision::ZERO));
-        let members = self.view(|store| store.members().values().map(member).collect());
-        let members = members.await;
+        let members = self.selection.members(&self.node).await;
+        let members = members.iter().map(member).collect();
         MemberListResponse { header, members }
     }
 }

@@ -22,10 +22,11 @@ const PREV_KV: u32 = 3;
 const KEY: u32 = 1;
 const MOD: u32 = 3;
 
-/// Number of cache slots. An event can be in only one of them.
-const SLOTS: usize = 1 << 10;
-/// The cache is cleared once it holds more than this many bytes.
-const MAX_CACHED_BYTES: usize = 4 << 20;
+/// Number of cache slots of the default store, and of a tenant. An event can be in only one slot.
+/// Both are powers of two.
+const SLOTS: (usize, usize) = (1 << 10, 64);
+/// Their caches are cleared once they hold more than this many bytes.
+const MAX_CACHED_BYTES: (usize, usize) = (4 << 20, 32 << 10);
 
 /// Cache of recently encoded events: a change with many watchers is encoded once.
 #[derive(Debug)]
@@ -34,6 +35,7 @@ pub(super) struct EventCache {
     slots: Vec<Mutex<Option<(EventKey, Event)>>>,
     /// Total length of the events.
     bytes: AtomicUsize,
+    max_bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -45,6 +47,16 @@ struct EventKey {
 }
 
 impl EventCache {
+    /// The cache of one store. That of a tenant is small, since there may be thousands.
+    pub(super) fn new(is_tenant: bool) -> Self {
+        let pick = |(default, tenant)| if is_tenant { tenant } else { default };
+        Self {
+            slots: (0..pick(SLOTS)).map(|_| Mutex::default()).collect(),
+            bytes: AtomicUsize::new(0),
+            max_bytes: pick(MAX_CACHED_BYTES),
+        }
+    }
+
     /// Returns the event for a change of a key, from the cache if it is there.
     ///
     /// # Errors
@@ -63,7 +75,7 @@ impl EventCache {
             .wrapping_add(change.sub as usize)
             .wrapping_mul(2)
             .wrapping_add(usize::from(has_prev))
-            % SLOTS;
+            & (self.slots.len() - 1);
         let mut cached = self.lock(slot);
         if let Some((found, event)) = &*cached
             && *found == event_key
@@ -79,8 +91,8 @@ impl EventCache {
         self.bytes.fetch_add(event.bytes.len(), Relaxed);
         drop(cached);
         self.removed(previous);
-        if self.bytes.load(Relaxed) > MAX_CACHED_BYTES {
-            (0..SLOTS).for_each(|slot| self.removed(self.lock(slot).take()));
+        if self.bytes.load(Relaxed) > self.max_bytes {
+            (0..self.slots.len()).for_each(|slot| self.removed(self.lock(slot).take()));
         }
         Ok(event)
     }
@@ -93,15 +105,6 @@ impl EventCache {
     fn removed(&self, cached: Option<(EventKey, Event)>) {
         let bytes = cached.map_or(0, |(_, event)| event.bytes.len());
         self.bytes.fetch_sub(bytes, Relaxed);
-    }
-}
-
-impl Default for EventCache {
-    fn default() -> Self {
-        Self {
-            slots: (0..SLOTS).map(|_| Mutex::default()).collect(),
-            bytes: AtomicUsize::new(0),
-        }
     }
 }
 

@@ -57,7 +57,7 @@ pub(super) fn watch(node: Node, request: HealthCheckRequest) -> Responses {
 }
 
 fn serving_status(node: &Node) -> ServingStatus {
-    match node.state().admit_reader() {
+    match node.reader().admit_reader() {
         Ok(()) => ServingStatus::Serving,
         Err(_) => ServingStatus::NotServing,
     }

@@ -48,7 +48,7 @@ impl Api {
             Reply::Deleted { count, prev } => framed(&encode::deleted(header, count, prev)),
             Reply::Compacted => {
                 if awaits_purge {
-                    self.node.state().purged().await;
+                    self.node.reader().purged().await;
                 }
                 let header = Some(header);
                 framed(&CompactionResponse { header })

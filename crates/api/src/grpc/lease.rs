@@ -16,7 +16,6 @@ use quorate_proto::etcdserverpb::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use quorate_proto::method::LeaseMethod;
-use quorate_proto::time::unix_ms;
 use quorate_store::{AlarmKind, Operation, Refusal, Reply, Requester, Store};
 use quorate_stream::{KeepAliveLimits, KeepAliveStream, RenewalBatch};
 use tonic::Status;
@@ -57,7 +56,7 @@ impl Api {
     ) -> Result<LeaseGrantResponse, Status> {
         let bytes = request.encoded_len();
         let id = match request.id {
-            0 => self.lease_ids.next(),
+            0 => self.own.lease_ids.next(),
             id => id,
         };
         let ttl_s = request.ttl.max(self.minimum_ttl_s());
@@ -82,7 +81,8 @@ impl Api {
     ) -> Result<LeaseRevokeResponse, Status> {
         // The alarm is checked here, not by the store: expired leases are revoked by the same
         // command, which must work while the alarm is raised.
-        if self.view(|store| store.is_raised(AlarmKind::Corrupt)).await {
+        let alarms = crate::tenant::alarms(&self.node).await;
+        if alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
             return Err(status::refused(Refusal::Corrupt));
         }
         let (id, bytes) = (request.id, request.encoded_len());
@@ -239,12 +239,13 @@ impl Api {
 pub(super) struct Ids(AtomicU64);
 
 impl Ids {
-    /// Creates the ids for one run of a member. They start at the time in milliseconds, so that
-    /// runs do not share ids.
+    /// Creates the ids of one store. They start at the time in 256ths of a millisecond, so that
+    /// they differ from those that this member has generated before.
     pub(super) fn new(member: u64) -> Self {
-        let ms = unix_ms(SystemTime::now());
+        let elapsed = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let ticks = (elapsed.as_micros() * 256 / 1_000) as u64;
         Self(AtomicU64::new(
-            (member & 0xffff << 48) | ((ms << 8) & 0x0000_ffff_ffff_ffff),
+            (member & 0xffff << 48) | (ticks & 0x0000_ffff_ffff_ffff),
         ))
     }
 

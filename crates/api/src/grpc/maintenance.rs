@@ -9,6 +9,7 @@ use quorate_proto::etcdserverpb::{
     downgrade_request::DowngradeAction,
 };
 use quorate_proto::method::MaintenanceMethod;
+use quorate_store::tenant::Limit;
 use quorate_store::{Alarm, AlarmBy, Operation, Reply, Requester, Revision, Store};
 use tonic::Status;
 
@@ -16,14 +17,16 @@ use super::messages::{self, Responses};
 use super::unary::{decode, framed};
 use super::{Api, encode, hash, snapshot, status};
 use crate::audit::AuditEntry;
-use crate::version;
+use crate::{tenant, version};
 use quorate_node::Unavailable;
 use quorate_node::auth::Caller;
-use quorate_node::describe;
 
 /// Added to the quota usage when the store's size is reported: etcd's file has at least four pages,
 /// and clients divide by its size.
 pub(crate) const EMPTY_BYTES: u64 = 16 << 10;
+
+/// Number of alarms at which the clients of a tenant can raise no more.
+const MAX_ALARMS: usize = 64;
 
 impl Api {
     /// Executes a unary call of the Maintenance service.
@@ -35,7 +38,7 @@ impl Api {
     ) -> Result<Bytes, Status> {
         Ok(match method {
             MaintenanceMethod::Alarm => self.alarm(requester, decode(message)?).await?,
-            MaintenanceMethod::Status => framed(&self.view(|store| self.status(store)).await),
+            MaintenanceMethod::Status => framed(&self.status().await),
             // Space is reclaimed automatically.
             MaintenanceMethod::Defragment => framed(&DefragmentResponse::default()),
             MaintenanceMethod::Hash => {
@@ -45,7 +48,7 @@ impl Api {
             }
             MaintenanceMethod::HashKV => {
                 let HashKvRequest { revision } = decode(message)?;
-                let found = hash::keys(self.node.reader(), &self.hashes, revision).await?;
+                let found = hash::keys(self.node.reader(), &self.own.hashes, revision).await?;
                 // Clients before etcd 3.6 learn only from the header which revision was hashed.
                 let header = match revision {
                     0 => Some(self.header(found.revision)),
@@ -68,30 +71,42 @@ impl Api {
         })
     }
 
-    fn status(&self, store: &Store) -> StatusResponse {
+    async fn status(&self) -> StatusResponse {
+        let node = &self.node;
+        let is_voter = |store: &Store| store.voters().any(|id| id == node.member_id());
+        let is_learner = !node.reader().view_cluster(is_voter).await;
+        let alarms = tenant::alarms(node).await;
+        self.view(|store| self.status_in(store, &alarms, is_learner))
+            .await
+    }
+
+    fn status_in(&self, store: &Store, alarms: &[Alarm], is_learner: bool) -> StatusResponse {
         let raft = self.node.cluster().status();
         let header = self.header(Revision::ZERO);
         let no_leader = raft.leader.is_none().then(|| status::NO_LEADER.to_owned());
-        let quarantine = self.node.state().quarantine().map(describe);
-        let is_learner = !store.voters().any(|id| id == self.node.member_id());
         let size = encode::count(EMPTY_BYTES + store.live_bytes());
-        let alarms = store.alarms().keys().map(alarm_text);
         let incomplete = store.is_incomplete().then_some(Unavailable::Incomplete);
         let incomplete = incomplete.map(|reason| reason.to_string());
-        let errors = [no_leader, quarantine, incomplete].into_iter().flatten();
+        let errors = [no_leader, tenant::quarantine(&self.node), incomplete];
+        let errors = errors.into_iter().flatten();
+        let index = |index| tenant::log_index(&self.node, index, store.revision());
+        let quota_bytes = match store.tenant() {
+            Some(tenant) => tenant.limits.get(Limit::QuotaBytes),
+            None => self.node.config().quota_bytes.unwrap_or(0),
+        };
         StatusResponse {
             header: Some(encode::at(header, store.revision())),
             version: version::API_VERSION.to_owned(),
             db_size: size,
             leader: raft.leader.unwrap_or(0),
-            raft_index: raft.committed,
+            raft_index: index(raft.committed),
             raft_term: raft.term,
-            raft_applied_index: raft.applied,
-            errors: errors.chain(alarms).collect(),
+            raft_applied_index: index(raft.applied),
+            errors: errors.chain(alarms.iter().map(alarm_text)).collect(),
             db_size_in_use: size,
             is_learner,
             storage_version: version::CLUSTER_VERSION.to_owned(),
-            db_size_quota: encode::count(self.node.config().quota_bytes.unwrap_or(0)),
+            db_size_quota: encode::count(quota_bytes),
             downgrade_info: Some(DowngradeInfo::default()),
         }
     }
@@ -102,11 +117,14 @@ impl Api {
         let alarms = match (action, kind) {
             (Ok(AlarmAction::Get), _) => {
                 self.linearize().await?;
-                let mut raised = self.view(|store| store.alarms().clone()).await;
-                raised.retain(|alarm, _| kind.is_none_or(|kind| alarm.kind == kind));
-                raised.keys().map(convert::alarm).collect()
+                let mut raised = tenant::alarms(&self.node).await;
+                raised.retain(|alarm| kind.is_none_or(|kind| alarm.kind == kind));
+                raised.iter().map(convert::alarm).collect()
             }
             (Ok(action), Some(kind)) => {
+                if action == AlarmAction::Activate {
+                    self.check_alarm_count().await?;
+                }
                 let operation = Operation::Alarm {
                     alarm: Alarm {
                         member: request.member_id,
@@ -128,6 +146,18 @@ impl Api {
         };
         let header = self.latest_header();
         Ok(framed(&AlarmResponse { header, alarms }))
+    }
+
+    /// A client may name any member in an alarm, and alarms count against no quota.
+    async fn check_alarm_count(&self) -> Result<(), Status> {
+        let is_full =
+            |store: &Store| store.tenant().is_some() && store.alarms().len() >= MAX_ALARMS;
+        match self.view(is_full).await {
+            true => Err(Status::resource_exhausted(format!(
+                "the tenant has {MAX_ALARMS} alarms already: disarm them first"
+            ))),
+            false => Ok(()),
+        }
     }
 
     /// Sends a snapshot of the store.

@@ -1,6 +1,7 @@
 //! Serves admitted calls: receives their requests, counts them, and passes them to their handlers.
 //!
-//! A call takes these steps, however it has arrived:
+//! A call takes these steps, however it has arrived. With the operator's header, it takes them in
+//! the tenant that this names ([`Api::serve_operator`]).
 //!
 //! 1. [`Api::admit`] checks its method and metadata.
 //! 2. [`Api::unary`] receives its message, or [`Api::stream`] opens its streams.
@@ -17,19 +18,20 @@ use futures_util::{FutureExt as _, TryFutureExt as _};
 use http::{HeaderValue, Request, Response};
 use quorate_net::body::ArrivingBytes;
 use quorate_net::{CallResponse, Continuous};
-use tokio::sync::Semaphore;
 use tonic::{Code, Status};
 
 use super::admission::Admitted;
 use super::messages::{self, Messages, Responses};
+use super::own::Own;
 use super::policy::{Permission, Policy};
 use super::response::UnaryResponse;
 use super::unary::{self, PREFIX_BYTES, decode};
-use super::{Api, health, lease, limits, snapshot, status};
+use super::{Api, health, limits, status};
 use crate::audit::Source;
-use quorate_node::Node;
+use crate::tenant::{self, Selection};
 use quorate_node::auth::Caller;
 use quorate_node::metrics::{Call, Metrics};
+use quorate_node::{Node, Rate, RateLimiter};
 use quorate_proto::method::{Kind, Method, StreamMethod, UnaryMethod};
 
 /// The body of a unary call: one message with its prefix.
@@ -45,16 +47,16 @@ impl Api {
     pub fn new(node: Node, progress_interval: Duration) -> Self {
         Self {
             receive_bytes: limits::receive_bytes(node.config()),
-            lease_ids: Arc::new(lease::Ids::new(node.member_id())),
+            own: Arc::new(Own::new(&node)),
+            tenants: Arc::default(),
             node,
             source: Source::Grpc,
-            hashes: Arc::default(),
+            tenant_domain: None,
+            selection: Selection::Default,
+            is_untrusted: false,
+            account: None,
             progress_interval,
             range_limits: Default::default(),
-            recent_events: Arc::default(),
-            snapshots: Arc::new(Semaphore::new(snapshot::MAX_SNAPSHOTS)),
-            decoder: Default::default(),
-            mirror_proposed: Default::default(),
         }
     }
 
@@ -89,6 +91,15 @@ impl Api {
 
     /// Serves a call of `method`. Ignores the request's path.
     pub(crate) async fn serve(&self, method: Method, request: Request<Body>) -> Response<Body> {
+        match request.headers().contains_key(tenant::HEADER) {
+            // Boxed to keep the future of the frequent calls small.
+            true => Box::pin(self.serve_operator(method, request)).await,
+            false => self.serve_own(method, request).await,
+        }
+    }
+
+    /// Serves a call in this API's store.
+    pub(super) async fn serve_own(&self, method: Method, request: Request<Body>) -> Response<Body> {
         let header = |name: &str| request.headers().get(name).map(HeaderValue::as_bytes);
         let admitted = match self.admit(method, header, request.extensions().get()) {
             Ok(admitted) => admitted,
@@ -230,11 +241,11 @@ impl Api {
         let (caller, over) = (admitted.caller, self.over(admitted.needs_leader));
         let responses = match method {
             StreamMethod::Watch => {
-                let requests = self.messages(&caller, body, &call);
+                let requests = self.messages(&caller, body, &call, Rate::WatchMessages);
                 return self.watch(call, caller, requests, over).await;
             }
             StreamMethod::LeaseKeepAlive => {
-                let requests = self.messages(&caller, body, &call);
+                let requests = self.messages(&caller, body, &call, Rate::KeepAlives);
                 Ok(self.keep_alives(caller, requests))
             }
             StreamMethod::KvRangeStream => {
@@ -265,11 +276,15 @@ impl Api {
         caller: &Caller,
         body: Body,
         call: &Call<Arc<Metrics>>,
+        rate: Rate,
     ) -> Messages<Q> {
         let (api, caller) = (self.clone(), caller.clone());
         let admit_long =
             Box::new(move |context: &mut Context<'_>| api.check_login(context, &caller));
-        Messages::new(body, self.max_request_bytes(call.method), call, admit_long)
+        let mut messages =
+            Messages::new(body, self.max_request_bytes(call.method), call, admit_long);
+        messages.limiter = (self.account.clone()).map(|account| RateLimiter::new(account, rate));
+        messages
     }
 
     /// Returns the request of a streaming call that has only one, and checks the permission.

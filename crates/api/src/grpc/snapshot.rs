@@ -36,25 +36,23 @@ const STALL_LIMIT: Duration = Duration::from_secs(60);
 const MIN_TIME_LIMIT: Duration = Duration::from_secs(600);
 const MIN_BYTES_PER_SECOND: u64 = 4 << 20;
 
-/// Maximum number of concurrent snapshots: each uses a thread, and 32 bytes for each version of a
-/// key.
-pub(super) const MAX_SNAPSHOTS: usize = 16;
-
 /// Starts a snapshot and returns its responses. `entry` is logged when it ends.
 ///
 /// # Errors
-/// If [`MAX_SNAPSHOTS`] are in progress.
+/// If too many are in progress.
 pub(super) fn stream(
     api: &Api,
     mut entry: AuditEntry,
 ) -> Result<impl Stream<Item = Result<SnapshotResponse, Status>> + Send + 'static, Status> {
-    let Ok(permit) = api.snapshots.clone().try_acquire_owned() else {
+    let Some(permit) = api.own.snapshots.try_acquire() else {
         let status = status::unavailable(Unavailable::TooManyRequests);
         entry.finish(Outcome::Refused(status.message()));
         return Err(status);
     };
     let (sender, mut blobs) = mpsc::channel(WAITING);
     let (end, ended) = oneshot::channel();
+    // The thread outlives a client that disconnects, and the limit of its tenant must, too.
+    let permit = (permit, api.own.clone());
     let (node, file_bytes) = (api.node.clone(), Arc::new(OnceLock::<u64>::new()));
     let size = file_bytes.clone();
     let state = node.state().state_number();

@@ -5,7 +5,7 @@
 use std::fmt::Display;
 
 use quorate_member::NotDone;
-use quorate_store::{ReadError, Refusal, Reply, ValueError, auth, mirror};
+use quorate_store::{ReadError, Refusal, Reply, ValueError, auth, mirror, tenant};
 use tonic::{Code, Status};
 
 use quorate_net::body::BodyError;
@@ -51,6 +51,7 @@ pub(crate) fn refused(refusal: Refusal) -> Status {
         R::NoClusterSize => return Status::failed_precondition(refusal.to_string()),
         R::Auth(refusal) => return auth(refusal),
         R::Mirror(refusal) => return mirror(&refusal),
+        R::Tenant(refusal) => return tenant(&refusal),
         // Only members register themselves, never through this API.
         R::MemberOtherDirectory | R::MemberOutdated | R::ClusterFull(_) | R::NameRemoved => {
             return Status::internal(refusal.to_string());
@@ -122,9 +123,25 @@ fn mirror(refusal: &mirror::Refusal) -> Status {
     Status::new(code, refusal.to_string())
 }
 
+/// Status of a request that was refused because of a tenant. Its text is our own.
+pub(crate) fn tenant(refusal: &tenant::Refusal) -> Status {
+    use tenant::Refusal as R;
+    let code = match refusal {
+        R::NotFound(_) => Code::NotFound,
+        R::NameExists(_) | R::IdExists(_) => Code::AlreadyExists,
+        R::Invalid => Code::InvalidArgument,
+        R::Moved(_) | R::UnusableSource => Code::FailedPrecondition,
+        R::Closed => return unavailable(Unavailable::TenantClosed),
+        R::OperatorOnly => Code::PermissionDenied,
+        R::TooMany | R::Exceeded(..) => Code::ResourceExhausted,
+    };
+    Status::new(code, refusal.to_string())
+}
+
 /// Status of a request that this member could not execute, or whose result it does not know.
 pub(crate) fn unavailable(error: Unavailable) -> Status {
     let code = match error {
+        Unavailable::Exceeded(limit, max) => return tenant(&tenant::Refusal::Exceeded(limit, max)),
         Unavailable::TooLarge => Code::InvalidArgument,
         Unavailable::NotDone(NotDone::NotEnoughStarted) => Code::Unknown,
         Unavailable::NotDone(
@@ -136,12 +153,14 @@ pub(crate) fn unavailable(error: Unavailable) -> Status {
         // etcd declares this code, but sends Unknown by mistake.
         Unavailable::TooManyRequests
         | Unavailable::TooManyPasswords
-        | Unavailable::ResponseTooLong
+        | Unavailable::ResponseTooLong(_)
+        | Unavailable::TooManyUsers
         | Unavailable::TooMuchWork
         | Unavailable::NotDone(NotDone::TooMany) => Code::ResourceExhausted,
         Unavailable::NoLeader
         | Unavailable::Incomplete
         | Unavailable::Quarantined
+        | Unavailable::TenantClosed
         | Unavailable::NotDone(NotDone::LeaderChanged | NotDone::Unhealthy)
         | Unavailable::TimedOut(_)
         | Unavailable::Stopped => Code::Unavailable,

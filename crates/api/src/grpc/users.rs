@@ -21,6 +21,7 @@ use tonic::Status;
 
 use super::unary::{decode, framed};
 use super::{Api, status};
+use crate::{exposure, tenant};
 use quorate_node::LoginError;
 use quorate_node::auth::Caller;
 
@@ -40,7 +41,11 @@ impl Api {
             AuthMethod::UserGet => return self.user(caller, decode(message)?).await,
             AuthMethod::RoleGet => return self.role(caller, decode(message)?).await,
             AuthMethod::AuthEnable => Change::Enable,
-            AuthMethod::AuthDisable => Change::Disable,
+            AuthMethod::AuthDisable => {
+                let checked = exposure::check_disable(&self.node).await;
+                checked.map_err(|error| Status::failed_precondition(error.to_string()))?;
+                Change::Disable
+            }
             AuthMethod::UserAdd => self.add_user(decode(message)?).await?,
             AuthMethod::UserChangePassword => self.set_password(decode(message)?).await?,
             AuthMethod::UserDelete => {
@@ -113,6 +118,13 @@ impl Api {
         } else {
             self.hash_password(&request.name, &request.password).await?
         };
+        // All tenants wait for the same threads to compare their passwords.
+        let passwords = &self.node.logins().identities().passwords;
+        if tenant::is_tenant(&self.node) && passwords.is_expensive(&password) {
+            return Err(Status::invalid_argument(
+                "the hash of the password has a higher cost than --bcrypt-cost: send the password",
+            ));
+        }
         let name = request.name;
         Ok(Change::SetPassword { name, password })
     }

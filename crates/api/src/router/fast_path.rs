@@ -1,9 +1,9 @@
 //! A second parser for the most frequent v2 requests: reads them from HTTP/1.1 without hyper, and
 //! writes their responses. docs/decisions/015-http1-fast-path.md has the reason.
 //!
-//! It takes a request that is small, completely received, for `/v2/keys`, and not a watch; hyper
-//! parses all others. It decides nothing: the route, the allowed hosts, the span and the handler
-//! are those of a request that hyper has parsed.
+//! It takes a request that is small, completely received, for `/v2/keys` of the default store, and
+//! not a watch; hyper parses all others. It decides nothing: the route, the allowed hosts, the span
+//! and the handler are those of a request that hyper has parsed.
 //!
 //! FASTPATH-1: a request gets the same bytes as it would through hyper.
 //! FASTPATH-2: a request with anything that this module does not understand is left to hyper.
@@ -37,14 +37,14 @@ const MAX_HEADERS: usize = 32;
 #[cfg(fuzzing)]
 pub(crate) fn fuzz(input: &[u8]) {
     let config = Config::default();
-    let Parsed::Complete(parsed, length) = parse(&config, None, input) else {
+    let Parsed::Complete(parsed, length) = parse(&config, None, |_| true, input) else {
         return;
     };
-    let alone = parse(&config, None, &input[..length]);
+    let alone = parse(&config, None, |_| true, &input[..length]);
     assert!(matches!(alone, Parsed::Complete(_, again) if again == length));
     for cut in 0..length {
         assert!(!matches!(
-            parse(&config, None, &input[..cut]),
+            parse(&config, None, |_| true, &input[..cut]),
             Parsed::Complete(..)
         ));
     }
@@ -76,6 +76,7 @@ pub struct FastRequest {
 /// Head of a request.
 struct Head<'a> {
     method: Method,
+    host: &'a [u8],
     /// As the client sent it.
     path: &'a str,
     key: Vec<u8>,
@@ -86,7 +87,13 @@ struct Head<'a> {
 }
 
 /// Parses the first request of `input`, and starts its span on `node`, which only the fuzzer lacks.
-pub(super) fn parse(config: &Config, node: Option<&Node>, input: &[u8]) -> Parsed<FastRequest> {
+/// `takes_host` returns whether a request to a host reaches `node`.
+pub(super) fn parse(
+    config: &Config,
+    node: Option<&Node>,
+    takes_host: impl FnOnce(&[u8]) -> bool,
+    input: &[u8],
+) -> Parsed<FastRequest> {
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut request = httparse::Request::new(&mut headers);
     let begin = match request.parse(input) {
@@ -94,7 +101,7 @@ pub(super) fn parse(config: &Config, node: Option<&Node>, input: &[u8]) -> Parse
         Ok(httparse::Status::Partial) if input.len() < MAX_BYTES => return Parsed::Partial,
         _ => return Parsed::Other,
     };
-    let Some(head) = Head::of(config, &request) else {
+    let Some(head) = Head::of(config, &request).filter(|head| takes_host(head.host)) else {
         return Parsed::Other;
     };
     let end = begin + head.body_bytes;
@@ -114,7 +121,7 @@ pub(super) fn parse(config: &Config, node: Option<&Node>, input: &[u8]) -> Parse
     let span = node.and_then(|node| trace::begin(node, &head.method, head.path, header));
     let credentials = Credentials {
         authorization: head.authorization.map(<[u8]>::to_vec),
-        certificate: None,
+        ..Credentials::default()
     };
     let request = KeysRequest {
         method: head.method,
@@ -151,8 +158,8 @@ impl<'a> Head<'a> {
         for header in &*request.headers {
             let (name, value) = (header.name, header.value);
             let is = |known: &str| name.eq_ignore_ascii_case(known);
-            if is("host") {
-                host = host.or(Some(value));
+            if is("host") && host.is_none() {
+                host = Some(value);
             } else if is("content-type") {
                 kind = kind.or(Some(value));
             } else if is("authorization") {
@@ -160,6 +167,8 @@ impl<'a> Head<'a> {
             } else if is("content-length") && body_bytes.is_none() {
                 body_bytes = Some(length(value)?);
             } else if is("content-length")
+                || is("host")
+                || is(crate::tenant::HEADER)
                 || is("transfer-encoding")
                 || is("expect")
                 || is("upgrade")
@@ -175,6 +184,7 @@ impl<'a> Head<'a> {
             return None;
         }
         Some(Self {
+            host: host.as_bytes(),
             path: escaped,
             key: key.to_vec(),
             query: query.as_bytes(),

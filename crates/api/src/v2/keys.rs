@@ -139,7 +139,7 @@ async fn perform(node: &Node, request: KeysRequest) -> Result<KeysResponse, Erro
     };
     let path = key.strip_suffix(b"/").unwrap_or(key);
     let path = Path::parse(Bytes::copy_from_slice(path)).map_err(Error::invalid_form)?;
-    node.state().admit_reader().map_err(unavailable)?;
+    node.reader().admit_reader().map_err(unavailable)?;
     if method == Method::GET && params.quorum {
         node.reader().read_index().await.map_err(unavailable)?;
         return get(node, &by, &path, &params).await;

@@ -8,12 +8,13 @@ use axum_core::body::Body;
 use axum_core::response::IntoResponse;
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, Response, StatusCode};
-use quorate_store::{MemberChange, MemberInfo, Refusal, Requester, Store};
+use quorate_store::{MemberChange, MemberInfo, Refusal, Requester};
 use serde_json::Value;
 use serde_json::error::Category;
 
 use super::request::{check_list, read_body};
 use crate::audit::AuditEntry;
+use crate::tenant::{self, Selection};
 use crate::web::json::{encode, list};
 use crate::web::login::{self, Credentials};
 use crate::web::response::{V2Error, cluster_id, json_response};
@@ -22,16 +23,18 @@ use quorate_net::Url;
 use quorate_node::Node;
 
 /// `/v2/machines`: the client URLs of the members.
-pub(super) async fn machines(node: &Node, method: &Method) -> Response<Body> {
+pub(super) async fn machines(
+    node: &Node,
+    selection: &Selection,
+    method: &Method,
+) -> Response<Body> {
     if !matches!(*method, Method::GET | Method::HEAD) {
         return method_not_allowed("GET,HEAD");
     }
-    let text = node.reader().view(|store| {
-        let members = store.members().values();
-        let urls = members.flat_map(|member| &member.client_urls);
-        Vec::from_iter(BTreeSet::from_iter(urls.map(String::as_str))).join(", ")
-    });
-    text_response(StatusCode::OK, text.await)
+    let members = selection.members(node).await;
+    let urls = members.iter().flat_map(|member| &member.client_urls);
+    let urls = Vec::from_iter(BTreeSet::from_iter(urls.map(String::as_str)));
+    text_response(StatusCode::OK, urls.join(", "))
 }
 
 fn member(member: &MemberInfo) -> String {
@@ -43,6 +46,7 @@ fn member(member: &MemberInfo) -> String {
 /// Answers `/v2/members` and the paths below it.
 pub(super) async fn members(
     node: &Node,
+    selection: &Selection,
     path: &[u8],
     request: &mut Request<Body>,
 ) -> Response<Body> {
@@ -52,7 +56,10 @@ pub(super) async fn members(
     let name = name.filter(|name| !name.is_empty());
     let method = request.method().clone();
     let result = match (&method, name) {
-        (&Method::GET, name) => node.reader().view(|store| get(node, store, name)).await,
+        (&Method::GET, name) => get(node, &selection.members(node).await, name),
+        (&Method::POST | &Method::PUT | &Method::DELETE, _) if tenant::is_tenant(node) => {
+            Err(V2Error(403, tenant::OPERATOR_ONLY.to_string()))
+        }
         (&Method::POST, _) | (&Method::PUT | &Method::DELETE, Some(_)) => {
             return audited_change(node, name.unwrap_or_default(), request).await;
         }
@@ -66,15 +73,16 @@ pub(super) async fn members(
     result.unwrap_or_else(|refused| refused.into_response(node))
 }
 
-fn get(node: &Node, store: &Store, name: Option<&[u8]>) -> Result<Response<Body>, V2Error> {
+fn get(
+    node: &Node,
+    members: &[MemberInfo],
+    name: Option<&[u8]>,
+) -> Result<Response<Body>, V2Error> {
     let leader = node.cluster().status().leader;
     let body = match name {
-        None => format!(
-            "{{\"members\":{}}}\n",
-            list(store.members().values().map(member))
-        ),
+        None => format!("{{\"members\":{}}}\n", list(members.iter().map(member))),
         Some(b"leader") => {
-            let leader = leader.and_then(|id| store.members().get(&id));
+            let leader = members.iter().find(|member| Some(member.id) == leader);
             let none = || V2Error(503, "During election".to_owned());
             member(leader.ok_or_else(none)?) + "\n"
         }

@@ -71,7 +71,10 @@ pub(super) fn found(
         status,
         kind: JSON,
         index: index.get(),
-        raft: Some((raft.committed, raft.term)),
+        raft: Some((
+            crate::tenant::log_index(node, raft.committed, index),
+            raft.term,
+        )),
         body,
     }
 }

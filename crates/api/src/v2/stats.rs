@@ -1,6 +1,7 @@
 //! `/v2/stats`: this member, its leader, and the number of v2 operations here.
 //!
 //! Append requests include all frames between members, so a member without peers reports zero.
+//! The counters are those of the whole member, so a tenant sees zeros, and no followers.
 //!
 //! Source: docs/spec/v2-api.md §3.3.
 
@@ -10,9 +11,11 @@ use axum_core::body::Body;
 use http::{Method, Response, StatusCode};
 use quorate_store::UnixMs;
 
+use crate::tenant::is_tenant;
 use crate::web::response::{json_message, json_only, raft_state};
 use crate::web::{json, method_not_allowed, not_found};
 use quorate_node::Node;
+use quorate_node::metrics::TreeCounts;
 
 /// Answers requests below `/v2/stats`.
 pub(super) fn stats(node: &Node, method: &Method, path: &[u8]) -> Response<Body> {
@@ -40,7 +43,10 @@ fn this_member(node: &Node) -> String {
     let found_ms = u64::try_from((uptime - known_for).as_millis()).unwrap_or(0);
     let found = json::rfc3339(UnixMs(started.0 + found_ms));
     let started = json::rfc3339(started);
-    let (sent, received) = node.metrics().peers.frames();
+    let (sent, received) = match is_tenant(node) {
+        true => (0, 0),
+        false => node.metrics().peers.frames(),
+    };
     format!(
         "{{\"name\":{},\"id\":\"{:x}\",\"state\":\"{state}\",\"startTime\":\"{started}\",\"leaderInfo\":\
          {{\"leader\":\"{:x}\",\"uptime\":\"{}\",\"startTime\":\"{found}\"}},\
@@ -56,6 +62,7 @@ fn leader(node: &Node) -> String {
     let peers = node.metrics().peers.all();
     let links = node.peers().links().states().into_iter();
     let mut followers: Vec<_> = links
+        .filter(|_| !is_tenant(node))
         .map(|link| {
             let peer = peers.get(&link.member).cloned().unwrap_or_default();
             let times = peer.round_trips;
@@ -86,7 +93,10 @@ fn leader(node: &Node) -> String {
 
 fn store(node: &Node) -> String {
     let watchers = node.watches().tree.watchers();
-    node.metrics().tree.stats(watchers)
+    match is_tenant(node) {
+        true => TreeCounts::default().stats(watchers),
+        false => node.metrics().tree.stats(watchers),
+    }
 }
 
 /// Formats a duration like Go: `2.87s`, `1h0m3.5s`.

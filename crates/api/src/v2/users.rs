@@ -74,7 +74,10 @@ pub(super) async fn handle(
     };
     let result = match call {
         "AuthEnable" => write(node, &root, Write::Enable).await,
-        "AuthDisable" => write(node, &root, Write::Disable).await,
+        "AuthDisable" => match crate::exposure::check_disable(node).await {
+            Ok(()) => write(node, &root, Write::Disable).await,
+            Err(error) => Err(V2Error(409, error.to_string())),
+        },
         "UserPut" => put_user(node, &root, name, request, &mut entry).await,
         "UserDelete" => delete_user(node, &root, name).await,
         "RolePut" => put_role(node, &root, name, request, &mut entry).await,

@@ -15,7 +15,7 @@ use quorate_stream::{
 use tokio::time::timeout;
 
 use super::access::{self, Client};
-use super::error::{Code, Error};
+use super::error::{Code, Error, unavailable};
 use super::events::{self, EventSource};
 use super::params::Params;
 use super::render;
@@ -48,6 +48,7 @@ pub(super) async fn begin(
     };
     let accept = |store: &Store| {
         by.may_read(store, params.recursive)?;
+        node.scope().admit_watch().map_err(unavailable)?;
         node.metrics().tree.watched();
         let watch = TreeWatch::new(node.watches().clone(), Limits::TREE, store, request);
         let watch = watch.map_err(|refusal| Error::of_store(&refusal, store.revision().get()))?;

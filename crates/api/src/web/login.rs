@@ -19,6 +19,10 @@ use quorate_net::tls::ClientCertificate;
 use quorate_node::IdentifyError;
 use quorate_node::{Node, Unavailable};
 
+/// Request extension: the connection proves no right to use its store.
+#[derive(Clone, Copy)]
+pub(crate) struct Untrusted;
+
 /// Credentials of a request.
 #[derive(Debug, Default)]
 pub(crate) struct Credentials {
@@ -26,6 +30,8 @@ pub(crate) struct Credentials {
     pub(crate) authorization: Option<Vec<u8>>,
     /// The client certificate of the connection.
     pub(crate) certificate: Option<ClientCertificate>,
+    /// See [`Untrusted`].
+    pub(crate) is_untrusted: bool,
 }
 
 impl Credentials {
@@ -34,6 +40,7 @@ impl Credentials {
         Self {
             authorization: header.map(|value| value.as_bytes().to_vec()),
             certificate: request.extensions().get().cloned(),
+            is_untrusted: request.extensions().get::<Untrusted>().is_some(),
         }
     }
 }
@@ -75,7 +82,25 @@ fn login_entry(node: &Node, call: &'static str, credentials: &Credentials) -> Au
     entry
 }
 
+/// Refuses an untrusted client without a user, unless the store is open. A tenant may have guests.
+/// The default store may not: by filling its quota, they could stop all tenants.
 async fn identify(
+    node: &Node,
+    credentials: &Credentials,
+    is_local: bool,
+) -> Result<Requester, IdentifyError> {
+    let requester = claimed(node, credentials, is_local).await?;
+    let is_identified = match requester {
+        Requester::User { .. } | Requester::Member => true,
+        Requester::Guest => node.scope().tenant_id().is_some(),
+        Requester::Anonymous => false,
+    };
+    let is_served =
+        is_identified || !credentials.is_untrusted || node.logins().identities().is_open();
+    is_served.then_some(requester).ok_or(IdentifyError::Token)
+}
+
+async fn claimed(
     node: &Node,
     credentials: &Credentials,
     is_local: bool,
@@ -111,11 +136,11 @@ async fn identify(
 /// Returns the user that the client certificate names, if that user exists and `--client-cert-auth`
 /// is set.
 async fn of_certificate(node: &Node, credentials: &Credentials) -> Option<Requester> {
-    let credentials = credentials.certificate.as_ref()?;
-    let name = credentials.common_name.clone();
+    let certificate = credentials.certificate.as_ref()?;
+    let name = node.logins().identities().user_of(certificate)?.clone();
     let user = node.reader().view(|store| {
         let revision = store.auth().revision();
-        let is_user = node.config().client_cert_auth && store.auth().users().contains_key(&*name);
+        let is_user = store.auth().users().contains_key(&*name);
         is_user.then_some(Requester::User { name, revision })
     });
     user.await

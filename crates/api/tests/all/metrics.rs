@@ -2,8 +2,8 @@
 //! `/readyz`, `/v2/stats/store`, `/debug/vars`, `/config/local/log` and the Inspect service.
 
 mod activity;
-mod client;
-mod cluster;
+pub(crate) mod client;
+pub(crate) mod cluster;
 mod decode;
 mod inspect;
 mod peers;

@@ -61,7 +61,8 @@ pub(crate) struct Get {
 }
 
 impl Get {
-    pub(super) async fn run(self, Context { client, print }: &Context) -> Result<(), Failure> {
+    pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
+        let Context { client, print } = context;
         let request = self.request()?;
         if self.print_value_only && print.format != Format::Simple {
             let text = "print-value-only is only for `--write-out=simple`";
@@ -77,7 +78,8 @@ impl Get {
             })
         };
         if let Some(location) = self.backup.location() {
-            let response = from_backup::read(location, |backup| read_backup(backup, request));
+            let response =
+                from_backup::read(context, location, |backup| read_backup(backup, request));
             return show(&response.await?);
         }
         if !self.stream {

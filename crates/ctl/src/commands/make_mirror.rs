@@ -145,6 +145,7 @@ impl MakeMirror {
             endpoints: destination.split(',').map(str::to_owned).collect(),
             discovery_srv: None,
             auth_jwt_token: String::new(),
+            tenant: None,
             user: self.dest_user,
             password: self.dest_password,
             cacert: self.dest_cacert,

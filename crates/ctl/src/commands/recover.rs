@@ -65,7 +65,8 @@ impl Recover {
         Recovery::new(&request).map_err(|error| Failure::arguments(error.to_string()))?;
         let (response, gap_reason, advice) = match self.backup.location() {
             Some(location) => {
-                let response = from_backup::read(location, |backup| read_backup(backup, request));
+                let response =
+                    from_backup::read(context, location, |backup| read_backup(backup, request));
                 (
                     response.await?,
                     NOT_IN_BACKUP,

@@ -8,11 +8,12 @@ use std::process::Command;
 use quorate_client::failure::Failure;
 use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_proto::inspect::TenantsRequest;
 use sha2::{Digest as _, Sha256};
 
 use crate::arguments::required;
 use crate::context::Context;
-use crate::print::size;
+use crate::print::{note, size};
 use crate::progress::Progress;
 
 /// Length of the final SHA-256.
@@ -80,12 +81,27 @@ impl Snapshot {
             let _ = std::fs::remove_file(&part);
         }
         let version = saved.map_err(|failure| Failure::interrupted(failure.text))?;
+        warn_of_tenants(context).await;
         let print = context.print;
         print.line(format_args!("Snapshot saved at {}", file.display()))?;
         match &version[..] {
             "" => Ok(()),
             _ => print.line(format_args!("Server version {version}")),
         }
+    }
+}
+
+/// A snapshot has one store. etcd, and a tenant's own connection, refuse the request.
+async fn warn_of_tenants(context: &Context) {
+    if context.client.settings.tenant.is_none()
+        && let Ok(response) = context.client.read(TenantsRequest::default()).await
+        && !response.tenants.is_empty()
+    {
+        note(format_args!(
+            "warning: the file has only the default store, and none of the {} tenants. Save each \
+             with --tenant NAME, or all with the continuous backup (--backup-to)",
+            response.tenants.len()
+        ));
     }
 }
 

@@ -55,6 +55,7 @@ impl<D: Disk> Keys<D> {
             .iter()
             .filter(|row| InlineValue::new(&row.value).is_none());
         let records = long.map(|row| CopiedValue {
+            store: 0,
             key: row.key.clone(),
             revision: row.version.revision.get(),
             data: row.value.clone(),

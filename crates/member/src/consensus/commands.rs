@@ -138,7 +138,12 @@ impl Consensus {
         // The last index of each member's commands.
         let mut origins = BTreeMap::new();
         for (index, proposal) in (self.raft.last_index() + 1..).zip(&batch) {
-            leases.extend(proposal.leases().iter().map(|id| (*id, index)));
+            leases.extend(
+                proposal
+                    .leases()
+                    .iter()
+                    .map(|id| (proposal.store(), *id, index)),
+            );
             if self.raft.batching.is_enabled() {
                 origins.insert(proposal.id().member, index);
             }
@@ -163,11 +168,11 @@ impl Consensus {
             self.raft.last_index() == last_index,
             "LEASECLOCK-2: the indexes of these entries were computed above"
         );
-        for (id, index) in leases {
+        for (store, id, index) in leases {
             // The lease must not expire while this entry is in flight: its revocation would also
             // end a lease that this entry renews, or a new one with the same id (promise P5).
             if !planted!(ExpiresDuringRenewal) {
-                self.leases.note_in_flight(id, index);
+                self.timers.entry(store).leases.note_in_flight(id, index);
             }
         }
         for (origin, index) in origins {

@@ -1,8 +1,9 @@
 //! What the consensus layer does at each tick, and how the leader promotes learners.
 
-use quorate_store::command::{Operation, Proposal, RequestId};
-use quorate_store::{MemberChange, MemberInfo, Requester, Role};
+use quorate_store::command::Operation;
+use quorate_store::{MemberChange, MemberInfo, Role, StoreId};
 
+use super::time::own_proposal;
 use super::{Consensus, Effect};
 use crate::Halt;
 use crate::clocks::Now;
@@ -65,16 +66,7 @@ impl Consensus {
     }
 
     pub(super) fn propose_own(&mut self, now: Now, operation: &Operation) {
-        let proposal = self.own_proposal(now, operation);
+        let proposal = own_proposal(self.member, now, StoreId::DEFAULT, operation);
         self.pending.push_back(proposal);
-    }
-
-    pub(super) fn own_proposal(&self, now: Now, operation: &Operation) -> Proposal {
-        // Counter 0 marks a command that no client waits for (FORWARD-2).
-        let id = RequestId {
-            member: self.member,
-            ..RequestId::default()
-        };
-        Proposal::requested_by(&Requester::Member, id, now.wall, operation)
     }
 }

@@ -1,17 +1,23 @@
 //! How the leader expires leases and v2 TTLs on time, and logs the times that the next leader
 //! needs.
 
+use std::collections::VecDeque;
+
 use quorate_planted::planted;
-use quorate_store::ClusterTime;
-use quorate_store::command::Operation;
+use quorate_store::command::{Operation, Proposal, RequestId};
+use quorate_store::{ClusterTime, Requester, StoreId};
 
 use super::Consensus;
 use crate::clocks::Now;
 use crate::state_machine::Notice;
+use crate::timers::StoreTimers;
 
 /// Leases plus keys in one round of revocations. Applying a round delays heartbeats.
 const REVOCATION_ROUND: usize = 20_000;
+/// The same for a tenant, whose round delays the writes of all others.
+const TENANT_REVOCATION_ROUND: usize = 256;
 /// `Expire` commands in one round, if an earlier one left expired v2 nodes. Each removes 1,000.
+/// A round of a tenant has one.
 const EXPIRE_ROUND: usize = 10;
 /// Maximum number of leases in an entry that logs expiration times.
 const LEASE_NOTES: usize = 4096;
@@ -22,30 +28,110 @@ const STAMP_EVERY_MS: u64 = 60_000;
 /// Minimum time between two such entries, in milliseconds.
 const STAMP_APART_MS: u64 = 1000;
 
-impl Consensus {
-    pub(super) fn expire_leases_and_keys(&mut self, now: Now) {
-        let time = self.clock.at(now.monotonic);
-        // Queue these before all waiting commands. If a client revokes a lease and grants a new one
-        // with the same id, they would otherwise apply to the new lease (promise P5).
-        let format = Operation::LeaseEnds { leases: vec![] }.format();
-        // These entries must not introduce a new format: see `is_understood`.
-        let is_loggable = self.format >= format;
-        let max = NOTE_ENTRIES * LEASE_NOTES;
-        let unlogged = self.leases.take_unlogged(time, max, is_loggable);
+/// Queues the commands that the timers of one store ask for.
+struct Expirations<'a> {
+    member: u64,
+    now: Now,
+    time: ClusterTime,
+    store: StoreId,
+    timers: &'a mut StoreTimers,
+    pending: &'a mut VecDeque<Proposal>,
+}
+
+impl Expirations<'_> {
+    fn proposal(&self, operation: &Operation) -> Proposal {
+        own_proposal(self.member, self.now, self.store, operation)
+    }
+
+    fn log_lease_ends(&mut self, is_loggable: bool) {
+        let entries = if self.store == StoreId::DEFAULT {
+            NOTE_ENTRIES
+        } else {
+            1
+        };
+        let leases = &mut self.timers.leases;
+        let unlogged = leases.take_unlogged(self.time, entries * LEASE_NOTES, is_loggable);
         if !planted!(LeaseTimesNotLogged) {
             for leases in unlogged.chunks(LEASE_NOTES).map(<[_]>::to_vec) {
-                let proposal = self.own_proposal(now, &Operation::LeaseEnds { leases });
+                let proposal = self.proposal(&Operation::LeaseEnds { leases });
                 self.pending.push_front(proposal);
             }
         }
-        self.revoke_expired(now);
-        if self.next_deadline.is_some_and(|deadline| deadline <= time) {
-            self.propose_expire(now, 1);
+    }
+
+    fn revoke_expired(&mut self) {
+        let round = match self.store {
+            StoreId::DEFAULT => REVOCATION_ROUND,
+            _ => TENANT_REVOCATION_ROUND,
+        };
+        let expired = self.timers.leases.take_expired(self.time, round);
+        // In reverse, so that they end up at the front in the order of their expiration.
+        for id in expired.into_iter().rev() {
+            let proposal = self.proposal(&Operation::LeaseRevoke { id });
+            self.pending.push_front(proposal);
+        }
+    }
+
+    /// Proposes `count` `Expire` commands, unless one is in flight.
+    fn expire_nodes(&mut self, count: usize) {
+        if self.timers.expiring == 0 {
+            self.timers.expiring = count;
+            for _ in 0..count {
+                let proposal = self.proposal(&Operation::Expire);
+                self.pending.push_back(proposal);
+            }
+        }
+    }
+}
+
+/// A command that the leader creates itself.
+pub(super) fn own_proposal(
+    member: u64,
+    now: Now,
+    store: StoreId,
+    operation: &Operation,
+) -> Proposal {
+    // Counter 0 marks a command that no client waits for (FORWARD-2).
+    let id = RequestId {
+        member,
+        ..RequestId::default()
+    };
+    Proposal::for_store(store, &Requester::Member, id, now.wall, operation)
+}
+
+impl Consensus {
+    pub(super) fn expire_leases_and_keys(&mut self, now: Now) {
+        let (member, time) = (self.member, self.time(now));
+        // These entries must not introduce a new format: see `is_understood`.
+        let is_loggable = self.format >= Operation::LeaseEnds { leases: vec![] }.format();
+        let (mut is_timed, mut next_deadline) = (false, ClusterTime::NEVER);
+        for (&store, timers) in &mut self.timers.0 {
+            let deadline = timers.next_deadline;
+            is_timed |= deadline.is_some() || !timers.leases.is_empty();
+            next_deadline = deadline.map_or(next_deadline, |it| it.min(next_deadline));
+            let pending = &mut self.pending;
+            let mut due = Expirations {
+                member,
+                now,
+                time,
+                store,
+                timers,
+                pending,
+            };
+            // These go before all waiting commands. If a client revokes a lease and grants a new
+            // one with the same id, they would otherwise apply to the new lease (promise P5).
+            due.log_lease_ends(is_loggable);
+            due.revoke_expired();
+            if deadline.is_some_and(|deadline| deadline <= time) {
+                due.expire_nodes(1);
+            }
         }
         // After a restart of all members, the clock continues from the last stamp in the log. An
-        // idle cluster would lose all the time since its last write.
-        let timed = self.next_deadline.is_some() || !self.leases.is_empty();
-        if timed && time.0 >= self.last_stamp.0.saturating_add(self.stamp_apart_ms()) {
+        // idle cluster would lose all the time since its last write. With these stamps, a v2 TTL
+        // expires late by at most half of the time that it had left then.
+        let half_ms = next_deadline.0.saturating_sub(self.last_stamp.0) / 2;
+        let apart_ms = half_ms.clamp(STAMP_APART_MS, STAMP_EVERY_MS);
+        if is_timed && time.0 >= self.last_stamp.0.saturating_add(apart_ms) {
             self.propose_own(now, &Operation::Tick);
         }
     }
@@ -53,46 +139,44 @@ impl Consensus {
     /// Updates the leases and v2 TTLs from applied entries. If more has expired than the last round
     /// could remove, starts the next round without waiting for a tick (promise P5).
     pub(super) fn follow_expirations(&mut self, now: Now, notice: &Notice) {
-        let time = self.clock.at(now.monotonic);
-        let had_full_round = self.leases.is_round_in_flight();
-        self.leases.applied(notice.index, &notice.leases, time);
-        self.next_deadline = notice.next_deadline;
-        self.expiring = self.expiring.saturating_sub(notice.expire_commands);
-        // Nodes that were due at the entry's own time are left only if the round hit its limit.
-        let has_overdue_nodes =
-            notice.expire_commands > 0 && self.next_deadline.is_some_and(|due| due <= notice.time);
-        if had_full_round && self.leads_at(now) {
-            self.revoke_expired(now);
+        let (member, time) = (self.member, self.time(now));
+        for (&store, changed) in &notice.stores {
+            let is_timed = !changed.leases.is_empty() || changed.next_deadline.is_some();
+            if !is_timed && self.timers.leases(store).is_none() {
+                continue;
+            }
+            let timers = self.timers.entry(store);
+            let had_full_round = timers.leases.is_round_in_flight();
+            timers.leases.applied(notice.index, &changed.leases, time);
+            timers.next_deadline = changed.next_deadline;
+            timers.expiring = timers.expiring.saturating_sub(changed.expire_commands);
+            // Nodes that were due at the entry's own time are left only if the round hit its limit.
+            let has_overdue_nodes = changed.expire_commands > 0
+                && changed.next_deadline.is_some_and(|due| due <= notice.time);
+            if changed.is_deleted || timers.is_idle() {
+                self.timers.0.remove(&store);
+            } else if (had_full_round || has_overdue_nodes) && self.leads_at(now) {
+                let (timers, pending) = (self.timers.entry(store), &mut self.pending);
+                let mut due = Expirations {
+                    member,
+                    now,
+                    time,
+                    store,
+                    timers,
+                    pending,
+                };
+                if had_full_round {
+                    due.revoke_expired();
+                }
+                if has_overdue_nodes {
+                    due.expire_nodes(if store == StoreId::DEFAULT {
+                        EXPIRE_ROUND
+                    } else {
+                        1
+                    });
+                }
+            }
         }
-        if has_overdue_nodes && self.leads_at(now) {
-            self.propose_expire(now, EXPIRE_ROUND);
-        }
-    }
-
-    fn revoke_expired(&mut self, now: Now) {
-        let time = self.clock.at(now.monotonic);
-        let expired = self.leases.take_expired(time, REVOCATION_ROUND);
-        // In reverse, so that they end up at the front in the order of their expiration.
-        for id in expired.into_iter().rev() {
-            let proposal = self.own_proposal(now, &Operation::LeaseRevoke { id });
-            self.pending.push_front(proposal);
-        }
-    }
-
-    /// Proposes `count` `Expire` commands, unless one is in flight.
-    fn propose_expire(&mut self, now: Now, count: usize) {
-        if self.expiring == 0 {
-            self.expiring = count;
-            (0..count).for_each(|_| self.propose_own(now, &Operation::Expire));
-        }
-    }
-
-    /// After a restart of all members, time continues from the last logged stamp. So a v2 TTL
-    /// expires late by at most half of the time that it had left then.
-    fn stamp_apart_ms(&self) -> u64 {
-        let left_ms = |due: ClusterTime| due.0.saturating_sub(self.last_stamp.0);
-        let half_ms = self.next_deadline.map_or(u64::MAX, |due| left_ms(due) / 2);
-        half_ms.clamp(STAMP_APART_MS, STAMP_EVERY_MS)
     }
 
     /// Starts the lease clocks, because this member now leads. A lone voter needs no grace period:
@@ -105,6 +189,8 @@ impl Consensus {
         } else {
             0
         };
-        self.leases.take_over(time, grace_ms);
+        for timers in self.timers.0.values_mut() {
+            timers.leases.take_over(time, grace_ms);
+        }
     }
 }

@@ -203,12 +203,22 @@ fn batch_of_renewals_protects_its_leases_while_it_is_in_flight() {
     let mut leader = Leader::start();
     leader.grant(1_500, 0);
     leader.run(TTL_MS - 1);
-    assert_eq!(leader.consensus.renew(leader.now, 1), Renewal::ByLog);
+    assert_eq!(
+        leader
+            .consensus
+            .renew(leader.now, quorate_store::StoreId::DEFAULT, 1),
+        Renewal::ByLog
+    );
     // Lease 1 is left out, and the last one does not exist.
     let ids = (2..=1_501).collect();
     leader.write([Operation::LeaseRenewBatch { ids }].into_iter());
     let renewed = Renewal::Done { ttl_s: 4 };
-    assert_eq!(leader.consensus.renew(leader.now, 2), renewed);
+    assert_eq!(
+        leader
+            .consensus
+            .renew(leader.now, quorate_store::StoreId::DEFAULT, 2),
+        renewed
+    );
     leader.run(TTL_MS - 1);
     assert_eq!(leader.leases(), 1_499);
 }

@@ -6,7 +6,7 @@ use quorate_log::EntryAt;
 use quorate_member::{Committed, LeaseEvent, StateMachine};
 use quorate_store::command::{Operation, Proposal, RequestId};
 use quorate_store::mirror::{Change, V2Tree};
-use quorate_store::{BytesError, ClusterTime, Revision, UnixMs, ValueAt, Values};
+use quorate_store::{BytesError, ClusterTime, Revision, StoreId, UnixMs, ValueAt, Values};
 
 /// The values of keys are not read here.
 struct NoValues;
@@ -30,7 +30,7 @@ fn apply(state_machine: &mut StateMachine, change: Change) -> Vec<LeaseEvent> {
     };
     let applied = state_machine.apply(&[entry], &NoValues).expect("no halt");
     assert!(applied.outcomes[0].1.result.is_ok());
-    applied.notice.leases
+    applied.notice.stores[&StoreId::DEFAULT].leases.clone()
 }
 
 #[test]

@@ -123,7 +123,10 @@ fn a_value_is_read_from_memory_until_its_entry_is_in_the_log() {
         let value = store.live_version(b"1").unwrap().read(b"1", &empty_log);
         assert_eq!(value.ok().as_deref(), (!is_synced).then_some(VALUE));
         assert_eq!(
-            (applied.notice.unsynced == 0, store.needs_segment(0)),
+            (
+                applied.notice.unsynced == 0,
+                store.bytes_by_segment().contains_key(&0)
+            ),
             (is_synced, is_synced)
         );
     }

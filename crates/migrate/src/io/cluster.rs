@@ -72,8 +72,15 @@ impl Cluster for Client {
     }
 
     fn duplicate(&self) -> Result<Box<dyn Cluster>, String> {
-        let client = Client::new(self.settings.clone()).map_err(|failure| failure.text)?;
-        Ok(Box::new(client))
+        self.for_tenant(self.settings.tenant.as_deref())
+    }
+
+    fn for_tenant(&self, name: Option<&str>) -> Result<Box<dyn Cluster>, String> {
+        let mut settings = self.settings.clone();
+        settings.tenant = name.map(str::to_owned);
+        Ok(Box::new(
+            Client::new(settings).map_err(|failure| failure.text)?,
+        ))
     }
 
     fn endpoints(&self) -> &[String] {

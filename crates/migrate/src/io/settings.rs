@@ -12,14 +12,22 @@ impl Migrate {
     /// How to connect to etcd.
     pub(super) fn source(&self) -> Settings {
         let files = [&self.from_cacert, &self.from_cert, &self.from_key];
-        self.settings(self.source_urls(), self.from_user.as_ref(), files)
+        Settings {
+            tenant: self.from_tenant.clone(),
+            ..self.settings(self.source_urls(), self.from_user.as_ref(), files)
+        }
     }
 
     /// How to connect to the new cluster.
     pub(super) fn target(&self) -> Settings {
         let files = [&self.to_cacert, &self.to_cert, &self.to_key];
-        let copied = self.from_user.as_ref().filter(|_| !self.without_auth);
-        self.settings(&self.to, self.to_user.as_ref().or(copied), files)
+        let tenant = self.target_tenant().cloned();
+        let has_same_users = !self.without_auth && self.prefix.is_none() && tenant.is_none();
+        let copied = self.from_user.as_ref().filter(|_| has_same_users);
+        Settings {
+            tenant,
+            ..self.settings(&self.to, self.to_user.as_ref().or(copied), files)
+        }
     }
 
     /// The settings of a client, whose defaults are those of `quoratectl`.

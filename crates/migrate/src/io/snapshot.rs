@@ -43,17 +43,22 @@ pub(super) async fn download(client: &Client, on_progress: &dyn Fn()) -> Result<
         on_progress();
     }
     let incomplete = || Stop::retry("the snapshot has a wrong checksum");
-    open(download.finish().ok_or_else(incomplete)?).map_err(unreadable)
+    let database = Database::open(download.finish().ok_or_else(incomplete)?);
+    open(database.map_err(|error| unreadable(error.into()))?)
 }
 
-fn open(file: File) -> Result<Snapshot, ImportError> {
-    let database = Arc::new(Database::open(file)?);
-    let history = History::new(&database)?;
+pub(super) fn open(database: Database<File>) -> Result<Snapshot, Stop> {
+    let database = Arc::new(database);
+    let history = History::new(&database).map_err(unreadable)?;
     let (compacted, auth) = (history.compacted(), history.auth().clone());
+    let (leases, for_v2) = (history.leases(), database.clone());
     drop(history);
+    let read_v2 = move || History::new(&for_v2).and_then(History::v2_nodes);
     Ok(Snapshot {
         compacted,
         auth,
+        leases,
+        read_v2: Box::new(move || read_v2().map_err(unreadable)),
         read: Box::new(move || read(database.clone())),
     })
 }
@@ -81,5 +86,5 @@ fn read(database: Arc<Database<File>>) -> LocalBoxStream<'static, Result<Chunk, 
 }
 
 fn unreadable(error: ImportError) -> Stop {
-    Stop::Fail(format!("the snapshot of etcd: {error}"))
+    Stop::Fail(format!("cannot read the snapshot: {error}"))
 }

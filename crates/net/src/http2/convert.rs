@@ -15,14 +15,14 @@ pub(super) fn request(head: &quorate_http2::Request, body: Body) -> Option<Reque
     *request.version_mut() = Version::HTTP_2;
     let headers = request.headers_mut();
     headers.reserve(head.fields().count() + 1);
-    for (name, value) in head.fields() {
-        let name = HeaderName::from_bytes(name).ok()?;
-        headers.append(name, HeaderValue::from_bytes(value).ok()?);
-    }
-    // `:authority` takes precedence over `Host`: RFC 9113 §8.3.1.
+    // `:authority` takes precedence over `Host` (RFC 9113 §8.3.1), so it is the first value.
     if !head.authority().is_empty() {
         let host = HeaderValue::from_bytes(head.authority()).ok()?;
         headers.insert(header::HOST, host);
+    }
+    for (name, value) in head.fields() {
+        let name = HeaderName::from_bytes(name).ok()?;
+        headers.append(name, HeaderValue::from_bytes(value).ok()?);
     }
     Some(request)
 }

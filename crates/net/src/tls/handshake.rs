@@ -266,8 +266,13 @@ async fn check_client(
         let checked = address::check(&subjects, from.ip()).await;
         checked.map_err(|error| HandshakeError::Failed(error.to_string()))?;
     }
-    let common_name = certificate::common_name(cert).into();
-    Ok(Some(ClientCertificate { common_name }))
+    let client = ClientCertificate::of(cert);
+    // One authority may sign the certificates of members, of monitoring and of tenants.
+    if role != Role::Client && client.tenant != Ok(None) {
+        let reason = "the certificate is a tenant's: it is valid only at client URLs";
+        return Err(HandshakeError::Failed(reason.to_owned()));
+    }
+    Ok(Some(client))
 }
 
 /// Connects to a member. Runs on the thread for handshakes.

@@ -1,6 +1,7 @@
 //! JSON Web Tokens, compatible with etcd's. Any holder of the private key may create them.
 //!
-//! The claims are `username`, `revision` (the auth revision of the login) and `exp`.
+//! The claims are `username`, `revision` (the auth revision of the login) and `exp`. A token for
+//! a tenant also has `tenant`, its id in hexadecimal, and is valid only there.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -70,19 +71,30 @@ impl Jwt {
     }
 
     /// A token for an authenticated user; `None` without a private key.
-    pub(crate) fn make(&self, name: &str, revision: u64) -> Option<Arc<str>> {
+    pub(crate) fn make(&self, name: &str, revision: u64, tenant: u64) -> Option<Arc<str>> {
         let end = get_current_timestamp() + self.ttl.as_secs();
-        let claims = json!({ "username": name, "revision": revision, "exp": end });
+        let mut claims = json!({ "username": name, "revision": revision, "exp": end });
+        if tenant != 0 {
+            claims["tenant"] = tenant_claim(tenant);
+        }
         let token = encode(&self.header, &claims, self.private.as_ref()?);
         token.ok().map(Arc::from)
     }
 
     /// The user of a token, and the auth revision of the login.
-    pub(super) fn user(&self, token: &str) -> Option<(Arc<str>, u64)> {
+    pub(super) fn user(&self, token: &str, tenant: u64) -> Option<(Arc<str>, u64)> {
         let claims: Value = decode(token, &self.public, &self.rules).ok()?.claims;
+        if claims["tenant"] != tenant_claim(tenant) {
+            return None;
+        }
         let name = claims["username"].as_str().filter(|it| !it.is_empty())?;
         Some((name.into(), claims["revision"].as_u64()?))
     }
+}
+
+/// A claim that is missing reads as null.
+fn tenant_claim(tenant: u64) -> Value {
+    Value::from((tenant != 0).then(|| format!("{tenant:x}")))
 }
 
 fn is_secret(method: Algorithm) -> bool {
@@ -173,23 +185,27 @@ qfhZ/dvLRewBkUVx0VC7LD3icc1Eewh02w==
         };
         let es = Algorithm::ES256;
         let maker = Jwt::load(&keys(es, None, Some(private.clone()), 60)).unwrap();
-        let token = maker.make("al", 7).unwrap();
+        let token = maker.make("al", 7, 0).unwrap();
         let taker = Jwt::load(&keys(es, Some(public.clone()), None, 60)).unwrap();
         for jwt in [&maker, &taker] {
-            assert_eq!(jwt.user(&token), Some(("al".into(), 7)));
-            assert_eq!(jwt.user(&token[1..]), None);
+            assert_eq!(jwt.user(&token, 0), Some(("al".into(), 7)));
+            assert_eq!(jwt.user(&token[1..], 0), None);
         }
-        assert_eq!(taker.make("al", 7), None, "it can only verify");
+        assert_eq!(taker.make("al", 7, 0), None, "it can only verify");
         let older = file("older", SEC_1);
         let older = Jwt::load(&keys(es, None, Some(older), 60)).unwrap();
-        let token = older.make("al", 9).unwrap();
-        assert_eq!(older.user(&token), Some(("al".into(), 9)));
+        let token = older.make("al", 9, 0).unwrap();
+        assert_eq!(older.user(&token, 0), Some(("al".into(), 9)));
         let secret = file("secret", "long enough to be one");
         let other = Jwt::load(&keys(Algorithm::HS256, None, Some(secret), 60)).unwrap();
-        assert_eq!(other.user(&token), None);
-        let own = other.make("al", 8).unwrap();
-        assert_eq!(other.user(&own), Some(("al".into(), 8)));
-        assert_eq!(maker.user(&own), None);
+        assert_eq!(other.user(&token, 0), None);
+        let own = other.make("al", 8, 0).unwrap();
+        assert_eq!(other.user(&own, 0), Some(("al".into(), 8)));
+        assert_eq!(maker.user(&own, 0), None);
+        let of_tenant = other.make("al", 8, 5).unwrap();
+        let is_valid = |token, tenant| other.user(token, tenant).is_some();
+        assert!(is_valid(&of_tenant, 5) && !is_valid(&of_tenant, 6));
+        assert!(!is_valid(&of_tenant, 0) && !is_valid(&own, 5));
         let wrong = Jwt::load(&keys(
             es,
             Some(public),

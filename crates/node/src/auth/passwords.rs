@@ -9,6 +9,7 @@ use std::sync::Arc;
 use quorate_metrics::Counter;
 use quorate_net::CONNECTION;
 use sha2::{Digest, Sha256};
+use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
 use super::queue::{Attempt, Fingerprint, Queue};
@@ -26,6 +27,10 @@ pub struct Passwords {
     /// Maximum number of concurrent comparisons: half of the cores.
     max_running: usize,
     queue: Arc<Mutex<Queue>>,
+    /// 0 for the default store.
+    tenant: u64,
+    /// Permits to hash a new password.
+    hashing: Arc<Semaphore>,
 }
 
 /// The new password is too long.
@@ -45,6 +50,18 @@ impl Passwords {
             key: crate::random(),
             max_running: (cores / 2).max(1),
             queue: Arc::default(),
+            tenant: 0,
+            hashing: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
+        }
+    }
+
+    /// The same for a tenant, which shares the queue, and hashes one password at a time.
+    pub(super) fn for_tenant(&self, tenant: u64) -> Self {
+        Self {
+            queue: self.queue.clone(),
+            tenant,
+            hashing: Arc::new(Semaphore::new(1)),
+            ..*self
         }
     }
 
@@ -54,12 +71,23 @@ impl Passwords {
     /// [`TooLong`].
     pub async fn hash(&self, user: &str, password: &str) -> Result<String, TooLong> {
         let (cost, new) = (self.cost, password.to_owned());
-        let hashed = spawn_blocking(move || bcrypt::non_truncating_hash(new, cost));
+        let permit = self.hashing.clone().acquire_owned().await;
+        let hashed = spawn_blocking(move || {
+            let _permit = permit;
+            bcrypt::non_truncating_hash(new, cost)
+        });
         let hash = hashed.await.ok().and_then(Result::ok).ok_or(TooLong)?;
         self.queue
             .lock()
             .finish(self.fingerprint(user, &hash, password), true);
         Ok(hash)
+    }
+
+    /// Whether comparing a password with `hash` takes longer than with one of this member, and than
+    /// with one of etcd's default cost.
+    pub fn is_expensive(&self, hash: &str) -> bool {
+        let cost = hash.parse::<bcrypt::HashParts>().map(|it| it.get_cost());
+        cost.is_ok_and(|cost| cost > self.cost.max(10))
     }
 
     /// Whether a password matches `hash`, the user's stored hash. `hash` is `None` if the user is
@@ -86,6 +114,7 @@ impl Passwords {
                 fingerprint,
                 // The name of an unknown user may be long.
                 user: user.chars().take(MAX_BYTES).collect(),
+                tenant: self.tenant,
                 address: client_address(),
                 password: password.bytes().take(MAX_BYTES).collect(),
                 hash,

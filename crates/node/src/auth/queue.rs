@@ -1,9 +1,9 @@
 //! Login attempts that wait for bcrypt, which takes about 50 ms of CPU time for each.
 //!
-//! A client that sends many wrong passwords delays only itself: the next attempt is one from the
-//! address with the fewest waiting attempts. Ties go to the user with the fewest waiting attempts,
-//! then to the newest attempt. Results are cached, so a client that repeats a password, right or
-//! wrong, costs no CPU.
+//! A client that sends many wrong passwords delays only itself: the next attempt is one of the
+//! tenant with the fewest waiting attempts, and there from the address with the fewest. Ties go to
+//! the user with the fewest, then to the newest attempt. Results are cached, so a client that
+//! repeats a password, right or wrong, costs no CPU.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -25,6 +25,8 @@ pub(super) type Fingerprint = [u8; 32];
 pub(super) struct Attempt {
     pub(super) fingerprint: Fingerprint,
     pub(super) user: String,
+    /// 0 for the default store.
+    pub(super) tenant: u64,
     /// Address of the client; for IPv6, its /64 network.
     pub(super) address: IpAddr,
     pub(super) password: Vec<u8>,
@@ -106,16 +108,18 @@ impl Queue {
 
     /// The rank of each waiting attempt; the lowest is next. The last element is the attempt's
     /// index in the queue.
-    fn ranks(&self) -> impl Iterator<Item = (usize, usize, Reverse<usize>)> {
+    fn ranks(&self) -> impl Iterator<Item = (usize, usize, usize, Reverse<usize>)> {
         let (mut of_address, mut of_user) = (HashMap::new(), HashMap::new());
+        let mut of_tenant = HashMap::new();
         for Pending { attempt, .. } in &self.waiting {
+            *of_tenant.entry(attempt.tenant).or_insert(0) += 1;
             *of_address.entry(attempt.address).or_insert(0) += 1;
             *of_user.entry(&attempt.user).or_insert(0) += 1;
         }
         let waiting = self.waiting.iter().enumerate();
         waiting.map(move |(position, Pending { attempt, .. })| {
-            let address = of_address[&attempt.address];
-            (address, of_user[&attempt.user], Reverse(position))
+            let (tenant, address) = (of_tenant[&attempt.tenant], of_address[&attempt.address]);
+            (tenant, address, of_user[&attempt.user], Reverse(position))
         })
     }
 }
@@ -130,10 +134,23 @@ mod tests {
         queue.add(Attempt {
             fingerprint,
             user: user.to_owned(),
+            // The addresses from 200 on are those of a tenant.
+            tenant: (address / 200).into(),
             address: [10, 0, 0, address].into(),
             password: number.to_string().into(),
             hash: String::new(),
         })
+    }
+
+    #[test]
+    fn a_flood_of_one_tenant_from_many_addresses_delays_no_other() {
+        let mut queue = Queue::default();
+        let _own = Vec::from_iter((0..40).map(|number| add(&mut queue, "root", 1, number)));
+        let flood = |number: u16| add(&mut queue, "x", 200 + (number % 50) as u8, number);
+        let _flood = Vec::from_iter((0..4_000).map(flood));
+        for _ in 0..40 {
+            assert_eq!(queue.next().unwrap().tenant, 0);
+        }
     }
 
     fn next(queue: &mut Queue) -> String {

@@ -14,14 +14,17 @@ use crate::mutex::Mutex;
 
 /// Maximum number of tokens.
 const MAX_TOKENS: usize = if cfg!(test) { 1_000 } else { 100_000 };
-/// Number of least recently used tokens that a further one replaces. Finding them takes a
+/// The same for a tenant.
+const MAX_TENANT_TOKENS: usize = MAX_TOKENS / 10;
+/// A further token replaces one in this many, the least recently used. Finding them takes a
 /// millisecond on the thread that applies the log, so this must not happen at every login.
-const EVICTED_TOKENS: usize = MAX_TOKENS / 100;
+const EVICTED_ONE_IN: usize = 100;
 /// How often expired tokens are removed.
 const TIDY_EVERY: Duration = Duration::from_secs(1);
 
 pub(crate) struct SimpleTokens {
     ttl: Duration,
+    max_tokens: usize,
     known: Mutex<Known>,
 }
 
@@ -45,7 +48,16 @@ impl SimpleTokens {
         };
         Self {
             ttl,
+            max_tokens: MAX_TOKENS,
             known: Mutex::new(known),
+        }
+    }
+
+    /// An empty set with the same TTL, and a tenant's limit.
+    pub(super) fn for_tenant(&self) -> Self {
+        Self {
+            max_tokens: MAX_TENANT_TOKENS,
+            ..Self::new(self.ttl)
         }
     }
 
@@ -56,13 +68,14 @@ impl SimpleTokens {
             known.tidied = now;
             known.tokens.retain(|_, token| now - token.used < self.ttl);
         }
-        if known.tokens.len() >= MAX_TOKENS {
+        if known.tokens.len() >= self.max_tokens {
+            let evicted = self.max_tokens / EVICTED_ONE_IN;
             let mut times = Vec::from_iter(known.tokens.values().map(|token| token.used));
-            let (_, last_evicted, _) = times.select_nth_unstable(EVICTED_TOKENS - 1);
+            let (_, last_evicted, _) = times.select_nth_unstable(evicted - 1);
             let oldest = known
                 .tokens
                 .extract_if(|_, token| token.used <= *last_evicted);
-            oldest.take(EVICTED_TOKENS).for_each(drop);
+            oldest.take(evicted).for_each(drop);
         }
         let token = Token {
             user: login.user.clone(),
@@ -129,6 +142,9 @@ mod tests {
             assert!(tokens.user("in use").is_some());
         }
         assert_eq!(tokens.user("0"), None);
-        assert!(evictions <= 20 * MAX_TOKENS / EVICTED_TOKENS);
+        assert!(evictions <= 20 * EVICTED_ONE_IN);
+        let of_tenant = tokens.for_tenant();
+        (0..2 * MAX_TOKENS).for_each(|number| of_tenant.add(&login(number.to_string().into())));
+        assert_eq!(of_tenant.known.lock().tokens.len(), MAX_TENANT_TOKENS);
     }
 }

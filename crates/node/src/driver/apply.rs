@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use quorate_member::{Applied, Applier, Committed, Effect, Halt, Input, StateMachine, apply_batch};
 use quorate_store::Outcome;
 use quorate_store::command::RequestId;
-use quorate_stream::Mark;
 
 use super::Driver;
 use crate::disk;
@@ -26,7 +25,6 @@ struct Applying<'a> {
     state_machine: Option<RwLockWriteGuard<'a, StateMachine>>,
     /// `None` once the changes are published.
     values: Option<disk::Reader<'a>>,
-    before: Mark,
     /// When applying began, and how long it took.
     timing: (Instant, Duration),
     has_new_members: bool,
@@ -48,7 +46,6 @@ impl Driver {
             driver: self,
             batch,
             effects,
-            before: Mark::of(state_machine.store()),
             state_machine: Some(state_machine),
             values: Some(values),
             timing: (Instant::now(), Duration::ZERO),
@@ -94,7 +91,7 @@ impl Applier for Applying<'_> {
     fn publish(&mut self, applied: &Applied) {
         let store = self.state_machine.as_ref().expect("DRIVER-1").store();
         let values = self.values.take().expect("DRIVER-1");
-        self.driver.publish(store, &values, applied, self.before);
+        self.driver.publish(store, &values, &applied.notice);
         self.has_new_members = applied.notice.members.is_some();
     }
 

@@ -2,9 +2,8 @@
 
 use std::task::Waker;
 
-use quorate_member::{Applied, Quarantine};
+use quorate_member::{Notice, Quarantine};
 use quorate_store::{Action, Change, KeyKind, Store, V2Event, Values, tree};
-use quorate_stream::Mark;
 
 use super::Driver;
 use crate::quarantine::describe;
@@ -15,35 +14,42 @@ memory and disk";
 
 impl Driver {
     /// Called before the state machine's lock is released.
-    pub(super) fn publish(
-        &self,
-        store: &Store,
-        values: &dyn Values,
-        applied: &Applied,
-        before: Mark,
-    ) {
-        let changes = || store.changes(applied.changes_from);
-        self.follow(store);
-        self.watches
-            .publish(store, before, applied.notice.has_history_gap);
-        if applied.notice.expire_commands > 0 {
-            let ended = changes().filter(|change| self.is_end_of_ttl(store, values, change));
-            self.process.metrics().tree.expired(ended.count() as u64);
+    pub(super) fn publish(&self, default: &Store, values: &dyn Values, notice: &Notice) {
+        if notice.has_changed_tenants {
+            self.state.scopes.follow_tenants(default);
+        }
+        for (id, changed) in &notice.stores {
+            let Some((store, scope)) = default.get(*id).zip(self.state.scopes.get(*id)) else {
+                continue;
+            };
+            let changes_from = scope.revision().next();
+            scope
+                .hubs
+                .publish(store, scope.follow(store), changed.has_history_gap);
+            if changed.expire_commands > 0 {
+                let changes = store.changes(changes_from);
+                let ended = changes.filter(|change| self.is_end_of_ttl(store, values, change));
+                self.process.metrics().tree.expired(ended.count() as u64);
+            }
         }
     }
 
-    /// Copies what is needed for each request, so that it needs no lock.
-    pub(super) fn follow(&self, store: &Store) {
-        self.identities.follow(store.auth());
-        self.state.follow(store);
-        self.space.follow(store);
+    /// The same for a state that has replaced this member's.
+    pub(super) fn publish_replacement(&self, default: &Store) {
+        self.state.scopes.follow_tenants(default);
+        for scope in self.state.scopes.all() {
+            let before = scope.follow(scope.find(default).expect("SCOPE-1"));
+            scope.hubs.publish_replacement(before);
+        }
     }
 
     /// Begins or ends a quarantine.
     pub(super) fn set_quarantine(&self, reason: Option<Quarantine>) {
         // The gate is shut whenever the hubs are paused, so streams wait instead of spinning.
         let Some(reason) = reason else {
-            self.watches.resume();
+            for scope in self.state.scopes.all() {
+                scope.hubs.resume();
+            }
             if let Some(waiting) = self.state.gate.open() {
                 waiting.into_iter().for_each(Waker::wake);
                 self.process.metrics().states_rebuilt.increment();
@@ -52,7 +58,9 @@ impl Driver {
             return;
         };
         if self.state.gate.shut(reason) {
-            self.watches.pause(self.state.revision());
+            for scope in self.state.scopes.all() {
+                scope.hubs.pause(scope.revision());
+            }
             // Waiting requests would be answered from a wrong state.
             self.inbox.lock().waiters.give_up();
             tracing::error!(reason = describe(reason), "{QUARANTINED}");

@@ -276,7 +276,9 @@ fn reclaim(
 /// Replaces a corrupt value with another member's copy, at a new place. Returns whether that
 /// succeeded.
 fn repair(context: &TaskContext, live: &LiveValue, cancelled: &AtomicBool) -> bool {
-    let LiveValue { key, revision, at } = live.clone();
+    let LiveValue {
+        key, revision, at, ..
+    } = live.clone();
     let (repairer, corrupt) = (context.repairer.clone(), CorruptValue { key, revision, at });
     let (done, repaired) = channel();
     // Do not block on the runtime: when the member stops, it waits for this thread.

@@ -1,32 +1,37 @@
 //! Reads the state for clients, for other members and for snapshots.
 
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_member::{Purged, StateMachine};
 use quorate_net::long_read_turn;
 use quorate_store::auth::Refusal;
-use quorate_store::{Revision, Store, Values};
+use quorate_store::tenant::Status;
+use quorate_store::{Revision, Store, StoreId, Values};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use super::long_reads::LongReads;
 use super::values::Waits;
 use crate::auth::Identities;
 use crate::cluster::Cluster;
-use crate::error::{TIMED_OUT, Unavailable};
+use crate::error::{MAX_RESPONSE_BYTES, MAX_TENANT_RESPONSE_BYTES, TIMED_OUT, Unavailable};
 use crate::inbox::{Inbox, MAX_WAITING};
 use crate::process::Process;
 use crate::repair::Repairer;
+use crate::scope::Scope;
 use crate::space::Space;
 use crate::state::State;
 use crate::unlocked::Unlocked;
 
-/// Reads the state. Each `attempt` or `look` blocks writes while it runs, so it does bounded work.
+/// How often a tenant's request checks whether its store is purged.
+const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Reads one store. Each `attempt` or `look` blocks writes while it runs, so it does bounded work.
+#[derive(Clone)]
 pub struct Reader {
     pub(crate) process: Arc<Process>,
     pub(crate) state: Arc<State>,
@@ -35,26 +40,98 @@ pub struct Reader {
     pub(crate) space: Arc<Space>,
     pub(crate) repairer: Arc<Repairer>,
     pub(crate) identities: Arc<Identities>,
-    pub(crate) long_reads: LongReads,
+    pub(crate) scope: Arc<Scope>,
+    /// Whether it also reads a tenant that is not active.
+    pub(crate) is_operator: bool,
 }
 
 impl Reader {
     /// The latest revision. It is set before watchers are woken, so a watcher that was registered
     /// before this call learns of all later changes, but perhaps not yet of this one.
     pub fn revision(&self) -> Revision {
-        self.state.revision()
+        self.scope.revision()
     }
 
-    /// Looks at the store, without its values. Never waits, not even during a quarantine.
+    /// This reader's store, unless that is closed.
+    #[inline]
+    pub(crate) fn store_in<'a>(&self, state_machine: &'a StateMachine) -> Option<&'a Store> {
+        let store = self.scope.find(state_machine.store())?;
+        let is_active = store.tenant().is_none_or(|it| it.status == Status::Active);
+        (is_active || self.is_operator).then_some(store)
+    }
+
+    /// Whether it serves the clients of a tenant, and not the operator.
+    #[inline]
+    pub(crate) fn is_limited(&self) -> bool {
+        self.scope.tenant_id().is_some() && !self.is_operator
+    }
+
+    /// Length of the longest response that is built under the state's lock, in bytes.
+    pub(crate) fn max_response_bytes(&self) -> u64 {
+        match self.is_limited() {
+            true => MAX_TENANT_RESPONSE_BYTES.max(2 * self.process.config().max_request_bytes),
+            false => MAX_RESPONSE_BYTES,
+        }
+    }
+
+    /// Refuses new requests during a quarantine, and for a store that is closed.
+    ///
+    /// # Errors
+    /// [`Unavailable::Quarantined`], [`Unavailable::TenantClosed`].
+    pub fn admit(&self) -> Result<(), Unavailable> {
+        self.state.admit()?;
+        match self.scope.is_active() || self.is_operator && !self.scope.is_deleted() {
+            true => Ok(()),
+            false => Err(Unavailable::TenantClosed),
+        }
+    }
+
+    /// The same for requests that read keys, which are also refused while some are missing, because
+    /// another cluster is still being copied.
+    ///
+    /// # Errors
+    /// [`Unavailable::Incomplete`], and those of [`Self::admit`].
+    pub fn admit_reader(&self) -> Result<(), Unavailable> {
+        self.admit()?;
+        match self.scope.is_incomplete() {
+            true => Err(Unavailable::Incomplete),
+            false => Ok(()),
+        }
+    }
+
+    /// Looks at the store, without its values. Does not wait, not even during a quarantine.
     pub async fn view<T>(&self, look: impl FnOnce(&Store) -> T) -> T {
-        self.state
-            .view(|state_machine| look(state_machine.store()))
-            .await
+        if let Some(result) = self.state.view(|it| self.store_in(it).map(look)).await {
+            return result;
+        }
+        pending().await
     }
 
-    /// [`Self::view`] for a `poll` function.
-    pub fn view_in_poll<T>(&self, context: &mut Context<'_>, look: impl FnOnce(&Store) -> T) -> T {
-        look(self.state.read(Unlocked::of(context)).store())
+    /// Looks at the default store, which has the members and the tenants. Nothing else of it may be
+    /// shown to the client of a tenant.
+    pub async fn view_cluster<T>(&self, look: impl FnOnce(&Store) -> T) -> T {
+        self.state.view(|it| look(it.store())).await
+    }
+
+    /// [`Self::view`] for a `poll` function; `None` if the store is closed.
+    pub fn view_in_poll<T>(
+        &self,
+        context: &mut Context<'_>,
+        look: impl FnOnce(&Store) -> T,
+    ) -> Option<T> {
+        self.store_in(&self.state.read(Unlocked::of(context)))
+            .map(look)
+    }
+
+    /// Waits until the compacted versions of the store are purged. Long reads that need them fail.
+    pub async fn purged(&self) {
+        if self.scope.store() == StoreId::DEFAULT {
+            return self.state.purged().await;
+        }
+        let _awaited = self.scope.long_reads.await_purge();
+        while !self.view(Store::is_purged).await {
+            tokio::time::sleep(PURGE_POLL_INTERVAL).await;
+        }
     }
 
     /// [`Self::view`], after the other long reads of this thread have had a turn.
@@ -74,7 +151,7 @@ impl Reader {
     /// [`Unavailable::TimedOut`] if there is no leader, [`Unavailable::Stopped`],
     /// [`Unavailable::TooManyRequests`], [`Unavailable::Quarantined`].
     pub async fn read_index(&self) -> Result<(), Unavailable> {
-        self.state.admit()?;
+        self.admit()?;
         if self.cluster.member.reads_at_once() {
             return Ok(());
         }
@@ -104,7 +181,12 @@ impl Reader {
         confirmed.map_err(|_| {
             self.process.metrics().reads_failed.increment();
             TIMED_OUT
-        })
+        })?;
+        // The entries that it has waited for may have closed the store.
+        match self.scope.tenant_id() {
+            Some(_) => self.admit(),
+            None => Ok(()),
+        }
     }
 
     /// Checks a permission. If the local state refuses it, catches up with the cluster and checks
@@ -175,9 +257,11 @@ impl Reader {
         waits: &mut Waits,
         mut attempt: impl FnMut(&Store, &dyn Values) -> Result<T, E>,
     ) -> Poll<Result<T, E>> {
-        self.poll_machine(context, waits, |state_machine, values| {
-            attempt(state_machine.store(), values)
-        })
+        let read = self.poll_machine(context, waits, |state_machine, values| {
+            let store = self.store_in(state_machine);
+            store.map(|store| attempt(store, values)).transpose()
+        });
+        ready!(read).transpose().map_or(Poll::Pending, Poll::Ready)
     }
 
     fn poll_machine<T, E>(
@@ -208,11 +292,17 @@ impl Reader {
     }
 
     /// The value of a version for another member, if it is intact on this one.
-    pub(crate) async fn intact_value(&self, key: Bytes, revision: Revision) -> Option<Bytes> {
+    pub(crate) async fn intact_value(
+        &self,
+        store: StoreId,
+        key: Bytes,
+        revision: Revision,
+    ) -> Option<Bytes> {
         let mut waits = Waits::default();
         let read = poll_fn(|context| {
             waits.poll(context, &self.state, |state_machine, values| {
-                let version = state_machine.store().version_written_at(&key, revision);
+                let store = state_machine.store().get(store);
+                let version = store.and_then(|it| it.version_written_at(&key, revision));
                 let value = version
                     .map(|version| version.read(&key, values))
                     .transpose();
@@ -228,9 +318,22 @@ impl Reader {
         self.state.end_dropped_walks(&mut state_machine);
         // Only `State::purged` subscribes.
         let is_awaited = self.state.is_purged.receiver_count() > 0;
-        let is_urgent = is_awaited || self.space.is_low(state_machine.store());
-        let now = self.process.started.elapsed();
-        self.long_reads
-            .purge(&mut state_machine, max, is_urgent, now)
+        let (now, mut scopes) = (self.process.started.elapsed(), Vec::new());
+        // The driver tries again in each turn, so at least once per tick.
+        let purged = state_machine.purge_unless(max, |id, store| {
+            let is_urgent = is_awaited && id == StoreId::DEFAULT || self.space.is_low(store);
+            scopes.extend(self.state.scopes.get(id));
+            let scope = scopes.last().filter(|scope| scope.store() == id);
+            !is_urgent && scope.is_some_and(|it| it.long_reads.delays_purge(store, now))
+        });
+        for scope in scopes {
+            if scope
+                .find(state_machine.store())
+                .is_some_and(Store::is_purged)
+            {
+                scope.long_reads.purged();
+            }
+        }
+        purged
     }
 }

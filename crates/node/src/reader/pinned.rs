@@ -34,7 +34,7 @@ impl Reader {
 
     /// Pins a revision from within a read, which has found it to be readable in its store.
     pub fn pin_in(self: &Arc<Self>, _store: &Store, revision: Revision) -> Pinned {
-        self.long_reads.begin(revision);
+        self.scope.long_reads.begin(revision);
         Pinned {
             reader: self.clone(),
             revision,
@@ -106,6 +106,6 @@ impl Pinned {
 
 impl Drop for Pinned {
     fn drop(&mut self) {
-        self.reader.long_reads.end(self.revision);
+        self.reader.scope.long_reads.end(self.revision);
     }
 }

@@ -19,7 +19,7 @@ use quorate_store::{ReadError, Refusal, Requester, Revision, Row, Store, TxnRepl
 use super::access::Reader;
 use super::encoder::RangeEncoder;
 use super::pages::Pages;
-use crate::error::{MAX_RESPONSE_BYTES, MAX_TXN_KEYS, Unavailable};
+use crate::error::{MAX_TXN_KEYS, Unavailable};
 
 /// Number of attempts to begin reading a range in pages.
 const PAGING_ATTEMPTS: usize = 4;
@@ -105,21 +105,28 @@ impl Reader {
         requester: &Requester,
         txn: &Txn,
     ) -> Result<Result<(Revision, TxnReply), Unavailable>, ReadError> {
+        // It blocks the writes of all tenants while it runs, so it has the limits of a write.
+        let as_write =
+            &(self.is_limited()).then(|| quorate_store::Operation::Txn(Box::new(txn.clone())));
         let within = |max_bytes: u64| {
             move |store: &Store, values: &dyn Values| {
                 store.permit_read_txn(requester, txn)?;
+                if let Some(operation) = as_write {
+                    let checked = store.check_tenant(requester, operation);
+                    checked.map_err(quorate_store::Refusal::Tenant)?;
+                }
                 if store.exceeds_work(txn, MAX_TXN_KEYS) {
                     return Ok(Err(Unavailable::TooMuchWork));
                 }
                 if store.txn_response_bytes(txn, max_bytes) > max_bytes {
-                    return Ok(Err(Unavailable::ResponseTooLong));
+                    return Ok(Err(Unavailable::ResponseTooLong(max_bytes)));
                 }
                 Ok(Ok((store.revision(), store.read_txn(txn, values)?)))
             }
         };
         match self.read(within(SMALL_BYTES as u64)).await {
-            Ok(Err(Unavailable::ResponseTooLong)) => {
-                self.read_in_turn(within(MAX_RESPONSE_BYTES)).await
+            Ok(Err(Unavailable::ResponseTooLong(_))) => {
+                self.read_in_turn(within(self.max_response_bytes())).await
             }
             result => result,
         }

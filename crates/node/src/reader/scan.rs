@@ -2,7 +2,8 @@
 
 use std::sync::{Arc, Weak};
 
-use quorate_store::{ReadError, Refusal, Revision, Store, Values};
+use quorate_store::{ReadError, Refusal, Revision, Store, Values, tenant};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::access::Reader;
 use super::pinned::Pinned;
@@ -10,6 +11,8 @@ use crate::unlocked::{Unlocked, spawn_blocking};
 
 /// Approximate number of value bytes that one step reads.
 const STEP_BYTES: usize = 256 << 10;
+
+const CLOSED: Refusal = Refusal::Tenant(tenant::Refusal::Closed);
 
 /// A read in several steps, on a thread that may block.
 pub struct Scan<'a> {
@@ -31,7 +34,7 @@ impl Scan<'_> {
     ) -> Result<T, ReadError> {
         self.reader
             .read_blocking(self.thread, |state_machine, values| {
-                let store = state_machine.store();
+                let store = self.reader.store_in(state_machine).ok_or(CLOSED)?;
                 // Nobody receives this error.
                 if self.caller.has_left() {
                     return Err(store.refuse_compacted(0).into());
@@ -82,12 +85,14 @@ impl Reader {
         revision: i64,
         work: impl Fn(&mut Scan<'_>, Revision, i64) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, ReadError> {
-        let reader = self.clone();
+        let (reader, permit) = (self.clone(), scan_permit(self).await);
         let scanned = on_thread(move |thread, caller| {
+            let _permit = permit;
             let version = |store: &Store| (store.compacted(), reader.state.state_number());
             loop {
                 let begin = |store: &Store| (store.resolve_revision(revision), version(store));
-                let (last, first_version) = begin(reader.state.read(thread).store());
+                let begun = reader.store_in(&reader.state.read(thread)).map(begin);
+                let (last, first_version) = begun.ok_or(CLOSED)?;
                 let last = last?;
                 let check = |store: &Store| match version(store) == first_version {
                     true => Ok(()),
@@ -115,7 +120,9 @@ impl Pinned {
         self: Arc<Self>,
         work: impl FnOnce(&mut Scan<'_>) -> T + Send + 'static,
     ) -> T {
+        let permit = scan_permit(&self.reader).await;
         let scanned = on_thread(move |thread, caller| {
+            let _permit = permit;
             work(&mut Scan {
                 reader: &self.reader,
                 thread,
@@ -124,6 +131,14 @@ impl Pinned {
             })
         });
         scanned.await
+    }
+}
+
+/// Waits for the other scans of a tenant's clients.
+async fn scan_permit(reader: &Reader) -> Option<OwnedSemaphorePermit> {
+    match reader.is_limited() {
+        true => reader.scope.scans.clone().acquire_owned().await.ok(),
+        false => None,
     }
 }
 

@@ -95,7 +95,13 @@ mod tests {
         let (state_machine, inbox) = (StateMachine::genesis([]), Arc::new(Inbox::new()));
         (
             directory,
-            State::new(state_machine, LogQueue::new().0, segments, inbox),
+            State::new(
+                state_machine,
+                crate::auth::Identities::for_test(),
+                LogQueue::new().0,
+                segments,
+                inbox,
+            ),
         )
     }
 

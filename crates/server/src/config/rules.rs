@@ -13,7 +13,7 @@ use tracing::Level;
 use super::cluster::{parse_addresses, parse_peer_urls};
 use super::error::{SettingError, invalid};
 use super::settings::Settings;
-use super::syntax::{client_threads, log_level, tls_version, tokens};
+use super::syntax::{client_threads, log_level, tenant_domain, tls_version, tokens};
 use super::table::find;
 use super::util::Restore;
 use super::{
@@ -141,6 +141,7 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
         root_password_file: settings.optional("root-password-file"),
         cors: AllowList::new(settings.list("cors")),
         host_whitelist: AllowList::new(settings.list("host-whitelist")),
+        tenant_domain: tenant_domain(settings.text("tenant-domain"))?,
         log_level: match settings.get("debug") {
             true => Level::DEBUG,
             false => log_level(settings.text("log-level"))?,

@@ -213,6 +213,8 @@ pub(super) const GROUPS: [(&str, &[Flag]); 9] = [
         flag("host-whitelist", List, "",
             "Allowed host names of HTTP requests; * allows all. If empty, ports on loopback addresses allow \
              loopback names only."),
+        flag("tenant-domain", Text, "",
+            "Domain below which a host name selects a tenant: NAME.DOMAIN or NAME.MEMBER.DOMAIN."),
         flag("auth-token", AUTH_TOKEN, "simple",
             "Kind of token that a login returns: simple, or \
              jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m."),

@@ -56,6 +56,9 @@ pub enum UtilCommand {
         data_dir: PathBuf,
         /// The snapshot to write. Must not exist.
         file: PathBuf,
+        /// Write this tenant instead of the default store.
+        #[arg(long, value_name = "NAME")]
+        tenant: Option<String>,
     },
     /// Create certificates for members and clients, and the settings of the members.
     ///

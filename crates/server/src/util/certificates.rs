@@ -5,28 +5,17 @@
 //! CERTIFICATES-2: the members refuse a client that connects as a member.
 
 use std::collections::BTreeMap;
-use std::fs::{self, OpenOptions, Permissions};
-use std::io::Write as _;
+use std::fs;
 use std::net::Ipv6Addr;
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_net::tls::client_certificates;
-use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose,
-};
+use quorate_net::tls::{Authority, Holder, write_new};
 
 use super::output::{Done, named, note, print};
 use crate::config::Subject;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-const HOUR: Duration = Duration::from_secs(3_600);
-/// Validity. Apple's systems refuse a server's certificate that is valid for longer.
-const DAYS: u32 = 825;
-const AUTHORITY_DAYS: u32 = 3_650;
 /// The common name of all members.
 const MEMBER: &str = "quorate-member";
 
@@ -44,7 +33,7 @@ pub(super) fn create(dir: &Path, subjects: &[Subject]) -> Done {
             return Err(named(&file, &error).into());
         }
     }
-    let authority = Authority::open(dir)?;
+    let authority = open_authority(dir)?;
     let members = subjects.iter().filter(|subject| !subject.hosts.is_empty());
     let urls = members.map(|member| (member.name.clone(), url(&member.hosts[0], 2380)));
     let mut cluster = initial_cluster(dir);
@@ -53,8 +42,8 @@ pub(super) fn create(dir: &Path, subjects: &[Subject]) -> Done {
     let cluster = cluster.join(",");
     for subject in subjects {
         match subject.hosts.is_empty() {
-            true => authority.client(dir, &subject.name)?,
-            false => authority.member(dir, subject, &cluster)?,
+            true => create_client(&authority, dir, &subject.name)?,
+            false => create_member(&authority, dir, subject, &cluster)?,
         }
     }
     Ok(true)
@@ -77,134 +66,52 @@ fn initial_cluster(dir: &Path) -> BTreeMap<String, String> {
     cluster
 }
 
-/// Signs certificates.
-struct Authority {
-    issuer: Issuer<'static, KeyPair>,
-    /// In PEM.
-    certificate: String,
+/// Reads the authority in a directory, or creates it.
+fn open_authority(dir: &Path) -> Result<Authority> {
+    let [cert, key] = ["ca.crt", "ca.key"].map(|file| dir.join(file));
+    if cert.exists() || key.exists() {
+        let (authority, warning) = Authority::read(&cert, &key)?;
+        warning.into_iter().for_each(note);
+        return Ok(authority);
+    }
+    fs::create_dir_all(dir).map_err(|error| named(dir, &error))?;
+    let authority = Authority::create(&cert, &key)?;
+    print(format!(
+        "{}: the new certificate authority. Keep {} secret",
+        cert.display(),
+        key.display()
+    ))?;
+    Ok(authority)
 }
 
-impl Authority {
-    /// Reads the authority in a directory, or creates it.
-    fn open(dir: &Path) -> Result<Self> {
-        let [cert, key] = ["ca.crt", "ca.key"].map(|file| dir.join(file));
-        if cert.exists() || key.exists() {
-            let read = |file: &Path| fs::read_to_string(file).map_err(|error| named(file, &error));
-            let (certificate, pair) = (read(&cert)?, read(&key)?);
-            let pair = KeyPair::from_pem(&pair).map_err(|error| named(&key, &error))?;
-            let issuer = Issuer::from_ca_cert_pem(&certificate, pair);
-            let issuer = issuer.map_err(|error| named(&cert, &error))?;
-            check_expiry(&cert)?;
-            return Ok(Self {
-                issuer,
-                certificate,
-            });
-        }
-        let mut params = describe("Quorate CA", &[], AUTHORITY_DAYS)?;
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let pair = KeyPair::generate()?;
-        let certificate = params.self_signed(&pair)?.pem();
-        fs::create_dir_all(dir).map_err(|error| named(dir, &error))?;
-        write(&key, 0o600, &pair.serialize_pem())?;
-        write(&cert, 0o644, &certificate)?;
-        print(format!(
-            "{}: the new certificate authority. Keep {} secret",
-            cert.display(),
-            key.display()
-        ))?;
-        Ok(Self {
-            issuer: Issuer::new(params, pair),
-            certificate,
-        })
-    }
-
-    fn client(&self, dir: &Path, name: &str) -> Result<()> {
-        let [cert, key] = ["crt", "key"].map(|end| dir.join(format!("{name}.{end}")));
-        self.sign(&cert, &key, name, &[])?;
-        let (cert, key) = (cert.display(), key.display());
-        print(format!("{name}: use quoratectl --cert={cert} --key={key}"))?;
-        Ok(())
-    }
-
-    /// Writes the directory `etc` of a member, with `cluster` as the initial one.
-    fn member(&self, dir: &Path, member: &Subject, cluster: &str) -> Result<()> {
-        let etc = dir.join(&member.name).join("etc");
-        let files = etc.join("quorate");
-        for dir in [&files, &etc.join("default")] {
-            fs::create_dir_all(dir).map_err(|error| named(dir, &error))?;
-        }
-        let hosts = [
-            &member.hosts[..],
-            &["localhost", "127.0.0.1", "::1"].map(str::to_owned),
-        ]
-        .concat();
-        self.sign(
-            &files.join("member.crt"),
-            &files.join("member.key"),
-            MEMBER,
-            &hosts,
-        )?;
-        write(&files.join("ca.crt"), 0o644, &self.certificate)?;
-        write(
-            &etc.join("default/quorate"),
-            0o644,
-            &settings(member, cluster),
-        )?;
-        let (name, host) = (&member.name, &member.hosts[0]);
-        print(format!("{name}: copy {} to / on {host}", etc.display()))?;
-        Ok(())
-    }
-
-    /// Writes a certificate and its key. Without hosts, it identifies only a client.
-    fn sign(&self, cert: &Path, key: &Path, common_name: &str, hosts: &[String]) -> Result<()> {
-        let mut params = describe(common_name, hosts, DAYS)?;
-        params.use_authority_key_identifier_extension = true;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        if !hosts.is_empty() {
-            let server = ExtendedKeyUsagePurpose::ServerAuth;
-            params.extended_key_usages.push(server);
-        }
-        let pair = KeyPair::generate()?;
-        let signed = params.signed_by(&pair, &self.issuer)?;
-        write(key, 0o600, &pair.serialize_pem())?;
-        write(cert, 0o644, &signed.pem())
-    }
-}
-
-/// Refuses an authority that has expired, and warns of one that expires before a new certificate.
-fn check_expiry(cert: &Path) -> Result<()> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
-    for file in client_certificates(Some(cert), None) {
-        let days = (file.expires_at_s - now.as_secs().cast_signed()).div_euclid(24 * 3_600);
-        if days < 0 {
-            let error = "has expired, so its certificates are refused. Renew it, or use an empty \
-                         directory to create a new authority";
-            return Err(named(cert, &error).into());
-        }
-        if days < i64::from(DAYS) {
-            note(format_args!(
-                "warning: {} expires in {days} days, and the new certificates with it",
-                cert.display()
-            ));
-        }
-    }
+fn create_client(authority: &Authority, dir: &Path, name: &str) -> Result<()> {
+    let [cert, key] = ["crt", "key"].map(|end| dir.join(format!("{name}.{end}")));
+    authority.issue((&cert, &key), name, Holder::Client)?;
+    let (cert, key) = (cert.display(), key.display());
+    print(format!("{name}: use quoratectl --cert={cert} --key={key}"))?;
     Ok(())
 }
 
-fn describe(common_name: &str, hosts: &[String], days: u32) -> Result<CertificateParams> {
-    let mut params = CertificateParams::new(hosts)?;
-    params.distinguished_name = DistinguishedName::new();
-    params
-        .distinguished_name
-        .push(DnType::CommonName, common_name);
-    let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
-    let now = rcgen::date_time_ymd(1970, 1, 1) + now;
-    // The clocks of other machines may be behind.
-    params.not_before = now - HOUR;
-    params.not_after = now + HOUR * 24 * days;
-    Ok(params)
+/// Writes the directory `etc` of a member, with `cluster` as the initial one.
+fn create_member(authority: &Authority, dir: &Path, member: &Subject, cluster: &str) -> Result<()> {
+    let etc = dir.join(&member.name).join("etc");
+    let files = etc.join("quorate");
+    for dir in [&files, &etc.join("default")] {
+        fs::create_dir_all(dir).map_err(|error| named(dir, &error))?;
+    }
+    let local = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
+    let hosts = [&member.hosts[..], &local].concat();
+    let [cert, key] = ["member.crt", "member.key"].map(|file| files.join(file));
+    authority.issue((&cert, &key), MEMBER, Holder::Member(&hosts))?;
+    write_new(&files.join("ca.crt"), 0o644, authority.certificate())?;
+    write_new(
+        &etc.join("default/quorate"),
+        0o644,
+        &settings(member, cluster),
+    )?;
+    let (name, host) = (&member.name, &member.hosts[0]);
+    print(format!("{name}: copy {} to / on {host}", etc.display()))?;
+    Ok(())
 }
 
 /// The content of `/etc/default/quorate`.
@@ -249,17 +156,6 @@ fn url(host: &str, port: u16) -> String {
         Ok(_) => format!("https://[{host}]:{port}"),
         Err(_) => format!("https://{host}:{port}"),
     }
-}
-
-/// Writes a new file.
-fn write(path: &Path, mode: u32, text: &str) -> Result<()> {
-    let mut options = OpenOptions::new();
-    let file = options.write(true).create_new(true).mode(mode).open(path);
-    let written = file.and_then(|mut file| {
-        file.set_permissions(Permissions::from_mode(mode))?; // Regardless of the umask.
-        file.write_all(text.as_bytes())
-    });
-    Ok(written.map_err(|error| named(path, &error))?)
 }
 
 #[cfg(test)]
@@ -321,7 +217,7 @@ mod tests {
     #[test]
     fn an_expired_authority_signs_nothing() {
         let dir = tempfile::tempdir().unwrap();
-        let mut params = super::describe("CA", &[], 1).unwrap();
+        let mut params = rcgen::CertificateParams::default();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params.not_before = rcgen::date_time_ymd(2000, 1, 1);
         params.not_after = rcgen::date_time_ymd(2010, 1, 1);

@@ -53,6 +53,7 @@ fn writes(operation: &Operation) -> bool {
         | Operation::Alarm { .. }
         | Operation::Expire
         | Operation::Tick
+        | Operation::Tenant(_)
         | Operation::Member { .. }
         | Operation::Auth(_) => false,
     }

@@ -14,7 +14,7 @@ use quorate_planted::planted;
 use super::deletion::Deletion;
 use super::txn::TxnJob;
 use crate::store::{Totals, WriteBatch};
-use crate::{Action, Key, Outcome, Reply, Store, V2Event, ValueError, Values, tree};
+use crate::{Action, Key, Outcome, Reply, Store, StoreId, V2Event, ValueError, Values, tree};
 
 /// The result of a slice.
 #[derive(Debug)]
@@ -25,9 +25,20 @@ pub enum Sliced {
     Paused(Box<Paused>),
 }
 
+impl Sliced {
+    /// Notes that the command is for the store of a tenant.
+    pub(super) fn in_store(mut self, id: StoreId) -> Self {
+        if let Self::Paused(paused) = &mut self {
+            paused.store = id;
+        }
+        self
+    }
+}
+
 /// A command that is partly applied.
 #[derive(Debug)]
 pub struct Paused {
+    store: StoreId,
     job: Job,
     batch: WriteBatch,
     /// With its writes so far.
@@ -59,10 +70,20 @@ impl Store {
     /// If no command is paused.
     pub fn resume(
         &mut self,
-        Paused { job, batch, totals }: Paused,
+        mut paused: Paused,
         values: &dyn Values,
         budget: &mut usize,
     ) -> Result<Sliced, ValueError> {
+        let id = core::mem::take(&mut paused.store);
+        if id != StoreId::DEFAULT {
+            let resumed = self
+                .tenants
+                .update(id, |it| it.resume(paused, values, budget));
+            return Ok(resumed.expect("no other command was applied")?.in_store(id));
+        }
+        let Paused {
+            job, batch, totals, ..
+        } = paused;
         assert!(core::mem::take(&mut self.is_paused), "it is of this store");
         let before = self.replace_totals(totals);
         self.run(job, batch, before, values, budget)
@@ -90,7 +111,15 @@ impl Store {
             totals.revision = self.revision;
         }
         self.is_paused = true;
-        reply.map(|_| Sliced::Paused(Box::new(Paused { job, batch, totals })))
+        let store = StoreId::DEFAULT;
+        reply.map(|_| {
+            Sliced::Paused(Box::new(Paused {
+                store,
+                job,
+                batch,
+                totals,
+            }))
+        })
     }
 
     /// Returns the reply once the job is complete.

@@ -45,6 +45,7 @@ impl Operation {
             | Self::Tree(_)
             | Self::Expire
             | Self::Tick
+            | Self::Tenant(_)
             | Self::Member { .. }
             | Self::Auth(_) => Ok(()),
         }

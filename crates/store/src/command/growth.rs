@@ -34,6 +34,7 @@ impl Operation {
             | Self::Alarm { .. }
             | Self::Expire
             | Self::Tick
+            | Self::Tenant(_)
             | Self::Member { .. }
             | Self::Auth(_) => None,
         }

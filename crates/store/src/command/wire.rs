@@ -11,7 +11,10 @@ use bytes::{Buf, Bytes};
 
 pub use crate::codec::DecodeError;
 use crate::codec::{Read, Write};
-use crate::{Alarm, AlarmBy, ClusterTime, KeyEnd, KeyRange, MemberChange, Requester, UnixMs, auth};
+use crate::{
+    Alarm, AlarmBy, ClusterTime, KeyEnd, KeyRange, MemberChange, Requester, StoreId, UnixMs, auth,
+    tenant,
+};
 
 use super::check::MAX_DEPTH;
 use super::{
@@ -22,7 +25,9 @@ use super::{
 /// The newest format that this program reads. A command is written in the oldest format that
 /// supports it, and a newer format is used only after all members have announced that they can read
 /// it.
-pub const FORMAT: u8 = JOIN_FORMAT;
+pub const FORMAT: u8 = TENANT_FORMAT;
+/// The format of commands that change tenants, or are for the store of one.
+pub const TENANT_FORMAT: u8 = 5;
 /// The format of the membership changes of `--join`.
 pub const JOIN_FORMAT: u8 = 4;
 /// Versions that read commands of this format also read compressed backups and states.
@@ -30,6 +35,8 @@ pub const COMPRESSION_FORMAT: u8 = 4;
 /// Offset of the request id, after the format, the kind and the required cluster version.
 const ID_AT: usize = 1 + 1 + 2;
 const TIME_AT: usize = ID_AT + 24;
+/// Offset of the store, after both clocks. Only commands of [`TENANT_FORMAT`] have one.
+const STORE_AT: usize = TIME_AT + 16;
 
 /// An encoded command without its cluster time.
 #[derive(Debug)]
@@ -44,15 +51,30 @@ impl Proposal {
         Self::requested_by(&Requester::Anonymous, id, wall, operation)
     }
 
-    /// Encodes a command.
+    /// Encodes a command for the default store.
     pub fn requested_by(
         requester: &Requester,
         id: RequestId,
         wall: UnixMs,
         operation: &Operation,
     ) -> Self {
+        Self::for_store(StoreId::DEFAULT, requester, id, wall, operation)
+    }
+
+    /// Encodes a command.
+    pub fn for_store(
+        store: StoreId,
+        requester: &Requester,
+        id: RequestId,
+        wall: UnixMs,
+        operation: &Operation,
+    ) -> Self {
+        let format = match store {
+            StoreId::DEFAULT => operation.format(),
+            _ => TENANT_FORMAT,
+        };
         let mut out = Vec::with_capacity(96 + operation.size_hint());
-        out.u8(operation.format());
+        out.u8(format);
         out.u8(operation.kind());
         // The required cluster version: always 0 so far.
         out.extend_from_slice(&0u16.to_le_bytes());
@@ -63,6 +85,9 @@ impl Proposal {
         // A placeholder for the cluster time, which only the leader knows: see `stamp`.
         out.u64(0);
         out.u64(wall.0);
+        if format >= TENANT_FORMAT {
+            out.u64(store.0);
+        }
         requester.encode(&mut out);
         operation.encode(&mut out);
         Self::with(out, operation)
@@ -113,7 +138,7 @@ impl Proposal {
     /// The membership change, if it is one.
     pub fn member_change(&self) -> Option<(u64, MemberChange)> {
         // Every command passes here, so look at the kind before decoding anything.
-        if self.bytes[1] != MEMBER {
+        if !Command::changes_members(&self.bytes) {
             return None;
         }
         let command = Command::decode(&Bytes::copy_from_slice(&self.bytes)).ok()?;
@@ -121,6 +146,11 @@ impl Proposal {
             Operation::Member { id, change } => Some((id, change)),
             _ => None,
         }
+    }
+
+    /// The store that it is for.
+    pub fn store(&self) -> StoreId {
+        Command::store_of(&self.bytes)
     }
 
     /// The leases that it revokes or renews.
@@ -156,9 +186,20 @@ impl Command {
         entry.get(1).copied()
     }
 
-    /// Whether an encoded command changes the members.
+    /// The store of an encoded command.
+    pub fn store_of(entry: &[u8]) -> StoreId {
+        let has_store = entry.first().is_some_and(|format| *format >= TENANT_FORMAT);
+        let field = entry.get(STORE_AT..).filter(|_| has_store);
+        StoreId(
+            field
+                .and_then(|mut it| it.try_get_u64_le().ok())
+                .unwrap_or(0),
+        )
+    }
+
+    /// Whether an encoded command changes the members. The store of a tenant refuses that.
     pub fn changes_members(entry: &[u8]) -> bool {
-        Self::kind_of(entry) == Some(MEMBER)
+        Self::kind_of(entry) == Some(MEMBER) && Self::store_of(entry) == StoreId::DEFAULT
     }
 
     /// Decodes a command. Strings share the entry's bytes.
@@ -188,6 +229,10 @@ impl Command {
         };
         let time = ClusterTime(read.u64()?);
         let wall = UnixMs(read.u64()?);
+        let store = match format >= TENANT_FORMAT {
+            true => StoreId(read.u64()?),
+            false => StoreId::DEFAULT,
+        };
         let requester = Requester::decode(&mut read)?;
         let operation = Operation::decode(kind, &mut read)?;
         // Trailing bytes are refused: they could be a field whose meaning this version would
@@ -206,6 +251,7 @@ impl Command {
             id,
             time,
             wall,
+            store,
             requester,
             operation,
         })
@@ -229,6 +275,7 @@ const LEASE_ENDS: u8 = 14;
 const AUTH: u8 = 15;
 const MIRROR: u8 = 16;
 const LEASE_RENEW_BATCH: u8 = 17;
+const TENANT: u8 = 18;
 
 impl Operation {
     fn kind(&self) -> u8 {
@@ -249,6 +296,7 @@ impl Operation {
             Self::Member { .. } => MEMBER,
             Self::Auth(_) => AUTH,
             Self::Mirror(_) => MIRROR,
+            Self::Tenant(_) => TENANT,
         }
     }
 
@@ -265,6 +313,7 @@ impl Operation {
                     | MemberChange::Resize { .. },
                 ..
             } => JOIN_FORMAT,
+            Self::Tenant(_) => TENANT_FORMAT,
             _ => 1,
         }
     }
@@ -314,6 +363,7 @@ impl Operation {
             }
             Self::Auth(change) => change.encode(out),
             Self::Mirror(change) => change.encode(out),
+            Self::Tenant(change) => change.encode(out),
         }
     }
 
@@ -351,6 +401,7 @@ impl Operation {
             },
             AUTH => Self::Auth(auth::Change::decode(read)?),
             MIRROR => Self::Mirror(mirror::Change::decode(read)?),
+            TENANT => Self::Tenant(tenant::Change::decode(read)?),
             _ => return Err(DecodeError::Bad("command kind")),
         })
     }

@@ -16,9 +16,9 @@ impl Store {
         })
     }
 
-    /// The leases whose time runs: none in a mirror.
+    /// The leases whose time runs: see [`Self::is_time_running`].
     pub fn running_leases(&self) -> impl Iterator<Item = LeaseTime> {
-        self.lease_times().filter(|_| self.mirror().is_none())
+        self.lease_times().filter(|_| self.is_time_running())
     }
 
     /// Adds a lease. Returns false if the id is taken.

@@ -75,6 +75,7 @@ impl Store {
             Operation::LeaseEnds { .. }
             | Operation::Alarm { .. }
             | Operation::Tick
+| Operation::Tenant(_)
             | Operation::Member { .. }
             | Operation::Auth(_)
             | Operation::Mirror(_) => false,

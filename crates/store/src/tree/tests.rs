@@ -49,6 +49,7 @@ pub(crate) fn apply_at(store: &mut Store, time_ms: u64, operation: Operation) ->
     store
         .apply(
             Command {
+                store: crate::StoreId::DEFAULT,
                 requester: crate::Requester::Anonymous,
                 id,
                 time,

@@ -1,6 +1,6 @@
 //! The bytes of commands and rows stay what docs/formats/command.md and state.md say.
 //!
-//! `testdata/golden_v1` holds bytes of format 1, one named line each, `golden_v2` to `golden_v4`
+//! `testdata/golden_v1` holds bytes of format 1, one named line each, `golden_v2` to `golden_v5`
 //! what came with the later formats.
 //! A member of any later version must read them, so a line there is never changed; `UPDATE=1` adds
 //! those that are missing.
@@ -19,7 +19,7 @@ use quorate_store::command::{
 };
 use quorate_store::{
     Alarm, AlarmBy, AlarmKind, ClusterTime, Command, KeyRange, MemberChange, Requester, Revision,
-    Role, StorageId, UnixMs, mirror, tree,
+    Role, StorageId, StoreId, UnixMs, mirror, tenant, tree,
 };
 
 use crate::support::{World, everything, load, rows};
@@ -71,6 +71,41 @@ fn command_encoding_is_stable() {
     ];
     let changes = changes.map(|(name, change)| (name, Operation::Member { id: 9, change }));
     commands_are(Golden::open("golden_v4/commands"), changes.into());
+}
+
+#[test]
+fn commands_and_rows_of_tenants_are_stable() {
+    use tenant::{Change, Limit, Status, Tenant};
+    let set = Change::Set {
+        id: 7,
+        is_open: Some(true),
+        status: Some(Status::Suspended),
+        limits: vec![(Limit::Keys, 9)],
+    };
+    let changes = [
+        ("create", Change::Create(Tenant::new(7, "a"))),
+        ("set", set),
+        ("replace", Change::Replace { id: 7, source: 8 }),
+        ("delete", Change::Delete { id: 8 }),
+    ];
+    let changes = changes.map(|(name, change)| (name, Operation::Tenant(change)));
+    commands_are(Golden::open("golden_v5/commands"), changes.to_vec());
+
+    let mut golden = Golden::open("golden_v5/tenant");
+    let entry = Proposal::for_store(StoreId(1), &Requester::Member, ID, WALL, &Operation::Tick);
+    let entry = entry.stamp(TIME);
+    assert_eq!(golden.line("command", &entry), entry);
+    assert_eq!(Command::decode(&entry).unwrap().store, StoreId(1));
+    let mut world = World::default();
+    changes
+        .iter()
+        .for_each(|(_, change)| drop(world.apply(change)));
+    for (row, number) in rows(&world.store, 100).iter().zip(1..) {
+        assert_eq!(golden.line(&format!("row {number}"), row), row);
+    }
+    let digest = Bytes::from(world.store.digest().to_le_bytes().to_vec());
+    assert_eq!(golden.line("digest", &digest), digest);
+    golden.close();
 }
 
 fn commands_are(mut golden: Golden, operations: Vec<(&'static str, Operation)>) {

@@ -8,3 +8,4 @@ mod mirror;
 mod model;
 mod scripts;
 mod support;
+mod tenants;

@@ -53,7 +53,7 @@ impl FakeLog {
     pub(crate) fn free(&mut self, store: &Store) {
         let full_segments = self.segments.len().saturating_sub(1);
         for (segment, number) in self.segments[..full_segments].iter_mut().zip(1..) {
-            if !store.needs_segment(number) {
+            if !store.bytes_by_segment().contains_key(&number) {
                 *segment = None;
             }
         }

@@ -51,6 +51,9 @@
 {{- if and (or .Values.auth.tls.clientCertAuth .Values.auth.client.enableAuthentication) (not $tls.clientCertAuth) }}
 {{- fail "client certificates would not be checked: set auth.tls.enabled with auth.tls.clientCertAuth, or auth.client.secureTransport with auth.client.enableAuthentication" }}
 {{- end }}
+{{- if and .Values.tenants (not (or (include "quorate.rootPassword" .) $tls.clientCertAuth)) }}
+{{- fail "every client could act as the operator of the tenants: set auth.rbac.create or auth.tls.clientCertAuth" }}
+{{- end }}
 {{- if and .Values.migration.from .Values.migration.copyUsers (not .Values.migration.existingSecret) }}
 {{- fail "migration.copyUsers needs migration.existingSecret. For an etcd without users, set auth.rbac.create=false instead" }}
 {{- end }}

@@ -15,3 +15,4 @@ mod recovery;
 mod root_password;
 mod security;
 mod shutdown;
+mod tenant_copies;

@@ -80,7 +80,9 @@ impl Apply<'_> {
             }
             Operation::Auth(change) => Reply::Auth(self.model.users.change(change)?),
             Operation::Tick => Reply::Done,
-            Operation::Mirror(_) => unreachable!("the model is never a mirror"),
+            Operation::Mirror(_) | Operation::Tenant(_) => {
+                unreachable!("the model is never a mirror, and has no tenants")
+            }
         })
     }
 
@@ -96,6 +98,7 @@ impl Apply<'_> {
             | Operation::Alarm { .. }
             | Operation::Expire
             | Operation::Tick
+            | Operation::Tenant(_)
             | Operation::Member { .. }
             | Operation::Auth(_) => return Ok(()),
             Operation::DeleteRange(_) | Operation::Compact { .. } => true,

@@ -120,7 +120,7 @@ impl Site {
             check.advance(
                 member.id,
                 &member.limits,
-                member.state_machine.store(),
+                (member.state_machine.store(), member.state_machine.store()),
                 member.is_low_on_space(),
             )
         });

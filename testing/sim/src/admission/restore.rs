@@ -39,7 +39,7 @@ impl Site {
             members,
             size: None,
             removed: Vec::new(),
-            ..snapshot.store().begin_walk().head().clone()
+            ..snapshot.store().head()
         };
         let writer = begin_restored(&mut journal, snapshot.time()).expect("an intact disk");
         let written = write_rows(writer, &head, snapshot.store(), Cursor::of_versions(&head));

@@ -1,6 +1,7 @@
 //! Checks of leases in a cluster (P5).
 
 use quorate_member::Renewal;
+use quorate_store::StoreId;
 use quorate_store::command::Operation;
 
 use super::{Cluster, ClusterPlan, ClusterStats, RenewalRequest};
@@ -96,7 +97,9 @@ impl Cluster {
             return;
         }
         for (id, lease) in &self.ledger.model.leases {
-            let left = member.consensus().lease_left(node.now(self.now_ms), *id);
+            let left = member
+                .consensus()
+                .lease_left(node.now(self.now_ms), StoreId::DEFAULT, *id);
             let left_ms = left.expect("it has applied the grant").left_ms;
             // Its clock may be 1 % slow.
             let ends = self.now_ms + left_ms + left_ms / 90 + 1;

@@ -2,6 +2,7 @@
 
 use quorate_member::{Applied, Applier, Committed, Effect, Halt, Input, Now, apply_batch};
 use quorate_store::Outcome;
+use quorate_store::StoreId;
 use quorate_store::command::RequestId;
 
 use super::{MemberEvent, SimMember};
@@ -58,7 +59,7 @@ impl Applying<'_> {
         }
         // The leases of a mirror have no clocks.
         if store.mirror().is_none() {
-            let mut leases = consensus.leases_by_end();
+            let mut leases = consensus.leases_by_end(StoreId::DEFAULT);
             leases.sort_unstable();
             let is_current = leases.iter().eq(store.leases().keys());
             assert!(is_current, "DRIVER-1: the lease table after {source}");

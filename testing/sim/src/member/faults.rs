@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_log::segment_name;
 use quorate_member::{Applied, Committed, Halt, LiveValue};
 use quorate_store::command::{Operation, Proposal};
-use quorate_store::{Command, Revision};
+use quorate_store::{Command, Revision, StoreId};
 
 use super::SimMember;
 use crate::rng::Rng;
@@ -33,7 +33,12 @@ impl SimMember {
         let store = self.state_machine.store();
         store.logged_versions(&mut None, usize::MAX, &mut |key, revision, at| {
             let key = key.clone();
-            found.push(LiveValue { key, revision, at });
+            found.push(LiveValue {
+                store: StoreId::DEFAULT,
+                key,
+                revision,
+                at,
+            });
             true
         });
         found

@@ -180,7 +180,7 @@ impl NewCluster {
         refusal.map_or(Ok(()), |refusal| Err(error(refusal.into())))
     }
 
-    fn hash(&self, revision: i64) -> Result<pb::HashKvResponse, RequestError> {
+    pub(super) fn hash(&self, revision: i64) -> Result<pb::HashKvResponse, RequestError> {
         self.check_complete()?;
         let compacted = self.store.compacted();
         let revision = match revision {

@@ -10,7 +10,9 @@ use quorate_proto::convert;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{self as pb, ResponseHeader};
 use quorate_store::command::RequestId;
-use quorate_store::{ClusterTime, Command, Operation, Refusal, Reply, Requester, UnixMs, mirror};
+use quorate_store::{
+    ClusterTime, Command, Operation, Refusal, Reply, Requester, StoreId, UnixMs, mirror,
+};
 use serde_json::json;
 
 use super::history::{History, deletion, key_value};
@@ -305,6 +307,7 @@ pub(super) const FUTURE: &str = "etcdserver: mvcc: required revision is a future
 /// A command of a client.
 pub(super) fn command(operation: Operation, now: u64) -> Command {
     Command {
+        store: StoreId::DEFAULT,
         id: RequestId {
             counter: 1,
             ..RequestId::default()

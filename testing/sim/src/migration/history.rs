@@ -99,6 +99,8 @@ impl History {
         Snapshot {
             compacted,
             auth: Auth::default(),
+            leases: Vec::new(),
+            read_v2: Box::new(|| Ok(Vec::new())),
             read: Box::new(read),
         }
     }

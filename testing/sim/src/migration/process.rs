@@ -236,6 +236,10 @@ impl Cluster for Connection {
         Ok(Box::new(self.clone()))
     }
 
+    fn for_tenant(&self, _: Option<&str>) -> Result<Box<dyn Cluster>, String> {
+        self.duplicate()
+    }
+
     fn endpoints(&self) -> &[String] {
         &self.endpoints
     }

@@ -11,6 +11,7 @@ use crate::TIMEOUT;
 
 pub(super) struct Client {
     port: u16,
+    pub(super) host: String,
     /// The longest time from a request to the headers of its response.
     pub(super) max_latency: Duration,
 }
@@ -46,14 +47,18 @@ pub(super) enum Next {
 
 impl Client {
     pub(super) fn new(port: u16) -> Self {
-        let max_latency = Duration::ZERO;
-        Self { port, max_latency }
+        Self {
+            port,
+            host: "127.0.0.1".to_owned(),
+            max_latency: Duration::ZERO,
+        }
     }
 
     /// Sends a request on a new connection, and reads the response's headers.
     pub(super) fn send(&mut self, request: &Request) -> io::Result<Response> {
         let (method, target, port) = (request.method, &request.target, self.port);
-        let mut text = format!("{method} {target} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\n");
+        let host = &self.host;
+        let mut text = format!("{method} {target} HTTP/1.1\r\nHost: {host}:{port}\r\n");
         for (name, value) in &request.headers {
             text += &format!("{name}: {value}\r\n");
         }

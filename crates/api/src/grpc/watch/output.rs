@@ -11,7 +11,7 @@ use quorate_node::metrics::{Call, Metrics};
 use quorate_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use quorate_store::auth::Refusal;
 use quorate_store::{Auth, Requester, ValueError};
-use quorate_stream::{Content, CreateError, Event, EventSource, Output, Response};
+use quorate_stream::{Content, CreateError, Event, EventSource, NO_WATCHER, Output, Response};
 use tonic::Status;
 
 use crate::grpc::event::EventCache;
@@ -125,6 +125,19 @@ impl Outgoing {
         let (messages, bytes, events) = std::mem::take(&mut self.added);
         call.sent(messages, bytes);
         call.metrics.events_sent.add(events as u64);
+    }
+
+    /// Adds the response to a request for a watcher that was not passed to the stream.
+    pub(super) fn refuse(&mut self, header: Option<ResponseHeader>, reason: &Status) {
+        let head = WatchResponse {
+            header,
+            watch_id: NO_WATCHER,
+            created: true,
+            canceled: true,
+            cancel_reason: status::go_error_text(reason),
+            ..WatchResponse::default()
+        };
+        self.add(&head, &[]);
     }
 
     /// Adds a message: `head`, followed by `events`.

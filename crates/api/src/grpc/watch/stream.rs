@@ -13,9 +13,9 @@ use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame};
 use quorate_metrics::Open;
 use quorate_net::PacedWaker;
-use quorate_node::Waits;
 use quorate_node::auth::Caller;
 use quorate_node::metrics::{Call, Metrics};
+use quorate_node::{Unavailable, Waits};
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
@@ -30,6 +30,9 @@ use crate::grpc::{Api, limits, status, unary};
 
 /// Longest wait for the leader before a progress request gets the revision of this member.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// Maximum length of the keys of a tenant's watch, which stay in memory, in bytes.
+const MAX_TENANT_KEY_BYTES: usize = 16 << 10;
 
 type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
@@ -90,7 +93,11 @@ impl WatchBody {
             return Err(status);
         }
         loop {
-            self.poll_request(context)?;
+            if let Some(refusal) = self.poll_request(context)? {
+                let header = self.api.latest_header();
+                self.out.refuse(header, &status::unavailable(refusal));
+                return Ok(Next::Yield);
+            }
             self.poll_timers(context);
             let next = match self.stream.poll(self.waker.get(context)) {
                 Next::Step => self.step(context)?,
@@ -102,17 +109,33 @@ impl WatchBody {
         }
     }
 
-    fn poll_request(&mut self, context: &mut Context<'_>) -> Result<(), Status> {
+    /// Passes the next request to the stream, or returns why a tenant may not create its watch.
+    fn poll_request(&mut self, context: &mut Context<'_>) -> Result<Option<Unavailable>, Status> {
         if self.stream.accepts_request()
             && let Some(requests) = &mut self.requests
             && let Poll::Ready(message) = requests.poll_next(context)
         {
             match message.transpose()? {
-                Some(message) => self.stream.request(request(message)),
+                Some(message) => match self.admit(&message) {
+                    Ok(()) => self.stream.request(request(message)),
+                    Err(refusal) => return Ok(Some(refusal)),
+                },
                 None => self.requests = None,
             }
         }
-        Ok(())
+        Ok(None)
+    }
+
+    fn admit(&self, message: &WatchRequest) -> Result<(), Unavailable> {
+        match &message.request_union {
+            Some(RequestUnion::CreateRequest(create)) if self.api.account.is_some() => {
+                match create.key.len() + create.range_end.len() > MAX_TENANT_KEY_BYTES {
+                    true => Err(Unavailable::TooLarge),
+                    false => self.api.node.scope().admit_watch(),
+                }
+            }
+            _ => Ok(()),
+        }
     }
 
     fn poll_timers(&mut self, context: &mut Context<'_>) {
@@ -142,7 +165,7 @@ impl WatchBody {
         let mut encoder = Encoder {
             identities: self.api.node.logins().identities(),
             caller: &self.caller,
-            cache: &self.api.recent_events,
+            cache: &self.api.own.recent_events,
             header: self.api.header(Revision::ZERO),
             out: &mut self.out,
         };

@@ -35,7 +35,7 @@ impl Cluster {
         Self::with_delay(count, Duration::ZERO).await
     }
 
-    async fn with_delay(count: usize, replication_delay: Duration) -> Self {
+    pub(crate) async fn with_delay(count: usize, replication_delay: Duration) -> Self {
         let peers: Vec<_> = (0..count).map(|_| ReservedUrl::new()).collect();
         let mut cluster = Self {
             peers,

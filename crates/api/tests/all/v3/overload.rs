@@ -73,7 +73,7 @@ fn transaction_with_a_response_of_gigabytes_is_refused_before_the_log() {
             ..Txn::default()
         };
         let result = propose(Operation::Txn(Box::new(txn))).await;
-        assert_eq!(result, Err(Unavailable::ResponseTooLong));
+        assert_eq!(result, Err(Unavailable::ResponseTooLong(256 << 20)));
         member.stop().await;
     });
 }

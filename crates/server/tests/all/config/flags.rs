@@ -44,6 +44,7 @@ fn sample(flag: &Flag) -> &'static str {
         "initial-cluster" => "default=http://localhost:2380,b=http://b.example:2380",
         "heartbeat-interval" | "replication-delay" => "50",
         "client-threads" => "3",
+        "tenant-domain" => "etcd.example",
         "log-level" => "warn",
         "log-outputs" => "stdout",
         "auto-compaction-retention" => "8",

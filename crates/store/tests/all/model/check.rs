@@ -55,7 +55,7 @@ pub(crate) fn everything(world: &World, model: &Model, segments: &Segments, purg
     assert!((min.bytes..=max.bytes).contains(&(store.live_bytes() - leases)));
     assert!((min.keys..=max.keys).contains(&store.key_count()));
     for segment in world.log.numbers() {
-        let needed = store.needs_segment(segment);
+        let needed = store.bytes_by_segment().contains_key(&segment);
         assert!(needed || !min.segments.contains(&segment));
         assert!(!needed || max.segments.contains(&segment));
     }

@@ -152,7 +152,7 @@ impl Session {
 }
 
 fn counts(store: &Store) -> (u64, usize, Vec<u32>, String) {
-    let segments = (0..100).filter(|&segment| store.needs_segment(segment));
+    let segments = (0..100).filter(|&segment| store.bytes_by_segment().contains_key(&segment));
     let changes: Vec<_> = store.changes(Revision::ZERO).collect();
     let changes = format!("{changes:?}");
     (
@@ -186,7 +186,10 @@ fn show(world: &World, what: &str) -> Result<String, String> {
             store.oldest()
         ),
         "segments" => {
-            let needed: Vec<u32> = log.numbers().filter(|&n| store.needs_segment(n)).collect();
+            let needed: Vec<u32> = log
+                .numbers()
+                .filter(|&n| store.bytes_by_segment().contains_key(&n))
+                .collect();
             writeln!(out, "segments: {needed:?} of {}", log.numbers().end())
         }
         "deadline" => match store.next_deadline() {

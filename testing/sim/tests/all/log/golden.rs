@@ -60,6 +60,7 @@ fn write_present_version() -> SimDisk {
     ));
     step(Step::Idle);
     step(Step::Move(CopiedValue {
+        store: 0,
         key: b"key".as_slice().into(),
         revision: 0x0102_0304,
         data: b"value".as_slice().into(),

@@ -68,6 +68,7 @@ fn a_moved_value_is_read_from_its_copy_after_a_restart() {
     journal.sync().expect("it is synced");
     // An existing value, one with a revision that does not exist, and one with different content.
     let moved = |key: &'static str, revision, data: &Bytes| CopiedValue {
+        store: 0,
         key: Bytes::from_static(key.as_bytes()),
         revision,
         data: data.clone(),
@@ -95,7 +96,7 @@ fn a_moved_value_is_read_from_its_copy_after_a_restart() {
         let version = store.live_version(key.as_bytes()).expect("it was put");
         let read = Store::key_value(&key.as_bytes().into(), version, &log).expect("it verifies");
         assert_eq!(read.value, value);
-        assert_eq!(store.bytes_in_segment(segment), 1500, "{key}");
+        assert_eq!(store.bytes_by_segment()[&segment], 1500, "{key}");
     }
     assert_ne!(
         to[0].segment, positions[0].1.segment,

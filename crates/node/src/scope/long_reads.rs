@@ -9,8 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_member::{Purged, StateMachine};
-use quorate_store::Revision;
+use quorate_store::{Revision, Store};
 
 use crate::mutex::Mutex;
 
@@ -29,23 +28,25 @@ struct Schedule {
     /// End of the grace period. Kept until everything is purged, so that overlapping reads and
     /// compactions cannot extend it.
     deadline: Option<Duration>,
+    /// Number of requests that wait for the purge.
+    waiting: usize,
 }
 
 impl Schedule {
     /// Whether the purge of the revisions from `unpurged` to before `oldest` must wait.
     fn must_wait(&mut self, unpurged: Revision, oldest: Revision, now: Duration) -> bool {
         let is_needed = self.reads.range(unpurged..oldest).next().is_some();
-        is_needed && now < *self.deadline.get_or_insert(now + GRACE_PERIOD)
+        is_needed && self.waiting == 0 && now < *self.deadline.get_or_insert(now + GRACE_PERIOD)
     }
 }
 
 impl LongReads {
     /// Counts a read. Call this under the lock under which `revision` was found to be readable.
-    pub(super) fn begin(&self, revision: Revision) {
+    pub(crate) fn begin(&self, revision: Revision) {
         *self.0.lock().reads.entry(revision).or_default() += 1;
     }
 
-    pub(super) fn end(&self, revision: Revision) {
+    pub(crate) fn end(&self, revision: Revision) {
         let reads = &mut self.0.lock().reads;
         let count = reads.get_mut(&revision).expect("`begin` counted it");
         *count -= 1;
@@ -54,25 +55,31 @@ impl LongReads {
         }
     }
 
-    /// Purges up to `max` compacted changes, unless reads still need them (LONGREADS-1).
-    pub(super) fn purge(
-        &self,
-        state_machine: &mut StateMachine,
-        max: usize,
-        is_urgent: bool,
-        now: Duration,
-    ) -> Purged {
-        let unpurged = state_machine.store().oldest_unpurged();
-        let oldest = state_machine.store().oldest();
-        // The driver tries again in each turn, so at least once per tick.
-        if !is_urgent && self.0.lock().must_wait(unpurged, oldest, now) {
-            return Purged::Blocked;
-        }
-        let purged = state_machine.purge(max);
-        if purged == Purged::All {
-            self.0.lock().deadline = None;
-        }
-        purged
+    /// Whether reads still need the compacted versions of the store (LONGREADS-1).
+    pub(crate) fn delays_purge(&self, store: &Store, now: Duration) -> bool {
+        self.0
+            .lock()
+            .must_wait(store.oldest_unpurged(), store.oldest(), now)
+    }
+
+    /// Nothing is left to purge.
+    pub(crate) fn purged(&self) {
+        self.0.lock().deadline = None;
+    }
+
+    /// No read delays the purge until the result is dropped.
+    pub(crate) fn await_purge(&self) -> AwaitedPurge<'_> {
+        self.0.lock().waiting += 1;
+        AwaitedPurge(self)
+    }
+}
+
+/// See [`LongReads::await_purge`].
+pub(crate) struct AwaitedPurge<'a>(&'a LongReads);
+
+impl Drop for AwaitedPurge<'_> {
+    fn drop(&mut self) {
+        self.0.0.lock().waiting -= 1;
     }
 }
 

@@ -1,0 +1,198 @@
+//! Serves the calls of the operator in a tenant: those with the header `quorate-tenant: NAME`.
+//!
+//! OPERATOR-1: only root of the default store reaches a tenant this way. Nobody else learns from
+//!     the response whether the tenant exists.
+//! OPERATOR-2: a call ends when the tenant's store is deleted, and at most [`RECHECK_INTERVAL`]
+//!     after this member has applied the loss of the operator's rights.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum_core::body::Body;
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use http::{HeaderMap, HeaderValue, Request, Response};
+use hyper::body::Frame;
+use quorate_net::tls::ClientCertificate;
+use quorate_node::Access;
+use quorate_proto::method::Method;
+use quorate_store::auth::{ROOT, Refusal};
+use quorate_store::{Requester, Store};
+use tonic::Status;
+
+use super::policy::{Effect, Permission, Policy, Tenancy};
+use super::{Api, status, unary};
+use crate::audit::{AuditEntry, Outcome};
+use crate::exposure;
+use crate::tenant::{self, Selection};
+
+/// How often the rights of the operator are checked during a call.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Api {
+    /// Checks that no unauthenticated client from the network can act as the operator, on any
+    /// member. A tenant may be created only then.
+    ///
+    /// # Errors
+    /// Names a member that serves such clients, or does not respond.
+    pub async fn check_operator_is_protected(&self) -> Result<(), Status> {
+        self.linearize().await?;
+        if self.view(|store| store.auth().is_enabled()).await {
+            return Ok(());
+        }
+        let checked = exposure::check_listeners(&self.node).await;
+        checked.map_err(|error| Status::failed_precondition(error.to_string()))
+    }
+
+    /// Serves a call that has the header.
+    pub(super) async fn serve_operator(
+        &self,
+        method: Method,
+        request: Request<Body>,
+    ) -> Response<Body> {
+        let (headers, certificate) = (request.headers(), request.extensions().get());
+        let (api, operator) = match self.enter(method, headers, certificate).await {
+            Ok(Some(entered)) => entered,
+            Ok(None) => return self.serve_own(method, request).await,
+            Err(status) => return status.into_http(),
+        };
+        let (closed, revoked) = (api.closed(), self.clone().revoked(operator));
+        let mut over = async move {
+            tokio::select! {
+                status = closed => status,
+                status = revoked => status,
+            }
+        }
+        .boxed();
+        let response = tokio::select! {
+            biased;
+            response = api.serve_own(method, request) => response,
+            status = &mut over => return status.into_http(),
+        };
+        response.map(|body| Body::new(Until(Some((body, over)))))
+    }
+
+    /// Returns the API of the tenant and the operator; `None` if the method ignores the header.
+    async fn enter(
+        &self,
+        method: Method,
+        headers: &HeaderMap,
+        certificate: Option<&ClientCertificate>,
+    ) -> Result<Option<(Self, Requester)>, Status> {
+        if tenant::is_tenant(&self.node) {
+            return Err(Status::permission_denied(
+                "the header quorate-tenant (--tenant) is for the operator, and this connection \
+                 belongs to a tenant: remove it",
+            ));
+        }
+        if !acts_in_tenant(method)? {
+            return Ok(None);
+        }
+        let mut names = headers.get_all(tenant::HEADER).iter();
+        let (Some(name), None) = (names.next(), names.next()) else {
+            let reason = "the call has the header quorate-tenant more than once: send one";
+            return Err(Status::invalid_argument(reason));
+        };
+        let name = String::from_utf8_lossy(name.as_bytes());
+        let header = |name: &str| headers.get(name).map(HeaderValue::as_bytes);
+        let caller = self.caller(header, certificate);
+        let permitted = async {
+            let requester = self.requester(&caller).await?;
+            self.permit_root(&requester).await.map(|()| requester)
+        };
+        let operator = match permitted.await {
+            Ok(operator) => operator,
+            Err(status) => {
+                let entry = AuditEntry::new(self.source, method.name()).with_audit_log(&self.node);
+                let mut entry = self.begin_audit(entry, &caller).await;
+                entry.describe(format_args!("{}={name:?}", tenant::HEADER));
+                entry.finish(Outcome::Refused(status.message()));
+                return Err(status);
+            }
+        };
+        let api = self.operator_api(&name).await?;
+        // Finding it may have applied entries that have enabled authentication.
+        self.permit_root(&operator).await?;
+        if let Requester::User { name, .. } = &operator {
+            api.node.logins().identities().name_operator(name);
+        }
+        Ok(Some((api, operator)))
+    }
+
+    async fn operator_api(&self, name: &str) -> Result<Self, Status> {
+        // Always: through another member, the name may have been given to a new store just now.
+        self.linearize().await?;
+        let store = self.view(|store| store.find_by_name(name)).await;
+        match store.and_then(|store| self.node.for_tenant(store, Access::Operator)) {
+            Some(node) => Ok(self.for_tenant(node, Selection::Operator, false)),
+            None => Err(Status::not_found(format!(
+                "tenant {name:.63} not found: list the tenants with `quoratectl tenant list`"
+            ))),
+        }
+    }
+
+    /// Waits until `operator` is no longer root. A token that expires meanwhile does not end a
+    /// call, since a snapshot may take longer than its TTL.
+    async fn revoked(self, operator: Requester) -> Status {
+        let is_root = |store: &Store| match (&operator, store.auth()) {
+            (_, auth) if !auth.is_enabled() => !self.needs_login(),
+            (Requester::User { name, revision }, auth) => {
+                let user = auth.users().get(&**name);
+                auth.is_logged_in(name, *revision) && user.is_some_and(|it| it.roles.contains(ROOT))
+            }
+            (Requester::Anonymous | Requester::Guest | Requester::Member, _) => false,
+        };
+        loop {
+            tokio::time::sleep(RECHECK_INTERVAL).await;
+            if !self.view(is_root).await {
+                return status::auth(Refusal::Denied);
+            }
+        }
+    }
+}
+
+/// Whether the header applies to a method. Clients send it with all their calls: they log in as a
+/// user of the default store, and may read the state of the cluster.
+fn acts_in_tenant(method: Method) -> Result<bool, Status> {
+    let policy = Policy::of(method);
+    match Tenancy::of(method) {
+        Tenancy::Store | Tenancy::Operator => Ok(policy.permission != Permission::Login),
+        Tenancy::Tenants => Ok(false),
+        Tenancy::Cluster if policy.effect == Effect::Read => Ok(false),
+        Tenancy::Cluster => Err(Status::invalid_argument(format!(
+            "{} concerns the whole cluster: remove the header quorate-tenant (--tenant)",
+            method.name()
+        ))),
+    }
+}
+
+/// The body of a response, which ends early with the status of a future (OPERATOR-2).
+struct Until(Option<(Body, BoxFuture<'static, Status>)>);
+
+impl hyper::body::Body for Until {
+    type Data = Bytes;
+    type Error = axum_core::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        let Some((body, over)) = &mut self.0 else {
+            return Poll::Ready(None);
+        };
+        let frame = match over.poll_unpin(context) {
+            Poll::Ready(status) => Some(Ok(Frame::trailers(unary::trailers(&status)))),
+            Poll::Pending => std::task::ready!(Pin::new(body).poll_frame(context)),
+        };
+        if !matches!(&frame, Some(Ok(frame)) if frame.is_data()) {
+            self.0 = None;
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.as_ref().is_none_or(|(body, _)| body.is_end_stream())
+    }
+}

@@ -1,0 +1,73 @@
+//! What the API keeps for each store, and shares with no other: caches, lease ids and permits.
+//!
+//! That of a tenant exists only while a connection or a call uses it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use quorate_node::Node;
+use quorate_store::{Revision, StoreId};
+use tokio::sync::watch;
+
+use super::event::EventCache;
+use super::hash::HashCache;
+use super::lease;
+use crate::decoder::Decoder;
+use crate::tenant::{Share, is_tenant};
+
+/// Maximum number of concurrent snapshots: each uses a thread, and 32 bytes for each version of a
+/// key.
+const MAX_SNAPSHOTS: usize = 16;
+/// How many of them one tenant may have.
+const MAX_TENANT_SNAPSHOTS: usize = 2;
+
+/// The part of the API that belongs to one store.
+pub(crate) struct Own {
+    pub(super) lease_ids: lease::Ids,
+    pub(super) hashes: HashCache,
+    pub(super) recent_events: EventCache,
+    pub(super) snapshots: Share,
+    pub(crate) decoder: Decoder,
+    /// The last revision of the batch that the Mirror service proposed last.
+    pub(crate) mirror_proposed: watch::Sender<Revision>,
+}
+
+impl Own {
+    pub(super) fn new(node: &Node) -> Self {
+        Self {
+            lease_ids: lease::Ids::new(node.member_id()),
+            hashes: HashCache::default(),
+            recent_events: EventCache::new(is_tenant(node)),
+            snapshots: Share::new(MAX_SNAPSHOTS),
+            decoder: Decoder::default(),
+            mirror_proposed: watch::Sender::default(),
+        }
+    }
+}
+
+/// The parts of the tenants that are in use. A restore gives a store to another tenant, so the key
+/// has both.
+#[derive(Default)]
+pub(super) struct Tenants(Mutex<BTreeMap<(StoreId, u64), Weak<Own>>>);
+
+impl Tenants {
+    /// Returns the part of `node`'s tenant. A new one shares the permits of `default`.
+    pub(super) fn get(&self, node: &Node, default: &Own) -> Arc<Own> {
+        let key = (node.scope().store(), node.cluster_id());
+        let mut parts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(own) = parts.get(&key).and_then(Weak::upgrade) {
+            return own;
+        }
+        let own = Arc::new(Own {
+            snapshots: default.snapshots.for_tenant(MAX_TENANT_SNAPSHOTS),
+            decoder: default.decoder.for_tenant(),
+            ..Own::new(node)
+        });
+        let is_new = parts.insert(key, Arc::downgrade(&own)).is_none();
+        // Removes unused entries only now and then, because that visits all.
+        if is_new && parts.len().is_power_of_two() {
+            parts.retain(|_, own| own.strong_count() > 0);
+        }
+        own
+    }
+}

@@ -1,0 +1,153 @@
+//! What the clients of a tenant see of the cluster, in all APIs.
+//!
+//! They see the members with URLs that select the same tenant, the leader and the term, and the
+//! alarms that stop their writes.
+//!
+//! VIEW-1: nothing that a tenant's client receives counts the requests or the data of other stores.
+//!
+//! Source: docs/decisions/020-tenants.md.
+
+use std::sync::Arc;
+
+use quorate_net::Url;
+use quorate_node::{Node, describe};
+use quorate_store::tenant::Refusal;
+use quorate_store::{Alarm, MemberInfo, Revision, Store};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::domain::TenantDomain;
+
+/// The header with which the operator acts in a tenant.
+pub(crate) const HEADER: &str = "quorate-tenant";
+
+/// The error for everything that concerns the whole cluster.
+pub(crate) const OPERATOR_ONLY: Refusal = Refusal::OperatorOnly;
+
+/// How a client has selected its store.
+#[derive(Clone, Debug)]
+pub(crate) enum Selection {
+    /// Not at all.
+    Default,
+    /// Only by its certificate.
+    Certificate,
+    /// By a host with this name of a tenant, and perhaps also by its certificate.
+    Host(Arc<(String, TenantDomain)>),
+    /// By [`HEADER`].
+    Operator,
+}
+
+impl Selection {
+    /// The members. Clients replace their endpoints with the client URLs, so a tenant gets only
+    /// URLs that select it again. It gets no peer URLs.
+    pub(crate) async fn members(&self, node: &Node) -> Vec<MemberInfo> {
+        let all = |store: &Store| Vec::from_iter(store.members().values().cloned());
+        let mut members = node.reader().view_cluster(all).await;
+        if matches!(self, Self::Default | Self::Operator) {
+            return members;
+        }
+        for member in &mut members {
+            let urls = member.client_urls.iter();
+            let mut urls = Vec::from_iter(urls.filter_map(|url| self.url(&member.name, url)));
+            urls.sort();
+            urls.dedup();
+            (member.client_urls, member.peer_urls) = (urls, Vec::new());
+        }
+        members
+    }
+
+    fn url(&self, member_name: &str, advertised: &str) -> Option<String> {
+        let mut url = Url::parse(advertised).ok()?;
+        match self {
+            Self::Host(_) if url.scheme.is_unix() => return None,
+            Self::Host(host) => url.host = host.1.host(&host.0, member_name, &url.host),
+            // Without TLS, there is no certificate.
+            Self::Certificate if !url.scheme.is_secure() => return None,
+            Self::Certificate | Self::Default | Self::Operator => {}
+        }
+        Some(url.to_string())
+    }
+}
+
+/// Whether `node` serves a tenant, and not the default store.
+pub(crate) fn is_tenant(node: &Node) -> bool {
+    node.scope().tenant_id().is_some()
+}
+
+/// The alarms that concern a store, in order: its own, and those of the default store.
+pub(crate) async fn alarms(node: &Node) -> Vec<Alarm> {
+    let raised = node.reader().view_cluster(|default| {
+        let stores = [Some(default), default.get(node.scope().store())];
+        let alarms = stores
+            .into_iter()
+            .flatten()
+            .flat_map(|it| it.alarms().keys());
+        std::collections::BTreeSet::from_iter(alarms.copied())
+    });
+    Vec::from_iter(raised.await)
+}
+
+/// An index of the log for a client. It counts the writes of all stores, so a tenant gets its
+/// `revision` instead (VIEW-1). That also grows, and shows whether a member lags.
+pub(crate) fn log_index(node: &Node, index: u64, revision: Revision) -> u64 {
+    match is_tenant(node) {
+        true => revision.get(),
+        false => index,
+    }
+}
+
+/// Why this member is in quarantine, if it is. The details have an index of the log (VIEW-1).
+pub(crate) fn quarantine(node: &Node) -> Option<String> {
+    let reason = node.state().quarantine()?;
+    Some(match is_tenant(node) {
+        true => "its state is being rebuilt".to_owned(),
+        false => describe(reason),
+    })
+}
+
+/// The permits of a member that one store may use. The default store may use all.
+#[derive(Clone)]
+pub(crate) struct Share {
+    member: Arc<Semaphore>,
+    own: Arc<Semaphore>,
+}
+
+/// One permit of a [`Share`].
+pub(crate) type SharePermit = [OwnedSemaphorePermit; 2];
+
+impl Share {
+    /// All permits of a member.
+    pub(crate) fn new(permits: usize) -> Self {
+        Self {
+            member: Arc::new(Semaphore::new(permits)),
+            own: Arc::new(Semaphore::new(permits)),
+        }
+    }
+
+    /// At most `permits` of the same ones.
+    pub(crate) fn for_tenant(&self, permits: usize) -> Self {
+        Self {
+            member: self.member.clone(),
+            own: Arc::new(Semaphore::new(permits)),
+        }
+    }
+
+    /// Takes one permit, until the result is dropped.
+    pub(crate) fn try_acquire(&self) -> Option<SharePermit> {
+        let acquire = |permits: &Arc<Semaphore>| permits.clone().try_acquire_owned().ok();
+        Some([acquire(&self.own)?, acquire(&self.member)?])
+    }
+
+    /// Waits for one permit. Only calls within their share wait for those of the member.
+    pub(crate) async fn acquire(&self) -> SharePermit {
+        let own = self.own.clone().acquire_owned().await;
+        let member = self.member.clone().acquire_owned().await;
+        [own, member].map(|permit| permit.expect("it is never closed"))
+    }
+}
+
+#[cfg(test)]
+impl Share {
+    pub(crate) fn available_permits(&self) -> usize {
+        self.member.available_permits()
+    }
+}

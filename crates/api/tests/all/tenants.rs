@@ -1,0 +1,11 @@
+//! Tests which tenant a connection reaches, and what it may see there.
+
+mod certificates;
+mod client;
+mod cluster;
+mod exposure;
+mod hosts;
+mod isolation;
+mod limits;
+mod operator;
+mod recorded;

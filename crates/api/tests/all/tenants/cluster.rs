@@ -1,0 +1,42 @@
+//! Selection in a cluster of three members.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::Request;
+use quorate_api::grpc::Api;
+use quorate_api::{Config, Router, TenantDomain};
+use quorate_embedded::block_on;
+use quorate_net::Handler as _;
+use quorate_net::limits::Role;
+
+use super::client::{assert_refused, create};
+use crate::metrics::cluster::Cluster;
+
+#[test]
+fn a_member_that_lags_catches_up_before_it_refuses_a_tenant() {
+    block_on(async {
+        let mut cluster = Cluster::with_delay(3, Duration::from_millis(40)).await;
+        let (leader, follower) = cluster.leader_and_follower().await;
+        for id in 1..=10 {
+            create(&cluster.members[leader].node, id, &format!("t{id}"), true).await;
+            let node = &cluster.members[(leader + 1 + id as usize % 2) % 3].node;
+            let config = Config {
+                tenant_domain: TenantDomain::parse("etcd.test"),
+                ..Config::default()
+            };
+            let router = Router::new(Role::Client, config, Api::new(node.clone(), Duration::MAX));
+            let request = Request::get(format!("http://t{id}.etcd.test/v2/keys"));
+            let response = router.respond(request.body(Body::empty()).unwrap()).await;
+            assert_eq!(response.status(), 200);
+        }
+        // The listeners of a member that is down are not known.
+        let api = Api::new(cluster.members[leader].node.clone(), Duration::MAX);
+        api.check_operator_is_protected().await.unwrap();
+        cluster.members.remove(follower).stop().await;
+        assert_refused(api.check_operator_is_protected().await, "does not respond");
+        for member in cluster.members {
+            member.stop().await;
+        }
+    });
+}

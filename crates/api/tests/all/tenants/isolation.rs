@@ -1,0 +1,277 @@
+//! What the root of a tenant can do and learn.
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use quorate::config::{JwtKeys, TokenKind};
+use quorate_api::grpc::{Policy, Tenancy};
+use quorate_embedded::block_on;
+use quorate_proto::method::Method;
+use quorate_store::tenant::Change;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::client::{Client, assert_refused, base64, change, create, start, start_with};
+
+const OPERATOR_ONLY: &str = "only the operator";
+
+/// POLICY-2.
+#[test]
+fn root_of_a_tenant_calls_only_the_methods_of_its_store() {
+    block_on(async {
+        let member = start().await;
+        let client = Client::connect(&member, "a.etcd.test").await;
+        client.enable().await;
+        let (mut permitted, token) = (Vec::new(), client.token("root").await);
+        let root = client.with("authorization", &token);
+        // It would end the login.
+        let methods = Method::ALL
+            .into_iter()
+            .filter(|it| it.name() != "AuthDisable");
+        for method in methods {
+            let name = format!("{}/{}", method.service(), method.name());
+            let request = match method.name() {
+                "Watch" if name.starts_with("etcd") => json!({"create_request": {"key": "aw=="}}),
+                // Two calls with one name would wait for each other.
+                "Lock" | "Campaign" => json!({"name": base64(method.name())}),
+                "Observe" => {
+                    root.ok("KV/Put", json!({"key": base64("e/1")})).await;
+                    json!({"name": base64("e")})
+                }
+                _ => json!({}),
+            };
+            let status = root.call(&name, request).await.err();
+            let text = status.as_ref().map_or("", |status| status.message());
+            assert!(
+                !text.contains("token") && !text.contains("denied"),
+                "{name}: {text}"
+            );
+            let is_store = Tenancy::of(method) == Tenancy::Store;
+            assert_eq!(text.contains(OPERATOR_ONLY), !is_store, "{name}: {text}");
+            for path in Policy::of(method).paths.iter().filter(|_| !is_store) {
+                let (status, _, text) = root.http("POST", &format!("/v3/{path}"), "{}").await;
+                assert!(
+                    status == 403 && text.contains(OPERATOR_ONLY),
+                    "{path}: {text}"
+                );
+            }
+            let services = ["Cluster", "Maintenance", "Inspect", "Mirror"];
+            if is_store && services.iter().any(|it| method.service().ends_with(it)) {
+                permitted.push(method.name());
+            }
+        }
+        permitted.sort_unstable();
+        assert_eq!(
+            permitted.join(" "),
+            "Alarm Changes Decode Defragment Hash HashKV History MemberList Names Recover Snapshot \
+             Status Undo Usage Writes"
+        );
+        let root = client.with("authorization", &format!("Basic {}", base64("root:pw")));
+        for (method, path) in [
+            ("GET", "/metrics"),
+            ("GET", "/%6detrics"),
+            ("GET", "/debug/vars"),
+            ("PUT", "/config/local/log"),
+            ("POST", "/v2/members"),
+            ("PUT", "/v2/members/1"),
+            ("DELETE", "/v2/members/1"),
+        ] {
+            let (status, _, text) = root.http(method, path, "").await;
+            assert!(
+                status == 403 && text.contains(OPERATOR_ONLY),
+                "{path}: {text}"
+            );
+        }
+        member.stop().await;
+    });
+}
+
+/// Everything that a client reads about its store and the cluster, without the times.
+async fn observe(client: &Client) -> Vec<Value> {
+    let mut seen = Vec::new();
+    for method in [
+        "Maintenance/Status",
+        "Maintenance/Alarm",
+        "Maintenance/Hash",
+        "Maintenance/HashKV",
+        "Cluster/MemberList",
+        "Lease/LeaseLeases",
+        "Auth/AuthStatus",
+        "Auth/UserList",
+        "Inspect/Names",
+        "Inspect/Usage",
+    ] {
+        seen.push(client.ok(method, json!({})).await);
+    }
+    for path in [
+        "/v2/keys",
+        "/v2/stats/store",
+        "/v2/stats/leader",
+        "/health",
+        "/readyz?verbose",
+    ] {
+        let (status, headers, text) = client.http("GET", path, "").await;
+        assert_eq!(status, 200, "{path}: {text}");
+        let index = headers.get("x-raft-index").map(|it| it.to_str().ok());
+        seen.push(json!([path, index, text]));
+    }
+    seen
+}
+
+async fn snapshot(client: &Client) -> Vec<u8> {
+    let mut responses = client.open("Maintenance/Snapshot", json!({})).await;
+    let mut file = Vec::new();
+    while let Ok(response) = responses.next().await {
+        let blob = response["blob"].as_str().expect("a blob");
+        let blob = base64::engine::general_purpose::STANDARD.decode(blob);
+        file.extend(blob.expect("base64"));
+    }
+    file
+}
+
+/// VIEW-1.
+#[test]
+fn a_tenant_sees_nothing_of_what_other_stores_do() {
+    block_on(async {
+        let member = start().await;
+        let client = Client::connect(&member, "a.etcd.test").await;
+        let grant = async |client: &Client| {
+            let lease = client.ok("Lease/LeaseGrant", json!({"TTL": 600})).await;
+            lease["ID"].as_str().unwrap().parse::<i64>().unwrap()
+        };
+        let first_lease = grant(&client).await;
+        let mut watch = client.watch().await;
+        let before = observe(&client).await;
+        for host in ["b.etcd.test", "localhost"] {
+            let other = Client::connect(&member, host).await;
+            // This caches the event of the revision that the tenant will write.
+            let mut watch = other.watch().await;
+            other.put("secret").await.unwrap();
+            watch.next().await.unwrap();
+            grant(&other).await;
+            other.add_root("secret").await;
+            assert_eq!(other.http("PUT", "/v2/keys/secret", "").await.0, 201);
+        }
+        assert_eq!(observe(&client).await, before);
+        assert_eq!(grant(&client).await, first_lease + 1);
+        client.put("own value").await.unwrap();
+        let event = watch.next().await.unwrap();
+        assert_eq!(event["events"][0]["kv"]["value"], base64("own value"));
+        let file = snapshot(&client).await;
+        let has = |text: &str| file.windows(text.len()).any(|it| it == text.as_bytes());
+        assert!(has("own value") && !has("secret") && !has("2380"));
+        drop((client, watch));
+        member.stop().await;
+    });
+}
+
+#[test]
+fn a_tenant_sees_the_alarms_that_stop_it_and_clears_only_its_own() {
+    block_on(async {
+        let member = start().await;
+        let tenant = Client::connect(&member, "a.etcd.test").await;
+        let alarm = |action| json!({"action": action, "memberID": 1, "alarm": "NOSPACE"});
+        for (host, is_stopped) in [("b.etcd.test", false), ("localhost", true)] {
+            let other = Client::connect(&member, host).await;
+            other.ok("Maintenance/Alarm", alarm("ACTIVATE")).await;
+            tenant.ok("Maintenance/Alarm", alarm("DEACTIVATE")).await;
+            let alarms = tenant.ok("Maintenance/Alarm", json!({})).await;
+            let status = tenant.ok("Maintenance/Status", json!({})).await;
+            let seen = [
+                tenant.put("a").await.is_err(),
+                alarms["alarms"].is_array(),
+                status["errors"].is_array(),
+                tenant.http("GET", "/health", "").await.0 == 503,
+            ];
+            assert_eq!(seen, [is_stopped; 4], "{host}");
+        }
+        let raise = |id| {
+            tenant.call(
+                "Maintenance/Alarm",
+                json!({"action": 1, "memberID": id, "alarm": 1}),
+            )
+        };
+        for id in 0..64 {
+            raise(id).await.unwrap();
+        }
+        assert_refused(raise(64).await, "has 64 alarms");
+        drop(tenant);
+        member.stop().await;
+    });
+}
+
+/// ISSUER-1.
+#[test]
+fn a_token_is_valid_only_in_its_own_store() {
+    let directory = TempDir::new().unwrap();
+    let secret = directory.path().join("secret");
+    std::fs::write(&secret, "known to all members").unwrap();
+    let signed = TokenKind::Jwt(JwtKeys {
+        method: "HS256".parse().unwrap(),
+        public: None,
+        private: Some(secret),
+        ttl: Duration::from_secs(600),
+    });
+    for kind in [TokenKind::Simple, signed] {
+        block_on(async {
+            let member = start_with(|config| config.member.logins.tokens = kind).await;
+            let mut tokens = Vec::<String>::new();
+            // The users and auth revisions of all stores are the same.
+            for (id, name) in [(1, "a"), (2, "b"), (3, "a"), (0, "")] {
+                if id == 3 {
+                    change(&member.node, Change::Delete { id: 1 }).await;
+                }
+                if id != 0 {
+                    create(&member.node, id, name, true).await;
+                }
+                let host = format!("{name}.etcd.test");
+                let client = Client::connect(&member, host.trim_start_matches('.')).await;
+                client.enable().await;
+                for token in &tokens {
+                    assert_refused(
+                        client.with("token", token).get().await,
+                        "invalid auth token",
+                    );
+                }
+                tokens.push(client.token("root").await);
+                client.log_in("root").await.get().await.unwrap();
+            }
+            let client = Client::connect(&member, "b.etcd.test").await;
+            let of_default = client.with("token", &tokens[3]).get().await;
+            assert_refused(of_default, "invalid auth token");
+            drop(client);
+            member.stop().await;
+        });
+    }
+}
+
+#[test]
+fn a_tenant_cannot_occupy_the_snapshots_or_the_password_checks_of_a_member() {
+    block_on(async {
+        let member = start().await;
+        let client = Client::connect(&member, "a.etcd.test").await;
+        // More than a snapshot buffers, so it lasts until it is read.
+        client.put(&"x".repeat(1_000_000)).await.unwrap();
+        let mut streams = Vec::new();
+        for is_served in [true, true, false] {
+            let client = Client::connect(&member, "a.etcd.test").await;
+            let mut stream = client.open("Maintenance/Snapshot", json!({})).await;
+            assert_eq!(stream.next().await.is_ok(), is_served);
+            streams.push(stream);
+        }
+        assert!(
+            !snapshot(&Client::connect(&member, "b.etcd.test").await)
+                .await
+                .is_empty()
+        );
+        client.add_root("root").await;
+        for (cost, is_accepted) in [(10, true), (11, false)] {
+            let hash = format!("$2b${cost}$abcdefghijklmnopqrstuuWddY5gVmxAK1EDtNZQyj..q4mmDTL2W");
+            let request = json!({"name": "root", "hashedPassword": base64(&hash)});
+            let changed = client.call("Auth/UserChangePassword", request).await;
+            assert_eq!(changed.is_ok(), is_accepted, "{changed:?}");
+        }
+        drop((client, streams));
+        member.stop().await;
+    });
+}

@@ -1,0 +1,275 @@
+//! Tests the limits that each member enforces on the clients of a tenant.
+
+use futures_util::future::join_all;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use quorate_embedded::{Member, block_on};
+use quorate_node::{Access, Unavailable};
+use quorate_store::command::{Blob, Put};
+use quorate_store::tenant::{Change, Limit};
+use quorate_store::{Operation, Requester};
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::client::{Client, HANG_TIMEOUT, assert_refused, base64, change, create, start};
+use crate::metrics::client::HttpClient as _;
+
+const REQUESTS: &str = "limit max-requests-per-second of 1 is exceeded";
+
+/// Sets a limit of the tenant `a`.
+async fn set(member: &Member, limit: Limit, value: u64) {
+    let set = Change::Set {
+        id: 0xa,
+        is_open: None,
+        status: None,
+        limits: vec![(limit, value)],
+    };
+    change(&member.node, set).await;
+}
+
+/// Clients of `a`, of `b`, and of the operator.
+async fn connect(member: &Member) -> [Client; 3] {
+    let a = Client::connect(member, "a.etcd.test").await;
+    let b = Client::connect(member, "b.etcd.test").await;
+    [a, b, Client::connect(member, "localhost").await]
+}
+
+async fn load(operator: &Client) -> Value {
+    let tenants = operator.ok("Inspect/Tenants", json!({"name": "a"})).await;
+    tenants["tenants"][0]["load"].clone()
+}
+
+/// Runs 20 at a time: the client's library closes a connection with many small unread responses.
+async fn run_all<F: Future>(calls: impl Iterator<Item = F>) -> Vec<F::Output> {
+    stream::iter(calls).buffer_unordered(20).collect().await
+}
+
+/// Sends 200 reads, and returns the errors.
+async fn flood(client: &Client) -> Vec<String> {
+    let results = run_all((0..200).map(|_| client.get())).await;
+    let errors = results.into_iter().filter_map(Result::err);
+    Vec::from_iter(errors.map(|status| status.message().to_owned()))
+}
+
+#[test]
+fn requests_beyond_the_rate_are_refused_in_every_api_but_keep_alives_continue() {
+    block_on(async {
+        let member = start().await;
+        let [a, b, operator] = connect(&member).await;
+        a.ok("Lease/LeaseGrant", json!({"ID": 7, "TTL": 600})).await;
+        set(&member, Limit::RequestsPerSecond, 1).await;
+        let errors = flood(&a).await;
+        assert!(errors.len() > 100 && errors.iter().all(|it| it.contains(REQUESTS)));
+        for (method, path, body) in [
+            ("POST", "/v3/kv/range", r#"{"key":"aw=="}"#),
+            ("GET", "/v2/keys/", ""),
+            ("GET", "/version", ""),
+        ] {
+            let responses = run_all((0..100).map(|_| a.http(method, path, body))).await;
+            let refused = responses.iter().filter(|it| it.0 == 429);
+            assert!(refused.filter(|it| it.2.contains(REQUESTS)).count() > 50);
+        }
+        let streams = (0..100).map(|_| a.call("KV/RangeStream", json!({"key": base64("k")})));
+        assert!(run_all(streams).await.iter().flatten().count() < 50);
+        for _ in 0..20 {
+            let renewed = a.ok("Lease/LeaseKeepAlive", json!({"ID": 7})).await;
+            assert_eq!(renewed["TTL"], "600");
+            let renewed = a.http("POST", "/v3/lease/keepalive", r#"{"ID":7}"#).await;
+            assert!(renewed.2.contains("600"), "{renewed:?}");
+        }
+        assert_eq!(flood(&b).await, [""; 0]);
+        assert_eq!(flood(&operator.in_tenant("a")).await, [""; 0]);
+        let load = load(&operator).await;
+        let count = |name: &str| load[name].as_str().unwrap().parse::<u64>().unwrap();
+        assert_eq!((count("connections"), count("requests")), (1, 641));
+        assert!(count("refused_requests") > 300 && count("transferred_bytes") > 0);
+        set(&member, Limit::RequestsPerSecond, 0).await;
+        assert_eq!(flood(&a).await, [""; 0]);
+        member.stop().await;
+    });
+}
+
+#[test]
+fn bytes_beyond_the_rate_refuse_requests_and_slow_watches_until_the_limit_is_raised() {
+    block_on(async {
+        let member = start().await;
+        let [a, _, operator] = connect(&member).await;
+        let (mut watch, operator) = (a.watch().await, operator.in_tenant("a"));
+        set(&member, Limit::BytesPerSecond, 1).await;
+        operator.put(&"1".repeat(3_000)).await.unwrap();
+        watch.next().await.unwrap();
+        assert_refused(a.get().await, "limit max-bytes-per-second of 1 is exceeded");
+        operator.put("2").await.unwrap();
+        assert_refused(a.get().await, "max-bytes-per-second");
+        assert!(watch.next().now_or_never().is_none());
+        set(&member, Limit::BytesPerSecond, 0).await;
+        let event = watch.next().await.unwrap();
+        assert_eq!(event["events"][0]["kv"]["value"], base64("2"));
+        for is_gateway in [false, true] {
+            set(&member, Limit::BytesPerSecond, 2 + u64::from(is_gateway)).await;
+            let long = "x".repeat(10_000);
+            match is_gateway {
+                false => drop(a.put(&long).await.unwrap()),
+                true => drop(a.http("POST", "/v3/kv/range", &long).await),
+            }
+            assert_refused(a.get().await, "max-bytes-per-second");
+        }
+        member.stop().await;
+    });
+}
+
+#[test]
+fn watches_of_both_apis_are_limited_together() {
+    block_on(async {
+        let member = start().await;
+        let [a, b, operator] = connect(&member).await;
+        set(&member, Limit::Watches, 3).await;
+        let create = |key: &str| json!({"create_request": {"key": base64(key)}});
+        let long = a.ok("Watch/Watch", create(&"k".repeat(20_000))).await;
+        assert!(long["cancel_reason"].to_string().contains("too large"));
+        let (text, mut watches) = ("limit max-watches of 3 is exceeded", Vec::new());
+        for _ in 0..100 {
+            let mut responses = a.open("Watch/Watch", create("k")).await;
+            match responses.next().await.unwrap()["cancel_reason"].as_str() {
+                Some(reason) => assert!(reason.contains(text), "{reason}"),
+                None => watches.push(responses),
+            }
+        }
+        assert_eq!(watches.len(), 3);
+        let refused = a.http("GET", "/v2/keys/k?wait=true", "").await;
+        assert!(refused.2.contains(text), "{refused:?}");
+        assert_eq!(load(&operator).await["watches"], "3");
+        b.watch().await;
+        operator.in_tenant("a").watch().await;
+        set(&member, Limit::Watches, 5).await;
+        a.watch().await;
+        member.stop().await;
+    });
+}
+
+#[test]
+fn connections_beyond_the_limit_are_refused_and_closed() {
+    block_on(async {
+        let member = start().await;
+        let [a, b, operator] = connect(&member).await;
+        set(&member, Limit::Connections, 1).await;
+        a.get().await.unwrap();
+        let refused = (0..100).map(async |_| {
+            let (client, ended) = Client::with_end(&member, "a.etcd.test").await;
+            assert_refused(client.get().await, "limit max-connections of 1 is exceeded");
+            timeout(HANG_TIMEOUT, ended).await.unwrap().unwrap();
+        });
+        join_all(refused).await;
+        b.get().await.unwrap();
+        drop(a);
+        let is_closed = async { while !load(&operator).await["connections"].is_null() {} };
+        timeout(HANG_TIMEOUT, is_closed).await.unwrap();
+        connect(&member).await[0].get().await.unwrap();
+        member.stop().await;
+    });
+}
+
+#[test]
+fn meter_1_clients_without_a_login_do_not_use_up_the_limits_of_a_tenant() {
+    block_on(async {
+        let member = super::client::start_with(|_| ()).await;
+        create(&member.node, 0xa, "a", false).await;
+        let [a, _, operator] = connect(&member).await;
+        operator.in_tenant("a").enable().await;
+        set(&member, Limit::Connections, 1).await;
+        let a = a.log_in("root").await;
+        a.put("1").await.unwrap();
+        a.get().await.unwrap();
+        set(&member, Limit::BytesPerSecond, 1_000).await;
+        let stranger = Client::connect(&member, "a.etcd.test").await;
+        for _ in 0..10 {
+            stranger.put(&"x".repeat(15_000)).await.unwrap_err();
+        }
+        assert_refused(stranger.get().await, "max-bytes-per-second");
+        assert_eq!(a.get().await.unwrap(), "1");
+        set(&member, Limit::BytesPerSecond, 0).await;
+        let second = stranger.log_in("root").await;
+        assert_refused(second.get().await, "max-connections");
+        member.stop().await;
+    });
+}
+
+#[test]
+fn a_flood_of_writes_waits_in_its_lane_and_another_tenant_overtakes_it() {
+    block_on(async {
+        let member = start().await;
+        let mut nodes = Vec::new();
+        for id in [0xa, 0xb] {
+            let store = member.node.reader().view(|it| it.find_by_id(id)).await;
+            nodes.extend(member.node.for_tenant(store.unwrap(), Access::Client));
+        }
+        let put = |tenant: usize| {
+            let put = Operation::Put(Put {
+                key: "k".into(),
+                value: Blob::new("v".into()),
+                lease: 0,
+                prev_kv: false,
+                ignore_value: false,
+                ignore_lease: false,
+            });
+            nodes[tenant].proposer().propose(&Requester::Anonymous, put)
+        };
+        // Polls all before the driver, which runs on this thread, takes a turn.
+        let mut writes = Vec::from_iter((0..20_000).map(|_| Box::pin(put(0))));
+        writes.retain_mut(|write| match write.as_mut().now_or_never() {
+            Some(result) => result.unwrap_err() != Unavailable::TooManyRequests,
+            None => true,
+        });
+        assert_eq!(writes.len(), 128 + 8_192);
+        assert_eq!(member.node.proposer().waiting().requests, 128);
+        put(1).await.unwrap().result.unwrap();
+        assert!(nodes[0].reader().revision().get() < 4_000);
+        for (number, write) in (2..).zip(writes) {
+            assert_eq!(write.await.unwrap().revision.get(), number);
+        }
+        member.stop().await;
+    });
+}
+
+#[test]
+fn the_work_of_reading_txns_and_the_size_of_users_are_limited() {
+    block_on(async {
+        let member = start().await;
+        let [a, _, operator] = connect(&member).await;
+        let operator = operator.in_tenant("a");
+        operator.put(&"x".repeat(1 << 20)).await.unwrap();
+        let point = json!({"request_range": {"key": base64("k")}});
+        let long = json!({"success": vec![point; 100]});
+        assert_refused(a.call("KV/Txn", long).await, "longer than 16 MiB");
+        set(&member, Limit::KeysPerWrite, 10).await;
+        let all = json!({"key": "AA==", "range_end": "AA==", "count_only": true});
+        let counts = json!({"success": vec![json!({"request_range": all}); 100]});
+        assert_refused(a.call("KV/Txn", counts.clone()).await, "max-keys-per-write");
+        operator.ok("KV/Txn", counts).await;
+        let role = |number: usize| json!({"name": format!("{number:0>60000}")});
+        let mut roles = 0;
+        while a.call("Auth/RoleAdd", role(roles)).await.is_ok() && roles < 100 {
+            roles += 1;
+        }
+        assert_eq!(roles, 17);
+        assert_refused(a.call("Auth/RoleAdd", role(99)).await, "users and roles");
+        a.ok("Auth/RoleDelete", json!({"role": role(0)["name"]}))
+            .await;
+        a.ok("Auth/RoleAdd", role(99)).await;
+        member.stop().await;
+    });
+}
+
+#[test]
+fn only_a_metrics_port_names_tenants() {
+    block_on(async {
+        let member = start().await;
+        let [a, ..] = connect(&member).await;
+        a.put("1").await.unwrap();
+        let text = member.fetch_metrics("/metrics").await.body;
+        assert!(text.contains("\nquorate_tenants 2\n"));
+        assert!(text.contains("\nquorate_tenant_connections{tenant=\"a\"} 1\n"));
+        let response = member.fetch("GET /metrics").await;
+        assert!(response.status == 200 && !response.body.contains("quorate_tenant"));
+        member.stop().await;
+    });
+}

@@ -1,0 +1,119 @@
+//! Restores a moment of one store: to read it, or to restore one tenant in a running cluster.
+
+use std::ops::ControlFlow;
+
+use quorate_log::{Disk, Journal, LogError};
+use quorate_member::StateMachine;
+use quorate_store::{Revision, Store, StoreId, Values};
+
+use crate::BackupError::{Corrupt, NotCovered};
+use crate::restore::{Restored, Scope, head_at, replay_until, restore_scope};
+use crate::{BackupError, Catalog, RecoveryTarget, Repository};
+
+/// Restores a moment of one store: that of the tenant with this name, or the default one. A
+/// revision is one of that store. The last moment of a deleted tenant is the one before its
+/// deletion. Returns the journal that has the values.
+///
+/// # Errors
+/// [`BackupError::NoTenant`], and those of [`crate::restore()`].
+pub fn restore_store<D: Disk>(
+    backup: (&Repository, &Catalog),
+    tenant: Option<&str>,
+    target: RecoveryTarget,
+    new_journal: &dyn Fn() -> Result<Journal<D>, LogError>,
+) -> Result<(Restored, Journal<D>), BackupError> {
+    let mut journal = new_journal()?;
+    let Some(name) = tenant else {
+        let restored = restore_scope(backup, Scope::Default, target, &mut journal)?;
+        return Ok((restored, journal));
+    };
+    let mut restored = match target {
+        RecoveryTarget::Time(_) => {
+            restore_scope(backup, Scope::Tenant(name), target, &mut journal)?
+        }
+        RecoveryTarget::Latest | RecoveryTarget::Revision(_) => {
+            let (position, index) = find_entry(backup, name, target, new_journal)?;
+            let visit = &mut |_: &Store, _: &dyn Values| ControlFlow::<()>::Continue(());
+            let (state_machine, _) =
+                replay_until(backup, (position, index), &mut journal, &mut |_| {}, visit)?;
+            Restored::latest(state_machine)
+        }
+    };
+    let no_tenant = || BackupError::NoTenant(name.to_owned());
+    let default = restored.state_machine.store();
+    let (id, store) = own_store(default, name).ok_or_else(no_tenant)?;
+    let (_, _, head) = (restored.tenants.heads.iter())
+        .find(|(other, ..)| *other == id)
+        .ok_or_else(no_tenant)?;
+    (restored.store, restored.head) = match target {
+        RecoveryTarget::Revision(revision) => (id, head_at(store, Revision::new(revision))),
+        RecoveryTarget::Latest | RecoveryTarget::Time(_) => (id, head.clone()),
+    };
+    Ok((restored, journal))
+}
+
+/// The store of a tenant, unless it is only the target of a migration or restore.
+fn own_store<'a>(default: &'a Store, name: &str) -> Option<(StoreId, &'a Store)> {
+    let id = default.find_by_name(name)?;
+    Some((id, default.get(id).filter(|it| it.mirror().is_none())?))
+}
+
+/// Finds the last log entry after which a tenant exists, or the one that has written its revision.
+/// Returns the position of the full copy before it, and its index. The catalog knows only the
+/// default store, so this replays one period after another, the newest first.
+fn find_entry<D: Disk>(
+    backup: (&Repository, &Catalog),
+    name: &str,
+    target: RecoveryTarget,
+    new_journal: &dyn Fn() -> Result<Journal<D>, LogError>,
+) -> Result<(usize, u64), BackupError> {
+    let revision = match target {
+        RecoveryTarget::Revision(revision) => Some(Revision::new(revision)),
+        RecoveryTarget::Latest | RecoveryTarget::Time(_) => None,
+    };
+    // A later state that has the revision in its history, in case the log lacks it.
+    let (mut later, mut error) = (None, BackupError::NoTenant(name.to_owned()));
+    for position in (0..backup.1.copies.len()).rev() {
+        let (mut exact, mut first, mut exists) = (None, None, false);
+        let mut visit_entry = |state_machine: &StateMachine| {
+            let Some((_, store)) = own_store(state_machine.store(), name) else {
+                return;
+            };
+            let entry = (position, state_machine.applied().0);
+            exists = true;
+            match revision {
+                None => exact = Some(entry),
+                Some(it) if it == store.revision() => exact = exact.or(Some(entry)),
+                Some(it) if (store.oldest()..store.revision()).contains(&it) => {
+                    first = first.or(Some(entry));
+                }
+                Some(_) => {}
+            }
+        };
+        let visit =
+            &mut |default: &Store, _: &dyn Values| match (own_store(default, name), revision) {
+                (Some((_, store)), Some(revision)) if store.revision() >= revision => {
+                    ControlFlow::Break(())
+                }
+                _ => ControlFlow::Continue(()),
+            };
+        let (until, journal) = ((position, u64::MAX), &mut new_journal()?);
+        let replayed = replay_until(backup, until, journal, &mut visit_entry, visit);
+        if exists && !matches!(error, Corrupt(..)) {
+            error = NotCovered(target);
+        }
+        match replayed {
+            Ok(_) => {}
+            // Another period may have the revision. But the last state may be in the missing part.
+            Err(NotCovered(_)) if revision.is_some() => {}
+            Err(NotCovered(_)) => return Err(NotCovered(target)),
+            Err(corrupt @ Corrupt(..)) if revision.is_some() => error = corrupt,
+            Err(error) => return Err(error),
+        }
+        if let Some(entry) = exact {
+            return Ok(entry);
+        }
+        later = first.or(later);
+    }
+    later.ok_or(error)
+}

@@ -1,0 +1,265 @@
+//! The tenants of a cluster.
+
+mod certificate;
+mod restore;
+mod settings;
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+
+use quorate_client::failure::Failure;
+use quorate_client::note;
+use quorate_proto::inspect::change_tenant_request::{Action, Openness};
+use quorate_proto::inspect::tenant::Status;
+use quorate_proto::inspect::{self, ChangeTenantRequest, TenantsRequest};
+use quorate_proto::size::size;
+use quorate_store::tenant::Limit;
+
+use crate::context::Context;
+use crate::print::Row;
+use settings::Settings;
+
+/// Manage tenants: to its clients, each is a whole etcd.
+///
+/// To run any other command in a tenant, add --tenant NAME.
+#[derive(clap::Subcommand)]
+pub(crate) enum Tenant {
+    /// Create a tenant.
+    Create {
+        /// Lower-case letters, digits and hyphens; the first part of its host name.
+        name: String,
+        #[command(flatten)]
+        settings: Settings,
+    },
+    /// Create the tenants in a file, or change them if they exist.
+    ///
+    /// Each line has the arguments of `create`. Settings that it lacks get their defaults. Tenants
+    /// that are not in the file stay.
+    Apply {
+        file: PathBuf,
+    },
+    /// Print the tenants and their sizes.
+    List,
+    /// Print the settings of a tenant, and how much of its limits it uses.
+    Show {
+        name: String,
+    },
+    /// Change settings of a tenant.
+    Set {
+        name: String,
+        #[command(flatten)]
+        settings: Settings,
+        /// Refuse its clients, and stop its leases from expiring. --suspended=false ends that.
+        #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        suspended: Option<bool>,
+    },
+    /// Delete a tenant with all its keys, and close its connections.
+    Delete {
+        name: String,
+        /// Delete it although it has keys.
+        #[arg(long)]
+        force: bool,
+    },
+    Certificate(certificate::Certificate),
+    Restore(restore::Restore),
+    Clone(restore::CloneTenant),
+}
+
+impl Tenant {
+    pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
+        match self {
+            Self::Create { name, settings } => create(context, &name, &settings).await,
+            Self::Apply { file } => apply(context, &file).await,
+            Self::List => {
+                let response = context.inspect(TenantsRequest::default()).await?;
+                context.print.columns(&response, &response.tenants, row)
+            }
+            Self::Show { name } => {
+                let response = context.inspect(named(name)?).await?;
+                let texts = response
+                    .tenants
+                    .iter()
+                    .map(|it| describe(it, &response.domain));
+                let text = String::from_iter(texts);
+                context
+                    .print
+                    .response(&response, |out| out.line(text.trim_end()))
+            }
+            Self::Set {
+                name,
+                settings,
+                suspended,
+            } => {
+                let mut request = settings.request(Action::Set, &name);
+                request.set_status(match suspended {
+                    None => Status::Unchanged,
+                    Some(true) => Status::Suspended,
+                    Some(false) => Status::Active,
+                });
+                if request == Settings::default().request(Action::Set, &name) {
+                    return Err(Failure::arguments(
+                        "nothing to set: see `quoratectl tenant set --help`",
+                    ));
+                }
+                context
+                    .write(request, &format!("Tenant {name} changed"))
+                    .await
+            }
+            Self::Delete { name, force } => delete(context, name, force).await,
+            Self::Restore(restore) => restore.run(context).await,
+            Self::Clone(clone) => clone.run(context).await,
+            Self::Certificate(certificate) => {
+                let (tenant, _) = find(context, certificate.name.clone()).await?;
+                certificate.run(context, &tenant).await
+            }
+        }
+    }
+}
+
+/// A request without a name would list all tenants.
+fn named(name: String) -> Result<TenantsRequest, Failure> {
+    match name.is_empty() {
+        true => Err(Failure::arguments("the name of the tenant is empty")),
+        false => Ok(TenantsRequest { name }),
+    }
+}
+
+/// A tenant, and the domain of the host names.
+async fn find(context: &Context, name: String) -> Result<(inspect::Tenant, String), Failure> {
+    let mut response = context.inspect(named(name)?).await?;
+    let tenant = response.tenants.pop();
+    let tenant = tenant.ok_or_else(|| Failure::error("the response has no tenant"))?;
+    Ok((tenant, response.domain))
+}
+
+async fn create(context: &Context, name: &str, settings: &Settings) -> Result<(), Failure> {
+    let response = context
+        .client
+        .write(settings.request(Action::Create, name))
+        .await?;
+    let text = format!("Tenant {name} created, with the id {:x}", response.id);
+    context.print.response(&response, |out| out.line(text))?;
+    if settings.open != Some(true) {
+        note!(
+            "Its clients need a certificate (`quoratectl tenant certificate {name}`), or a user \
+             (`quoratectl --tenant {name} user add root`, then `auth enable`)."
+        );
+    }
+    Ok(())
+}
+
+async fn apply(context: &Context, file: &Path) -> Result<(), Failure> {
+    let invalid = |error: &dyn Display| Failure::arguments(format!("{}: {error}", file.display()));
+    let text = std::fs::read_to_string(file).map_err(|error| invalid(&error))?;
+    // Nothing is changed unless the whole file is valid.
+    let requests = settings::parse_file(&text).map_err(|error| invalid(&error))?;
+    let existing = context.inspect(TenantsRequest::default()).await?.tenants;
+    let existing = BTreeMap::from_iter(existing.iter().map(|it| (it.name.as_str(), it)));
+    for mut request in requests {
+        let (name, is_open) = (request.name.clone(), request.openness() == Openness::Open);
+        let done = match existing.get(name.as_str()) {
+            None => "created",
+            // A tenant that has moved can no longer be changed.
+            Some(it) if it.status() == Status::Moved => continue,
+            Some(it) if (it.is_open, &it.limits) == (is_open, &request.limits) => continue,
+            Some(_) => {
+                request.set_action(Action::Set);
+                "changed"
+            }
+        };
+        let written = context
+            .write(request, &format!("Tenant {name} {done}"))
+            .await;
+        written.map_err(|failure| failure.context(&format!("tenant {name}")))?;
+    }
+    Ok(())
+}
+
+async fn delete(context: &Context, name: String, force: bool) -> Result<(), Failure> {
+    let (
+        inspect::Tenant {
+            id,
+            name,
+            keys,
+            status,
+            ..
+        },
+        _,
+    ) = find(context, name).await?;
+    if keys > 0 && !force && status != Status::Moved as i32 {
+        return Err(Failure::error(format!(
+            "tenant {name} has {keys} keys: to delete it with all of them, add --force"
+        )));
+    }
+    let text = format!("Tenant {name} deleted");
+    let request = ChangeTenantRequest {
+        action: Action::Delete.into(),
+        name,
+        id,
+        ..Default::default()
+    };
+    context.write(request, &text).await
+}
+
+fn status(tenant: &inspect::Tenant) -> &'static str {
+    match tenant.status() {
+        Status::Moved => "moved",
+        Status::Suspended => "suspended",
+        _ if tenant.is_mirror => "being copied",
+        _ if tenant.is_full => "full",
+        Status::Active | Status::Unchanged => "active",
+    }
+}
+
+fn access(tenant: &inspect::Tenant) -> &'static str {
+    match (tenant.is_auth_enabled, tenant.is_open) {
+        (true, _) => "users",
+        (false, true) => "open",
+        (false, false) => "certificates",
+    }
+}
+
+fn row(tenant: &inspect::Tenant) -> Row {
+    vec![
+        ("NAME", tenant.name.clone()),
+        ("ID", format!("{:x}", tenant.id)),
+        ("STATUS", status(tenant).to_owned()),
+        ("ACCESS", access(tenant).to_owned()),
+        ("REVISION", tenant.revision.to_string()),
+        ("KEYS", tenant.keys.to_string()),
+        ("SIZE", size(tenant.bytes)),
+    ]
+}
+
+fn describe(tenant: &inspect::Tenant, domain: &str) -> String {
+    let mut text = String::new();
+    let host = (!domain.is_empty()).then(|| ("HOST", format!("{}.{domain}", tenant.name)));
+    for (heading, cell) in row(tenant).into_iter().take(5).chain(host) {
+        text += &format!("{:<10}{cell}\n", heading.to_lowercase());
+    }
+    let load = tenant.load.unwrap_or_default();
+    let row = |limit: &inspect::TenantLimit| {
+        let known = Limit::ALL.into_iter().find(|it| it.name() == limit.name);
+        let used = known.and_then(|known| match known {
+            Limit::QuotaBytes => Some(tenant.bytes),
+            Limit::HistoryBytes => Some(tenant.history_bytes),
+            Limit::Keys => Some(tenant.keys),
+            Limit::Leases => Some(tenant.leases),
+            Limit::Watches => Some(load.watches),
+            Limit::Connections => Some(load.connections),
+            Limit::KeysPerWrite | Limit::RequestsPerSecond | Limit::BytesPerSecond => None,
+        });
+        let number = |value: u64| match limit.name.contains("bytes") {
+            true => size(value),
+            false => value.to_string(),
+        };
+        let value = Some(limit.value).filter(|value| *value > 0);
+        vec![
+            ("LIMIT", limit.name.clone()),
+            ("VALUE", value.map_or("none".to_owned(), number)),
+            ("USED", used.map(number).unwrap_or_default()),
+        ]
+    };
+    text + "\n" + &crate::print::columns(&tenant.limits, row)
+}

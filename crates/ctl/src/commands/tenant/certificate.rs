@@ -1,0 +1,72 @@
+//! `tenant certificate`.
+
+use std::path::{self, Path, PathBuf};
+
+use quorate_client::failure::Failure;
+use quorate_client::note;
+use quorate_net::tls::{Authority, Holder};
+use quorate_proto::etcdserverpb::MemberListRequest;
+use quorate_proto::inspect::Tenant;
+
+use crate::context::Context;
+
+/// Write a client certificate for a tenant, and print the flags of an API server.
+///
+/// The certificate gives access to this tenant only, and not to a later one of the same name.
+#[derive(clap::Args)]
+pub(crate) struct Certificate {
+    pub(super) name: String,
+    /// The user, if the tenant has users.
+    #[arg(long, default_value = "root", value_name = "USER")]
+    common_name: String,
+    /// The authority that the members trust for clients [default: --cacert].
+    #[arg(long, value_name = "FILE")]
+    ca_cert: Option<PathBuf>,
+    /// Its key [default: the same file, with the extension .key].
+    #[arg(long, value_name = "FILE")]
+    ca_key: Option<PathBuf>,
+    /// Where to write NAME.crt and NAME.key.
+    #[arg(long, default_value = ".", value_name = "DIRECTORY")]
+    directory: PathBuf,
+}
+
+impl Certificate {
+    pub(super) async fn run(self, context: &Context, tenant: &Tenant) -> Result<(), Failure> {
+        let server_ca = context.client.settings.cacert.as_ref();
+        let Some(ca_cert) = self.ca_cert.as_ref().or(server_ca) else {
+            let text = "a certificate needs TLS: connect with --cacert, or name the authority with --ca-cert";
+            return Err(Failure::arguments(text));
+        };
+        let members = context.client.read(MemberListRequest::default()).await?;
+        let voters = members.members.iter().filter(|member| !member.is_learner);
+        let urls = voters.flat_map(|member| &member.client_ur_ls);
+        let urls = Vec::from_iter(urls.filter(|url| url.starts_with("https://")).cloned());
+        if urls.is_empty() {
+            let text = "no member advertises an https URL, so none can read a certificate: see the guide on TLS";
+            return Err(Failure::error(text));
+        }
+        let failed = |error: Box<dyn std::error::Error>| Failure::error(error.to_string());
+        let ca_key = self.ca_key.unwrap_or_else(|| ca_cert.with_extension("key"));
+        let (authority, warning) = Authority::read(ca_cert, &ca_key).map_err(failed)?;
+        warning.inspect(|warning| note!("{warning}"));
+        let [cert, key] =
+            ["crt", "key"].map(|end| self.directory.join(format!("{}.{end}", tenant.name)));
+        let holder = Holder::TenantClient(tenant.id);
+        authority
+            .issue((&cert, &key), &self.common_name, holder)
+            .map_err(failed)?;
+        note!(
+            "Wrote {} and {}. The flags of kube-apiserver:",
+            cert.display(),
+            key.display()
+        );
+        let absolute = |file: &Path| path::absolute(file).map(|it| it.display().to_string());
+        context.print.line(format!(
+            "--etcd-servers={}\n--etcd-cafile={}\n--etcd-certfile={}\n--etcd-keyfile={}",
+            urls.join(","),
+            absolute(server_ca.unwrap_or(ca_cert))?,
+            absolute(&cert)?,
+            absolute(&key)?
+        ))
+    }
+}

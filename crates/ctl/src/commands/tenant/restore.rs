@@ -1,0 +1,203 @@
+//! Restores and clones tenants. This selects the data; `quorate_migrate` copies it.
+
+use std::fs::File;
+use std::io::BufWriter;
+use std::path::PathBuf;
+
+use quorate_backup::REVISION_BUMP;
+use quorate_client::failure::Failure;
+use quorate_etcd_files::bolt::Database;
+use quorate_etcd_files::{HashCheck, SnapshotHeader, SnapshotWriter};
+use quorate_migrate::{Data, Destination};
+use quorate_proto::inspect::tenant::Status;
+use quorate_proto::inspect::{Moment, Tenant, TenantLimit, TenantsRequest};
+use quorate_store::tenant::{self, Limit};
+
+use crate::arguments::{MOMENT, moment};
+use crate::commands::work::Signals;
+use crate::context::Context;
+use crate::from_backup::{self, Backup, FromBackup, failed};
+
+/// Replace the data of a tenant with that of a snapshot or of the continuous backup.
+///
+/// It keeps its id and settings, and gets the keys, leases and users of that moment. Its
+/// connections are closed, its revision increases, and all earlier ones are compacted. Until the
+/// copy is complete, it is served unchanged. A deleted tenant is created again from the backup.
+#[derive(clap::Args)]
+#[command(group(clap::ArgGroup::new("data").args(["from_snapshot", "from_backup"]).required(true)))]
+pub(crate) struct Restore {
+    /// The tenant.
+    name: String,
+    #[command(flatten)]
+    origin: Origin,
+}
+
+/// Create a tenant with a new id, and with the settings, keys, leases and users of another.
+///
+/// Copies its current state, unless a snapshot or a backup is given.
+#[derive(clap::Args)]
+pub(crate) struct CloneTenant {
+    /// The tenant to copy.
+    name: String,
+    /// The name of the copy.
+    new: String,
+    #[command(flatten)]
+    origin: Origin,
+}
+
+#[derive(clap::Args)]
+struct Origin {
+    /// Read this snapshot of a tenant or of an etcd.
+    #[arg(long, value_name = "FILE", conflicts_with = "from_backup")]
+    from_snapshot: Option<PathBuf>,
+    #[command(flatten)]
+    backup: FromBackup,
+    /// The moment in the backup; a revision is one of the tenant. Default: its last state.
+    #[arg(long, value_name = MOMENT, value_parser = moment, requires = "from_backup")]
+    at: Option<Moment>,
+}
+
+impl Restore {
+    pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
+        let name = &self.name;
+        let current = find(context, name).await?;
+        if current
+            .as_ref()
+            .is_some_and(|it| it.status() != Status::Active || it.is_mirror)
+        {
+            return Err(failed(format!(
+                "tenant {name} is suspended, has moved, or is being copied: resume it with \
+                 `quoratectl tenant set {name} --suspended=false`, or delete it if a killed \
+                 command has left it incomplete"
+            )));
+        }
+        let (data, recorded) = self.origin.open(name).await?;
+        let destination = match (current, recorded) {
+            (Some(current), Some(recorded)) if current.id != recorded.id => {
+                return Err(failed(format!(
+                    "at that moment, the name {name} belonged to another tenant, with the id \
+                     {:x}: choose another moment, or use `quoratectl tenant clone`",
+                    recorded.id
+                )));
+            }
+            (Some(tenant), _) => Destination::Existing {
+                tenant,
+                temporary_id: fastrand::u64(1..),
+            },
+            (None, Some(recorded)) if recorded.status() == Status::Moved => {
+                return Err(failed(format!(
+                    "tenant {name} has moved to another cluster: restore it there, or use \
+                     `quoratectl tenant clone`"
+                )));
+            }
+            // The last revision that its clients have seen is unknown.
+            (None, Some(tenant)) => Destination::New {
+                tenant,
+                bump_revision: REVISION_BUMP.cast_signed(),
+            },
+            (None, None) => return Err(not_found(name)),
+        };
+        let revision = copy(context, data, &destination).await?;
+        let text = format!("Tenant {name} restored to the state of revision {revision}");
+        context.print.line(text)
+    }
+}
+
+impl CloneTenant {
+    pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
+        let Self { name, new, origin } = self;
+        if find(context, &new).await?.is_some() {
+            return Err(failed(format!(
+                "tenant {new} exists already: choose another name, or delete it if a killed \
+                 command has left it suspended"
+            )));
+        }
+        let current = find(context, &name).await?;
+        let (data, recorded) = origin.open(&name).await?;
+        let settings = current.or(recorded).ok_or_else(|| not_found(&name))?;
+        let id = fastrand::u64(1..);
+        let destination = Destination::New {
+            tenant: Tenant {
+                id,
+                name: new.clone(),
+                ..settings
+            },
+            bump_revision: 0,
+        };
+        let revision = copy(context, data, &destination).await?;
+        context.print.line(format_args!(
+            "Tenant {new} created, with the id {id:x} and the state of revision {revision}"
+        ))
+    }
+}
+
+impl Origin {
+    /// Returns the data of the tenant `name`. A backup also has its id and settings.
+    async fn open(self, name: &str) -> Result<(Data, Option<Tenant>), Failure> {
+        if let Some(file) = &self.from_snapshot {
+            let database = quorate_etcd_files::open(file, HashCheck::IfPresent);
+            return Ok((Data::File(database.map_err(failed)?), None));
+        }
+        let Some(location) = self.backup.location() else {
+            return Ok((Data::Tenant(name.to_owned()), None));
+        };
+        let read = move |backup: &Backup| write_snapshot(backup, self.at);
+        let (file, tenant) = from_backup::read_store(Some(name.into()), location, read).await?;
+        Ok((Data::File(Database::open(file).map_err(failed)?), tenant))
+    }
+}
+
+/// Writes a moment of a tenant to a file in `$TMPDIR` that has no name.
+fn write_snapshot(backup: &Backup, at: Option<Moment>) -> Result<(File, Option<Tenant>), Failure> {
+    let at = quorate_recorder::Moment::from_wire(at);
+    backup.restore(at, |restored, store, values| {
+        let header = SnapshotHeader {
+            applied: restored.state_machine.applied(),
+            time: restored.state_machine.time(),
+            head: restored.head.clone(),
+        };
+        let file = BufWriter::new(tempfile::tempfile()?);
+        let file = SnapshotWriter::new((store, values), header).write(file);
+        let file = file.map_err(failed)?.into_inner().map_err(failed)?;
+        Ok((file, store.tenant().map(describe)))
+    })
+}
+
+fn describe(tenant: &tenant::Tenant) -> Tenant {
+    let limits = Limit::ALL.map(|limit| TenantLimit {
+        name: limit.name().to_owned(),
+        value: tenant.limits.get(limit),
+    });
+    let status = match tenant.status {
+        tenant::Status::Moved => Status::Moved,
+        tenant::Status::Active | tenant::Status::Suspended => Status::Active,
+    };
+    Tenant {
+        id: tenant.id,
+        name: tenant.name.clone(),
+        is_open: tenant.is_open,
+        status: status.into(),
+        limits: limits.into(),
+        ..Tenant::default()
+    }
+}
+
+async fn find(context: &Context, name: &str) -> Result<Option<Tenant>, Failure> {
+    let tenants = context.inspect(TenantsRequest::default()).await?.tenants;
+    Ok(tenants.into_iter().find(|tenant| tenant.name == name))
+}
+
+fn not_found(name: &str) -> Failure {
+    failed(format!(
+        "tenant {name} not found: create it, or use --from-backup if it was deleted"
+    ))
+}
+
+async fn copy(context: &Context, data: Data, destination: &Destination) -> Result<i64, Failure> {
+    let mut signals = Signals::new()?;
+    let shutdown = async move {
+        signals.next().await;
+    };
+    let copied = quorate_migrate::restore(&context.client, data, destination, shutdown);
+    copied.await.map_err(failed)
+}

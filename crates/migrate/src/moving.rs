@@ -1,0 +1,316 @@
+//! Moves a tenant to another cluster.
+//!
+//! | phase | source | target |
+//! |---|---|---|
+//! | copy and follow | active | suspended |
+//! | catch up and compare | suspended | suspended |
+//! | check that nothing has changed since, and end the mirror | moved | suspended |
+//! | done | moved | active |
+//!
+//! A failed cut-over makes the source active again. That needs no fence: it is refused once the
+//! source has moved, and until then the target is suspended. Late requests can make the source
+//! active after the comparison, or mark it as moved at any later time. So the move is completed
+//! only from what is read after that mark, which is final (TENANT-3).
+//!
+//! MOVE-1: the target serves only after the source has moved.
+//! MOVE-2: it then has all keys, leases and users that the source has.
+//!
+//! Source: docs/decisions/020-tenants.md.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use quorate_proto::etcdserverpb::AuthStatusRequest;
+use quorate_proto::inspect::Tenant;
+use quorate_proto::inspect::tenant::Status;
+use quorate_proto::mirrorpb::{self, ResumeExpiryRequest, StatusResponse};
+use quorate_store::tenant::Refusal;
+
+use crate::pair::Pair;
+use crate::release::RELEASE_TIMEOUT;
+use crate::stop::Stop;
+use crate::tenants::Tenants;
+use crate::{compare, copy, follow, users};
+
+/// Time for the last events. A revision that only changes v2 directories has none.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+
+const MARKED: &str = "a cut-over has marked the tenant as moved";
+
+struct Move<'a> {
+    pair: Pair<'a>,
+    name: &'a str,
+    old: Tenants,
+    new: Tenants,
+    /// When this process has begun to suspend the active source.
+    suspended_at: Cell<Option<Duration>>,
+    /// Whether the source was suspended when it was last read.
+    is_suspended: Cell<bool>,
+    /// Whether authentication was enabled, and its revision, before the users were last copied.
+    copied_users: Cell<Option<(bool, u64)>>,
+}
+
+/// Executes the command for the tenant `name`.
+pub(crate) async fn run(
+    pair: Pair<'_>,
+    name: &str,
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), String> {
+    let (source, target, command) = pair.parts();
+    let this = Move {
+        pair,
+        name,
+        old: Tenants::of(&*source.client)?,
+        new: Tenants::of(&*target.client)?,
+        suspended_at: Cell::new(None),
+        is_suspended: Cell::new(false),
+        copied_users: Cell::new(None),
+    };
+    let (env, copy_again) = (&source.env, Cell::new(false));
+    if command.abort {
+        return env.retry(async || env.report(this.resume().await?)).await;
+    }
+    let step = async || {
+        let result = this.advance(copy_again.get()).await;
+        copy_again.set(matches!(result, Err(Stop::CopyAgain)));
+        result
+    };
+    let [repeat, abort] = ["--cut-over", "--abort"].map(|flags| command.with_flags(flags));
+    match env.supervise(command, shutdown, env.retry(step)).await {
+        Err(reason) if this.suspended_at.get().is_some() => {
+            this.old.disconnect();
+            let resumed = env.timeout(RELEASE_TIMEOUT, env.retry(async || this.resume().await));
+            let unknown = format!("Tenant {name} may be suspended: run {repeat} or {abort}");
+            let (Ok(state) | Err(state)) = resumed.await.unwrap_or(Err(unknown));
+            Err(format!("{reason}. {state}"))
+        }
+        // The operator may have suspended it for another reason.
+        Err(reason) if this.is_suspended.get() => Err(format!(
+            "{reason}. Tenant {name} is not served: run {repeat} or {abort}"
+        )),
+        result => result,
+    }
+}
+
+impl Move<'_> {
+    /// Lets the source serve again.
+    async fn resume(&self) -> Result<String, Stop> {
+        let (name, tenant) = (self.name, self.source_tenant().await?);
+        if tenant.status() == Status::Moved {
+            return Err(Stop::Fail(format!(
+                "The old cluster never serves tenant {name} again: finish the move with {}",
+                self.pair.command.with_flags("--cut-over")
+            )));
+        }
+        if !self.set_status(&tenant, Status::Active).await? {
+            return Err(Stop::retry(MARKED));
+        }
+        Ok(format!("The old cluster serves tenant {name}"))
+    }
+
+    /// Changes the status of the source. Returns false if it has moved.
+    async fn set_status(&self, tenant: &Tenant, status: Status) -> Result<bool, Stop> {
+        let has_moved = Refusal::Moved(tenant.name.clone()).to_string();
+        match self.old.set_status(tenant, status).await {
+            Err(Stop::Fail(text)) if text == has_moved => Ok(false),
+            result => result.map(|()| true),
+        }
+    }
+
+    fn moved_elsewhere(&self) -> Stop {
+        Stop::Fail(format!(
+            "tenant {} has moved to a third cluster: delete any copy at --to, and pass that \
+             cluster as --from",
+            self.name
+        ))
+    }
+
+    async fn source_tenant(&self) -> Result<Tenant, Stop> {
+        let name = self.name;
+        let missing = || Stop::Fail(format!("the cluster at --from has no tenant {name}"));
+        self.old.find(name).await?.ok_or_else(missing)
+    }
+
+    /// Copies what is missing, and follows the source or cuts over.
+    async fn advance(&self, copy_again: bool) -> Result<(), Stop> {
+        let (source, target, command) = self.pair.parts();
+        let tenant = self.source_tenant().await?;
+        let has_moved = tenant.status() == Status::Moved;
+        self.is_suspended.set(tenant.status() == Status::Suspended);
+        let Some(status) = self.prepare_target(&tenant).await? else {
+            return self.report_end();
+        };
+        if has_moved && !command.cut_over {
+            return self.resume().await.map(drop);
+        } else if has_moved && (!status.is_mirror || status.is_v2) {
+            // It was compared before its v2 nodes were written, which have taken revisions.
+            return self.finish(&tenant).await;
+        }
+        let latest = source.latest().await?;
+        if target.revision() > latest.revision {
+            let reason = "the copy is ahead of the tenant, which was restored: delete the copy";
+            return Err(Stop::fail(reason));
+        }
+        let compacted = source.compacted(latest.revision).await?;
+        let has_v2_nodes = self.has_v2_nodes().await?;
+        if !copy::is_complete(&status, compacted) || copy_again {
+            copy::run(self.pair, &latest, status.is_mirror).await?;
+        }
+        match (command.cut_over, has_v2_nodes) {
+            (true, _) => self.cut_over(&tenant, has_v2_nodes).await,
+            (false, false) => follow::run(source, target, None).await,
+            (false, true) => source.env.report(
+                "the tenant has directories or TTLs of the v2 API, which cannot be followed: \
+                 --cut-over copies the rest",
+            ),
+        }
+    }
+
+    /// Creates the target if necessary, and returns its status; `None` if the move is done.
+    async fn prepare_target(&self, tenant: &Tenant) -> Result<Option<StatusResponse>, Stop> {
+        let (name, has_moved) = (self.name, tenant.status() == Status::Moved);
+        if tenant.is_mirror {
+            let reason = format!("tenant {name} is still being copied to --from: finish that");
+            return Err(Stop::Fail(reason));
+        }
+        let copy = match self.new.find(name).await? {
+            Some(copy) => Some((copy.id, copy.status())),
+            None if has_moved => return Err(self.moved_elsewhere()),
+            None => self.new.create(tenant).await.map(|()| None)?,
+        };
+        let in_the_way = || {
+            Stop::Fail(format!(
+                "the cluster at --to has a tenant {name} that is not an unfinished copy of this \
+                 one: delete it there, or choose another cluster"
+            ))
+        };
+        match copy {
+            Some(copy) if copy == (tenant.id, Status::Active) && has_moved => return Ok(None),
+            Some(copy) if copy != (tenant.id, Status::Suspended) => return Err(in_the_way()),
+            Some(_) | None => {}
+        }
+        let status = self.pair.target.status().await?;
+        // A cut-over begins an attempt before it marks the source.
+        if has_moved && (status.attempt == 0 || status.source != tenant.id) {
+            return Err(self.moved_elsewhere());
+        }
+        let is_usable = match status.is_mirror {
+            true => status.source == tenant.id,
+            false => has_moved || self.pair.target.revision() == 1,
+        };
+        is_usable.then_some(Some(status)).ok_or_else(in_the_way)
+    }
+
+    async fn cut_over(&self, tenant: &Tenant, has_v2_nodes: bool) -> Result<(), Stop> {
+        let (source, target, _) = self.pair.parts();
+        let has_moved = tenant.status() == Status::Moved;
+        self.copy_users().await?;
+        // Also connects again, which must not prolong the pause.
+        let status = target.status().await?;
+        if !has_v2_nodes {
+            follow::approach(source, target).await?;
+        }
+        if tenant.status() == Status::Active {
+            source.env.note(
+                "suspending the tenant: if this command is killed, repeat it, or use --abort",
+            );
+            let now = source.env.host.now();
+            self.suspended_at.update(|first| first.or(Some(now)));
+            if !self.set_status(tenant, Status::Suspended).await? {
+                return Err(Stop::retry(MARKED));
+            }
+            source.env.watchdog.step();
+        }
+        let revision = self.catch_up().await?;
+        compare::run(source, target, revision).await?;
+        target.begin_attempt(&status, status.complete_at).await?;
+        if !has_moved {
+            // The mark of an earlier attempt may have come first. Any other is not for this target.
+            if !self.set_status(tenant, Status::Moved).await? && status.attempt == 0 {
+                self.suspended_at.set(None);
+                self.is_suspended.set(false);
+                return Err(self.moved_elsewhere());
+            }
+            source.env.watchdog.step();
+            // MOVE-2
+            if source.latest().await?.revision != revision {
+                return Err(Stop::retry("the tenant has changed after the comparison"));
+            }
+            target.copy_leases(source, true).await?;
+        }
+        self.copy_users().await?;
+        self.finish(tenant).await
+    }
+
+    /// Copies the last changes of the source, and returns its revision.
+    async fn catch_up(&self) -> Result<i64, Stop> {
+        let (source, target, _) = self.pair.parts();
+        let latest = source.latest().await?;
+        if target.revision() < latest.revision {
+            let events = follow::run(source, target, Some(latest.revision));
+            if self.has_v2_nodes().await?
+                || source
+                    .env
+                    .timeout(CATCH_UP_TIMEOUT, events)
+                    .await
+                    .transpose()?
+                    .is_none()
+            {
+                target.status().await?;
+                copy::run(self.pair, &latest, true).await?;
+            }
+        }
+        follow::synchronize(source, target, latest.revision, true).await?;
+        Ok(latest.revision)
+    }
+
+    /// Copies the users, unless they are unchanged since the last call.
+    async fn copy_users(&self) -> Result<(), Stop> {
+        let (source, target, _) = self.pair.parts();
+        let status = source.client.request(AuthStatusRequest {}, true).await?;
+        let version = Some((status.enabled, status.auth_revision));
+        if self.copied_users.get() != version {
+            users::copy_again(source, target).await?;
+            self.copied_users.set(version);
+        }
+        Ok(())
+    }
+
+    async fn has_v2_nodes(&self) -> Result<bool, Stop> {
+        let request = mirrorpb::StatusRequest::default();
+        Ok(self
+            .pair
+            .source
+            .client
+            .request(request, true)
+            .await?
+            .has_v2_nodes)
+    }
+
+    /// Lets the target serve. The source has moved, and both are equal (MOVE-1).
+    async fn finish(&self, tenant: &Tenant) -> Result<(), Stop> {
+        let (source, target, _) = self.pair.parts();
+        let status = target.status().await?;
+        if status.is_mirror {
+            if self.has_v2_nodes().await? {
+                target.copy_v2_nodes(&source.snapshot().await?).await?;
+            }
+            target.end_attempt(&status).await?;
+        }
+        // No client can renew a lease at the source any more, so the copies need no pause.
+        target.send(ResumeExpiryRequest {}, true).await?;
+        self.new.activate(tenant).await?;
+        self.report_end()
+    }
+
+    fn report_end(&self) -> Result<(), Stop> {
+        let (env, name) = (&self.pair.source.env, self.name);
+        if let Some(began) = self.suspended_at.get() {
+            let pause_ms = (env.host.now() - began).as_millis();
+            env.note(format_args!("no cluster has served it for {pause_ms} ms"));
+        }
+        env.report(format_args!(
+            "Tenant {name} has moved. Switch now: point its host name or proxy to the new cluster"
+        ))
+    }
+}

@@ -1,0 +1,93 @@
+//! Reads and changes the tenants of a cluster, as its operator.
+
+use quorate_proto::inspect::change_tenant_request::{Action, Openness};
+use quorate_proto::inspect::tenant::Status;
+use quorate_proto::inspect::{ChangeTenantRequest, Tenant, TenantsRequest};
+
+use crate::client::Client;
+use crate::host::Cluster;
+use crate::stop::Stop;
+
+/// A connection to the default store. Each change names the tenant's id, so it never affects a
+/// later tenant of the same name.
+pub(crate) struct Tenants(Client);
+
+impl Tenants {
+    pub(crate) fn of(cluster: &dyn Cluster) -> Result<Self, String> {
+        Ok(Self(Client(cluster.for_tenant(None)?)))
+    }
+
+    pub(crate) fn disconnect(&self) {
+        self.0.disconnect();
+    }
+
+    pub(crate) async fn list(&self) -> Result<Vec<Tenant>, Stop> {
+        let request = TenantsRequest::default();
+        Ok(self.0.request(request, true).await?.tenants)
+    }
+
+    pub(crate) async fn find(&self, name: &str) -> Result<Option<Tenant>, Stop> {
+        let request = TenantsRequest { name: name.into() };
+        match self.0.request(request, true).await {
+            Ok(mut response) => Ok(response.tenants.pop()),
+            Err(error) if error.text.contains(&format!("tenant {name} not found")) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Creates a tenant like this one. It is suspended, so that no client sees it incomplete.
+    pub(crate) async fn create(&self, tenant: &Tenant) -> Result<(), Stop> {
+        let request = with_settings(Action::Create, tenant, Status::Suspended);
+        self.send(request).await
+    }
+
+    /// Serves the tenant, with these settings.
+    pub(crate) async fn activate(&self, tenant: &Tenant) -> Result<(), Stop> {
+        self.send(with_settings(Action::Set, tenant, Status::Active))
+            .await
+    }
+
+    pub(crate) async fn set_status(&self, tenant: &Tenant, status: Status) -> Result<(), Stop> {
+        let mut request = request(Action::Set, tenant);
+        request.set_status(status);
+        self.send(request).await
+    }
+
+    pub(crate) async fn delete(&self, tenant: &Tenant) -> Result<(), Stop> {
+        self.send(request(Action::Delete, tenant)).await
+    }
+
+    /// Gives `tenant` the store of `source`.
+    pub(crate) async fn replace(&self, tenant: &Tenant, source: &Tenant) -> Result<(), Stop> {
+        let mut request = request(Action::Replace, tenant);
+        request.source = source.id;
+        self.send(request).await
+    }
+
+    async fn send(&self, request: ChangeTenantRequest) -> Result<(), Stop> {
+        self.0.request(request, false).await?;
+        Ok(())
+    }
+}
+
+fn request(action: Action, tenant: &Tenant) -> ChangeTenantRequest {
+    ChangeTenantRequest {
+        action: action.into(),
+        name: tenant.name.clone(),
+        id: tenant.id,
+        ..ChangeTenantRequest::default()
+    }
+}
+
+fn with_settings(action: Action, tenant: &Tenant, status: Status) -> ChangeTenantRequest {
+    let openness = match tenant.is_open {
+        true => Openness::Open,
+        false => Openness::Closed,
+    };
+    ChangeTenantRequest {
+        openness: openness.into(),
+        status: status.into(),
+        limits: tenant.limits.clone(),
+        ..request(action, tenant)
+    }
+}

@@ -1,0 +1,178 @@
+//! A certificate authority in two files, for the commands that create certificates. No file is ever
+//! overwritten.
+
+use std::error::Error;
+use std::fmt::Display;
+use std::fs::{self, OpenOptions, Permissions};
+use std::io::Write as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose, PublicKeyData as _, SanType,
+};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use x509_parser::prelude::{FromDer as _, X509Certificate};
+
+/// The error names the file, and is for the operator.
+type Result<T> = std::result::Result<T, Box<dyn Error>>;
+
+const HOUR: Duration = Duration::from_secs(3_600);
+/// Validity. Apple's systems refuse a server's certificate that is valid for longer.
+const DAYS: u32 = 825;
+const AUTHORITY_DAYS: u32 = 3_650;
+
+/// Signs certificates.
+pub struct Authority {
+    issuer: Issuer<'static, KeyPair>,
+    certificate: String,
+}
+
+/// Whom a certificate identifies.
+#[derive(Clone, Copy, Debug)]
+pub enum Holder<'a> {
+    /// A client of the default store.
+    Client,
+    /// A client of the tenant with this id.
+    TenantClient(u64),
+    /// A server with these hosts, which is also a client.
+    Member(&'a [String]),
+}
+
+impl Authority {
+    /// Reads an authority. Also returns a warning if it expires before a new certificate.
+    ///
+    /// # Errors
+    /// If a file is invalid, the two do not match, or the authority has expired.
+    pub fn read(cert: &Path, key: &Path) -> Result<(Self, Option<String>)> {
+        let read = |file: &Path| fs::read_to_string(file).map_err(|error| named(file, error));
+        let (certificate, pair) = (read(cert)?, read(key)?);
+        let pair = KeyPair::from_pem(&pair).map_err(|error| named(key, error))?;
+        let der = CertificateDer::from_pem_slice(certificate.as_bytes());
+        let der = der.map_err(|error| named(cert, error))?;
+        let (_, parsed) = X509Certificate::from_der(&der).map_err(|error| named(cert, error))?;
+        if parsed.public_key().subject_public_key.data != pair.der_bytes() {
+            return Err(named(key, format!("is not the key of {}", cert.display())));
+        }
+        let now_s = SystemTime::now()
+            .duration_since(UNIX_EPOCH)?
+            .as_secs()
+            .cast_signed();
+        let days = (parsed.validity().not_after.timestamp() - now_s).div_euclid(24 * 3_600);
+        if days < 0 {
+            let error = "has expired, so its certificates are refused. Renew it, or use an empty \
+                         directory to create a new authority";
+            return Err(named(cert, error));
+        }
+        let warning = (days < i64::from(DAYS)).then(|| {
+            let cert = cert.display();
+            format!("warning: {cert} expires in {days} days, and the new certificates with it")
+        });
+        let issuer = Issuer::from_ca_cert_der(&der, pair).map_err(|error| named(cert, error))?;
+        Ok((
+            Self {
+                issuer,
+                certificate,
+            },
+            warning,
+        ))
+    }
+
+    /// Creates an authority, and writes its files.
+    ///
+    /// # Errors
+    /// If a file exists, or cannot be written.
+    pub fn create(cert: &Path, key: &Path) -> Result<Self> {
+        let mut params = describe("Quorate CA", &[], AUTHORITY_DAYS)?;
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let pair = KeyPair::generate()?;
+        let certificate = params.self_signed(&pair)?.pem();
+        write_new(key, 0o600, &pair.serialize_pem())?;
+        write_new(cert, 0o644, &certificate)?;
+        let issuer = Issuer::new(params, pair);
+        Ok(Self {
+            issuer,
+            certificate,
+        })
+    }
+
+    /// Its own certificate, in PEM.
+    pub fn certificate(&self) -> &str {
+        &self.certificate
+    }
+
+    /// Writes a certificate and its key.
+    ///
+    /// # Errors
+    /// If a file exists or cannot be written, or a host is invalid.
+    pub fn issue(
+        &self,
+        (cert, key): (&Path, &Path),
+        common_name: &str,
+        holder: Holder<'_>,
+    ) -> Result<()> {
+        let hosts = match holder {
+            Holder::Member(hosts) => hosts,
+            Holder::Client | Holder::TenantClient(_) => &[],
+        };
+        let mut params = describe(common_name, hosts, DAYS)?;
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        match holder {
+            Holder::Client => {}
+            Holder::TenantClient(id) => {
+                let uri = format!("quorate://tenant/{id:x}").try_into()?;
+                params.subject_alt_names.push(SanType::URI(uri));
+            }
+            Holder::Member(_) => {
+                let server = ExtendedKeyUsagePurpose::ServerAuth;
+                params.extended_key_usages.push(server);
+            }
+        }
+        if let Some(file) = [cert, key].into_iter().find(|file| file.exists()) {
+            let error = "exists already. To create a new certificate, delete it first";
+            return Err(named(file, error));
+        }
+        let pair = KeyPair::generate()?;
+        let signed = params.signed_by(&pair, &self.issuer)?;
+        write_new(key, 0o600, &pair.serialize_pem())?;
+        write_new(cert, 0o644, &signed.pem())
+    }
+}
+
+fn describe(common_name: &str, hosts: &[String], days: u32) -> Result<CertificateParams> {
+    let mut params = CertificateParams::new(hosts)?;
+    params.distinguished_name = DistinguishedName::new();
+    params
+        .distinguished_name
+        .push(DnType::CommonName, common_name);
+    let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
+    let now = rcgen::date_time_ymd(1970, 1, 1) + now;
+    // The clocks of other machines may be behind.
+    params.not_before = now - HOUR;
+    params.not_after = now + HOUR * 24 * days;
+    Ok(params)
+}
+
+/// Writes a new file with the permissions `mode`, regardless of the umask.
+///
+/// # Errors
+/// If the file exists, or cannot be written.
+pub fn write_new(path: &Path, mode: u32, text: &str) -> Result<()> {
+    let mut options = OpenOptions::new();
+    let file = options.write(true).create_new(true).mode(mode).open(path);
+    let written = file.and_then(|mut file| {
+        file.set_permissions(Permissions::from_mode(mode))?;
+        file.write_all(text.as_bytes())
+    });
+    written.map_err(|error| named(path, error))
+}
+
+fn named(file: &Path, error: impl Display) -> Box<dyn Error> {
+    format!("{}: {error}", file.display()).into()
+}

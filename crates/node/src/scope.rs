@@ -1,0 +1,272 @@
+//! What this member keeps for each store beside the state: its watchers, logins, long reads and
+//! limits, and what requests read without the lock.
+//!
+//! SCOPE-1: scopes follow the state before its write lock is released. So a task that has seen a
+//!     tenant in the state finds its scope, and one that has seen it deleted finds that closed.
+
+mod long_reads;
+mod meter;
+mod usage;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use quorate_store::tenant::{Limit, Status, Tenant};
+use quorate_store::{AlarmKind, Revision, Store, StoreId};
+use quorate_stream::{Hubs, Mark};
+use tokio::sync::Semaphore;
+use tokio::sync::watch::Sender;
+
+use crate::auth::Identities;
+use crate::error::Unavailable;
+use crate::mutex::Mutex;
+use long_reads::LongReads;
+use meter::Meter;
+pub use meter::{Account, OpenRequest, RateLimiter};
+pub use usage::{Counts, Load, Rate};
+
+/// One store, as requests see it.
+pub struct Scope {
+    store: StoreId,
+    /// 0 for the default store.
+    tenant_id: u64,
+    /// `None` for the default store, and once the store is deleted.
+    tenant: Mutex<Option<Arc<Tenant>>>,
+    /// How often the tenant's connections were closed; `u64::MAX` once the store is deleted.
+    closings: Sender<u64>,
+    is_active: AtomicBool,
+    revision: AtomicU64,
+    is_incomplete: AtomicBool,
+    /// Whether the store has a NOSPACE alarm.
+    pub(crate) has_alarm: Sender<bool>,
+    pub(crate) identities: Arc<Identities>,
+    pub(crate) hubs: Arc<Hubs>,
+    /// The state that `hubs` know.
+    published: Mutex<Mark>,
+    pub(crate) long_reads: LongReads,
+    /// One permit: the clients of a tenant scan on one blocking thread at a time.
+    pub(crate) scans: Arc<Semaphore>,
+    meter: Arc<Meter>,
+    /// For connections that have not identified a user yet (METER-1).
+    anonymous_meter: Arc<Meter>,
+}
+
+impl Scope {
+    fn new(id: StoreId, store: &Store, identities: Identities) -> Arc<Self> {
+        let scope = Self {
+            store: id,
+            tenant_id: store.tenant().map_or(0, |tenant| tenant.id),
+            tenant: Mutex::default(),
+            closings: Sender::new(0),
+            is_active: AtomicBool::new(true),
+            revision: AtomicU64::new(0),
+            is_incomplete: AtomicBool::new(false),
+            has_alarm: Sender::new(false),
+            identities: Arc::new(identities),
+            hubs: Arc::default(),
+            published: Mutex::new(Mark::of(store)),
+            long_reads: LongReads::default(),
+            scans: Arc::new(Semaphore::new(1)),
+            meter: Meter::new(),
+            anonymous_meter: Meter::new(),
+        };
+        scope.follow(store);
+        scope.follow_tenant(store);
+        Arc::new(scope)
+    }
+
+    /// The id of the store.
+    pub fn store(&self) -> StoreId {
+        self.store
+    }
+
+    /// The id of the tenant; `None` for the default store.
+    pub fn tenant_id(&self) -> Option<u64> {
+        Some(self.tenant_id).filter(|id| *id != 0)
+    }
+
+    /// The tenant's current settings; `None` for the default store, and for a deleted one.
+    pub fn tenant(&self) -> Option<Arc<Tenant>> {
+        self.tenant.lock().clone()
+    }
+
+    /// Whether the store exists, and serves its clients.
+    pub fn is_active(&self) -> bool {
+        self.is_active.load(Ordering::Acquire)
+    }
+
+    /// Whether the store no longer exists, or belongs to another tenant now.
+    pub fn is_deleted(&self) -> bool {
+        *self.closings.borrow() == u64::MAX
+    }
+
+    /// Admits this task's connection to a tenant. `needs_login`: it has no rights yet.
+    ///
+    /// # Errors
+    /// [`Unavailable::Exceeded`].
+    pub fn connect(&self, needs_login: bool) -> Result<Account, Unavailable> {
+        match needs_login {
+            true => Account::open(&self.anonymous_meter, &self.meter),
+            false => Account::open(&self.meter, &self.meter),
+        }
+    }
+
+    /// Checks that a client may add a watch. Threads that do so at once may each add one.
+    ///
+    /// # Errors
+    /// [`Unavailable::Exceeded`], only for a tenant.
+    pub fn admit_watch(&self) -> Result<(), Unavailable> {
+        if self.tenant_id().is_none() {
+            return Ok(());
+        }
+        let watches = self.watches();
+        (self.meter).with(|usage| usage.check(Limit::Watches, watches))
+    }
+
+    fn watches(&self) -> u64 {
+        (self.hubs.keys.watchers() + self.hubs.tree.watchers()) as u64
+    }
+
+    pub(crate) fn load(&self) -> Load {
+        let meters = [&self.meter, &self.anonymous_meter];
+        let [own, anonymous] = meters.map(|meter| meter.with(|usage| usage.load()));
+        Load {
+            connections: own.connections + anonymous.connections,
+            watches: self.watches(),
+            total: own.total + anonymous.total,
+            last_minute: own.last_minute + anonymous.last_minute,
+        }
+    }
+
+    /// Waits until the store is deleted or, unless `only_deleted`, ceases to be active.
+    pub(crate) fn closed(&self, only_deleted: bool) -> impl Future<Output = ()> + Send + use<> {
+        let mut closings = self.closings.subscribe();
+        let (before, was_active) = (*closings.borrow(), self.is_active());
+        let is_closed = move |count: &u64| {
+            *count == u64::MAX || !only_deleted && (*count != before || !was_active)
+        };
+        async move {
+            // The sender is dropped only after the store was deleted.
+            let _ = closings.wait_for(is_closed).await;
+        }
+    }
+
+    /// This scope's store within the `default` one, unless it is deleted.
+    #[inline]
+    pub(crate) fn find<'a>(&self, default: &'a Store) -> Option<&'a Store> {
+        let is_own = |store: &&Store| store.tenant().map_or(0, |it| it.id) == self.tenant_id;
+        default.get(self.store).filter(is_own)
+    }
+
+    pub(crate) fn revision(&self) -> Revision {
+        Revision::new(self.revision.load(Ordering::Acquire))
+    }
+
+    /// See [`Store::is_incomplete`].
+    pub(crate) fn is_incomplete(&self) -> bool {
+        self.is_incomplete.load(Ordering::Relaxed)
+    }
+
+    /// Copies what requests read without the lock, and returns the state before (SCOPE-1).
+    pub(crate) fn follow(&self, store: &Store) -> Mark {
+        self.follow_logins(store);
+        self.is_incomplete
+            .store(store.is_incomplete(), Ordering::Relaxed);
+        self.revision
+            .store(store.revision().get(), Ordering::Release);
+        let has_alarm = store.is_raised(AlarmKind::NoSpace);
+        if *self.has_alarm.borrow() != has_alarm {
+            self.has_alarm.send_replace(has_alarm);
+        }
+        std::mem::replace(&mut self.published.lock(), Mark::of(store))
+    }
+
+    /// Closes the connections of a tenant once its host name no longer gives access.
+    fn follow_logins(&self, store: &Store) {
+        let was_served = self.identities.serves_untrusted();
+        self.identities.follow(store.auth());
+        let Some(tenant) = store.tenant() else {
+            return self.identities.set_open(store.tenant_count() == 0);
+        };
+        self.identities.set_open(tenant.is_open);
+        if was_served && !self.identities.serves_untrusted() {
+            self.closings.send_modify(|count| *count += 1);
+        }
+    }
+
+    fn follow_tenant(&self, store: &Store) {
+        self.follow_logins(store);
+        let mut tenant = self.tenant.lock();
+        if tenant.as_deref() == store.tenant() {
+            return;
+        }
+        *tenant = store.tenant().cloned().map(Arc::new);
+        if let Some(tenant) = &*tenant {
+            for meter in [&self.meter, &self.anonymous_meter] {
+                meter.with(|usage| usage.set_limits(tenant.limits));
+            }
+        }
+        let is_active = tenant.as_ref().is_none_or(|it| it.status == Status::Active);
+        if self.is_active.swap(is_active, Ordering::AcqRel) && !is_active {
+            self.closings.send_modify(|count| *count += 1);
+        }
+    }
+
+    fn delete(&self) {
+        *self.tenant.lock() = None;
+        self.is_active.store(false, Ordering::Release);
+        self.closings.send_replace(u64::MAX);
+        self.hubs.tree.close();
+    }
+}
+
+/// The scopes of all stores.
+pub(crate) struct Scopes {
+    pub(crate) default: Arc<Scope>,
+    tenants: Mutex<BTreeMap<StoreId, Arc<Scope>>>,
+}
+
+impl Scopes {
+    /// `identities` are those of the `default` store.
+    pub(crate) fn new(default: &Store, identities: Identities) -> Self {
+        let scopes = Self {
+            default: Scope::new(StoreId::DEFAULT, default, identities),
+            tenants: Mutex::default(),
+        };
+        scopes.follow_tenants(default);
+        scopes
+    }
+
+    pub(crate) fn get(&self, id: StoreId) -> Option<Arc<Scope>> {
+        match id {
+            StoreId::DEFAULT => Some(self.default.clone()),
+            _ => self.tenants.lock().get(&id).cloned(),
+        }
+    }
+
+    /// All scopes, the default one first.
+    pub(crate) fn all(&self) -> Vec<Arc<Scope>> {
+        let tenants = self.tenants.lock();
+        Vec::from_iter([&self.default].into_iter().chain(tenants.values()).cloned())
+    }
+
+    /// Creates, updates and deletes the scopes of tenants (SCOPE-1).
+    pub(crate) fn follow_tenants(&self, default: &Store) {
+        self.default.follow_logins(default);
+        let mut scopes = self.tenants.lock();
+        scopes.retain(|_, scope| {
+            let store = scope.find(default);
+            store.map_or_else(|| scope.delete(), |store| scope.follow_tenant(store));
+            store.is_some()
+        });
+        for (id, store) in default.stores(StoreId::DEFAULT) {
+            if let Some(tenant) = store.tenant() {
+                let identities = || self.default.identities.for_tenant(tenant.id);
+                scopes
+                    .entry(id)
+                    .or_insert_with(|| Scope::new(id, store, identities()));
+            }
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! What the store of a tenant refuses.
+//!
+//! Like permissions, this is checked before a command is proposed, and again when it is applied.
+
+use alloc::collections::BTreeMap;
+
+use crate::command::{Op, Operation, Put, Txn};
+use crate::tenant::{Limit, Refusal, Status};
+use crate::{KeyEnd, KeyRange, Requester, Store, auth, tree};
+
+/// What a command may need at most. Both branches of a txn count.
+#[derive(Default)]
+struct Demand {
+    new_keys: u64,
+    new_leases: u64,
+    /// Keys in the ranges that it deletes or examines.
+    visited_keys: u64,
+    /// Keys that it attaches, by lease.
+    attached_keys: BTreeMap<i64, u64>,
+}
+
+impl Store {
+    /// Checks a command against the status and the limits of this store's tenant. The default store
+    /// accepts all.
+    ///
+    /// # Errors
+    /// [`Refusal::Closed`], [`Refusal::OperatorOnly`], [`Refusal::Exceeded`].
+    pub fn check_tenant(
+        &self,
+        requester: &Requester,
+        operation: &Operation,
+    ) -> Result<(), Refusal> {
+        let Some(tenant) = self.tenant() else {
+            return Ok(());
+        };
+        // A restore or a move fills a tenant while its clients are refused.
+        let is_copy = matches!(operation, Operation::Mirror(_)) && *requester == Requester::Member;
+        if tenant.status == Status::Moved || tenant.status == Status::Suspended && !is_copy {
+            return Err(Refusal::Closed);
+        }
+        let max = |limit| tenant.limits.max(limit);
+        let demand = self.demand(requester, operation, max(Limit::KeysPerWrite))?;
+        let lease_keys = demand.attached_keys.iter().map(|(id, new)| {
+            new + (self.leases.get(id)).map_or(0, |lease| lease.keys.len() as u64)
+        });
+        let work = lease_keys.fold(demand.visited_keys, u64::max);
+        // The map also has deleted keys, so counting the others is rarely necessary.
+        let exceeds_keys = |keys: u64| keys + demand.new_keys > max(Limit::Keys);
+        let exceeded = if work > max(Limit::KeysPerWrite) {
+            Limit::KeysPerWrite
+        } else if demand.new_leases > 0 && self.leases.len() as u64 >= max(Limit::Leases) {
+            Limit::Leases
+        } else if demand.new_keys > 0
+            && exceeds_keys(self.keys.len() as u64)
+            && exceeds_keys(self.live_key_count())
+        {
+            Limit::Keys
+        } else {
+            return Ok(());
+        };
+        Err(Refusal::Exceeded(exceeded, max(exceeded)))
+    }
+
+    /// The number of keys that exist.
+    pub fn live_key_count(&self) -> u64 {
+        self.keys_in(&KeyRange::from_parts(
+            [0].as_slice().into(),
+            [0].as_slice().into(),
+        ))
+    }
+
+    fn keys_in(&self, range: &KeyRange) -> u64 {
+        self.count_keys(range, self.revision, usize::MAX).0
+    }
+
+    /// Stops counting visited keys beyond `max_keys`.
+    fn demand(
+        &self,
+        requester: &Requester,
+        operation: &Operation,
+        max_keys: u64,
+    ) -> Result<Demand, Refusal> {
+        let mut demand = Demand::default();
+        match operation {
+            Operation::Put(put) => self.add_put(put, &mut demand),
+            Operation::DeleteRange(delete) => self.add_range(&delete.range, max_keys, &mut demand),
+            Operation::Txn(txn) => self.add_txn(txn, max_keys, &mut demand),
+            Operation::LeaseGrant { .. } => demand.new_leases = 1,
+            Operation::Tree(request) => self.add_tree(request, max_keys, &mut demand),
+            Operation::Mirror(_) if *requester == Requester::Member => {}
+            Operation::Mirror(_) | Operation::Member { .. } | Operation::Tenant(_) => {
+                return Err(Refusal::OperatorOnly);
+            }
+            Operation::Compact { .. }
+            | Operation::LeaseRevoke { .. }
+            | Operation::LeaseRenew { .. }
+            | Operation::LeaseRenewBatch { .. }
+            | Operation::LeaseEnds { .. }
+            | Operation::Alarm { .. }
+            | Operation::Expire
+            | Operation::Tick
+            | Operation::Auth(_) => {}
+        }
+        Ok(demand)
+    }
+
+    fn add_put(&self, put: &Put, demand: &mut Demand) {
+        let previous = self.live_version(&put.key);
+        demand.new_keys += u64::from(previous.is_none());
+        if put.lease != 0 && previous.is_none_or(|it| it.expiry.lease() != put.lease) {
+            *demand.attached_keys.entry(put.lease).or_default() += 1;
+        }
+    }
+
+    fn add_range(&self, range: &KeyRange, max_keys: u64, demand: &mut Demand) {
+        if range.end != KeyEnd::Point && demand.visited_keys <= max_keys {
+            // Searching an empty range is work, too.
+            demand.visited_keys += self.keys_in(range).max(1);
+        }
+    }
+
+    fn add_txn(&self, txn: &Txn, max_keys: u64, demand: &mut Demand) {
+        for compare in &txn.compare {
+            self.add_range(&compare.range, max_keys, demand);
+        }
+        for op in txn.success.iter().chain(&txn.failure) {
+            match op {
+                Op::Put(put) => self.add_put(put, demand),
+                Op::Range(range) => self.add_range(&range.range, max_keys, demand),
+                Op::DeleteRange(delete) => self.add_range(&delete.range, max_keys, demand),
+                Op::Txn(inner) => self.add_txn(inner, max_keys, demand),
+            }
+        }
+    }
+
+    fn add_tree(&self, request: &tree::Request, max_keys: u64, demand: &mut Demand) {
+        let path = request.path.as_bytes();
+        match request.op {
+            tree::Op::Set { dir: false, .. } | tree::Op::Create { dir: false, .. } => {
+                demand.new_keys = u64::from(self.live_version(path).is_none());
+            }
+            tree::Op::Delete {
+                recursive: true, ..
+            } => {
+                self.add_range(&auth::tree::below(path), max_keys, demand);
+            }
+            tree::Op::Set { .. }
+            | tree::Op::Create { .. }
+            | tree::Op::Update { .. }
+            | tree::Op::CompareAndSwap { .. }
+            | tree::Op::Delete { .. }
+            | tree::Op::CompareAndDelete { .. } => {}
+        }
+    }
+}

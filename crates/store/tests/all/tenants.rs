@@ -1,0 +1,478 @@
+//! Tenants: their isolation, their limits, and their lives.
+
+use bytes::Bytes;
+use quorate_store::command::{
+    Blob, Compare, DeleteRange, Op, Operand, Operation, Proposal, Put, Relation, RequestId, Txn,
+};
+use quorate_store::tenant::{Change, Limit, MAX_TENANTS, Refusal, Status, Tenant};
+use quorate_store::{
+    Alarm, AlarmBy, AlarmKind, ClusterTime, Command, KeyRange, MemberChange, Outcome, Purged,
+    Requester, Sliced, Store, StoreId, UnixMs, mirror,
+};
+
+use crate::allocator::measure_peak;
+use crate::support::generate::Generator;
+use crate::support::{Entry, FakeLog, Rng, everything, load, rows};
+
+const LONG_VALUE: &str = "long enough to stay in the log";
+
+#[derive(Default)]
+struct Cluster {
+    default: Store,
+    log: FakeLog,
+}
+
+impl Cluster {
+    /// Tenant `n` has the name `tn`, the id `n`, and the store `n`.
+    fn with_tenants(count: u64) -> Self {
+        let mut cluster = Self::default();
+        (1..=count).for_each(|id| cluster.create(id));
+        cluster
+    }
+
+    fn create(&mut self, id: u64) {
+        let tenant = Tenant::new(id, format!("t{id}"));
+        self.change(Change::Create(tenant)).expect("a new tenant");
+    }
+
+    fn append(&mut self, store: u64, operation: &Operation) -> Entry {
+        let (requester, id) = (Requester::Anonymous, RequestId::default());
+        let proposal = Proposal::for_store(StoreId(store), &requester, id, UnixMs(1), operation);
+        assert_eq!(proposal.store(), StoreId(store));
+        let entry = proposal.stamp(ClusterTime(0));
+        (self.log.append(&entry), entry)
+    }
+
+    fn apply(&mut self, store: u64, operation: &Operation) -> Outcome {
+        let (position, entry) = self.append(store, operation);
+        let command = Command::decode(&entry).expect("it was encoded");
+        self.default
+            .apply(command, position, &self.log)
+            .expect("values of the log")
+    }
+
+    /// The result of a command that only a tenant's rules may refuse.
+    fn attempt(&mut self, store: u64, operation: &Operation) -> Result<(), Refusal> {
+        match self.apply(store, operation).result {
+            Ok(_) => Ok(()),
+            Err(quorate_store::Refusal::Tenant(refusal)) => Err(refusal),
+            Err(other) => panic!("{other}"),
+        }
+    }
+
+    fn change(&mut self, change: Change) -> Result<(), Refusal> {
+        self.attempt(0, &Operation::Tenant(change))
+    }
+
+    fn set(
+        &mut self,
+        id: u64,
+        status: Option<Status>,
+        limits: &[(Limit, u64)],
+    ) -> Result<(), Refusal> {
+        let (is_open, limits) = (None, limits.to_vec());
+        self.change(Change::Set {
+            id,
+            is_open,
+            status,
+            limits,
+        })
+    }
+
+    fn store(&self, id: u64) -> &Store {
+        self.default.get(StoreId(id)).expect("the store exists")
+    }
+}
+
+fn put_with(key: &str, lease: i64) -> Put {
+    Put {
+        key: Bytes::copy_from_slice(key.as_bytes()),
+        value: Blob::new(Bytes::from(LONG_VALUE)),
+        lease,
+        prev_kv: false,
+        ignore_value: false,
+        ignore_lease: false,
+    }
+}
+
+fn put(key: &str) -> Operation {
+    Operation::Put(put_with(key, 0))
+}
+
+fn between(start: &'static str, end: &'static str) -> KeyRange {
+    KeyRange::from_parts(Bytes::from(start), Bytes::from(end))
+}
+
+fn delete(start: &'static str, end: &'static str) -> Operation {
+    let (range, prev_kv) = (between(start, end), false);
+    Operation::DeleteRange(DeleteRange { range, prev_kv })
+}
+
+fn grant(id: i64) -> Operation {
+    Operation::LeaseGrant { id, ttl_s: 60 }
+}
+
+/// TENANT-1
+#[test]
+fn each_store_behaves_as_if_it_were_alone() {
+    for seed in 1..=40 {
+        let (mut rng, mut cluster) = (Rng(seed), Cluster::with_tenants(3));
+        let mut alone = [(); 4].map(|()| Store::default());
+        for _ in 0..300 {
+            let id = rng.below(4);
+            let revision = cluster.store(id).revision().to_wire();
+            let operation = Generator {
+                rng: &mut rng,
+                revision,
+            }
+            .operation();
+            if matches!(operation, Operation::Member { .. }) {
+                continue;
+            }
+            let (position, entry) = cluster.append(id, &operation);
+            let command = Command::decode(&entry).unwrap();
+            let own = Command {
+                store: StoreId::DEFAULT,
+                ..command.clone()
+            };
+            let expected = alone[id as usize]
+                .apply(own, position, &cluster.log)
+                .unwrap();
+            let mut sliced = cluster
+                .default
+                .apply_slice(command, position, &cluster.log, &mut 1);
+            let outcome = loop {
+                sliced = match sliced.unwrap() {
+                    Sliced::Done(outcome) => break outcome,
+                    Sliced::Paused(paused) => cluster.default.resume(*paused, &cluster.log, &mut 1),
+                };
+            };
+            assert_eq!(outcome, expected, "seed {seed}");
+            cluster.default.purge(rng.below(4) as usize);
+            if rng.one_in(30) {
+                let loaded = load(&rows(&cluster.default, 3)).unwrap();
+                assert_eq!(loaded.digest(), cluster.default.digest(), "seed {seed}");
+                cluster.default = loaded;
+            }
+        }
+        for (id, alone) in (0..).zip(&alone) {
+            let [own, expected] = [cluster.store(id), alone].map(|it| everything(it, &cluster.log));
+            assert_eq!(own, expected, "seed {seed}, store {id}");
+        }
+    }
+}
+
+#[test]
+fn the_digest_differs_by_the_store_of_a_write_and_by_settings() {
+    let digest = |change: &dyn Fn(&mut Cluster)| {
+        let mut cluster = Cluster::with_tenants(2);
+        change(&mut cluster);
+        cluster.default.digest()
+    };
+    let mut digests = vec![
+        Store::default().digest(),
+        digest(&|_| ()),
+        digest(&|it| drop(it.apply(0, &put("a")))),
+        digest(&|it| drop(it.apply(1, &put("a")))),
+        digest(&|it| drop(it.apply(2, &put("a")))),
+        digest(&|it| drop(it.set(1, None, &[(Limit::Keys, 1)]))),
+        digest(&|it| drop(it.change(Change::Delete { id: 2 }))),
+        Cluster::with_tenants(1).default.digest(),
+    ];
+    digests.sort_unstable();
+    assert!(digests.is_sorted_by(|one, next| one < next), "{digests:x?}");
+}
+
+/// TENANT-2
+#[test]
+fn a_later_tenant_of_the_same_name_gets_no_command_of_the_earlier_one() {
+    let mut cluster = Cluster::with_tenants(1);
+    cluster.change(Change::Delete { id: 1 }).unwrap();
+    cluster.default = load(&rows(&cluster.default, 1)).unwrap();
+    cluster.create(1);
+    assert_eq!(cluster.default.find_by_name("t1"), Some(StoreId(2)));
+    assert_eq!(cluster.attempt(1, &put("a")), Err(Refusal::Closed));
+    assert_eq!(
+        cluster.store(2).key_count() + cluster.store(0).key_count(),
+        0
+    );
+}
+
+#[test]
+fn names_and_ids_are_valid_and_unique() {
+    let mut cluster = Cluster::with_tenants(1);
+    let mut create = |id, name: &str| cluster.change(Change::Create(Tenant::new(id, name)));
+    for name in ["", "A", "a.b", "-a", "a-", "ä", &"a".repeat(64)] {
+        assert_eq!(create(2, name), Err(Refusal::Invalid), "{name}");
+    }
+    assert_eq!(create(0, "a"), Err(Refusal::Invalid));
+    assert_eq!(create(2, "t1"), Err(Refusal::NameExists("t1".into())));
+    assert_eq!(create(1, "a"), Err(Refusal::IdExists(1)));
+    assert_eq!(create(2, &"a".repeat(63)), Ok(()));
+    assert_eq!(cluster.default.find_by_id(2), Some(StoreId(2)));
+}
+
+#[test]
+fn the_number_of_tenants_is_limited_and_each_takes_little_memory() {
+    let count = MAX_TENANTS as u64;
+    let (mut cluster, peak_bytes) = measure_peak(|| {
+        let mut cluster = Cluster::with_tenants(count);
+        (1..=count).for_each(|id| drop(cluster.apply(id, &put("a"))));
+        cluster
+    });
+    assert!(peak_bytes / MAX_TENANTS < 10_000, "{peak_bytes}");
+    let another = Change::Create(Tenant::new(count + 1, "another"));
+    assert_eq!(cluster.change(another), Err(Refusal::TooMany));
+    for id in 1..=count {
+        cluster.apply(id, &put("a"));
+        cluster.apply(id, &Operation::Compact { revision: 3 });
+    }
+    while cluster.default.purge(10) {}
+    assert!((1..=count).all(|id| cluster.store(id).is_purged()));
+    let loaded = load(&rows(&cluster.default, 100)).unwrap();
+    assert_eq!(loaded.digest(), cluster.default.digest());
+}
+
+#[test]
+fn a_tenant_cannot_change_members_tenants_or_mirrors() {
+    let mut cluster = Cluster::with_tenants(2);
+    let (id, change) = (1, MemberChange::Remove);
+    for operation in [
+        Operation::Member { id, change },
+        Operation::Tenant(Change::Delete { id: 2 }),
+        Operation::Mirror(mirror::Change::Freeze),
+    ] {
+        assert!(!Command::changes_members(&cluster.append(1, &operation).1));
+        assert_eq!(cluster.attempt(1, &operation), Err(Refusal::OperatorOnly));
+    }
+}
+
+#[test]
+fn an_alarm_stops_its_own_tenant_and_that_of_the_default_store_stops_all() {
+    let mut cluster = Cluster::with_tenants(2);
+    let (member, kind, raise, by) = (1, AlarmKind::NoSpace, true, AlarmBy::Member);
+    let alarm = Operation::Alarm {
+        alarm: Alarm { member, kind },
+        raise,
+        by,
+    };
+    let refused =
+        |cluster: &mut Cluster| [0, 1, 2].map(|id| cluster.apply(id, &put("a")).result.is_err());
+    cluster.apply(1, &alarm);
+    assert_eq!(refused(&mut cluster), [false, true, false]);
+    cluster.apply(0, &alarm);
+    assert_eq!(refused(&mut cluster), [true; 3]);
+}
+
+#[test]
+fn keys_and_leases_are_limited() {
+    let mut cluster = Cluster::with_tenants(1);
+    cluster
+        .set(1, None, &[(Limit::Keys, 2), (Limit::Leases, 1)])
+        .unwrap();
+    let keys = Err(Refusal::Exceeded(Limit::Keys, 2));
+    let puts = ["a", "b", "c"].map(|key| Op::Put(put_with(key, 0)));
+    let txn = Operation::Txn(Box::new(Txn {
+        success: puts.into(),
+        ..Txn::default()
+    }));
+    for (operation, expected) in [
+        (txn, keys.clone()),
+        (put("a"), Ok(())),
+        (put("b"), Ok(())),
+        (put("c"), keys.clone()),
+        (put("a"), Ok(())),
+        // A deleted key does not count, although it is still in the history.
+        (delete("a", ""), Ok(())),
+        (put("c"), Ok(())),
+        (put("a"), keys),
+        (grant(1), Ok(())),
+        (grant(2), Err(Refusal::Exceeded(Limit::Leases, 1))),
+    ] {
+        assert_eq!(cluster.attempt(1, &operation), expected, "{operation:?}");
+    }
+    cluster.set(1, None, &[(Limit::Keys, 0)]).unwrap();
+    assert_eq!(cluster.attempt(1, &put("a")), Ok(()));
+}
+
+#[test]
+fn the_keys_of_one_write_are_limited() {
+    let mut cluster = Cluster::with_tenants(1);
+    cluster.set(1, None, &[(Limit::KeysPerWrite, 100)]).unwrap();
+    let exceeded = Err(Refusal::Exceeded(Limit::KeysPerWrite, 100));
+    cluster.apply(1, &grant(7));
+    for number in 0..1_000 {
+        let key = format!("k{number:03}");
+        let attached = cluster.attempt(1, &Operation::Put(put_with(&key, 7)));
+        assert_eq!(attached.is_ok(), number < 100, "{key}");
+        cluster.apply(
+            1,
+            &if number < 100 {
+                Operation::Put(put_with(&key, 7))
+            } else {
+                put(&key)
+            },
+        );
+    }
+    assert_eq!(cluster.store(1).revision().get(), 1 + 1_100);
+    let compare = Compare {
+        range: between("k0", "k06"),
+        relation: Relation::Equal,
+        operand: Operand::Version(1),
+    };
+    let txn = Txn {
+        compare: vec![compare; 2],
+        ..Txn::default()
+    };
+    assert_eq!(cluster.attempt(1, &Operation::Txn(Box::new(txn))), exceeded);
+    assert_eq!(cluster.attempt(1, &delete("k", "k101")), exceeded);
+    assert_eq!(cluster.attempt(1, &delete("k", "k100")), Ok(()));
+    assert_eq!(cluster.attempt(1, &delete("k", "k200")), Ok(()));
+    assert_eq!(cluster.store(1).live_key_count(), 800);
+}
+
+/// TENANT-3
+#[test]
+fn a_suspended_tenant_does_not_change_and_a_moved_one_never_returns() {
+    let mut cluster = Cluster::with_tenants(2);
+    cluster.apply(1, &grant(7));
+    cluster.apply(
+        1,
+        &Operation::LeaseEnds {
+            leases: vec![(7, ClusterTime(5))],
+        },
+    );
+    cluster.set(1, Some(Status::Suspended), &[]).unwrap();
+    assert_eq!(
+        cluster.attempt(1, &Operation::LeaseRevoke { id: 7 }),
+        Err(Refusal::Closed)
+    );
+    assert_eq!(cluster.store(1).running_leases().count(), 0);
+    let restore = Change::Replace { id: 1, source: 2 };
+    assert_eq!(
+        cluster.change(restore.clone()),
+        Err(Refusal::UnusableSource)
+    );
+    cluster.set(1, Some(Status::Active), &[]).unwrap();
+    let leases = Vec::from_iter(cluster.store(1).running_leases().map(|it| (it.id, it.ends)));
+    assert_eq!(leases, [(7, None)], "it has its full TTL again");
+
+    cluster.set(1, Some(Status::Moved), &[]).unwrap();
+    let moved = Err(Refusal::Moved("t1".into()));
+    assert_eq!(cluster.set(1, Some(Status::Active), &[]), moved);
+    assert_eq!(cluster.change(restore), moved);
+    assert_eq!(cluster.change(Change::Replace { id: 2, source: 1 }), moved);
+    assert_eq!(cluster.change(Change::Delete { id: 1 }), Ok(()));
+}
+
+#[test]
+fn only_the_operator_can_copy_into_a_suspended_tenant_and_nobody_into_a_moved_one() {
+    let mut cluster = Cluster::with_tenants(1);
+    let copy = Operation::Mirror(mirror::Change::Leases(Vec::new()));
+    for (status, expected) in [
+        (Status::Suspended, Ok(())),
+        (Status::Moved, Err(Refusal::Closed)),
+    ] {
+        cluster.set(1, Some(status), &[]).unwrap();
+        let check = |requester, operation| cluster.store(1).check_tenant(&requester, operation);
+        assert_eq!(check(Requester::Member, &copy), expected);
+        assert_eq!(check(Requester::Anonymous, &copy), Err(Refusal::Closed));
+        assert_eq!(
+            check(Requester::Member, &Operation::Expire),
+            Err(Refusal::Closed)
+        );
+    }
+}
+
+#[test]
+fn a_restore_keeps_the_identity_and_compacts_all_earlier_revisions() {
+    let mut cluster = Cluster::with_tenants(2);
+    cluster.set(1, None, &[(Limit::Keys, 5)]).unwrap();
+    (0..2_000).for_each(|_| drop(cluster.apply(1, &put("old"))));
+    cluster.apply(2, &put("restored"));
+    let (tenant, before) = (
+        cluster.store(1).tenant().cloned(),
+        cluster.store(1).revision(),
+    );
+    assert_eq!(
+        cluster.change(Change::Replace { id: 1, source: 1 }),
+        Err(Refusal::UnusableSource)
+    );
+    cluster
+        .change(Change::Replace { id: 1, source: 2 })
+        .unwrap();
+
+    assert_eq!(cluster.attempt(1, &put("late")), Err(Refusal::Closed));
+    assert_eq!(
+        [1, 2].map(|id| cluster.default.find_by_id(id)),
+        [Some(StoreId(2)), None]
+    );
+    while cluster.default.purge(100) {}
+    for default in [&cluster.default, &load(&rows(&cluster.default, 1)).unwrap()] {
+        let store = default.get(StoreId(2)).unwrap();
+        assert_eq!(store.tenant(), tenant.as_ref());
+        assert!(store.oldest() > before.next() && store.oldest() == store.revision());
+        assert!(store.live_version(b"restored").is_some() && store.live_key_count() == 1);
+    }
+}
+
+#[test]
+fn a_deleted_store_completes_its_walk_and_is_then_freed_in_steps() {
+    let mut cluster = Cluster::with_tenants(2);
+    (0..40_000).for_each(|number| drop(cluster.apply(1, &put(&number.to_string()))));
+    let (digest, mut cursor) = (cluster.default.digest(), cluster.default.begin_walk());
+    cluster.change(Change::Delete { id: 1 }).unwrap();
+    cluster.create(3);
+    assert!(
+        !cluster.default.bytes_by_segment().is_empty(),
+        "the walk refers to them"
+    );
+    let mut walked = Vec::new();
+    let mut take = |row: &[u8]| walked.push(Bytes::copy_from_slice(row));
+    while cluster.default.walk(&mut cursor, 500, &mut take) {}
+    assert_eq!(load(&walked).unwrap().digest(), digest);
+
+    let steps = std::iter::repeat_with(|| cluster.default.purge(500)).take_while(|more| *more);
+    assert!(steps.count() > 40);
+    assert!(cluster.default.get_walked(StoreId(1)).is_none());
+    assert!(cluster.default.bytes_by_segment().is_empty());
+}
+
+#[test]
+fn a_read_in_one_store_does_not_block_the_purge_of_others() {
+    let mut cluster = Cluster::with_tenants(2);
+    for id in 0..3 {
+        cluster.apply(id, &put("a"));
+        cluster.apply(id, &Operation::Compact { revision: 2 });
+    }
+    assert_eq!(
+        cluster.default.purge_unless(10, |id, _| id.0 < 2),
+        Purged::Blocked
+    );
+    assert_eq!(
+        [0, 1, 2].map(|id| cluster.store(id).is_purged()),
+        [false, false, true]
+    );
+    assert_eq!(cluster.default.purge_unless(10, |_, _| false), Purged::All);
+}
+
+#[test]
+fn rows_of_tenants_that_no_state_has_are_refused() {
+    let valid = rows(&Cluster::with_tenants(2).default, 1);
+    let [head, last, one, one_head, two, two_head] = &valid[..] else {
+        panic!("{valid:?}");
+    };
+    let removed_member = &Bytes::from([8, 1, 0, 0, 0, 0, 0, 0, 0].as_slice());
+    for rows in [
+        vec![one, one_head],
+        vec![head, one, one_head],
+        vec![head, last, one],
+        vec![head, last, two, two_head, one, one_head],
+        vec![head, last, one, one_head, one, one_head],
+        vec![head, last, one, one_head, removed_member],
+        vec![head, last, one, one_head, last],
+    ] {
+        let rows = Vec::from_iter(rows.into_iter().cloned());
+        assert!(load(&rows).is_err(), "{rows:?}");
+    }
+}

@@ -1,0 +1,199 @@
+//! `quorate migrate` moves a tenant, or copies a prefix into one.
+
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
+
+use quorate_testkit::{Member, Process, base64, int, program, run, wait_until};
+use serde_json::{Value, json};
+
+use super::{Client, assert_fails, ctl, start};
+
+fn migrate([from, to]: [&Member; 2], flags: &str) -> Command {
+    let mut command = program("quorate");
+    command.args([
+        "migrate",
+        "--from",
+        &from.url(),
+        "--to",
+        &to.url(),
+        "--stall-timeout=90",
+    ]);
+    command.args(flags.split_whitespace());
+    command
+}
+
+fn revisions(message: &Value) -> Vec<i64> {
+    let events = message["result"]["events"].as_array().into_iter().flatten();
+    events
+        .map(|event| int(&event["kv"]["mod_revision"]))
+        .collect()
+}
+
+/// MOVE-1, MOVE-2
+#[test]
+fn a_tenant_moves_under_load_and_its_watch_resumes() {
+    let [old, new, third] = [&["a", "b"][..], &[], &[]].map(|tenants| start(tenants, &[]));
+    let clients = [Client(&old, "a"), Client(&new, "a")];
+    let [source, target] = clients;
+    ctl(&old, "tenant set a --max-keys=7777").success();
+    source.put_leased("leased", 7, 600);
+    let (id, first) = (source.id(), source.revision() + 1);
+    let watch = source.watch(first);
+    let (is_done, last) = (AtomicBool::new(false), AtomicI64::new(0));
+    std::thread::scope(|scope| {
+        // Like a proxy that tries both clusters. No acknowledged revision may come twice.
+        scope.spawn(|| {
+            for client in clients
+                .iter()
+                .cycle()
+                .take(20_000)
+                .take_while(|_| !is_done.load(Relaxed))
+            {
+                match client.try_put("k", "v") {
+                    Ok(revision) => assert!(last.swap(revision, Relaxed) < revision),
+                    Err(_) => std::thread::sleep(std::time::Duration::from_millis(5)),
+                }
+            }
+        });
+        let follower = Process::spawn(&mut migrate([&old, &new], "--from-tenant=a"));
+        follower.wait_for_log("the copy is complete");
+        assert!(
+            target
+                .try_call("kv/range", &json!({"key": base64("k")}))
+                .is_err()
+        );
+        drop(follower);
+        ctl(&old, "--tenant a role add late").success();
+        println!(
+            "{}",
+            run(&mut migrate([&old, &new], "--from-tenant=a --cut-over")).success()
+        );
+        let moved_at = target.revision();
+        wait_until("a write to the target", || last.load(Relaxed) > moved_at);
+        is_done.store(true, Relaxed);
+    });
+
+    // The source has closed the watch, perhaps within a message.
+    let text = watch.text();
+    let messages = text
+        .lines()
+        .filter_map(|line| serde_json::from_str(line).ok());
+    let mut seen = Vec::from_iter(messages.flat_map(|message| revisions(&message)));
+    let (mut watch, last) = (
+        target.watch(seen.last().map_or(first, |it| it + 1)),
+        target.revision(),
+    );
+    while seen.last() < Some(&last) {
+        let message = watch.message().unwrap();
+        assert!(message["result"]["canceled"].is_null(), "{message}");
+        seen.extend(revisions(&message));
+    }
+    assert_eq!(seen, Vec::from_iter(first..=last));
+    assert_eq!(target.id(), id);
+    assert!(ctl(&new, "tenant show a").success().contains("7777"));
+    assert!(ctl(&new, "--tenant a role list").success().contains("late"));
+    assert_eq!(
+        int(&target.call("lease/timetolive", &json!({"ID": 7}))["grantedTTL"]),
+        600
+    );
+
+    assert!(source.try_put("k", "v").is_err());
+    Client(&old, "b").put("k", "v");
+    run(&mut migrate([&old, &new], "--from-tenant=a --cut-over")).success();
+    assert_fails(
+        run(&mut migrate([&old, &new], "--from-tenant=a --abort")),
+        "never serves",
+    );
+    assert_fails(
+        run(&mut migrate([&old, &third], "--from-tenant=a --cut-over")),
+        "a third cluster",
+    );
+    assert_fails(
+        run(&mut migrate([&new, &old], "--from-tenant=a --cut-over")),
+        "delete it there",
+    );
+    ctl(&old, "tenant delete a").success();
+    run(&mut migrate([&new, &old], "--from-tenant=a --cut-over")).success();
+    assert_eq!(source.put("k", "back"), last + 1);
+}
+
+#[test]
+fn a_move_keeps_v2_nodes_and_users_and_lets_leases_expire() {
+    let (old, new) = (start(&["a", "users"], &[]), start(&[], &[]));
+    let (source, target) = (Client(&old, "a"), Client(&new, "a"));
+    source.v2("PUT", "/dir/k", "value=v&ttl=600");
+    run(&mut migrate([&old, &new], "--from-tenant=a")).success();
+    source.put_leased("leased", 7, 3);
+    source.v2("PUT", "/empty", "dir=true");
+    ctl(&old, "tenant set a --suspended").success();
+    run(&mut migrate([&old, &new], "--from-tenant=a --cut-over")).success();
+    assert_eq!(target.v2("GET", "/empty", "")["node"]["dir"], true);
+    assert!(target.v2("GET", "/dir/k", "")["node"]["ttl"].as_u64() > Some(400));
+    wait_until("the expiry", || target.get("leased").is_none());
+
+    for line in [
+        "user add root:secret",
+        "user grant-role root root",
+        "auth enable",
+    ] {
+        ctl(&old, &format!("--tenant users {line}")).success();
+    }
+    run(&mut migrate([&old, &new], "--from-tenant=users --cut-over")).success();
+    let users = Client(&new, "users");
+    assert!(users.try_put("k", "v").is_err());
+    users.call(
+        "auth/authenticate",
+        &json!({"name": "root", "password": "secret"}),
+    );
+}
+
+#[test]
+fn an_abort_lets_the_source_serve_again() {
+    let (old, new) = (start(&["a"], &[]), start(&["a"], &[]));
+    let error = "not an unfinished copy";
+    assert_fails(
+        run(&mut migrate([&old, &new], "--from-tenant=a --cut-over")),
+        error,
+    );
+    // As after a killed cut-over.
+    ctl(&old, "tenant set a --suspended").success();
+    run(&mut migrate([&old, &new], "--from-tenant=a --abort")).success();
+    assert_eq!(Client(&old, "a").put("k", "v"), 2);
+}
+
+#[test]
+fn a_prefix_gets_its_revisions_and_only_its_leases() {
+    let (old, new) = (start(&[], &[]), start(&["a"], &[]));
+    let (target, flags) = (Client(&new, "a"), "--prefix=/a/ --to-tenant=a");
+    let put_leased = |key: &str, id: i64| {
+        old.call("lease/grant", json!({"ID": id, "TTL": 600}));
+        old.call("kv/put", json!({"key": base64(key), "lease": id}));
+    };
+    put_leased("/a/leased", 1);
+    put_leased("/b/leased", 2);
+    ctl(&old, "role add of-b").success();
+    let follower = Process::spawn(&mut migrate([&old, &new], flags));
+    follower.wait_for_log("the copy is complete");
+    old.put("/a/k", "v");
+    let revision = old.put("/b/k", "v");
+    wait_until("the revision", || target.revision() == revision);
+    drop(follower);
+    put_leased("/a/late", 3);
+    put_leased("/a0", 4);
+    assert_fails(
+        run(&mut migrate([&old, &new], "--prefix=/b/ --to-tenant=a")),
+        "already a copy of",
+    );
+
+    let cut_over = || run(migrate([&old, &new], flags).arg("--cut-over"));
+    cut_over().success();
+    let range = json!({"key": base64("/a/"), "range_end": base64("/a0")});
+    assert_eq!(target.keys(), old.call("kv/range", range)["kvs"]);
+    let leases = target.call("lease/leases", &json!({}))["leases"].take();
+    assert_eq!(leases, json!([{"ID": "1"}, {"ID": "3"}]));
+    assert!(!ctl(&new, "--tenant a role list").success().contains("of-b"));
+    assert_eq!(target.put("/a/k", "new"), old.put("/b/k", "others go on"));
+    cut_over().success();
+    old.put("/a/k", "stray");
+    assert_fails(cut_over(), "a client has written \"/a/k\"");
+}

@@ -1,0 +1,203 @@
+//! `quoratectl tenant restore` and `clone`.
+
+use quorate_testkit::{Member, int, wait_until};
+use serde_json::json;
+
+use super::{Client, assert_fails, ctl, now, path, start, wait_for_backup};
+
+fn names(member: &Member) -> Vec<String> {
+    let list = ctl(member, "tenant list").success();
+    let names = list
+        .lines()
+        .skip(1)
+        .filter_map(|line| line.split(' ').next());
+    names.map(str::to_owned).collect()
+}
+
+/// RESTORE-1
+#[test]
+fn a_restore_replaces_one_tenant_and_ends_only_its_streams() {
+    let member = start(&["a", "b"], &[]);
+    let (a, b) = (Client(&member, "a"), Client(&member, "b"));
+    // More than one batch.
+    for number in 0..5 {
+        a.put(&format!("big{number}"), &"v".repeat(100_000));
+    }
+    a.put("k", "old");
+    a.put("k", "saved");
+    a.put_leased("leased", 7, 600);
+    ctl(&member, "--tenant a role add saved").success();
+    let (keys, id, file) = (a.keys(), a.id(), path(&member, "a.db"));
+    ctl(&member, &format!("--tenant a snapshot save {file}")).success();
+    ctl(&member, "--tenant a role delete saved").success();
+    a.call("lease/revoke", &json!({"ID": 7}));
+    let last = a.put("k", "lost");
+    let (watch_a, mut watch_b) = (a.watch(0), b.watch(0));
+
+    for _ in 0..2 {
+        let before = a.revision();
+        ctl(&member, &format!("tenant restore a --from-snapshot {file}")).success();
+        assert_eq!((a.keys(), a.id()), (keys.clone(), id.clone()));
+        assert!(a.revision() > before && a.is_compacted(last + 1));
+    }
+    assert!(!watch_a.text().contains("events"));
+    assert_eq!(
+        int(&a.call("lease/timetolive", &json!({"ID": 7}))["grantedTTL"]),
+        600
+    );
+    assert!(
+        ctl(&member, "--tenant a role list")
+            .success()
+            .contains("saved")
+    );
+    b.put("k", "b");
+    assert!(watch_b.message().unwrap()["result"]["events"].is_array());
+    assert_eq!(names(&member), ["a", "b"]);
+}
+
+#[test]
+fn a_clone_has_a_new_id_and_its_leases_and_v2_ttls_run() {
+    let member = start(&["a"], &[]);
+    let (a, copy) = (Client(&member, "a"), Client(&member, "copy"));
+    let first = a.put("k", "first");
+    a.put("k", "second");
+    ctl(&member, "tenant clone a plain").success();
+    let plain = Client(&member, "plain");
+    assert_eq!((plain.keys(), plain.revision()), (a.keys(), a.revision()));
+    assert!(plain.id() != a.id() && !plain.is_compacted(first));
+    assert_fails(ctl(&member, "tenant clone a plain"), "exists already");
+
+    let dir = a.v2("PUT", "/empty", "dir=true&ttl=600");
+    a.v2("PUT", "/dir/kept", "value=kept");
+    a.v2("PUT", "/dir/short", "value=short&ttl=3");
+    a.put_leased("leased", 7, 3);
+    // Stops both from expiring in the original.
+    ctl(&member, "tenant set a --suspended").success();
+    ctl(&member, "tenant clone a copy").success();
+    let copied = &copy.v2("GET", "/empty", "")["node"];
+    assert_eq!(copied["createdIndex"], dir["node"]["createdIndex"]);
+    assert!(copied["ttl"].as_u64() > Some(400), "{copied}");
+    wait_until("the expiry", || {
+        copy.get("leased").or(copy.get("/dir/short")).is_none()
+    });
+    assert_eq!(copy.get("/dir/kept").as_deref(), Some("kept"));
+}
+
+#[test]
+fn a_tenant_returns_to_any_moment_of_the_backup_also_after_its_deletion() {
+    let member = start(&["a"], &[]);
+    let (a, backup) = (Client(&member, "a"), path(&member, "backup"));
+    let restore = |at: &str| {
+        ctl(
+            &member,
+            &format!("tenant restore a --from-backup {backup} {at}"),
+        )
+    };
+    ctl(&member, "tenant set a --max-keys=77").success();
+    let (first, id) = (a.put("k", "first"), a.id());
+    a.put("k", "second");
+    let time = now();
+    a.put("k", "third");
+    wait_for_backup(&member);
+    for (at, expected) in [(first.to_string(), "first"), (time.clone(), "second")] {
+        restore(&format!("--at={at}")).success();
+        assert_eq!(a.get("k").as_deref(), Some(expected));
+    }
+
+    let last = a.put("k", "last");
+    ctl(&member, "tenant delete a --force").success();
+    wait_for_backup(&member);
+    restore("").success();
+    assert_eq!((a.get("k").as_deref(), a.id()), (Some("last"), id));
+    assert!(a.is_compacted(last + 1));
+    assert!(ctl(&member, "tenant show a").success().contains("77"));
+
+    ctl(&member, "tenant delete a --force").success();
+    ctl(&member, "tenant create a --open").success();
+    assert_fails(
+        restore(&format!("--at={time}")),
+        "belonged to another tenant",
+    );
+    ctl(
+        &member,
+        &format!("tenant clone a old --from-backup {backup} --at={time}"),
+    )
+    .success();
+    assert_eq!(Client(&member, "old").get("k").as_deref(), Some("second"));
+}
+
+#[test]
+fn a_failed_restore_changes_nothing_and_the_next_one_deletes_leftovers() {
+    let member = start(&["a", "big"], &[]);
+    let (a, big, file) = (
+        Client(&member, "a"),
+        Client(&member, "big"),
+        path(&member, "big.db"),
+    );
+    for number in 0..5 {
+        big.put(&format!("big{number}"), &"v".repeat(100_000));
+    }
+    ctl(&member, &format!("--tenant big snapshot save {file}")).success();
+    let revision = a.put("k", "kept");
+    let restore = || ctl(&member, &format!("tenant restore a --from-snapshot {file}"));
+    for (limits, error) in [
+        ("--quota-bytes=300000", "raise --quota-bytes"),
+        ("--quota-bytes=0 --max-keys=4", "raise --max-keys to 5"),
+    ] {
+        ctl(&member, &format!("tenant set a {limits}")).success();
+        assert_fails(restore(), error);
+        assert_eq!((a.revision(), names(&member).len()), (revision, 2));
+    }
+
+    // What a killed restore leaves, and a tenant that only has such a name.
+    for (name, id) in [
+        ("restoring-a-0000000000000009", 9),
+        ("restoring-a-0000000000000008", 5),
+    ] {
+        let request = json!({"name": name, "id": id, "status": "SUSPENDED"});
+        member.call("inspect/tenant/change", request);
+    }
+    ctl(&member, "tenant set a --max-keys=5").success();
+    restore().success();
+    assert_eq!(a.keys(), big.keys());
+    assert_eq!(names(&member), ["a", "big", "restoring-a-0000000000000008"]);
+}
+
+#[test]
+fn of_two_restores_at_once_one_wins_completely() {
+    let member = start(&["a", "x", "y"], &[]);
+    for name in ["x", "y"] {
+        for number in 0..8 {
+            Client(&member, name).put(&format!("{name}{number}"), &name.repeat(100_000));
+        }
+        ctl(
+            &member,
+            &format!("--tenant {name} snapshot save {}", path(&member, name)),
+        )
+        .success();
+    }
+    let (url, files) = (member.url(), ["x", "y"].map(|name| path(&member, name)));
+    let restore = |file: &str| {
+        let words = [
+            "--endpoints",
+            &url,
+            "tenant",
+            "restore",
+            "a",
+            "--from-snapshot",
+            file,
+        ];
+        quorate_testkit::Process::spawn(quorate_testkit::program("quoratectl").args(words))
+    };
+    let outputs = files
+        .map(|file| restore(&file))
+        .map(|mut it| it.wait().text);
+    let winners = ["x", "y"].into_iter().zip(&outputs);
+    let mut winners = winners.filter(|(_, text)| text.contains("Tenant a restored"));
+    let keys = Client(&member, "a").keys();
+    assert!(
+        winners.any(|(name, _)| Client(&member, name).keys() == keys),
+        "{outputs:?}"
+    );
+    assert_eq!(names(&member), ["a", "x", "y"]);
+}

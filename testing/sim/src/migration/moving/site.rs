@@ -1,0 +1,192 @@
+//! One of the two clusters of a move.
+
+use quorate_migrate::{Request, RequestError, Response, Snapshot};
+use quorate_proto::etcdserverpb::{self as pb, ResponseHeader, WatchResponse};
+use quorate_proto::inspect::change_tenant_request::Action;
+use quorate_proto::inspect::{self, ChangeTenantRequest, ChangeTenantResponse, TenantsResponse};
+use quorate_store::command::{DeleteRange, Put};
+use quorate_store::tenant::{Change, Status, Tenant};
+use quorate_store::{KeyRange, Operation, Store, auth};
+
+use crate::migration::cluster::NewCluster;
+use crate::migration::etcd::{COMPACTED, error, permanent};
+use crate::rng::Rng;
+
+pub(super) const NAME: &str = "a";
+const ID: u64 = 7;
+
+const STATUSES: [(Status, inspect::tenant::Status); 3] = [
+    (Status::Active, inspect::tenant::Status::Active),
+    (Status::Suspended, inspect::tenant::Status::Suspended),
+    (Status::Moved, inspect::tenant::Status::Moved),
+];
+
+/// The tenant's data is kept apart from its settings, because [`NewCluster`] records its history.
+#[derive(Default)]
+pub(super) struct Site {
+    default: NewCluster,
+    pub(super) data: NewCluster,
+}
+
+impl Site {
+    pub(super) fn with_tenant() -> Self {
+        let mut site = Self::default();
+        let create = Operation::Tenant(Change::Create(Tenant::new(ID, NAME)));
+        site.default.apply(create, 0).expect("it is the first");
+        site
+    }
+
+    pub(super) fn status(&self) -> Option<Status> {
+        let default = &self.default.store;
+        Some(default.get(default.find_by_id(ID)?)?.tenant()?.status)
+    }
+
+    /// Applies the request of a client. It may be refused.
+    pub(super) fn write(&mut self, rng: &mut Rng, now: u64) {
+        let (key, id) = (format!("k{}", rng.below(6)), 1 + rng.below(4).cast_signed());
+        let name = format!("role{id}");
+        let operation = match rng.below(24) {
+            0 => Operation::Compact {
+                revision: self.data.revision() - id + 1,
+            },
+            1 => Operation::Auth(auth::Change::AddRole { name }),
+            2 => Operation::Auth(auth::Change::DeleteRole { name }),
+            3..6 => Operation::LeaseGrant {
+                id,
+                ttl_s: 60 + now.cast_signed() % 7,
+            },
+            6..9 => Operation::LeaseRevoke { id },
+            9..12 => Operation::DeleteRange(DeleteRange {
+                range: KeyRange::point(key.into()),
+                prev_kv: false,
+            }),
+            kind => Operation::Put(Put {
+                key: key.into(),
+                value: quorate_store::command::Blob::new(now.to_string().into()),
+                lease: if kind < 16 { id } else { 0 },
+                prev_kv: false,
+                ignore_value: false,
+                ignore_lease: false,
+            }),
+        };
+        let _ = self.data.apply(operation, now);
+    }
+
+    /// MOVE-2.
+    pub(super) fn assert_serves_all_of(&self, source: &Self) {
+        let content = |Self { data, .. }: &Self| {
+            let (compacted, store) = (source.data.store.compacted(), &data.store);
+            let leases = store
+                .lease_times()
+                .map(|it| (it.id, it.ttl_s, it.is_paused()));
+            (
+                (
+                    data.revision(),
+                    data.history.versions(compacted, data.revision()),
+                ),
+                Vec::from_iter(leases),
+                Vec::from_iter(store.auth().roles().keys().cloned()),
+            )
+        };
+        assert_eq!(content(self), content(source), "MOVE-2");
+        assert!(self.data.is_writable(), "MOVE-2: it is still a mirror");
+    }
+
+    pub(super) fn snapshot(&self) -> Snapshot {
+        let store = &self.data.store;
+        Snapshot {
+            auth: store.auth().clone(),
+            ..(self.data.history).snapshot((store.compacted(), self.data.revision()), true, 7)
+        }
+    }
+
+    /// The response to a watch that is at the revision `next`.
+    pub(super) fn events(&self, next: &mut i64) -> Option<WatchResponse> {
+        let (compacted, last) = (self.data.store.compacted(), self.data.revision());
+        let mut response = WatchResponse::default();
+        if *next < compacted {
+            (response.canceled, response.compact_revision) = (true, compacted);
+        } else if *next <= last {
+            response.events = self.data.history.events(*next..=last);
+            *next = last + 1;
+        } else {
+            return None;
+        }
+        Some(response)
+    }
+
+    pub(super) fn respond(&mut self, request: Request, now: u64) -> Result<Response, RequestError> {
+        let header = Some(ResponseHeader {
+            cluster_id: ID,
+            revision: self.data.revision(),
+            ..ResponseHeader::default()
+        });
+        let store: &Store = &self.data.store;
+        Ok(match request {
+            Request::Tenants(_) => Box::new(self.tenants()?),
+            Request::ChangeTenant(request) => Box::new(self.change(&request, now)?),
+            Request::Range(range) if (1..store.compacted()).contains(&range.revision) => {
+                return Err(permanent(COMPACTED));
+            }
+            Request::Range(_) => Box::new(pb::RangeResponse {
+                header,
+                ..Default::default()
+            }),
+            Request::HashKv(request) => Box::new(pb::HashKvResponse {
+                header,
+                ..self.data.hash(request.revision)?
+            }),
+            Request::AuthStatus(_) => Box::new(pb::AuthStatusResponse {
+                auth_revision: store.auth().revision(),
+                ..Default::default()
+            }),
+            Request::Users(_) => Box::new(pb::AuthUserListResponse::default()),
+            Request::Roles(_) => Box::new(pb::AuthRoleListResponse {
+                header,
+                roles: store.auth().roles().keys().cloned().collect(),
+            }),
+            request => self.data.respond(request, now)?,
+        })
+    }
+
+    fn tenants(&self) -> Result<TenantsResponse, RequestError> {
+        let missing = || permanent(&format!("tenant {NAME} not found"));
+        let status = self.status().ok_or_else(missing)?;
+        let tenant = inspect::Tenant {
+            id: ID,
+            name: NAME.to_owned(),
+            status: STATUSES[status as usize].1.into(),
+            ..Default::default()
+        };
+        Ok(TenantsResponse {
+            tenants: vec![tenant],
+            ..Default::default()
+        })
+    }
+
+    fn change(
+        &mut self,
+        request: &ChangeTenantRequest,
+        now: u64,
+    ) -> Result<ChangeTenantResponse, RequestError> {
+        let status = STATUSES.iter().find(|(_, it)| *it == request.status());
+        let (status, _) = *status.expect("each change of a move sets it");
+        let change = match request.action() {
+            Action::Create => Change::Create(Tenant {
+                status,
+                ..Tenant::new(request.id, NAME)
+            }),
+            Action::Set => Change::Set {
+                id: request.id,
+                is_open: None,
+                status: Some(status),
+                limits: Vec::new(),
+            },
+            Action::Delete | Action::Replace => panic!("a move sends {request:?}"),
+        };
+        self.default
+            .apply(Operation::Tenant(change), now)
+            .map_err(error)?;
+        Ok(ChangeTenantResponse::default())
+    }
+}
