@@ -30,6 +30,13 @@ pub use limits::{Limit, Limits};
 /// Maximum number of tenants in a cluster.
 pub const MAX_TENANTS: usize = 10_000;
 
+/// Size of a tenant's users and roles, in bytes, from which on its clients can add no more. NOSPACE
+/// does not stop their growth, and each checkpoint copies them in one step.
+pub const MAX_AUTH_BYTES: u64 = 1 << 20;
+
+/// Alarms of a tenant, from which on its clients can raise no more. They may name any member.
+pub const MAX_ALARMS: usize = 64;
+
 /// Maximum length of a name, in bytes: that of a DNS label.
 const MAX_NAME_BYTES: usize = 63;
 
@@ -134,6 +141,12 @@ pub enum Refusal {
     /// The command concerns the whole cluster, or is reserved to its operator.
     #[error("only the operator of the cluster may do this")]
     OperatorOnly,
+    /// The tenant has [`MAX_AUTH_BYTES`].
+    #[error("the tenant's users and roles have the maximum of {MAX_AUTH_BYTES} bytes: delete some")]
+    TooManyUsers,
+    /// The tenant has [`MAX_ALARMS`].
+    #[error("the tenant has the maximum of {MAX_ALARMS} alarms: disarm them")]
+    TooManyAlarms,
     /// The command would exceed a limit, which has this value.
     #[error("{}", .0.exceeded(*.1))]
     Exceeded(Limit, u64),

@@ -133,7 +133,9 @@ pub(crate) fn tenant(refusal: &tenant::Refusal) -> Status {
         R::Moved(_) | R::UnusableSource => Code::FailedPrecondition,
         R::Closed => return unavailable(Unavailable::TenantClosed),
         R::OperatorOnly => Code::PermissionDenied,
-        R::TooMany | R::Exceeded(..) => Code::ResourceExhausted,
+        R::TooMany | R::TooManyUsers | R::TooManyAlarms | R::Exceeded(..) => {
+            Code::ResourceExhausted
+        }
     };
     Status::new(code, refusal.to_string())
 }

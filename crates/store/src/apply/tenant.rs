@@ -5,7 +5,7 @@
 use alloc::collections::BTreeMap;
 
 use crate::command::{Op, Operation, Put, Txn};
-use crate::tenant::{Limit, Refusal, Status};
+use crate::tenant::{Limit, MAX_ALARMS, MAX_AUTH_BYTES, Refusal, Status};
 use crate::{KeyEnd, KeyRange, Requester, Store, auth, tree};
 
 /// What a command may need at most. Both branches of a txn count.
@@ -24,7 +24,8 @@ impl Store {
     /// accepts all.
     ///
     /// # Errors
-    /// [`Refusal::Closed`], [`Refusal::OperatorOnly`], [`Refusal::Exceeded`].
+    /// [`Refusal::Closed`], [`Refusal::OperatorOnly`], [`Refusal::Exceeded`],
+    /// [`Refusal::TooManyUsers`], [`Refusal::TooManyAlarms`].
     pub fn check_tenant(
         &self,
         requester: &Requester,
@@ -81,13 +82,24 @@ impl Store {
         max_keys: u64,
     ) -> Result<Demand, Refusal> {
         let mut demand = Demand::default();
+        let is_client = *requester != Requester::Member;
         match operation {
+            Operation::Auth(change)
+                if is_client && self.auth.bytes() >= MAX_AUTH_BYTES && may_grow(change) =>
+            {
+                return Err(Refusal::TooManyUsers);
+            }
+            Operation::Alarm { raise: true, .. }
+                if is_client && self.alarms.len() >= MAX_ALARMS =>
+            {
+                return Err(Refusal::TooManyAlarms);
+            }
             Operation::Put(put) => self.add_put(put, &mut demand),
             Operation::DeleteRange(delete) => self.add_range(&delete.range, max_keys, &mut demand),
             Operation::Txn(txn) => self.add_txn(txn, max_keys, &mut demand),
             Operation::LeaseGrant { .. } => demand.new_leases = 1,
             Operation::Tree(request) => self.add_tree(request, max_keys, &mut demand),
-            Operation::Mirror(_) if *requester == Requester::Member => {}
+            Operation::Mirror(_) if !is_client => {}
             Operation::Mirror(_) | Operation::Member { .. } | Operation::Tenant(_) => {
                 return Err(Refusal::OperatorOnly);
             }
@@ -150,6 +162,25 @@ impl Store {
             | tree::Op::CompareAndSwap { .. }
             | tree::Op::Delete { .. }
             | tree::Op::CompareAndDelete { .. } => {}
+        }
+    }
+}
+
+/// Whether a change can add users, roles or permissions.
+fn may_grow(change: &auth::Change) -> bool {
+    use auth::Change::*;
+    use auth::tree::Write;
+    match change {
+        AddUser { .. } | AddRole { .. } | GrantRole { .. } | GrantPermission { .. } => true,
+        Tree(write) => matches!(
+            write,
+            Write::PutUser { .. } | Write::CreateRole { .. } | Write::UpdateRole { .. }
+        ),
+        // A client may send a hash of any length.
+        SetPassword { .. } => true,
+        Enable | Disable | Login(_) => false,
+        DeleteUser { .. } | DeleteRole { .. } | RevokeRole { .. } | RevokePermission { .. } => {
+            false
         }
     }
 }

@@ -4,10 +4,12 @@ use bytes::Bytes;
 use quorate_store::command::{
     Blob, Compare, DeleteRange, Op, Operand, Operation, Proposal, Put, Relation, RequestId, Txn,
 };
-use quorate_store::tenant::{Change, Limit, MAX_TENANTS, Refusal, Status, Tenant};
+use quorate_store::tenant::{
+    Change, Limit, MAX_ALARMS, MAX_AUTH_BYTES, MAX_TENANTS, Refusal, Status, Tenant,
+};
 use quorate_store::{
     Alarm, AlarmBy, AlarmKind, ClusterTime, Command, KeyRange, MemberChange, Outcome, Purged,
-    Requester, Sliced, Store, StoreId, UnixMs, mirror,
+    Requester, Sliced, Store, StoreId, UnixMs, auth, mirror,
 };
 
 use crate::allocator::measure_peak;
@@ -475,4 +477,30 @@ fn rows_of_tenants_that_no_state_has_are_refused() {
         let rows = Vec::from_iter(rows.into_iter().cloned());
         assert!(load(&rows).is_err(), "{rows:?}");
     }
+}
+
+#[test]
+fn users_and_alarms_are_limited() {
+    let mut cluster = Cluster::with_tenants(1);
+    let name = |letter: &str| letter.repeat(MAX_AUTH_BYTES as usize / 2);
+    let add = |letter| Operation::Auth(auth::Change::AddRole { name: name(letter) });
+    let delete = |letter| Operation::Auth(auth::Change::DeleteRole { name: name(letter) });
+    for (operation, expected) in [
+        (add("a"), Ok(())),
+        (add("b"), Ok(())),
+        (add("c"), Err(Refusal::TooManyUsers)),
+        (delete("a"), Ok(())),
+        (add("c"), Ok(())),
+    ] {
+        assert_eq!(cluster.attempt(1, &operation), expected);
+    }
+    let mut alarm = |member: usize, raise| {
+        let (member, kind, by) = (member as u64, AlarmKind::NoSpace, AlarmBy::Client);
+        let alarm = Alarm { member, kind };
+        cluster.attempt(1, &Operation::Alarm { alarm, raise, by })
+    };
+    (0..MAX_ALARMS).for_each(|member| alarm(member, true).unwrap());
+    assert_eq!(alarm(MAX_ALARMS, true), Err(Refusal::TooManyAlarms));
+    assert_eq!(alarm(0, false), Ok(()));
+    assert_eq!(alarm(MAX_ALARMS, true), Ok(()));
 }
