@@ -96,9 +96,17 @@ impl SpaceCheck {
         let limits = limits.of(store);
         let is_full = [limits.is_over_quota(store, self.growth_bytes), is_disk_low];
         let [is_over_quota, is_disk_low] = is_full.map(|it| it && !default.is_replica(own_id));
-        // With the CORRUPT alarm, the write is refused for that reason when it is applied.
-        let is_raised = |kind| default.is_raised(kind) || store.is_raised(kind);
-        let has_alarm = is_raised(AlarmKind::NoSpace) && !is_raised(AlarmKind::Corrupt);
+        // With the CORRUPT alarm, the write is refused for that reason when it is applied. That of
+        // a tenant counts last: its root can raise it, and must not get past a full disk this way.
+        let alarm = |store: &Store| {
+            let mut kinds = [AlarmKind::Corrupt, AlarmKind::NoSpace].into_iter();
+            kinds.find(|kind| store.is_raised(*kind))
+        };
+        let alarm = match planted!(TenantAlarmHidesFullDisk) {
+            true => alarm(store).or_else(|| alarm(default)),
+            false => alarm(default).or_else(|| alarm(store)),
+        };
+        let has_alarm = alarm == Some(AlarmKind::NoSpace);
         // A write that is larger than the whole quota raises no alarm: smaller ones may still fit.
         let needs_alarm = !has_alarm && (is_disk_low || limits.fits_quota(self.growth_bytes));
         match self.stage {

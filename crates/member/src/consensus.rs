@@ -95,6 +95,8 @@ pub struct Consensus {
     watched_since: BTreeMap<u64, Monotonic>,
     /// Last entry that may change the configuration; the next change waits until it is applied.
     conf_index: u64,
+    /// The last entry of this leader that suspends a tenant; 0 for none.
+    suspension_index: u64,
     /// Commit index at the last tick.
     committed_before: u64,
     applied: u64,
@@ -163,6 +165,7 @@ impl Consensus {
             size: boot.size,
             watched_since: BTreeMap::new(),
             conf_index: 0,
+            suspension_index: 0,
             committed_before: 0,
             applied: boot.applied,
             is_paused: false,
@@ -324,7 +327,11 @@ impl Consensus {
     }
 
     /// Renews a lease, if that needs no log entry. Valid only on the leader.
-    pub fn renew(&mut self, now: Now, store: StoreId, lease: i64) -> Renewal {
+    pub fn renew(&mut self, now: Now, mut store: StoreId, lease: i64) -> Renewal {
+        if planted!(RenewsLeaseOfNeighbour) {
+            let has_lease = |id: &StoreId| self.lease_left(now, *id, lease).is_some();
+            store = (self.timers.0.keys().copied().find(has_lease)).unwrap_or(store);
+        }
         let (time, timers) = (self.time(now), self.timers.0.get_mut(&store));
         timers.map_or(Renewal::Unknown, |it| it.leases.renew(lease, time))
     }
@@ -476,7 +483,7 @@ impl Consensus {
             self.led = leads;
             // The library has just appended the empty entry with which a term begins.
             self.led_from = leads.then(|| self.raft.last_index());
-            self.unconfirmed = None;
+            (self.unconfirmed, self.suspension_index) = (None, 0);
             self.watched_since.clear();
             self.timers.change_role(leads);
             if leads {

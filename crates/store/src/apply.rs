@@ -23,8 +23,8 @@ pub use self::reply::{Outcome, RangeReply, Reply, TxnReply};
 use crate::command::{Command, Operation, Put};
 use crate::store::{NewVersion, WriteBatch};
 use crate::{
-    Action, Expiry, Key, KeyRange, KeyVersion, LeaseTime, LogPosition, Refusal, Revision, Store,
-    StoreId, V2Event, ValueError, Values, tree,
+    Action, Expiry, Key, KeyRange, KeyVersion, LeaseTime, LogPosition, Refusal, Requester,
+    Revision, Store, StoreId, V2Event, ValueError, Values, tree,
 };
 
 /// What follows the checks of a command.
@@ -99,12 +99,18 @@ impl Store {
     /// TENANT-1.
     fn apply_to_tenant(
         &mut self,
-        id: StoreId,
-        command: Command,
+        mut id: StoreId,
+        mut command: Command,
         position: LogPosition,
         values: &dyn Values,
         budget: &mut usize,
     ) -> Result<Sliced, ValueError> {
+        if planted!(WritesToNeighbour) {
+            id = self.stores(id).next().map_or(id, |(next, _)| next);
+        }
+        if planted!(AcceptsLoginOfNeighbour) && self.is_permitted_anywhere(&command) {
+            command.requester = Requester::Member;
+        }
         let refuse = |revision, refusal| {
             let result = Err(refusal);
             Ok(Sliced::Done(Outcome { revision, result }))
@@ -117,6 +123,13 @@ impl Store {
         });
         let closed = || refuse(Revision::ZERO, crate::tenant::Refusal::Closed.into());
         Ok(applied.unwrap_or_else(closed)?.in_store(id))
+    }
+
+    /// Only for a planted bug.
+    fn is_permitted_anywhere(&self, command: &Command) -> bool {
+        self.stores(StoreId::DEFAULT).any(|(_, it)| {
+            it.auth.is_enabled() && it.permit(&command.requester, &command.operation).is_ok()
+        })
     }
 
     /// Values that show whether a command has changed something.

@@ -5,6 +5,7 @@ mod members;
 mod past;
 mod records;
 mod shape;
+mod tenants;
 mod tree;
 mod txn;
 mod users;
@@ -12,8 +13,9 @@ mod users;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_store::command::{Op, Operation, Range, Txn};
+use quorate_store::tenant::Tenant;
 use quorate_store::tree::Event;
-use quorate_store::{Alarm, AlarmBy, KeyRange, MemberInfo, Requester};
+use quorate_store::{Alarm, AlarmBy, KeyRange, MemberInfo, Requester, StoreId};
 
 use past::Log;
 use users::Users;
@@ -48,6 +50,12 @@ pub struct Model {
     pub dir_log: Log<Dir>,
     /// Every event that v2 watchers can receive.
     pub tree_log: Vec<Event>,
+    /// Whose store this is; `None` for the default store.
+    pub tenant: Option<Tenant>,
+    /// The stores of the tenants.
+    pub tenants: BTreeMap<StoreId, Model>,
+    /// The newest store, also if it no longer exists.
+    pub last_store: StoreId,
     users: Users,
 }
 
@@ -74,6 +82,9 @@ impl Model {
             file_log: Log::default(),
             dir_log: Log::default(),
             tree_log: Vec::new(),
+            tenant: None,
+            tenants: BTreeMap::new(),
+            last_store: StoreId::DEFAULT,
             users: Users::default(),
         }
     }

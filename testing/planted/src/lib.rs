@@ -131,6 +131,20 @@ bugs! {
     /// Only the leader knows when leases expire: the times are not logged.
     LeaseTimesNotLogged,
 
+    // Tenants.
+    /// A command for a deleted store is applied to the next one.
+    WritesToNeighbour,
+    /// If a store is deleted during a walk, the walk continues with the keys of another one.
+    WalksNeighbour,
+    /// A renewal goes to the first store that has a lease with this id.
+    RenewsLeaseOfNeighbour,
+    /// A tenant's store accepts a login that has the permission in another store.
+    AcceptsLoginOfNeighbour,
+    /// A leader logs the resumption of a tenant before it has applied the suspension.
+    ResumesBeforeSuspended,
+    /// A tenant that raises its CORRUPT alarm gets writes logged although a disk is full.
+    TenantAlarmHidesFullDisk,
+
     // Locks.
     /// A lock holder writes without comparing the lock's key.
     WritesWithoutCompare,

@@ -20,5 +20,5 @@ mod run;
 mod stats;
 mod world;
 
-pub use run::backup;
+pub use run::{backup, backup_with_tenants};
 pub use stats::BackupStats;

@@ -19,6 +19,8 @@ mod repair;
 mod settle;
 mod stalls;
 mod streams;
+mod tenant_space;
+mod tenants;
 mod transfer;
 mod users;
 mod watches;
@@ -28,7 +30,7 @@ use std::fmt::Arguments;
 
 use quorate_member::{Committed, Halt, Input};
 use quorate_store::command::{FORMAT, Operation, Proposal, RequestId};
-use quorate_store::{Command, MemberChange, Outcome};
+use quorate_store::{Command, MemberChange, Outcome, Requester, StoreId};
 
 pub use alarms::orphaned_alarm;
 pub use faults::{last_of_two, third_of_three};
@@ -42,6 +44,8 @@ pub use repair::{
     corrupt_disks, corrupt_leader, diverged_leader, missed_put, quarantined_successor,
 };
 pub use stalls::{slow_disk, slow_disks, stopped_leader};
+pub use tenant_space::{full_disks, full_tenant};
+pub use tenants::{TenantStats, short_suspensions};
 
 use crate::disk::Crash;
 use crate::ledger::{Ledger, NewCommand, describe};
@@ -53,6 +57,7 @@ use crate::tally::{Fault, Tally};
 use crate::trace::Trace;
 use network::{Network, NetworkEvent, Pair};
 use streams::Streams;
+use tenant_space::Write;
 use watches::Watching;
 
 /// Event counts of a run.
@@ -84,6 +89,8 @@ pub struct ClusterStats {
     pub written_locked: u64,
     /// Writes refused because the lock was lost.
     pub refused_unlocked: u64,
+    /// What happened to tenants.
+    pub tenants: TenantStats,
     /// Statistics of the run.
     pub tally: Tally,
 }
@@ -91,6 +98,7 @@ pub struct ClusterStats {
 /// A client's request to renew a lease.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RenewalRequest {
+    pub(crate) store: StoreId,
     pub(crate) lease: i64,
     pub(crate) sent_ms: u64,
 }
@@ -108,7 +116,9 @@ pub struct Cluster {
     requests: Requests,
     renewals: BTreeMap<ReadKey, RenewalRequest>,
     /// The entry that last granted each lease.
-    granted: BTreeMap<i64, u64>,
+    granted: BTreeMap<(StoreId, i64), u64>,
+    /// Writes of tenants that wait for their admission.
+    writes: Vec<Write>,
     watching: Vec<Watching>,
     /// Reads answered in this turn.
     confirmed: Vec<ReadKey>,
@@ -182,6 +192,7 @@ impl Cluster {
             requests: Requests::default(),
             renewals: BTreeMap::new(),
             granted: BTreeMap::new(),
+            writes: Vec::new(),
             watching: watches::watches(),
             confirmed: Vec::new(),
             next_id: plan.members + 1,
@@ -388,7 +399,7 @@ impl Cluster {
             return self.crash(id);
         }
         let disk = &node.disk;
-        let excused = disk.is_without_power() || disk.has_refused();
+        let excused = disk.is_without_power() || disk.has_refused() || node.may_lack_space;
         assert!(excused, "member {id} stopped by itself: {reason}");
         self.crash(id);
     }
@@ -452,7 +463,14 @@ impl Cluster {
                 self.stats.installed += 1;
                 self.requests.give_up(start);
             }
-            MemberEvent::Proposes(operation) => drop(self.propose(id, &operation)),
+            MemberEvent::Proposes(StoreId::DEFAULT, operation) => {
+                self.propose(id, &operation);
+            }
+            MemberEvent::Proposes(store, operation) => {
+                let compacts = matches!(operation, Operation::Compact { .. });
+                self.stats.tenants.automatic_compactions += u64::from(compacts);
+                self.propose_as(&Requester::Member, id, store, &operation);
+            }
         }
     }
 
@@ -461,7 +479,10 @@ impl Cluster {
         if let Operation::LeaseGrant { id, .. } = &new.operation
             && new.is_ok
         {
-            self.granted.insert(*id, new.index);
+            self.granted.insert((new.store, *id), new.index);
+        }
+        if self.plan.has_tenants {
+            self.follow_tenants(new);
         }
         let Operation::Member { id, change } = &new.operation else {
             return;
@@ -521,7 +542,26 @@ impl Cluster {
     }
 
     fn propose(&mut self, id: u64, operation: &Operation) -> Option<RequestId> {
-        let (now_ms, requester) = (self.now_ms, self.requester_of(operation));
+        self.propose_for(id, StoreId::DEFAULT, operation)
+    }
+
+    /// Sends a command for a store to member `id`, as one of the store's clients.
+    fn propose_for(&mut self, id: u64, store: StoreId, operation: &Operation) -> Option<RequestId> {
+        let requester = match store {
+            StoreId::DEFAULT => self.requester_of(operation),
+            _ => self.requester_in_tenant(operation),
+        };
+        self.propose_as(&requester, id, store, operation)
+    }
+
+    fn propose_as(
+        &mut self,
+        requester: &Requester,
+        id: u64,
+        store: StoreId,
+        operation: &Operation,
+    ) -> Option<RequestId> {
+        let now_ms = self.now_ms;
         let node = self.nodes.get_mut(&id)?;
         let wall = node.now(now_ms).wall;
         let member = node
@@ -530,7 +570,7 @@ impl Cluster {
             .filter(|member| !member.is_quarantined())?;
         node.counter += 1;
         let request = member.request_id(node.counter);
-        let proposal = || Proposal::requested_by(&requester, request, wall, operation);
+        let proposal = || Proposal::for_store(store, requester, request, wall, operation);
         self.requests.record(request, proposal(), now_ms);
         member.propose(proposal());
         Some(request)

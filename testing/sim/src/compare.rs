@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_store::command::Range;
 use quorate_store::tree::View;
-use quorate_store::{ClusterTime, KeyRange, ReadError, Refusal, Revision, Store, Values};
+use quorate_store::{ClusterTime, KeyRange, ReadError, Refusal, Revision, Store, StoreId, Values};
 
-use crate::member::SimValues;
 use crate::rng::Rng;
 use crate::workload::{DIRS, PAIR};
 use quorate_model::{Dir, File, Model, is_below, key_value};
@@ -20,7 +19,8 @@ pub(crate) fn everything() -> KeyRange {
 }
 
 /// Compares reads at the current and some past revisions with the model.
-pub(crate) fn check_state(model: &Model, store: &Store, values: &SimValues, rng: &mut Rng) {
+pub(crate) fn check_state(model: &Model, store: &Store, values: &dyn Values, rng: &mut Rng) {
+    assert_eq!(store.tenant(), model.tenant.as_ref(), "the tenant");
     assert_eq!(store.revision().get(), model.revision, "the revision");
     assert_eq!(store.compacted(), model.compacted, "the last compaction");
     let oldest = model.oldest().max(1);
@@ -47,8 +47,15 @@ pub(crate) fn check_state(model: &Model, store: &Store, values: &SimValues, rng:
         assert_eq!(keys, expected, "keys of lease {id}");
     }
     let next = model.dues().into_keys().next();
+    let next = next.filter(|_| model.is_active());
     let next = next.map(|(at, ..)| ClusterTime(at));
     assert_eq!(store.next_deadline(), next, "the next deadline");
+}
+
+/// Whether a command of any store is paused.
+pub(crate) fn is_paused(default: &Store) -> bool {
+    let mut stores = default.stores(StoreId::DEFAULT);
+    stores.any(|(_, store)| store.is_paused())
 }
 
 pub(crate) fn rows(store: &Store) -> Vec<Vec<u8>> {

@@ -15,13 +15,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_log::EntryAt;
 use quorate_member::{Committed, Purged, StateMachine};
-use quorate_store::command::{Operation, RequestId};
+use quorate_store::command::{Operation, RequestId, TENANT_FORMAT};
 use quorate_store::{
-    BytesError, ClusterTime, Command, KeyVersion, MemberInfo, Outcome, Store, Value, ValueAt,
-    Values, key_row, key_versions,
+    BytesError, ClusterTime, Command, KeyVersion, MemberInfo, Outcome, Store, StoreId, Value,
+    ValueAt, Values, key_row, key_versions,
 };
 
-use crate::compare::{check_revision, check_state, rows};
+use crate::compare::{check_revision, check_state, is_paused, rows};
 use crate::member::SimMember;
 use crate::rng::Rng;
 use quorate_model::{Model, Times};
@@ -49,6 +49,7 @@ struct Entry {
 #[derive(Debug)]
 pub(crate) struct NewCommand {
     pub(crate) index: u64,
+    pub(crate) store: StoreId,
     pub(crate) operation: Operation,
     pub(crate) is_ok: bool,
 }
@@ -162,13 +163,20 @@ impl Ledger {
             now: now_ms,
         };
         let expected = self.model.apply(&command, times);
-        let operation = command.operation;
+        let (store, operation) = (command.store, command.operation);
         assert_eq!(
             outcome, expected,
-            "P3, LEDGER-2: entry {index}: {operation:?}"
+            "P3, LEDGER-2, TENANT-1: entry {index} for {store:?}: {operation:?}"
+        );
+        assert!(
+            entry.data[0] < TENANT_FORMAT
+                || store != StoreId::DEFAULT
+                || matches!(operation, Operation::Tenant(_)),
+            "TENANT-4: the format of entry {index}"
         );
         let new = NewCommand {
             index,
+            store,
             operation,
             is_ok: outcome.result.is_ok(),
         };
@@ -191,25 +199,35 @@ impl Ledger {
         }
     }
 
-    /// Compares reads with the model: fully if the member has applied everything, otherwise at two
-    /// revisions.
-    pub(crate) fn check_reads(&self, member: &SimMember, rng: &mut Rng) {
-        let store = member.state_machine.store();
-        if store.is_paused() && !member.has_diverged {
-            let digest = self.digest_at(member.state_machine.applied().0);
+    /// Compares reads of one store with its model: fully if the member has applied everything,
+    /// otherwise at two revisions.
+    pub(crate) fn check_reads(&self, member: &SimMember, id: StoreId, rng: &mut Rng) {
+        let (default, (applied, _)) =
+            (member.state_machine.store(), member.state_machine.applied());
+        if is_paused(default) && !member.has_diverged {
+            let digest = self.digest_at(applied);
             assert!(
-                digest.is_none_or(|it| it == store.digest()),
+                digest.is_none_or(|it| it == default.digest()),
                 "JOB-1: the digest"
             );
         }
-        if member.state_machine.applied().0 == self.last_index() && !store.is_paused() {
-            check_state(&self.model, store, &member.values, rng);
-        } else if store.revision().get() > 0 && !store.members().is_empty() {
+        let is_current = applied == self.last_index() && !is_paused(default);
+        if is_current {
+            let found = default.stores(StoreId::DEFAULT).map(|(id, _)| id);
+            let expected = self.model.stores().map(|(id, _)| id);
+            assert!(found.eq(expected), "TENANT-2: the stores that exist");
+        }
+        let (Some(store), Some(model)) = (default.get(id), self.model.get(id)) else {
+            return;
+        };
+        if is_current {
+            check_state(model, store, &member.values, rng);
+        } else if store.revision().get() > 0 && !default.members().is_empty() {
             let oldest = store.oldest().get().max(1);
             let span = store.revision().get() - oldest + 1;
             let past = oldest + rng.below(span);
             for revision in [past, store.revision().get()] {
-                check_revision(&self.model, store, &member.values, revision);
+                check_revision(model, store, &member.values, revision);
             }
         }
     }
@@ -223,8 +241,11 @@ impl Ledger {
         let (found, expected) = (&member.state_machine, &self.reference);
         assert_eq!(found.time(), expected.time(), "cluster time of {member_id}");
         let (found, expected) = (found.store(), expected.store());
-        assert_eq!(found.live_bytes(), expected.live_bytes(), "live bytes");
-        assert_eq!(found.key_count(), expected.key_count(), "keys kept");
+        let sizes = |default: &Store| {
+            let stores = default.walked_stores();
+            Vec::from_iter(stores.map(|(id, store)| (id, store.live_bytes(), store.key_count())))
+        };
+        assert_eq!(sizes(found), sizes(expected), "live bytes and keys kept");
         let (found, expected) = (placeless(found), placeless(expected));
         assert_eq!(found, expected, "LEDGER-3: the state of member {member_id}");
     }
@@ -288,10 +309,14 @@ pub(crate) fn describe(entry: &Committed) -> String {
     let Command {
         id,
         time,
+        store,
         operation,
         ..
     } = command;
     let operation: String = format!("{operation:?}").chars().take(160).collect();
     let id = (id.member, id.incarnation, id.counter);
-    format!("{of} at {}, request {id:?}: {operation}", time.0)
+    format!(
+        "{of} at {}, request {id:?} for store {}: {operation}",
+        time.0, store.0
+    )
 }

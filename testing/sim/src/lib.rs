@@ -32,10 +32,12 @@ mod workload;
 mod world;
 
 pub use admission::{AdmissionStats, join, peer_admission, write_admission};
-pub use backup::{BackupStats, backup};
+pub use backup::{BackupStats, backup, backup_with_tenants};
 pub use cluster::{ClusterPlan, ClusterStats, KeepAliveStats, cluster, keep_alive_streams};
 pub use plan::Plan;
-pub use runs::{Budget, CrashPointStats, KINDS, crash_points, full_disk, reserve_used_up, swarm};
+pub use runs::{
+    Budget, CrashPointStats, KINDS, crash_points, full_disk, reserve_used_up, swarm, tenants,
+};
 pub use scenario::{Scenario, regression_seeds, seeds_for};
 pub use tally::{Fault, Tally};
 pub use trace::Trace;

@@ -231,8 +231,8 @@ fn print_faults(tally: &Tally) {
 /// Returns the kinds of faults that the failing run does not need: it still fails without them.
 fn shrink(failure: &Failure, without: &[Fault], bug: Option<Bug>) -> Vec<Fault> {
     let mut needless = without.to_vec();
-    if failure.scenario != Scenario::Members {
-        // Only this scenario can leave out faults.
+    if !matches!(failure.scenario, Scenario::Members | Scenario::Tenants) {
+        // Only these scenarios can leave out faults.
         return needless;
     }
     for fault in Fault::value_variants() {

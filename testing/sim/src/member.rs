@@ -76,8 +76,8 @@ pub(crate) enum MemberEvent {
     NotDone { first: u64, last: u64 },
     /// A received snapshot replaced the state. It may include the results of pending requests.
     Installed(u64),
-    /// The member proposes a command of its own.
-    Proposes(Operation),
+    /// The member proposes a command of its own for this store.
+    Proposes(StoreId, Operation),
 }
 
 pub(crate) struct SimMember {
@@ -89,6 +89,8 @@ pub(crate) struct SimMember {
     pub(crate) limits: StateLimits,
     /// The writes that were refused for space since the last decision of `upkeep`.
     pub(crate) refusals: Space,
+    /// The largest of them in each tenant whose quota is full, in bytes.
+    pub(crate) tenant_refusals: BTreeMap<StoreId, u64>,
     /// `--force-new-cluster` has acted at this start.
     pub(crate) is_forced: bool,
     log: LogWriter<SimDisk, SimFiles>,
@@ -220,10 +222,8 @@ impl SimMember {
         self.inputs.push_back(input);
     }
 
-    pub(crate) fn renew(&mut self, now: Now, lease: i64) -> Renewal {
-        self.member
-            .consensus_mut()
-            .renew(now, StoreId::DEFAULT, lease)
+    pub(crate) fn renew(&mut self, now: Now, store: StoreId, lease: i64) -> Renewal {
+        self.member.consensus_mut().renew(now, store, lease)
     }
 
     /// Runs one iteration of the event loop.
@@ -247,14 +247,8 @@ impl SimMember {
         if ticked {
             self.step(now, Input::Tick, out)?;
         }
-        if ticked || self.refusals.has_refused() {
-            let space = Space {
-                is_low_on_space: self.is_low_on_space(),
-                ..std::mem::take(&mut self.refusals)
-            };
-            let (store, member) = (self.state_machine.store(), &self.member);
-            let commands = self.upkeep.decide(now, store, member, space);
-            out.extend(commands.into_iter().map(MemberEvent::Proposes));
+        if ticked || self.refusals.has_refused() || !self.tenant_refusals.is_empty() {
+            self.decide_upkeep(now, out);
         }
         let repairing = self.repairing.take();
         self.repairing = repairing.and_then(|copying| self.use_copies(copying));
@@ -273,6 +267,24 @@ impl SimMember {
         };
         self.member.schedule(now, around, &mut effects)?;
         self.perform(now, effects, out)
+    }
+
+    fn decide_upkeep(&mut self, now: Now, out: &mut Vec<MemberEvent>) {
+        let space = Space {
+            is_low_on_space: self.is_low_on_space(),
+            ..std::mem::take(&mut self.refusals)
+        };
+        let (store, member) = (self.state_machine.store(), &self.member);
+        for operation in self.upkeep.decide(now, store, member, space) {
+            out.push(MemberEvent::Proposes(StoreId::DEFAULT, operation));
+        }
+        let refusals = std::mem::take(&mut self.tenant_refusals);
+        for (id, operation) in self
+            .upkeep
+            .decide_for_tenants(now, store, member, &refusals)
+        {
+            out.push(MemberEvent::Proposes(id, operation));
+        }
     }
 
     pub(crate) fn log_is_idle(&self) -> bool {
@@ -363,7 +375,9 @@ impl SimMember {
             Effect::CancelTasks => self.cancel_tasks(),
             Effect::Free(segments) => self.requests.push_back(LogRequest::Free(segments)),
             Effect::Reserve(bytes) => self.requests.push_back(LogRequest::Reserve(bytes)),
-            Effect::ProposeTick => out.push(MemberEvent::Proposes(Operation::Tick)),
+            Effect::ProposeTick => {
+                out.push(MemberEvent::Proposes(StoreId::DEFAULT, Operation::Tick))
+            }
             Effect::ReplaceState => {
                 let state_machine = std::mem::take(self.incoming.state_machine());
                 self.incoming = Incoming::None;

@@ -46,6 +46,8 @@ pub(crate) struct SimNode {
     pub(crate) is_corrupt: bool,
     /// Whether `is_corrupt` was ever true.
     pub(crate) was_corrupt: bool,
+    /// Its disk is full, or was a moment ago.
+    pub(crate) may_lack_space: bool,
     /// Its disk was replaced with an older copy.
     pub(crate) is_old: bool,
     /// It never starts again: it was removed, or must be.

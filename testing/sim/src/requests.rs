@@ -78,9 +78,9 @@ impl Requests {
             request.response != Response::NotDone,
             "REQUEST-1: {id:?} was reported as not done, and is entry {index}"
         );
-        let entry =
-            Proposal::requested_by(&command.requester, id, command.wall, &command.operation)
-                .stamp(ClusterTime(0));
+        let (requester, operation) = (&command.requester, &command.operation);
+        let entry = Proposal::for_store(command.store, requester, id, command.wall, operation);
+        let entry = entry.stamp(ClusterTime(0));
         assert_eq!(
             entry, request.entry,
             "REQUEST-1: {id:?} is not as it was asked"

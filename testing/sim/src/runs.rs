@@ -2,9 +2,10 @@
 //! operation.
 
 use crate::cluster::{
-    ClusterPlan, Script, abandoned_lease, cluster, corrupt_disks, corrupt_leader, diverged_leader,
-    few_at_once, last_of_two, missed_put, quarantined_successor, rolled_back, shared_lock,
-    slow_disk, slow_disks, stopped_leader, third_of_three,
+    ClusterPlan, ClusterStats, Script, abandoned_lease, cluster, corrupt_disks, corrupt_leader,
+    diverged_leader, few_at_once, full_disks, full_tenant, last_of_two, missed_put,
+    quarantined_successor, rolled_back, shared_lock, short_suspensions, slow_disk, slow_disks,
+    stopped_leader, third_of_three,
 };
 use crate::disk::Crash;
 use crate::plan::Plan;
@@ -35,6 +36,27 @@ pub(crate) fn run(seed: u64, without: &[Fault], trace: Trace) -> Tally {
     let mut plan = draw(seed);
     plan.without = without.to_vec();
     run(plan, trace).1.tally
+}
+
+/// Runs a cluster with tenants, and with the faults that `seed` selects.
+///
+/// # Panics
+/// If a promise is broken; the message names it.
+pub fn tenants(seed: u64, without: &[Fault], trace: Trace) -> ClusterStats {
+    let (draw, run): (fn(u64) -> ClusterPlan, Script) = match seed % KINDS {
+        0 => (ClusterPlan::draw, full_tenant),
+        1 => (ClusterPlan::ailing, full_disks),
+        2 => (ClusterPlan::lone_voter, cluster),
+        3 => (ClusterPlan::membership_churn, cluster),
+        4 => (ClusterPlan::hunted, cluster),
+        5 => (ClusterPlan::ailing, missed_put),
+        6 => (ClusterPlan::ailing, corrupt_disks),
+        7 => (ClusterPlan::draw, short_suspensions),
+        _ => (ClusterPlan::draw, cluster),
+    };
+    let mut plan = draw(seed);
+    (plan.has_tenants, plan.without) = (true, without.to_vec());
+    run(plan, trace).1
 }
 
 /// Scripts with one specific fault and its expected outcome.

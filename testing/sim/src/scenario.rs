@@ -6,7 +6,7 @@ use clap::ValueEnum;
 use quorate_planted::Bug;
 
 use crate::admission::{join, peer_admission, write_admission};
-use crate::backup::backup;
+use crate::backup::{backup, backup_with_tenants};
 use crate::cluster::keep_alive_streams;
 use crate::migration;
 use crate::runs::{self, KINDS};
@@ -18,6 +18,8 @@ use crate::trace::Trace;
 pub enum Scenario {
     /// One member or a cluster, on faulty disks and networks.
     Members,
+    /// Clusters and backups with tenants, which are created, suspended, restored and deleted.
+    Tenants,
     /// Members that are wiped, copied, removed, restored or forced, and their handshakes.
     Peers,
     /// Servers with `--join` that are wiped, duplicated, renamed, moved, resized and stopped.
@@ -42,13 +44,16 @@ impl Scenario {
         Self::value_variants()
     }
 
-    /// Runs one seed. [`Self::Members`] injects no faults of the kinds in `without`.
+    /// Runs one seed. [`Self::Members`] and [`Self::Tenants`] inject no faults of the kinds in
+    /// `without`.
     ///
     /// # Panics
     /// If a promise is broken; the message names it.
     pub fn run(self, seed: u64, without: &[Fault], trace: Trace) -> Tally {
         let mut tally = match self {
             Self::Members => runs::run(seed, without, trace),
+            Self::Tenants if seed % KINDS == 8 => backup_with_tenants(seed, trace).tally,
+            Self::Tenants => runs::tenants(seed, without, trace).tally,
             Self::Peers => peer_admission(seed, trace).tally,
             Self::Join => join(seed, trace).tally,
             Self::Space => write_admission(seed, trace).tally,
@@ -159,6 +164,13 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::PipelinesAcrossCompaction => (Migration, 1240),
         Bug::ReturnsWithExpiredLease => (Migration, 5510),
         Bug::KeepsWindow => (Migration, 515),
+
+        // Tenants.
+        Bug::WritesToNeighbour | Bug::RenewsLeaseOfNeighbour => (Tenants, 79),
+        Bug::AcceptsLoginOfNeighbour => (Tenants, 79),
+        Bug::WalksNeighbour => (Tenants, 793),
+        Bug::ResumesBeforeSuspended => (Tenants, 295),
+        Bug::TenantAlarmHidesFullDisk => (Tenants, 36236),
 
         // Members.
         Bug::LyingDisk => (Members, 0),

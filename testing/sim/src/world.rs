@@ -328,7 +328,7 @@ impl World {
                     "P2: a read at {index} misses entry {needed}"
                 );
             }
-            MemberEvent::Proposes(operation) => {
+            MemberEvent::Proposes(_, operation) => {
                 self.stats.full_disks +=
                     u64::from(matches!(operation, Operation::Alarm { raise: true, .. }));
                 self.propose(&operation);
@@ -453,7 +453,9 @@ impl World {
             .as_ref()
             .expect("a member that is read from");
         if self.oracle.is_caught_up(member) {
-            self.oracle.ledger.check_reads(member, &mut self.rng);
+            self.oracle
+                .ledger
+                .check_reads(member, StoreId::DEFAULT, &mut self.rng);
             self.stats.tally.operations += READS;
         }
     }
@@ -492,7 +494,9 @@ impl World {
             "P1: a leader has applied everything"
         );
         self.stats.watched += self.oracle.poll_watchers(member, usize::MAX) as u64;
-        self.oracle.ledger.check_reads(member, &mut self.rng);
+        self.oracle
+            .ledger
+            .check_reads(member, StoreId::DEFAULT, &mut self.rng);
         self.oracle.check_all(member);
         self.trace.note(format_args!(
             "settled at {}: index {}, revision {}, {} effects",

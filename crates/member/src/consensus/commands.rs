@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate_planted::planted;
 use quorate_store::ClusterTime;
 use quorate_store::command::{Proposal, RequestId};
+use quorate_store::tenant::Status;
 
 use super::{Consensus, Effect, NotDone};
 use crate::Halt;
@@ -91,7 +92,7 @@ impl Consensus {
             // CONSENSUS-2: stamps never fall, even if the clock was set back to a leader's time.
             let time = self.clock.at(now.monotonic).max(self.last_stamp);
             let (mut batch, mut bytes) = (Vec::new(), 0);
-            let conf_before = self.conf_index;
+            let before = (self.conf_index, self.suspension_index);
             while let Some(proposal) = self.pending.front() {
                 bytes += proposal.len();
                 if !batch.is_empty() && bytes > BATCH_BYTES {
@@ -103,6 +104,13 @@ impl Consensus {
                     // One change of the configuration at a time.
                     break;
                 }
+                // The index that this command will have.
+                let index = self.raft.last_index() + batch.len() as u64 + 1;
+                match proposal.tenant_status() {
+                    Some(Status::Suspended) => self.suspension_index = index,
+                    Some(Status::Active) if self.is_suspending() => break,
+                    Some(Status::Active | Status::Moved) | None => {}
+                }
                 let proposal = self.pending.pop_front().expect("just seen");
                 if let Some((id, change)) = changes {
                     if let Err(reason) = self.with_view(now, |view| view.check(id, &change)) {
@@ -112,8 +120,7 @@ impl Consensus {
                         self.refuse(proposal.id(), reason, out);
                         continue;
                     }
-                    // The index that this change will have.
-                    self.conf_index = self.raft.last_index() + batch.len() as u64 + 1;
+                    self.conf_index = index;
                 }
                 batch.push(proposal);
             }
@@ -122,11 +129,18 @@ impl Consensus {
             }
             if !self.append(time, batch)? {
                 // The change was not logged, so it must not block itself.
-                self.conf_index = conf_before;
+                (self.conf_index, self.suspension_index) = before;
                 break;
             }
         }
         Ok(())
+    }
+
+    /// Whether the lease clocks of a suspended tenant may still run here. The revocations and
+    /// expiration times that they cause must precede the resumption in the log, so that the store
+    /// refuses them: afterwards they would end leases that have their full TTL again (promise P5).
+    fn is_suspending(&self) -> bool {
+        self.suspension_index > self.applied && !planted!(ResumesBeforeSuspended)
     }
 
     /// Returns whether the batch is in the log. If not, it waits at the front of the queue again.

@@ -148,6 +148,18 @@ impl Proposal {
         }
     }
 
+    /// The status that it gives to a tenant, if it sets one.
+    pub fn tenant_status(&self) -> Option<tenant::Status> {
+        if self.bytes[1] != TENANT || self.store() != StoreId::DEFAULT {
+            return None;
+        }
+        let command = Command::decode(&Bytes::copy_from_slice(&self.bytes)).ok()?;
+        match command.operation {
+            Operation::Tenant(tenant::Change::Set { status, .. }) => status,
+            _ => None,
+        }
+    }
+
     /// The store that it is for.
     pub fn store(&self) -> StoreId {
         Command::store_of(&self.bytes)

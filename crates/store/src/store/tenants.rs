@@ -7,6 +7,8 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use quorate_planted::planted;
+
 use super::Store;
 use crate::Revision;
 use crate::digest::parts;
@@ -211,6 +213,11 @@ impl Store {
     /// The same for a walk, which may have begun before the store was deleted. Nothing is purged
     /// during a walk, so that store is still complete.
     pub fn get_walked(&self, id: StoreId) -> Option<&Self> {
+        if planted!(WalksNeighbour)
+            && let Some((_, next)) = self.stores(id).next()
+        {
+            return Some(next);
+        }
         self.get(id).or_else(|| self.tenants.deleted.get(&id))
     }
 

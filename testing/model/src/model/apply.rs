@@ -2,7 +2,8 @@
 
 use quorate_store::command::{Command, DeleteRange, Op, Operation, Put};
 use quorate_store::{
-    Action, AlarmBy, AlarmKind, KeyRange, KeyValue, Outcome, Refusal, Reply, Revision, tree,
+    Action, AlarmBy, AlarmKind, KeyRange, KeyValue, Outcome, Refusal, Reply, Revision, StoreId,
+    tree,
 };
 
 use super::records::contains;
@@ -24,7 +25,8 @@ impl Apply<'_> {
         model
             .users
             .permit(&self.command.requester, operation, &model.files)?;
-        self.check_alarms(operation)?;
+        model.check_tenant(operation)?;
+        model.check_alarms(operation)?;
         Ok(match operation {
             Operation::Put(put) => {
                 self.check_put(put)?;
@@ -79,48 +81,13 @@ impl Apply<'_> {
                 Reply::Done
             }
             Operation::Auth(change) => Reply::Auth(self.model.users.change(change)?),
+            Operation::Tenant(change) => {
+                self.model.change_tenants(change, self.times.now)?;
+                Reply::Done
+            }
             Operation::Tick => Reply::Done,
-            Operation::Mirror(_) | Operation::Tenant(_) => {
-                unreachable!("the model is never a mirror, and has no tenants")
-            }
+            Operation::Mirror(_) => unreachable!("the model is never a mirror"),
         })
-    }
-
-    /// Under an alarm, only commands that free space, expire something or clear the alarm are
-    /// allowed. If members have diverged, not even deletes are allowed.
-    fn check_alarms(&self, operation: &Operation) -> Result<(), Refusal> {
-        let raised = |kind| self.model.alarms.keys().any(|alarm| alarm.kind == kind);
-        let only_frees = match operation {
-            Operation::LeaseRevoke { .. }
-            | Operation::LeaseRenew { .. }
-            | Operation::LeaseRenewBatch { .. }
-            | Operation::LeaseEnds { .. }
-            | Operation::Alarm { .. }
-            | Operation::Expire
-            | Operation::Tick
-            | Operation::Tenant(_)
-            | Operation::Member { .. }
-            | Operation::Auth(_) => return Ok(()),
-            Operation::DeleteRange(_) | Operation::Compact { .. } => true,
-            Operation::Tree(request) => {
-                matches!(
-                    request.op,
-                    tree::Op::Delete { .. } | tree::Op::CompareAndDelete { .. }
-                )
-            }
-            Operation::Txn(txn) => {
-                let mut ops = txn.success.iter().chain(&txn.failure);
-                !ops.any(|op| matches!(op, Op::Put(_)))
-            }
-            Operation::Put(_) | Operation::LeaseGrant { .. } | Operation::Mirror(_) => false,
-        };
-        if raised(AlarmKind::Corrupt) {
-            return Err(Refusal::Corrupt);
-        }
-        if raised(AlarmKind::NoSpace) && !only_frees {
-            return Err(Refusal::NoSpace);
-        }
-        Ok(())
     }
 
     pub(super) fn check_put(&self, put: &Put) -> Result<(), Refusal> {
@@ -263,6 +230,13 @@ impl Model {
     /// # Panics
     /// If a lease or TTL expires too early (P5).
     pub fn apply(&mut self, command: &Command, times: Times) -> Outcome {
+        match command.store {
+            StoreId::DEFAULT => self.apply_own(command, times),
+            _ => self.apply_to_tenant(command, times),
+        }
+    }
+
+    pub(super) fn apply_own(&mut self, command: &Command, times: Times) -> Outcome {
         let written = self.file_log.len() + self.dir_log.len();
         let mut apply = Apply {
             revision: self.revision + 1,
@@ -285,6 +259,43 @@ impl Model {
             revision: Revision::new(self.revision),
             result,
         }
+    }
+
+    /// Under an alarm, only commands that free space, expire something or clear the alarm are
+    /// allowed. If members have diverged, not even deletes are allowed.
+    pub(super) fn check_alarms(&self, operation: &Operation) -> Result<(), Refusal> {
+        let raised = |kind| self.alarms.keys().any(|alarm| alarm.kind == kind);
+        let only_frees = match operation {
+            Operation::LeaseRevoke { .. }
+            | Operation::LeaseRenew { .. }
+            | Operation::LeaseRenewBatch { .. }
+            | Operation::LeaseEnds { .. }
+            | Operation::Alarm { .. }
+            | Operation::Expire
+            | Operation::Tick
+            | Operation::Tenant(_)
+            | Operation::Member { .. }
+            | Operation::Auth(_) => return Ok(()),
+            Operation::DeleteRange(_) | Operation::Compact { .. } => true,
+            Operation::Tree(request) => {
+                matches!(
+                    request.op,
+                    tree::Op::Delete { .. } | tree::Op::CompareAndDelete { .. }
+                )
+            }
+            Operation::Txn(txn) => {
+                let mut ops = txn.success.iter().chain(&txn.failure);
+                !ops.any(|op| matches!(op, Op::Put(_)))
+            }
+            Operation::Put(_) | Operation::LeaseGrant { .. } | Operation::Mirror(_) => false,
+        };
+        if raised(AlarmKind::Corrupt) {
+            return Err(Refusal::Corrupt);
+        }
+        if raised(AlarmKind::NoSpace) && !only_frees {
+            return Err(Refusal::NoSpace);
+        }
+        Ok(())
     }
 
     fn check_compaction(&self, requested: i64) -> Result<(), Refusal> {

@@ -413,7 +413,7 @@ impl Site {
             MemberEvent::Read(id, _) => drop(process.confirmed_reads.insert(id)),
             MemberEvent::Sends(peer, frame) => self.send(index, peer, frame),
             MemberEvent::SendsState(peer) => self.send_state(index, peer),
-            MemberEvent::Proposes(operation) => {
+            MemberEvent::Proposes(_, operation) => {
                 if let Operation::Alarm { alarm, raise, .. } = &operation {
                     self.note(format_args!("host {index} proposes {alarm:?}: {raise}"));
                 }

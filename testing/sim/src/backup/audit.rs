@@ -5,15 +5,15 @@
 
 use quorate_backup::{BackupError, Catalog, RecoveryTarget, Repository, restore};
 use quorate_log::{Config, Identity, Journal, MemoryDisk};
-use quorate_member::DiskValues;
-use quorate_store::UnixMs;
+use quorate_member::{DiskValues, StateMachine};
+use quorate_store::{UnixMs, Values};
 
 use super::bucket::Sender;
 use super::history::{EPOCH_MS, History};
 use super::member::ORIGINAL_KEY;
 use super::plan::Conditions;
 use super::world::BackupWorld;
-use crate::compare::check_revision;
+use crate::compare::{check_revision, check_state};
 
 impl BackupWorld {
     /// Records the promise in the status of a member.
@@ -258,8 +258,30 @@ impl BackupWorld {
             &values,
             revision,
         );
+        // The log of a clone has other commands, which need not change the revision.
+        if self.plan.has_tenants && !self.bucket.borrow().has_clone {
+            self.check_tenants(&restored.state_machine, &values);
+        }
         let warns = restored.notes.iter().any(|note| note.contains("jumped by"));
         Ok((revision, warns))
+    }
+
+    /// Compares each restored tenant with its model at the last entry that was replayed (TENANT-1).
+    fn check_tenants(&mut self, restored: &StateMachine, values: &dyn Values) {
+        let model = self.history().model_at(restored.applied().0);
+        assert_eq!(
+            restored.store().tenant_count(),
+            model.tenants.len(),
+            "BACKUP-8: tenants"
+        );
+        for (id, model) in &model.tenants {
+            let store = restored
+                .store()
+                .get(*id)
+                .expect("BACKUP-8: a tenant's store");
+            check_state(model, store, values, &mut self.rng);
+            self.stats.restored_tenants += 1;
+        }
     }
 }
 

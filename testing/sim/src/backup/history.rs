@@ -7,7 +7,9 @@ use quorate_log::EntryAt;
 use quorate_member::Committed;
 use quorate_model::{Model, Times};
 use quorate_store::command::{Operation, Proposal, RequestId};
-use quorate_store::{BytesError, ClusterTime, Command, UnixMs, ValueAt, Values};
+use quorate_store::{
+    BytesError, ClusterTime, Command, Requester, StoreId, UnixMs, ValueAt, Values,
+};
 
 /// Index of the first entry: a new cluster starts at index 1.
 pub(super) const FIRST_INDEX: u64 = 2;
@@ -61,14 +63,19 @@ impl History {
     pub(super) fn up_to(&self, index: u64) -> Self {
         let mut history = self.clone();
         history.entries.truncate((index + 1 - FIRST_INDEX) as usize);
-        history.model = Model::default();
-        for entry in &history.entries {
+        history.model = self.model_at(index);
+        history
+    }
+
+    pub(super) fn model_at(&self, index: u64) -> Model {
+        let mut model = Model::default();
+        for index in FIRST_INDEX..=index {
             // An empty entry has no command.
-            if let Ok(command) = Command::decode(&entry.committed.data) {
-                history.model.apply(&command, Times::default());
+            if let Ok(command) = Command::decode(&self.entry(index).committed.data) {
+                model.apply(&command, Times::default());
             }
         }
-        history
+        model
     }
 
     pub(super) fn last_index(&self) -> u64 {
@@ -95,12 +102,24 @@ impl History {
 
     /// Commits a command that a member has received when its wall clock showed `wall`.
     pub(super) fn commit(&mut self, operation: &Operation, now: u64, wall: UnixMs) {
+        self.commit_in(StoreId::DEFAULT, operation, now, wall);
+    }
+
+    /// The same for any store.
+    pub(super) fn commit_in(
+        &mut self,
+        store: StoreId,
+        operation: &Operation,
+        now: u64,
+        wall: UnixMs,
+    ) {
         // With the counter 0, the model would take a revocation for an expiry.
         let id = RequestId {
             counter: 1,
             ..RequestId::default()
         };
-        let data = Proposal::new(id, wall, operation).stamp(ClusterTime(now));
+        let proposal = Proposal::for_store(store, &Requester::Anonymous, id, wall, operation);
+        let data = proposal.stamp(ClusterTime(now));
         let command = Command::decode(&data).expect("the workload is valid");
         self.model.apply(&command, Times::default());
         self.push(data, now, wall.0 != EPOCH_MS + now);

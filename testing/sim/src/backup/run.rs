@@ -1,7 +1,7 @@
 //! The phases of a run: writes with faults, catching up without them, and then one more incident.
 
 use quorate_backup::{Input, MemberRole, RecoveryTarget, verify};
-use quorate_store::command::Operation;
+use quorate_store::{Operation, StoreId};
 
 use super::audit::empty_journal;
 use super::bucket::MAX_LATE_ROUNDS;
@@ -21,7 +21,20 @@ pub(super) const MAX_CATCH_UP_ROUNDS: u64 = 1_000;
 /// # Panics
 /// If an invariant is broken; the message names it.
 pub fn backup(seed: u64, trace: Trace) -> BackupStats {
+    run(BackupWorld::new(seed, trace))
+}
+
+/// The same with tenants, which get most of the writes.
+///
+/// # Panics
+/// As [`backup`].
+pub fn backup_with_tenants(seed: u64, trace: Trace) -> BackupStats {
     let mut world = BackupWorld::new(seed, trace);
+    world.plan.has_tenants = true;
+    run(world)
+}
+
+fn run(mut world: BackupWorld) -> BackupStats {
     world.write_with_faults();
     world.audit(3);
     world.heal();
@@ -93,8 +106,19 @@ impl BackupWorld {
             &mut self.histories[cluster],
             self.rng.pick(&members).wall(self.now),
         );
-        let operation = workload::request(&mut self.rng, &history.model, &self.plan.workload);
-        history.commit(&operation, self.now, wall);
+        let (rng, model, sizes) = (&mut self.rng, &history.model, &self.plan.workload);
+        let (store, operation) = match self.plan.has_tenants && !rng.one_in(3) {
+            true if model.tenants.is_empty() || rng.one_in(8) => {
+                let change = workload::tenant_change(rng, model);
+                (StoreId::DEFAULT, Operation::Tenant(change))
+            }
+            true => {
+                let (store, model) = *rng.pick(&Vec::from_iter(&model.tenants));
+                (*store, workload::request(rng, model, sizes))
+            }
+            false => (StoreId::DEFAULT, workload::request(rng, model, sizes)),
+        };
+        history.commit_in(store, &operation, self.now, wall);
         for member in members {
             if !self.rng.one_in(4) {
                 member.catch_up(history, self.now);

@@ -9,6 +9,8 @@ pub struct BackupStats {
     pub tally: Tally,
     /// Restores of a revision.
     pub revision_restores: u64,
+    /// Tenants in restored states.
+    pub restored_tenants: u64,
     /// Restores of a time that had to be exact.
     pub time_restores: u64,
     /// Restores of a time that warned of a wrong clock.

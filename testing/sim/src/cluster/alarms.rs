@@ -1,7 +1,9 @@
 //! The NOSPACE alarm of a member that cannot clear it (UPKEEP-2).
 
 use quorate_store::command::{DeleteRange, Operation};
-use quorate_store::{Alarm, AlarmBy, AlarmKind, KeyRange, MemberChange, Outcome};
+use quorate_store::{
+    Alarm, AlarmBy, AlarmKind, KeyRange, MemberChange, Outcome, Requester, StoreId,
+};
 
 use super::{Cluster, ClusterPlan, ClusterStats};
 use crate::trace::Trace;
@@ -55,11 +57,17 @@ impl Cluster {
     }
 
     /// Sends a command to the leader until it is applied.
-    fn execute(&mut self, operation: &Operation) -> Outcome {
+    pub(super) fn execute(&mut self, operation: &Operation) -> Outcome {
+        self.execute_in(StoreId::DEFAULT, operation)
+    }
+
+    /// The same for any store, with all permissions.
+    pub(super) fn execute_in(&mut self, store: StoreId, operation: &Operation) -> Outcome {
         loop {
             self.wait("a leader", |cluster| cluster.leader().is_some());
             let leader = self.leader().expect("waited for");
-            let request = self.propose(leader, operation).expect("it leads");
+            let request = self.propose_as(&Requester::Member, leader, store, operation);
+            let request = request.expect("it leads");
             let until_ms = self.now_ms + 5_000;
             self.wait("a response", |cluster| {
                 cluster.outcome_of(&request).is_some() || cluster.now_ms >= until_ms

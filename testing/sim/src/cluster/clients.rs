@@ -2,7 +2,7 @@
 
 use quorate_member::Input;
 use quorate_store::command::{Operation, RequestId};
-use quorate_store::{MemberChange, Role, StorageId};
+use quorate_store::{MemberChange, Role, StorageId, StoreId};
 
 use super::Cluster;
 use super::RenewalRequest;
@@ -21,8 +21,12 @@ impl Cluster {
     pub(super) fn let_clients_act(&mut self) {
         self.publish();
         self.renew_at_resumed();
+        self.admit_writes();
         for _ in 0..self.plan.clients {
-            self.send_random_request();
+            match self.plan.has_tenants && !self.rng.one_in(3) {
+                true => self.send_tenant_request(),
+                false => self.send_random_request(),
+            }
         }
     }
 
@@ -56,18 +60,21 @@ impl Cluster {
             }
             8..=9 => drop(self.start_read(id)),
             // Rare, so that some leases expire.
-            10 if self.rng.one_in(3) || self.plan.hunts_leader => self.start_renewal(),
+            10 if self.rng.one_in(3) || self.plan.hunts_leader => {
+                self.start_renewal(StoreId::DEFAULT)
+            }
             12 => {
                 let node = &self.nodes[&id];
                 let member = node.member.as_ref().expect("it is awake");
                 if !node.may_diverge() && !node.is_corrupt && !member.is_quarantined() {
-                    self.ledger.check_reads(member, &mut self.rng);
+                    self.ledger
+                        .check_reads(member, StoreId::DEFAULT, &mut self.rng);
                     self.stats.tally.operations += READS;
                 }
             }
             13 if self.rng.one_in(self.plan.change_every) => self.change_members(id),
             15..=17 => self.send_to_watcher(),
-            18 if self.plan.has_users => self.change_users(id),
+            18 if self.plan.has_users => self.change_users(id, StoreId::DEFAULT),
             14 if self.plan.transfer_every > 0 && self.rng.one_in(self.plan.transfer_every) => {
                 let to = *self.rng.pick(&awake);
                 if let Some(leader) = self.leader()
@@ -113,9 +120,19 @@ impl Cluster {
     fn renew_at_resumed(&mut self) {
         for id in self.awake() {
             let was_paused = std::mem::take(&mut self.node(id).paused_ms) > 0;
-            for lease in (1..=5).filter(|_| was_paused) {
-                let sent_ms = self.now_ms;
-                self.renew_now(id, RenewalRequest { lease, sent_ms });
+            let stores = self.ledger.model.stores().filter(|_| was_paused);
+            for store in Vec::from_iter(stores.map(|(store, _)| store)) {
+                for lease in 1..=5 {
+                    let sent_ms = self.now_ms;
+                    self.renew_now(
+                        id,
+                        RenewalRequest {
+                            store,
+                            lease,
+                            sent_ms,
+                        },
+                    );
+                }
             }
         }
     }
@@ -145,14 +162,18 @@ impl Cluster {
         awake
     }
 
-    fn start_renewal(&mut self) {
+    pub(super) fn start_renewal(&mut self, store: StoreId) {
         let leaders = self.leaders();
         if leaders.is_empty() {
             return;
         }
         let id = *self.rng.pick(&leaders);
         let (lease, sent_ms) = (1 + self.rng.below(5) as i64, self.now_ms);
-        let renewal = RenewalRequest { lease, sent_ms };
+        let renewal = RenewalRequest {
+            store,
+            lease,
+            sent_ms,
+        };
         // The server sends renewals only to the leader. A linearizable read also confirms the
         // leadership.
         if self.plan.hunts_leader || self.rng.one_in(2) {

@@ -116,7 +116,7 @@ impl<T> LeaseCalls<T> {
         (query, leases): (LeaseQuery, Vec<i64>),
         client: T,
     ) {
-        let is_granted = |id| cluster.granted.contains_key(id);
+        let is_granted = |id: &i64| cluster.granted.contains_key(&(StoreId::DEFAULT, *id));
         let call = Call {
             machine: LeaseCall::new(
                 query,

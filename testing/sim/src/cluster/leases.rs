@@ -1,7 +1,6 @@
 //! Checks of leases in a cluster (P5).
 
 use quorate_member::Renewal;
-use quorate_store::StoreId;
 use quorate_store::command::Operation;
 
 use super::{Cluster, ClusterPlan, ClusterStats, RenewalRequest};
@@ -64,20 +63,21 @@ impl Cluster {
         if !member.consensus().leads_at(now) {
             return false;
         }
-        let lease = renewal.lease;
-        match member.renew(now, lease) {
+        let RenewalRequest { store, lease, .. } = renewal;
+        match member.renew(now, store, lease) {
             Renewal::Done { .. } => {}
             Renewal::ByLog => {
-                self.propose(id, &Operation::LeaseRenew { id: lease });
+                self.propose_for(id, store, &Operation::LeaseRenew { id: lease });
                 return false;
             }
             Renewal::Unknown => return false,
         }
-        self.note(format_args!("{id} renews lease {lease}"));
+        self.note(format_args!("{id} renews lease {lease} of {store:?}"));
         // A former leader may still know an older lease with this id, which has expired since.
-        let granted = self.granted.get(&lease);
+        let granted = self.granted.get(&(store, lease));
         let is_this = granted.is_some_and(|index| *index <= applied);
-        if let Some(lease) = self.ledger.model.leases.get_mut(&lease).filter(|_| is_this) {
+        let model = self.ledger.model.get_mut(store).filter(|_| is_this);
+        if let Some(lease) = model.and_then(|model| model.leases.get_mut(&lease)) {
             lease.renewed(renewal.sent_ms);
         }
         true
@@ -96,17 +96,17 @@ impl Cluster {
         if term < self.newest_lead || !has_all {
             return;
         }
-        for (id, lease) in &self.ledger.model.leases {
-            let left = member
-                .consensus()
-                .lease_left(node.now(self.now_ms), StoreId::DEFAULT, *id);
+        let stores = self.ledger.model.stores().filter(|(_, it)| it.is_active());
+        let leases = stores.flat_map(|(store, it)| it.leases.iter().map(move |it| (store, it)));
+        for (store, (id, lease)) in leases {
+            let left = (member.consensus()).lease_left(node.now(self.now_ms), store, *id);
             let left_ms = left.expect("it has applied the grant").left_ms;
             // Its clock may be 1 % slow.
             let ends = self.now_ms + left_ms + left_ms / 90 + 1;
             let early_ms = lease.ends.saturating_sub(ends);
             assert!(
                 early_ms == 0,
-                "P5: lease {id} would end {early_ms} ms early"
+                "P5: lease {id} of {store:?} would end {early_ms} ms early"
             );
         }
     }

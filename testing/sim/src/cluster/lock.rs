@@ -12,7 +12,7 @@ use bytes::Bytes;
 use quorate_planted::planted;
 use quorate_recipes::{Contender, LockGrant, Next, Op, Txn, TxnResponse};
 use quorate_store::command::{Operation, RequestId};
-use quorate_store::{Outcome, Reply};
+use quorate_store::{Outcome, Reply, StoreId};
 
 use super::RenewalRequest;
 use super::{Cluster, ClusterPlan, ClusterStats};
@@ -121,9 +121,14 @@ impl Workers {
         let (lease, sent_ms) = (worker.lease, self.cluster.now_ms);
         if worker.ends_ms < sent_ms + TTL_MS / 2
             && let Some(leader) = self.cluster.leader()
-            && self
-                .cluster
-                .renew_now(leader, RenewalRequest { lease, sent_ms })
+            && self.cluster.renew_now(
+                leader,
+                RenewalRequest {
+                    store: StoreId::DEFAULT,
+                    lease,
+                    sent_ms,
+                },
+            )
         {
             worker.ends_ms = sent_ms + TTL_MS;
         }

@@ -38,6 +38,8 @@ pub struct ClusterPlan {
     pub clients: u64,
     /// Whether there are users, with changing permissions.
     pub has_users: bool,
+    /// Whether there are tenants, which get most of the requests.
+    pub has_tenants: bool,
     /// Kinds of faults that are disabled.
     pub without: Vec<Fault>,
 }
@@ -66,6 +68,7 @@ impl ClusterPlan {
             odd_clocks: rng.one_in(2),
             clients: *rng.pick(&[1, 1, 3, 8]),
             has_users: seed % 5 == 4,
+            has_tenants: false,
             without: Vec::new(),
         }
     }

@@ -7,6 +7,7 @@ use quorate_store::command::Operation;
 
 use super::plan::ClusterPlan;
 use super::{Cluster, ClusterStats, stalls};
+use crate::compare::is_paused;
 use crate::disk::Crash;
 use crate::member::SimMember;
 use crate::node::SimNode;
@@ -223,7 +224,7 @@ impl Cluster {
         let others = self.nodes.keys().filter(|other| **other != id);
         let others: Vec<_> = others.filter_map(|other| self.member(*other)).collect();
         member.corrupt_values().into_iter().find_map(|live_value| {
-            let value = |other: &&SimMember| other.value(&live_value.key, live_value.revision);
+            let value = |other: &&SimMember| other.value(&live_value);
             let data = others.iter().find_map(value)?;
             Some((live_value, data))
         })
@@ -261,7 +262,7 @@ impl Cluster {
         let node = self.nodes.get_mut(&id).expect("a member");
         let member = node.member.as_mut().filter(|member| member.has_diverged);
         // The put may still wait behind a paused command.
-        if let Some(member) = member.filter(|member| !member.state_machine.store().is_paused()) {
+        if let Some(member) = member.filter(|member| !is_paused(member.state_machine.store())) {
             let expected = self.ledger.digest_at(member.state_machine.applied().0);
             let digest = member.state_machine.store().digest();
             member.has_diverged = expected.is_some_and(|expected| expected != digest);

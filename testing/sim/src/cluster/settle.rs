@@ -21,25 +21,31 @@ impl Cluster {
         self.end_faults();
         self.wait("a leader", |cluster| cluster.sure_leader().is_some());
         self.put_something();
+        self.resume_tenants();
         self.wait("rest", Self::is_at_rest);
         let quiet_from = self.now_ms;
         while self.now_ms < quiet_from + LIMITS_MS {
             self.go_on_quietly();
         }
-        self.wait("rest", Self::is_at_rest);
+        self.wait("rest", |cluster| {
+            cluster.is_at_rest() && cluster.are_tenants_purged()
+        });
         // P5: there was a leader for longer than any lease or TTL lasts.
-        let model = &self.ledger.model;
-        let mut leases = model.leases.clone();
-        leases.retain(|_, lease| lease.ends < EXTREME_MS);
-        assert!(leases.is_empty(), "P5: late: {leases:?}");
-        let mut dues = model.dues();
-        dues.retain(|(at, ..), _| *at < EXTREME_MS);
-        assert!(dues.is_empty(), "P5: late: {dues:?}");
+        for (store, model) in self.ledger.model.stores().filter(|(_, it)| it.is_active()) {
+            let mut leases = model.leases.clone();
+            leases.retain(|_, lease| lease.ends < EXTREME_MS);
+            assert!(leases.is_empty(), "P5: late in {store:?}: {leases:?}");
+            let mut dues = model.dues();
+            dues.retain(|(at, ..), _| *at < EXTREME_MS);
+            assert!(dues.is_empty(), "P5: late in {store:?}: {dues:?}");
+        }
         let ids: Vec<u64> = self.ledger.store().members().keys().copied().collect();
         for id in ids {
             let node = self.nodes.get_mut(&id).expect("a member");
             let member = node.member.as_mut().expect("it came to rest");
-            self.ledger.check_reads(member, &mut self.rng);
+            for (store, _) in self.ledger.model.stores() {
+                self.ledger.check_reads(member, store, &mut self.rng);
+            }
             self.ledger.check_full_state(member);
         }
         assert_eq!(self.requests.open_reads(), 0, "every read is answered");
@@ -53,6 +59,7 @@ impl Cluster {
     pub(super) fn end_faults(&mut self) {
         self.note(format_args!("all faults end"));
         self.network.heal();
+        self.writes.clear();
         for node in self.nodes.values_mut() {
             node.disk.cancel_faults();
             (node.paused_ms, node.stalled_ms) = (0, 0);
@@ -63,6 +70,7 @@ impl Cluster {
     pub(super) fn go_on_quietly(&mut self) {
         self.stop_removed();
         self.publish();
+        self.admit_writes();
         self.advance();
         // Otherwise a checkpoint with small chunks would take minutes.
         for id in self.awake() {

@@ -1,9 +1,8 @@
 //! Applies a batch in the production order, and looks at the member as the fastest client would.
 
 use quorate_member::{Applied, Applier, Committed, Effect, Halt, Input, Now, apply_batch};
-use quorate_store::Outcome;
-use quorate_store::StoreId;
 use quorate_store::command::RequestId;
+use quorate_store::{Outcome, StoreId};
 
 use super::{MemberEvent, SimMember};
 
@@ -57,12 +56,11 @@ impl Applying<'_> {
         if consensus.quarantine().is_some() {
             return;
         }
-        // The leases of a mirror have no clocks.
-        if store.mirror().is_none() {
-            let mut leases = consensus.leases_by_end(StoreId::DEFAULT);
+        for (id, store) in store.stores(StoreId::DEFAULT) {
+            let mut leases = consensus.leases_by_end(id);
             leases.sort_unstable();
-            let is_current = leases.iter().eq(store.leases().keys());
-            assert!(is_current, "DRIVER-1: the lease table after {source}");
+            let is_current = store.running_leases().map(|lease| lease.id).eq(leases);
+            assert!(is_current, "DRIVER-1: the leases of {id:?} after {source}");
         }
         let (status, applied) = (consensus.status(), self.member.state_machine.applied().0);
         assert_eq!(

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_log::segment_name;
 use quorate_member::{Applied, Committed, Halt, LiveValue};
 use quorate_store::command::{Operation, Proposal};
-use quorate_store::{Command, Revision, StoreId};
+use quorate_store::{Command, StoreId};
 
 use super::SimMember;
 use crate::rng::Rng;
@@ -30,17 +30,17 @@ impl SimMember {
     /// Lists the values in the member's log, with their keys and revisions.
     pub(crate) fn logged(&self) -> Vec<LiveValue> {
         let mut found = Vec::new();
-        let store = self.state_machine.store();
-        store.logged_versions(&mut None, usize::MAX, &mut |key, revision, at| {
-            let key = key.clone();
-            found.push(LiveValue {
-                store: StoreId::DEFAULT,
-                key,
-                revision,
-                at,
+        for (id, store) in self.state_machine.store().stores(StoreId::DEFAULT) {
+            store.logged_versions(&mut None, usize::MAX, &mut |key, revision, at| {
+                found.push(LiveValue {
+                    store: id,
+                    key: key.clone(),
+                    revision,
+                    at,
+                });
+                true
             });
-            true
-        });
+        }
         found
     }
 
@@ -64,17 +64,15 @@ impl SimMember {
     /// Lists the values that cannot be read because they are corrupt.
     pub(crate) fn corrupt_values(&self) -> Vec<LiveValue> {
         let mut found = self.logged();
-        found.retain(|live_value| self.value(&live_value.key, live_value.revision).is_none());
+        found.retain(|live_value| self.value(live_value).is_none());
         found
     }
 
     /// Returns the value that the member would send to a peer for a repair.
-    pub(crate) fn value(&self, key: &[u8], revision: Revision) -> Option<Bytes> {
-        let version = self
-            .state_machine
-            .store()
-            .version_written_at(key, revision)?;
-        let value = version.read(key, &self.values).ok()?;
+    pub(crate) fn value(&self, of: &LiveValue) -> Option<Bytes> {
+        let store = self.state_machine.store().get(of.store)?;
+        let version = store.version_written_at(&of.key, of.revision)?;
+        let value = version.read(&of.key, &self.values).ok()?;
         Some(Bytes::copy_from_slice(&value))
     }
 

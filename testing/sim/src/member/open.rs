@@ -168,6 +168,7 @@ impl SimMember {
             upkeep: Upkeep::new(identity.member, limits, now.monotonic),
             limits,
             refusals: Space::default(),
+            tenant_refusals: BTreeMap::new(),
             is_forced,
             log: LogWriter::new(opened.journal, SimFiles::new(reserve), BATCH_BYTES),
             directory,

@@ -1,7 +1,7 @@
 //! Manual control of a world, for tests of specific cases.
 
 use quorate_member::{Renewal, StateMachine};
-use quorate_store::command::Operation;
+use quorate_store::{Operation, StoreId};
 
 use super::World;
 
@@ -72,7 +72,7 @@ impl World {
     pub fn keep_alive(&mut self, lease: i64) -> bool {
         let now = self.node.now(self.now_ms);
         let member = self.node.member.as_mut().expect("a member that is asked");
-        let renewal = member.renew(now, lease);
+        let renewal = member.renew(now, StoreId::DEFAULT, lease);
         self.trace.note(format_args!(
             "{}: renewed {lease}: {renewal:?}",
             self.now_ms

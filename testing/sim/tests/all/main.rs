@@ -8,6 +8,7 @@ mod member;
 mod migration;
 mod seeds;
 mod streams;
+mod tenants;
 
 /// Whether tests have their long form, as in `full.rs`.
 const IS_FULL: bool = false;

@@ -1,0 +1,219 @@
+//! Tenants. Each has a model of its own, which sees only the commands for its store (TENANT-1).
+
+use std::collections::BTreeMap;
+
+use quorate_store::command::{Command, Op, Operation, Put, Txn};
+use quorate_store::tenant::{Change, Limit, Refusal, Status, Tenant};
+use quorate_store::{KeyEnd, KeyRange, Outcome, Revision, StoreId, tree};
+
+use super::records::contains;
+use super::{Model, Times, is_below};
+
+/// Revisions that a replaced store skips.
+const SKIPPED_REVISIONS: u64 = 1_000;
+
+/// What a command needs if both branches of each txn are taken.
+#[derive(Default)]
+struct Usage {
+    new_keys: usize,
+    visited_keys: usize,
+    /// The keys that each lease would have.
+    lease_keys: BTreeMap<i64, usize>,
+}
+
+impl Model {
+    /// The model of a store, if it exists. The default store returns itself for its own id.
+    pub fn get(&self, id: StoreId) -> Option<&Self> {
+        match id {
+            StoreId::DEFAULT => Some(self),
+            _ => self.tenants.get(&id),
+        }
+    }
+
+    /// As [`Self::get`].
+    pub fn get_mut(&mut self, id: StoreId) -> Option<&mut Self> {
+        match id {
+            StoreId::DEFAULT => Some(self),
+            _ => self.tenants.get_mut(&id),
+        }
+    }
+
+    /// The default store, followed by those of the tenants.
+    pub fn stores(&self) -> impl Iterator<Item = (StoreId, &Self)> {
+        let tenants = self.tenants.iter().map(|(id, model)| (*id, model));
+        [(StoreId::DEFAULT, self)].into_iter().chain(tenants)
+    }
+
+    /// Whether it serves clients. Otherwise nothing expires.
+    pub fn is_active(&self) -> bool {
+        (self.tenant.as_ref()).is_none_or(|tenant| tenant.status == Status::Active)
+    }
+
+    pub(super) fn apply_to_tenant(&mut self, command: &Command, times: Times) -> Outcome {
+        let alarm = self.check_alarms(&command.operation);
+        let (revision, refusal) = match (self.tenants.get_mut(&command.store), alarm) {
+            (Some(model), Ok(())) => return model.apply_own(command, times),
+            (Some(model), Err(refusal)) => (model.revision, refusal),
+            (None, _) => (0, Refusal::Closed.into()),
+        };
+        Outcome {
+            revision: Revision::new(revision),
+            result: Err(refusal),
+        }
+    }
+
+    pub(super) fn change_tenants(&mut self, change: &Change, now_ms: u64) -> Result<(), Refusal> {
+        match change {
+            Change::Create(tenant) => return self.create_tenant(tenant),
+            Change::Set {
+                id,
+                is_open,
+                status,
+                limits,
+            } => {
+                let model = self.get_mut(self.find_unmoved(*id)?).expect("it was found");
+                let tenant = model.tenant.as_mut().expect("it is a tenant's");
+                tenant.is_open = is_open.unwrap_or(tenant.is_open);
+                tenant.limits.set(limits.iter().copied());
+                if let Some(status) = status.filter(|status| *status != tenant.status) {
+                    tenant.status = status;
+                    for lease in model.leases.values_mut() {
+                        lease.renewed(now_ms);
+                        lease.logged = None;
+                    }
+                }
+            }
+            Change::Delete { id } => drop(self.tenants.remove(&self.find_tenant(*id)?.0)),
+            Change::Replace { id, source } => {
+                let (old, new) = (self.find_unmoved(*id)?, self.find_unmoved(*source)?);
+                if old == new || !self.tenants[&old].is_active() || !self.tenants[&new].is_active()
+                {
+                    return Err(Refusal::UnusableSource);
+                }
+                let old = self.tenants.remove(&old).expect("it was found");
+                let new = self.get_mut(new).expect("it was found");
+                new.revision = old.revision.max(new.revision) + SKIPPED_REVISIONS;
+                (new.tenant, new.compacted) = (old.tenant, new.revision as i64);
+            }
+        }
+        Ok(())
+    }
+
+    /// Generated names and ids must be valid.
+    fn create_tenant(&mut self, tenant: &Tenant) -> Result<(), Refusal> {
+        if self.settings().any(|(_, other)| other.name == tenant.name) {
+            return Err(Refusal::NameExists(tenant.name.clone()));
+        } else if self.find_tenant(tenant.id).is_ok() {
+            return Err(Refusal::IdExists(tenant.id));
+        }
+        // TENANT-2
+        self.last_store.0 += 1;
+        let model = Self {
+            tenant: Some(tenant.clone()),
+            ..Self::default()
+        };
+        self.tenants.insert(self.last_store, model);
+        Ok(())
+    }
+
+    /// The tenants, with their stores.
+    pub fn settings(&self) -> impl Iterator<Item = (StoreId, &Tenant)> {
+        (self.stores()).filter_map(|(id, model)| Some((id, model.tenant.as_ref()?)))
+    }
+
+    fn find_tenant(&self, id: u64) -> Result<(StoreId, &Tenant), Refusal> {
+        let found = self.settings().find(|(_, tenant)| tenant.id == id);
+        found.ok_or(Refusal::NotFound(id))
+    }
+
+    /// TENANT-3
+    fn find_unmoved(&self, id: u64) -> Result<StoreId, Refusal> {
+        match self.find_tenant(id)? {
+            (_, tenant) if tenant.status == Status::Moved => {
+                Err(Refusal::Moved(tenant.name.clone()))
+            }
+            (store, _) => Ok(store),
+        }
+    }
+
+    /// Checks a command against the status and the limits of this store's tenant.
+    pub(super) fn check_tenant(&self, operation: &Operation) -> Result<(), Refusal> {
+        let Some(tenant) = &self.tenant else {
+            return Ok(());
+        };
+        if !self.is_active() {
+            return Err(Refusal::Closed);
+        } else if matches!(operation, Operation::Member { .. } | Operation::Tenant(_)) {
+            return Err(Refusal::OperatorOnly);
+        }
+        let usage = self.usage(operation);
+        let largest_lease = usage.lease_keys.into_values().max().unwrap_or(0);
+        let new_leases = usize::from(matches!(operation, Operation::LeaseGrant { .. }));
+        // A tenant that is above a limit may still run the commands that add nothing.
+        for (limit, present, added) in [
+            (
+                Limit::KeysPerWrite,
+                0,
+                usage.visited_keys.max(largest_lease),
+            ),
+            (Limit::Leases, self.leases.len(), new_leases),
+            (Limit::Keys, self.files.len(), usage.new_keys),
+        ] {
+            let max = tenant.limits.get(limit);
+            if max > 0 && added > 0 && (present + added) as u64 > max {
+                return Err(Refusal::Exceeded(limit, max));
+            }
+        }
+        Ok(())
+    }
+
+    fn usage(&self, operation: &Operation) -> Usage {
+        let mut usage = Usage::default();
+        match operation {
+            Operation::Put(put) => self.count_put(put, &mut usage),
+            Operation::DeleteRange(delete) => self.count_range(&delete.range, &mut usage),
+            Operation::Txn(txn) => self.count_txn(txn, &mut usage),
+            Operation::Tree(request) => {
+                let path = request.path.as_bytes();
+                if let tree::Op::Set { dir, .. } | tree::Op::Create { dir, .. } = request.op {
+                    usage.new_keys = usize::from(!dir && !self.files.contains_key(path));
+                } else if matches!(request.op, tree::Op::Delete { recursive, .. } if recursive) {
+                    let below = self.files.keys().filter(|key| is_below(key, path));
+                    usage.visited_keys = below.count().max(1);
+                }
+            }
+            _ => {}
+        }
+        usage
+    }
+
+    fn count_put(&self, put: &Put, usage: &mut Usage) {
+        let old = self.files.get(&put.key[..]);
+        usage.new_keys += usize::from(old.is_none());
+        if put.lease != 0 && old.map(|file| file.lease) != Some(put.lease) {
+            let attached = self.files.values().filter(|file| file.lease == put.lease);
+            *(usage.lease_keys.entry(put.lease)).or_insert(attached.count()) += 1;
+        }
+    }
+
+    fn count_range(&self, range: &KeyRange, usage: &mut Usage) {
+        if range.end != KeyEnd::Point {
+            let keys = self.files.keys().filter(|key| contains(range, key));
+            usage.visited_keys += keys.count().max(1);
+        }
+    }
+
+    fn count_txn(&self, txn: &Txn, usage: &mut Usage) {
+        for compare in &txn.compare {
+            self.count_range(&compare.range, usage);
+        }
+        for op in txn.success.iter().chain(&txn.failure) {
+            match op {
+                Op::Put(put) => self.count_put(put, usage),
+                Op::Range(range) => self.count_range(&range.range, usage),
+                Op::DeleteRange(delete) => self.count_range(&delete.range, usage),
+                Op::Txn(inner) => self.count_txn(inner, usage),
+            }
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! The writes of tenants pass the production `SpaceCheck`, with the waits of `node::space`. A full
+//! quota stops only its tenant (TENANT-1), and a full disk stops all.
+
+use quorate_member::admission::{SpaceCheck, SpaceStep};
+use quorate_store::command::{DeleteRange, Operation};
+use quorate_store::tenant::{Limit, Status};
+use quorate_store::{AlarmKind, Store, StoreId};
+
+use super::{Cluster, ClusterPlan, ClusterStats};
+use crate::compare::everything;
+use crate::requests::ReadKey;
+use crate::tally::Fault;
+use crate::trace::Trace;
+use crate::workload;
+
+const QUOTA_BYTES: u64 = 4 << 10;
+/// How long a write waits for the read index, in milliseconds.
+const READ_TIMEOUT_MS: u64 = 3_000;
+
+/// A write that is not admitted yet.
+#[derive(Debug)]
+pub(super) struct Write {
+    /// The member, and the number of its process.
+    at: (u64, u64),
+    store: StoreId,
+    operation: Operation,
+    check: SpaceCheck,
+    /// What it waits for, and until when.
+    wait: Option<(Wait, u64)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Wait {
+    Read(ReadKey),
+    Purge,
+    Alarm,
+}
+
+/// One of two tenants fills its quota, and the member that raised the alarm may stop. Then the
+/// tenant frees space, or the operator raises the quota, also during a suspension.
+///
+/// # Panics
+/// If the other tenant is affected, or the alarm is not raised, or not cleared.
+pub fn full_tenant(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
+    let mut cluster = Cluster::new(plan.quiet(), trace);
+    let limits = [(Limit::QuotaBytes, QUOTA_BYTES)];
+    let [full, neighbour] = [1, 2].map(|id| cluster.create_tenant(id, &limits));
+    while cluster.put_in(full) {}
+    let alarms = |cluster: &Cluster| {
+        let stores = cluster.ledger.model.stores();
+        let alarms = stores.flat_map(|(id, it)| it.alarms.keys().map(move |it| (id, it.member)));
+        Vec::from_iter(alarms)
+    };
+    let &(_, raiser) = (alarms(&cluster).first()).expect("ADMISSION-4: refused without an alarm");
+    if cluster.rng.one_in(2) {
+        cluster.crash(raiser);
+        cluster.node(raiser).starts_ms = u64::MAX;
+    }
+    let until_ms = cluster.now_ms + 10_000;
+    cluster.wait("the end of the pause", |cluster| cluster.now_ms >= until_ms);
+    assert!(!cluster.put_in(full), "the quota is still full");
+    for store in [neighbour, StoreId::DEFAULT] {
+        assert!(cluster.put_in(store), "TENANT-1: {store:?} is stopped");
+    }
+    let is_alone = alarms(&cluster).iter().all(|(store, _)| *store == full);
+    assert!(is_alone, "TENANT-1: {:?}", alarms(&cluster));
+
+    cluster.make_space(1, full);
+    cluster.wait("ADMISSION-5: no alarm", |cluster| {
+        alarms(cluster).is_empty()
+    });
+    assert!(cluster.put_in(full), "ADMISSION-5: there is space");
+    cluster.settle_and_end()
+}
+
+/// The disks fill up one after the other, and get more space some seconds later. The clients do not
+/// limit their queues, so a member may stop meanwhile.
+///
+/// # Panics
+/// If a promise is broken.
+pub fn full_disks(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
+    let mut cluster = Cluster::new(plan, trace);
+    while cluster.now_ms < cluster.plan.faults_ms {
+        let id = 1 + cluster.rng.below(cluster.plan.members);
+        cluster.run_until(cluster.now_ms + 2_000);
+        if cluster.injects(Fault::Disk) {
+            let node = cluster.node(id);
+            node.disk.set_capacity(node.disk.used_bytes());
+            node.may_lack_space = true;
+        }
+        cluster.run_until(cluster.now_ms + 3_000);
+        cluster.node(id).disk.set_capacity(u64::MAX);
+    }
+    cluster.settle_and_end()
+}
+
+impl Cluster {
+    /// Sends a request for a store to a running member.
+    pub(super) fn submit(&mut self, id: u64, store: StoreId, operation: Operation) {
+        let Some(check) = SpaceCheck::of(&operation) else {
+            self.propose_for(id, store, &operation);
+            return;
+        };
+        self.writes.push(Write {
+            at: (id, self.nodes[&id].life),
+            store,
+            operation,
+            check,
+            wait: None,
+        });
+    }
+
+    pub(super) fn admit_writes(&mut self) {
+        for mut write in std::mem::take(&mut self.writes) {
+            let (id, life) = write.at;
+            let node = &self.nodes[&id];
+            let is_lost = node.member.is_none() || node.life != life;
+            if !is_lost && (!node.is_awake(self.now_ms) || self.advance_write(&mut write)) {
+                self.writes.push(write);
+            }
+        }
+    }
+
+    /// Returns whether the write must wait.
+    fn advance_write(&mut self, write: &mut Write) -> bool {
+        let (id, _) = write.at;
+        let member = self.member(id).expect("it is awake");
+        let default = member.state_machine.store();
+        // This member has not applied its creation yet, or has applied its deletion.
+        let Some(store) = default.get(write.store) else {
+            self.propose_for(id, write.store, &write.operation);
+            return false;
+        };
+        let has_alarm = |store: &Store| store.is_raised(AlarmKind::NoSpace);
+        if let Some((wait, deadline_ms)) = write.wait {
+            let is_over = match wait {
+                Wait::Read(key) => !self.requests.is_reading(&key),
+                Wait::Purge => store.is_purged(),
+                Wait::Alarm => has_alarm(default) || has_alarm(store),
+            };
+            let is_in_time = self.now_ms < deadline_ms;
+            if !is_over && (is_in_time || matches!(wait, Wait::Read(_))) {
+                return is_in_time;
+            }
+        }
+        let is_disk_low = member.is_low_on_space();
+        let is_cluster_full =
+            is_disk_low || (has_alarm(default) && !default.is_raised(AlarmKind::Corrupt));
+        let step = (write.check).advance(id, &member.limits, (default, store), is_disk_low);
+        let wait = self.perform_step(step, write, is_cluster_full);
+        write.wait = wait.map(|(wait, timeout_ms)| (wait, self.now_ms + timeout_ms));
+        wait.is_some()
+    }
+
+    /// Returns what the write waits for next, and for how many milliseconds.
+    fn perform_step(
+        &mut self,
+        step: SpaceStep,
+        write: &Write,
+        is_cluster_full: bool,
+    ) -> Option<(Wait, u64)> {
+        let (id, _) = write.at;
+        match step {
+            SpaceStep::Admit => {
+                assert!(
+                    !is_cluster_full,
+                    "ADMISSION-1: admitted for {:?}",
+                    write.store
+                );
+                self.propose_for(id, write.store, &write.operation);
+                None
+            }
+            SpaceStep::Refuse => {
+                self.stats.tenants.stopped_by_cluster += u64::from(is_cluster_full);
+                self.stats.tenants.over_quota += u64::from(!is_cluster_full);
+                None
+            }
+            SpaceStep::AwaitReadIndex => Some((Wait::Read(self.start_read(id)?), READ_TIMEOUT_MS)),
+            SpaceStep::AwaitPurge(timeout) => Some((Wait::Purge, timeout.as_millis() as u64)),
+            SpaceStep::AwaitAlarm(mut refusal, timeout) => {
+                // A full disk concerns the default store.
+                let bytes = std::mem::take(&mut refusal.refused_for_quota);
+                let member = self.running(id);
+                member.refusals.merge(refusal);
+                let largest = member.tenant_refusals.entry(write.store).or_default();
+                *largest = bytes.max(*largest);
+                Some((Wait::Alarm, timeout.as_millis() as u64))
+            }
+        }
+    }
+
+    /// Sends a put to any member until it is written or refused. Returns whether it was written.
+    fn put_in(&mut self, store: StoreId) -> bool {
+        let revision = |cluster: &Self| cluster.ledger.model.get(store).map(|it| it.revision);
+        let refusals = |cluster: &Self| cluster.stats.tenants.over_quota;
+        let before = (revision(self), refusals(self));
+        while (revision(self), refusals(self)) == before {
+            let awake = self.awake();
+            let (id, until_ms) = (*self.rng.pick(&awake), self.now_ms + 8_000);
+            self.submit(id, store, Operation::Put(workload::simple_put()));
+            self.wait("a response", |cluster| {
+                (revision(cluster), refusals(cluster)) != before || cluster.now_ms >= until_ms
+            });
+        }
+        refusals(self) == before.1
+    }
+
+    fn make_space(&mut self, tenant: u64, store: StoreId) {
+        if self.rng.one_in(2) {
+            let limits = [(Limit::QuotaBytes, 2 * QUOTA_BYTES)];
+            for status in [Status::Suspended, Status::Active] {
+                let change = workload::tenant_settings(tenant, Some(status), &limits);
+                self.execute(&Operation::Tenant(change));
+            }
+            return;
+        }
+        let (range, prev_kv) = (everything(), false);
+        let delete = Operation::DeleteRange(DeleteRange { range, prev_kv });
+        let revision = self.execute_in(store, &delete).revision.to_wire();
+        self.execute_in(store, &Operation::Compact { revision });
+    }
+}

@@ -1,0 +1,201 @@
+//! Tenants, whose clients all use the same keys, lease ids and user names, and an operator who
+//! creates, changes, suspends, restores and deletes them meanwhile.
+//!
+//! The ledger compares each result and state with a model that sees only the commands of that
+//! tenant (TENANT-1).
+
+use quorate_store::command::Operation;
+use quorate_store::tenant::{Change, Limit, Refusal, Status, Tenant};
+use quorate_store::{MemberChange, Requester, StoreId};
+
+use super::{Cluster, ClusterPlan, ClusterStats};
+use crate::compare::{READS, everything, is_paused};
+use crate::ledger::NewCommand;
+use crate::trace::Trace;
+use crate::watchers::{TreeWatcher, Watcher};
+use crate::workload;
+
+/// Events of a run with tenants.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TenantStats {
+    /// Commands of tenants that succeeded.
+    pub executed: u64,
+    /// Commands for a store that was deleted, replaced or not active.
+    pub closed: u64,
+    /// Commands that exceeded a limit.
+    pub exceeded: u64,
+    /// Commands of a user who lacks the permission in that tenant.
+    pub denied: u64,
+    /// Tenants that got the store of another one.
+    pub replaced: u64,
+    /// Changes of a tenant that had moved, which were refused.
+    pub refused_after_move: u64,
+    /// Stores that were deleted or replaced while a member was sending its state.
+    pub deleted_in_transfer: u64,
+    /// Reads of a tenant while one of the commands was paused.
+    pub paused_reads: u64,
+    /// Compactions that a member proposed because of the limit on the history.
+    pub automatic_compactions: u64,
+    /// Writes that were refused for the quota of their tenant.
+    pub over_quota: u64,
+    /// Writes that were refused for a full disk or an alarm of the default store.
+    pub stopped_by_cluster: u64,
+}
+
+/// Suspends and resumes tenants in quick succession, while the leader's disk is slow. So its lease
+/// clocks still run when the resumption arrives.
+///
+/// # Panics
+/// If a lease ends early, or another promise is broken.
+pub fn short_suspensions(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
+    let mut cluster = Cluster::new(plan.quiet(), trace);
+    while cluster.now_ms < cluster.plan.faults_ms {
+        cluster.run_until(cluster.now_ms + 2_000);
+        let Some(leader) = cluster.leader() else {
+            continue;
+        };
+        cluster.stall(leader, cluster.now_ms + 300);
+        for status in [Status::Suspended, Status::Active] {
+            cluster.set_all(leader, status);
+            cluster.run_until(cluster.now_ms + 30);
+        }
+    }
+    cluster.settle_and_end()
+}
+
+impl Cluster {
+    pub(super) fn send_tenant_request(&mut self) {
+        let awake = self.awake();
+        if awake.is_empty() {
+            return;
+        }
+        let (id, store) = (*self.rng.pick(&awake), self.pick_store());
+        let has_few = self.ledger.model.tenants.len() < 2;
+        // The operator is as fast with many clients as with one.
+        if self
+            .rng
+            .one_in(if has_few { 12 } else { 50 } * self.plan.clients)
+        {
+            let change = workload::tenant_change(&mut self.rng, &self.ledger.model);
+            self.propose(id, &Operation::Tenant(change));
+        }
+        let Some(store) = store else {
+            return;
+        };
+        match self.rng.below(24) {
+            0..=9 => {
+                // The client of a deleted store sends what a client of another one might.
+                let model = self.ledger.model.get(store).unwrap_or(&self.ledger.model);
+                let operation = workload::request(&mut self.rng, model, &self.plan.sizes);
+                self.submit(id, store, operation);
+            }
+            10 => self.start_renewal(store),
+            11 => self.check_tenant(id, store),
+            12 if self.rng.one_in(3) => self.change_users(id, store),
+            13 if self.rng.one_in(16) => self.act_as_operator(id, store),
+            _ => {}
+        }
+    }
+
+    /// Mostly a store that exists, and sometimes one whose clients do not know of its deletion.
+    fn pick_store(&mut self) -> Option<StoreId> {
+        let model = &self.ledger.model;
+        let stores = Vec::from_iter(model.tenants.keys().copied());
+        match !stores.is_empty() {
+            true if self.rng.one_in(16) => Some(StoreId(1 + self.rng.below(model.last_store.0))),
+            true => Some(*self.rng.pick(&stores)),
+            false => None,
+        }
+    }
+
+    /// A tenant tries to remove a member, or to change the tenants.
+    fn act_as_operator(&mut self, id: u64, store: StoreId) {
+        let change = MemberChange::Remove;
+        let operation = match self.rng.one_in(2) {
+            true => Operation::Member { id, change },
+            false => Operation::Tenant(workload::tenant_change(&mut self.rng, &self.ledger.model)),
+        };
+        self.propose_for(id, store, &operation);
+    }
+
+    /// Reads the keys and some of the latest events of a store from a member.
+    fn check_tenant(&mut self, id: u64, store_id: StoreId) {
+        let node = &self.nodes[&id];
+        let member = node.member.as_ref().expect("it is awake");
+        if node.may_diverge() || node.is_corrupt || member.is_quarantined() {
+            return;
+        }
+        self.ledger.check_reads(member, store_id, &mut self.rng);
+        self.stats.tally.operations += READS;
+        let (default, values) = (member.state_machine.store(), &member.values);
+        self.stats.tenants.paused_reads += u64::from(is_paused(default));
+        if let Some((store, model)) = default.get(store_id).zip(self.ledger.model.get(store_id)) {
+            let from = store.revision().get().saturating_sub(self.rng.below(20));
+            let from = from.max(model.oldest()).max(1);
+            let keys = Watcher::new(everything(), from).poll(store, values, model, usize::MAX);
+            let nodes = TreeWatcher::new("/t", from).poll(store, values, model, usize::MAX);
+            self.stats.watched += (keys + nodes) as u64;
+        }
+    }
+
+    /// Counts a command that was just committed, and gives some new tenants their first users.
+    pub(super) fn follow_tenants(&mut self, new: &NewCommand) {
+        let outcome = self.ledger.outcome(new.index).expect("it is a command");
+        let (stats, is_tenant) = (&mut self.stats.tenants, new.store != StoreId::DEFAULT);
+        match (&outcome.result, &new.operation) {
+            (Err(quorate_store::Refusal::Tenant(refusal)), _) => {
+                stats.closed += u64::from(*refusal == Refusal::Closed);
+                stats.exceeded += u64::from(matches!(refusal, Refusal::Exceeded(..)));
+                stats.refused_after_move += u64::from(matches!(refusal, Refusal::Moved(_)));
+            }
+            (Err(quorate_store::Refusal::Auth(_)), Operation::Put(_)) => {
+                stats.denied += u64::from(is_tenant);
+            }
+            (Err(_), _) => {}
+            (Ok(_), Operation::Tenant(Change::Create(tenant))) => {
+                if let Some(leader) = self.leader().filter(|_| !tenant.is_open) {
+                    self.add_first_users(leader, self.ledger.model.last_store);
+                }
+            }
+            (Ok(_), Operation::Tenant(Change::Set { .. })) => {}
+            (Ok(_), Operation::Tenant(change)) => {
+                stats.replaced += u64::from(matches!(change, Change::Replace { .. }));
+                stats.deleted_in_transfer += u64::from(!self.streams.0.is_empty());
+            }
+            (Ok(_), _) => stats.executed += u64::from(is_tenant),
+        }
+    }
+
+    /// Resumes the tenants before the final checks, because their leases must then expire.
+    pub(super) fn resume_tenants(&mut self) {
+        if let Some(leader) = self.leader() {
+            self.set_all(leader, Status::Active);
+        }
+    }
+
+    fn set_all(&mut self, at: u64, status: Status) {
+        for id in Vec::from_iter(self.ledger.model.settings().map(|(_, tenant)| tenant.id)) {
+            let operation = Operation::Tenant(workload::tenant_settings(id, Some(status), &[]));
+            self.propose_as(&Requester::Member, at, StoreId::DEFAULT, &operation);
+        }
+    }
+
+    /// Creates a tenant without users, and returns its store.
+    pub(super) fn create_tenant(&mut self, id: u64, limits: &[(Limit, u64)]) -> StoreId {
+        let mut tenant = Tenant::new(id, format!("t{id}"));
+        tenant.is_open = true;
+        tenant.limits.set(limits.iter().copied());
+        self.execute(&Operation::Tenant(Change::Create(tenant)));
+        self.ledger.store().find_by_id(id).expect("it was created")
+    }
+
+    /// Whether all members have freed the deleted stores and compacted versions of tenants.
+    pub(super) fn are_tenants_purged(&self) -> bool {
+        let members = self.ledger.store().members().keys();
+        members.filter_map(|id| self.member(*id)).all(|member| {
+            let default = member.state_machine.store();
+            let mut tenants = default.walked_stores().skip(1);
+            tenants.all(|(id, store)| default.get(id).is_some() && store.is_purged())
+        })
+    }
+}

@@ -1,0 +1,35 @@
+//! Clusters with tenants.
+
+use quorate_sim::{ClusterStats, KINDS, Trace, backup_with_tenants, tenants};
+
+/// TENANT-1, TENANT-2, TENANT-3, TENANT-4
+#[test]
+fn each_tenant_equals_a_model_that_sees_only_its_requests() {
+    let runs = Vec::from_iter((0..KINDS).map(|seed| tenants(seed, &[], Trace::Silent)));
+    let check = |event: &str, count: fn(&ClusterStats) -> u64| {
+        assert!(runs.iter().any(|run| count(run) > 0), "no run has {event}");
+    };
+    check("executed commands", |run| run.tenants.executed);
+    check("commands for a closed store", |run| run.tenants.closed);
+    check("exceeded limits", |run| run.tenants.exceeded);
+    check("denied users", |run| run.tenants.denied);
+    check("replaced stores", |run| run.tenants.replaced);
+    check("moved tenants", |run| run.tenants.refused_after_move);
+    check("a deletion in a transfer", |run| {
+        run.tenants.deleted_in_transfer
+    });
+    check("paused commands", |run| run.tenants.paused_reads);
+    check("full histories", |run| run.tenants.automatic_compactions);
+    check("full quotas", |run| run.tenants.over_quota);
+    check("a full cluster", |run| run.tenants.stopped_by_cluster);
+    check("installed states", |run| run.installed);
+    check("diverged members", |run| run.diverged);
+}
+
+/// TENANT-1, BACKUP-8
+#[test]
+fn restored_backups_have_each_tenant_as_it_was() {
+    let runs = (0..12).map(|seed| backup_with_tenants(seed, Trace::Silent));
+    let restored: u64 = runs.map(|run| run.restored_tenants).sum();
+    assert!(restored > 100, "only {restored} tenants were restored");
+}
