@@ -1,6 +1,7 @@
 """Processes, and a cluster of three that is Quorate or etcd. Ports are fixed: the test provides a network namespace."""
 
 import contextlib
+import copy
 import json
 import os
 import re
@@ -114,7 +115,8 @@ class Database:
         self.hosts = [f"127.0.0.1:{port}" for port in ports]
         self.urls = [f"{'https' if tls else 'http'}://{host}" for host in self.hosts]
         self.probes = [f"http://127.0.0.1:{port + 2}" for port in ports]
-        self.client_flags = flags(cacert=CA, cert=CLIENT_CERT, key=CLIENT_KEY) if tls else []
+        self.cert, self.key = CLIENT_CERT, CLIENT_KEY
+        self.client_flags = flags(cacert=CA, cert=self.cert, key=self.key) if tls else []
         peers = {f"member-{port}": f"http://127.0.0.1:{port + 1}" for port in ports}
         common = flags(initial_cluster=",".join(map("=".join, peers.items())), **options)
         if tls:
@@ -142,6 +144,16 @@ class Database:
             self.await_health()
             urls.append(url)
         self.urls = urls
+
+    def tenant(self, name):
+        """Creates a tenant, and returns the same cluster with its certificate."""
+        command = [os.environ["QUORATECTL"], "--endpoints", ",".join(self.urls), *self.client_flags, "tenant"]
+        run(*command, "create", name)
+        printed = dict(line.split("=") for line in run(*command, "certificate", name).split())
+        tenant = copy.copy(self)
+        tenant.urls, tenant.cert, tenant.key = printed["--etcd-servers"].split(","), printed["--etcd-certfile"], printed["--etcd-keyfile"]
+        tenant.client_flags = flags(cacert=printed["--etcd-cafile"], cert=tenant.cert, key=tenant.key)
+        return tenant
 
     def await_health(self):
         for probe in self.probes:

@@ -9,7 +9,7 @@ import psutil
 import psycopg2
 import requests
 
-from harness import CA, CLIENT_CERT, CLIENT_KEY, Database, Process, repeating, run, wait_for, write_json
+from harness import CA, Database, Process, repeating, run, wait_for, write_json
 
 NODES = range(3)
 TTL_S = 20
@@ -19,7 +19,7 @@ def start(node, mode, database):
     api, address = f"127.0.0.1:{8008 + node}", f"127.0.0.1:{5432 + node}"
     settings = write_json(f"pg{node}.yaml", {
         "scope": "test", "name": f"pg{node}",
-        mode: {"hosts": database.hosts, "protocol": "https", "cacert": CA, "cert": CLIENT_CERT, "key": CLIENT_KEY},
+        mode: {"hosts": database.hosts, "protocol": "https", "cacert": CA, "cert": database.cert, "key": database.key},
         "restapi": {"listen": api, "connect_address": api}, "watchdog": {"mode": "off"},
         "bootstrap": {
             "dcs": {"ttl": TTL_S, "loop_wait": 2, "retry_timeout": 9, "postgresql": {"use_pg_rewind": True}},

@@ -12,6 +12,7 @@ import kubernetes_recovery
 import kubernetes_scale
 import others
 import postgres
+import tenants
 from harness import Process, run
 
 system, quorate, *etcd = sys.argv[1:]
@@ -22,10 +23,11 @@ scenario = {
     "kubernetes-recovery": kubernetes_recovery.check,
     "kubernetes-scale": kubernetes_scale.measure,
     "kubernetes-migration": lambda _: kubernetes.migration(*etcd, quorate),
+    "tenants": tenants.check,
     "patroni-v2": lambda program: postgres.check(program, "etcd"),
     "patroni-v3": lambda program: postgres.check(program, "etcd3"),
 }.get(system) or (lambda program: others.check(program, getattr(others, system)))
-programs = [quorate] if system in ["kubernetes-migration", "kubernetes-recovery", "kubernetes-replicas"] else [quorate, *etcd]
+programs = [quorate] if system in ["kubernetes-migration", "kubernetes-recovery", "kubernetes-replicas", "tenants"] else [quorate, *etcd]
 
 # etcd 3.6 refuses the flag, but ignores the variable.
 os.environ["ETCD_ENABLE_V2"] = "true"

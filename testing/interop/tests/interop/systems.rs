@@ -17,8 +17,8 @@ use quorate_tools::workspace::{empty_dir, root};
 
 use crate::run_script;
 
-/// Runs a scenario of `run.py`, with a directory of programs in `PATH`.
-fn run(scenario: &str, programs: &Path) {
+/// Runs a scenario of `run.py`, with directories of programs in `PATH`.
+fn run(scenario: &str, programs: &[&Path]) {
     let [venv, etcd] = needs([SYSTEMS, ETCD]);
     // The logs of the system are kept if the test fails.
     let dir = empty_dir(scenario).expect("a directory");
@@ -35,13 +35,13 @@ fn run(scenario: &str, programs: &Path) {
         script.env("ETCD_CLIENT_THREADS", "2");
     }
     println!("logs: {}", dir.display());
-    run_script(script.env("PATH", search_path(&[programs, &venv])));
+    run_script(script.env("PATH", search_path(&[programs, &[&venv]].concat())));
     std::fs::remove_dir_all(dir).expect("its own directory");
 }
 
 fn run_with(scenario: &str, need: Need) {
     let [programs] = needs([need]);
-    run(scenario, &programs);
+    run(scenario, &[&programs]);
 }
 
 /// `QUORATE_KUBERNETES` names a directory with the programs of another version.
@@ -49,13 +49,13 @@ fn run_kubernetes(scenario: &str) {
     let [programs, _] = needs([KUBERNETES, OPENSSL]);
     run(
         scenario,
-        &std::env::var_os("QUORATE_KUBERNETES").map_or(programs, PathBuf::from),
+        &[&std::env::var_os("QUORATE_KUBERNETES").map_or(programs, PathBuf::from)],
     );
 }
 
 fn run_patroni(scenario: &str) {
     let [postgres] = needs([POSTGRES]);
-    run(scenario, &postgres.with_file_name(""));
+    run(scenario, &[&postgres.with_file_name("")]);
 }
 
 #[test]
@@ -86,6 +86,12 @@ fn kubernetes_migration() {
 #[test]
 fn kubernetes_with_controllers() {
     run_kubernetes("kubernetes");
+}
+
+#[test]
+fn tenants() {
+    let [kubernetes, postgres, _] = needs([KUBERNETES, POSTGRES, OPENSSL]);
+    run("tenants", &[&kubernetes, &postgres.with_file_name("")]);
 }
 
 #[test]
