@@ -16,3 +16,4 @@ mod root_password;
 mod security;
 mod shutdown;
 mod tenant_copies;
+mod tenants;

@@ -1,0 +1,172 @@
+//! `quoratectl tenant`, and tenants in a cluster whose members come and go.
+
+use std::fs;
+
+use quorate_testkit::{Member, Output, cluster, wait_until};
+
+const LONG_VALUE: &str = "long enough to stay in the log";
+
+#[track_caller]
+fn ctl(member: &Member, line: &str) -> Output {
+    member.ctl(&Vec::from_iter(line.split(' ')))
+}
+
+#[track_caller]
+fn get(member: &Member, tenant: &str, key: &str) -> String {
+    let value = ctl(
+        member,
+        &format!("--tenant={tenant} get {key} --print-value-only"),
+    );
+    value.success().trim_end().to_owned()
+}
+
+#[test]
+fn tenants_are_created_changed_and_deleted() {
+    let [member] = cluster(&[]);
+    ctl(&member, "tenant create a --max-keys=1 --quota-bytes=1MiB").success();
+    ctl(&member, "--tenant=a put key 1").success();
+    for (line, error) in [
+        ("tenant create a", "tenant a exists already"),
+        ("tenant create A", "lower-case letters"),
+        ("tenant show b", "tenant b not found"),
+        ("tenant set a", "nothing to set"),
+        ("tenant delete a", "add --force"),
+        ("--tenant=b put key 1", "tenant b not found"),
+        ("--tenant=a put other 1", "limit max-keys of 1 is exceeded"),
+    ] {
+        let text = ctl(&member, line).failure();
+        assert!(text.contains(error), "{line}: {text}");
+    }
+    assert_eq!(member.get("key"), None);
+
+    ctl(&member, "tenant set a --suspended --max-keys=0").success();
+    assert!(ctl(&member, "tenant list").success().contains("suspended"));
+    ctl(&member, "--tenant=a --command-timeout=300ms put other 1").failure();
+    assert_eq!(get(&member, "a", "key"), "1");
+    ctl(&member, "tenant set a --suspended=false").success();
+    ctl(&member, "--tenant=a put other 1").success();
+    let shown = ctl(&member, "tenant show a").success();
+    let mut lines = shown
+        .lines()
+        .map(|line| Vec::from_iter(line.split_whitespace()));
+    assert!(
+        lines.any(|words| words == ["max-keys", "none", "2"]),
+        "{shown}"
+    );
+
+    ctl(&member, "tenant delete a --force").success();
+    ctl(&member, "tenant create a").success();
+    assert_eq!(get(&member, "a", "key"), "");
+}
+
+#[test]
+fn a_file_of_tenants_is_applied_as_often_as_needed() {
+    let [member] = cluster(&[]);
+    let apply = |text: &str| {
+        fs::write(member.path("tenants"), text).unwrap();
+        ctl(
+            &member,
+            &format!("tenant apply {}", member.path("tenants").display()),
+        )
+    };
+    let many = String::from_iter((0..300).map(|number| format!("t{number}\n")));
+    let first = format!("# Shops\n\na --open --max-keys=5 # small\n{many}");
+    assert_eq!(apply(&first).success().matches("created").count(), 301);
+    assert_eq!(apply(&first).success(), "");
+    assert_eq!(apply("a\n").success(), "Tenant a changed\n");
+    for (text, error) in [
+        ("b\nc --max-kyes=1", "line 2: unexpected"),
+        ("b\nb", "line 2: b is there twice"),
+    ] {
+        assert!(apply(text).failure().contains(error), "{text}");
+    }
+    let list = ctl(&member, "tenant list").success();
+    assert!(
+        list.lines().count() == 1 + 301 && !list.contains("open"),
+        "{list}"
+    );
+}
+
+#[test]
+fn a_full_tenant_stops_alone_and_continues_after_a_compaction() {
+    let [member] = cluster(&[]);
+    ctl(&member, "tenant create a --quota-bytes=10kB").success();
+    ctl(&member, "tenant create b").success();
+    let put = |tenant| {
+        ctl(
+            &member,
+            &format!("--tenant={tenant} put key {}", "x".repeat(6_000)),
+        )
+    };
+    put("a").success();
+    assert!(put("a").failure().contains("database space exceeded"));
+    assert!(
+        ctl(&member, "--tenant=a alarm list")
+            .success()
+            .contains("NOSPACE")
+    );
+    assert_eq!(ctl(&member, "alarm list").success(), "");
+    put("b").success();
+    member.put("key", "1");
+
+    for line in ["del key", "compaction 3"] {
+        ctl(&member, &format!("--tenant=a {line}")).success();
+    }
+    wait_until("no alarm", || {
+        ctl(&member, "--tenant=a alarm list").success().is_empty()
+    });
+    put("a").success();
+}
+
+#[test]
+fn keys_and_leases_of_tenants_survive_their_leader() {
+    let mut members: [Member; 3] = cluster(&[]);
+    let leader = members.iter().position(Member::is_leader).unwrap();
+    let follower = (leader + 1) % 3;
+    let mut leases = Vec::new();
+    for (tenant, ttl_s) in [("a", 2), ("b", 600)] {
+        let member = &members[follower];
+        ctl(member, &format!("tenant create {tenant}")).success();
+        member
+            .ctl(&[
+                "--tenant",
+                tenant,
+                "put",
+                "key",
+                &format!("{tenant} {LONG_VALUE}"),
+            ])
+            .success();
+        let granted = ctl(member, &format!("--tenant={tenant} lease grant {ttl_s}")).success();
+        let lease = granted.split(' ').nth(1).unwrap().to_owned();
+        // The first one may have expired already.
+        ctl(
+            member,
+            &format!("--tenant={tenant} put leased 1 --lease={lease}"),
+        );
+        leases.push(lease);
+    }
+    let renew = |member: &Member| {
+        ctl(
+            member,
+            &format!("--tenant=b lease keep-alive --once {}", leases[1]),
+        )
+    };
+    assert!(renew(&members[follower]).success().contains("TTL(600)"));
+
+    members.iter_mut().for_each(Member::kill);
+    members.iter_mut().for_each(Member::restart);
+    for member in &mut members {
+        member.wait_ready();
+        assert_eq!(get(member, "a", "key"), format!("a {LONG_VALUE}"));
+        assert!(renew(member).success().contains("TTL(600)"));
+        wait_until("expiry", || {
+            ctl(member, "--tenant=a lease list")
+                .success()
+                .contains("found 0")
+        });
+        assert_eq!(
+            ["a", "b"].map(|tenant| get(member, tenant, "leased")),
+            ["", "1"]
+        );
+    }
+}
