@@ -53,7 +53,8 @@ pub enum LeaseStep {
     LookUp,
     /// Wait as for a linearizable read, and call [`LeaseCall::look_up`].
     AwaitReadIndex,
-    /// Propose these commands together for the store of the call, and pass their replies to [`LeaseCall::logged`].
+    /// Propose these commands together for the store of the call, and pass their replies to
+    /// [`LeaseCall::logged`].
     Propose(Vec<Operation>),
     /// Respond with the time of each lease; `None` if it is unknown or expired.
     Respond(Vec<Option<LeaseRemaining>>),

@@ -12,13 +12,13 @@ mod tenants;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
 use quorate_planted::planted;
 
 pub use self::tenants::Purged;
-use self::tenants::Tenants;
 use crate::auth::Auth;
 use crate::chain::{Chain, Versioned};
 use crate::command::Blob;
@@ -32,7 +32,7 @@ use crate::value::UnsyncedValue;
 use crate::{
     Alarm, AlarmBy, AlarmKind, Change, ClusterSize, ClusterTime, Deadline, DirVersion, ExpiresBy,
     Expiry, InlineValue, Key, KeyKind, KeyVersion, Lease, LogPosition, MemberInfo, Position,
-    Revision, Role, UnixMs, V2Event, Value, ValueAt, ValueError, Values,
+    Revision, Role, StoreId, UnixMs, V2Event, Value, ValueAt, ValueError, Values,
 };
 
 /// One version of a key, as etcd's `KeyValue`.
@@ -97,6 +97,24 @@ pub struct Store {
     unsynced: Vec<(Key, Revision)>,
     /// A command is partly applied (JOB-1).
     pub(crate) is_paused: bool,
+}
+
+/// The stores of the tenants. Empty, except in the default store.
+#[derive(Debug, Default)]
+pub(crate) struct Tenants {
+    /// With the part that each has in `digest`.
+    stores: BTreeMap<StoreId, (Store, u64)>,
+    by_id: BTreeMap<u64, StoreId>,
+    by_name: BTreeMap<String, StoreId>,
+    /// The newest store, also if it no longer exists (TENANT-2).
+    pub(crate) last: StoreId,
+    digest: u64,
+    /// Stores that were deleted or replaced. A walk may still read them, so a purge frees them.
+    deleted: BTreeMap<StoreId, Store>,
+    /// Stores that have compacted versions, or are deleted.
+    unpurged: BTreeSet<StoreId>,
+    /// Stores that have values which are not in the log yet.
+    unsynced: BTreeSet<StoreId>,
 }
 
 /// The fields of the store that a write changes, and that have no versions.

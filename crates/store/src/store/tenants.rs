@@ -3,13 +3,11 @@
 //! No command and no purge visits all tenants: the default store keeps the sum of their digests,
 //! and knows which of them have work left.
 
-use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use quorate_planted::planted;
 
-use super::Store;
+use super::{Store, Tenants};
 use crate::Revision;
 use crate::digest::parts;
 use crate::tenant::{Change, MAX_TENANTS, Refusal, Status, StoreId, Tenant};
@@ -20,24 +18,6 @@ const REPLACED_REVISIONS: u64 = 1_000;
 
 /// Stores that one call of [`Store::purge_unless`] purges at most.
 const PURGED_STORES: usize = 16;
-
-/// Empty, except in the default store.
-#[derive(Debug, Default)]
-pub(crate) struct Tenants {
-    /// With the part that each has in `digest`.
-    stores: BTreeMap<StoreId, (Store, u64)>,
-    by_id: BTreeMap<u64, StoreId>,
-    by_name: BTreeMap<String, StoreId>,
-    /// The newest store, also if it no longer exists (TENANT-2).
-    pub(crate) last: StoreId,
-    digest: u64,
-    /// Stores that were deleted or replaced. A walk may still read them, so a purge frees them.
-    deleted: BTreeMap<StoreId, Store>,
-    /// Stores that have compacted versions, or are deleted.
-    unpurged: BTreeSet<StoreId>,
-    /// Stores that have values which are not in the log yet.
-    pub(super) unsynced: BTreeSet<StoreId>,
-}
 
 /// The progress of a purge.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -247,7 +227,7 @@ impl Store {
         self.tenants.last > StoreId::DEFAULT
     }
 
-    /// The stores with the id `from` or a higher one, in that order. The default store is the first.
+    /// The stores with the id `from` or a higher one, in that order.
     pub fn stores(&self, from: StoreId) -> impl Iterator<Item = (StoreId, &Self)> {
         let own = (from == StoreId::DEFAULT).then_some((from, self));
         let tenants = self.tenants.stores.range(from..);

@@ -160,6 +160,7 @@ fn user_rows_are_stable() {
     rows_are("users", &world);
 }
 
+/// TENANT-4
 #[test]
 fn state_rows_are_stable() {
     rows_are("state", &lived());
