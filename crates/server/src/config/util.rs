@@ -67,8 +67,8 @@ pub enum UtilCommand {
     Certificates {
         /// The directory for the files.
         directory: PathBuf,
-        /// NAME=HOST for a member, with its address or host name, and further ones after commas.
-        /// NAME for a client, with the name of its user.
+        /// NAME=HOST for a member, with its address or host name, and further ones after commas,
+        /// which may begin with `*.`. NAME for a client, with the name of its user.
         #[arg(required = true, value_name = "NAME[=HOST]")]
         subjects: Vec<Subject>,
     },
@@ -150,9 +150,15 @@ impl FromStr for Subject {
         if name.is_empty() || name.starts_with('.') || !all(name, "-_.@") {
             return Err("a name has letters, digits, and - _ . @");
         }
-        let is_host =
-            |host: &String| host.parse::<IpAddr>().is_ok() || !host.is_empty() && all(host, "-.");
-        if !hosts.iter().all(is_host) {
+        let is_host = |(position, host): (usize, &String)| {
+            // The first host is also used in URLs.
+            let name = host
+                .strip_prefix("*.")
+                .filter(|_| position > 0)
+                .unwrap_or(host);
+            host.parse::<IpAddr>().is_ok() || !name.is_empty() && all(name, "-.")
+        };
+        if !hosts.iter().enumerate().all(is_host) {
             return Err("a host is an address or a name, without a port");
         }
         let name = name.to_owned();

@@ -258,6 +258,7 @@ mod tests {
             ("../m1=10.0.0.1", "a name has"),
             ("m1=", "a host is"),
             ("m1=10.0.0.1:2380", "without a port"),
+            ("m1=*.example.net", "an address or a name"),
             ("m1=https://10.0.0.1", "without a port"),
             ("quorate-member", "is reserved"),
             ("ca", "is reserved"),
