@@ -16,7 +16,8 @@ const EVERYTHING: &str = "auth.tls.enabled=true,auth.tls.clientCertAuth=true,\
     auth.tls.certManager.issuerRef.name=internal,backup.to=s3://a/b,backup.existingSecret=s3,\
     backup.encryptionSecret=key,migration.from=http://old:2379,migration.tlsSecret=old,\
     metrics.serviceMonitor.enabled=true,metrics.prometheusRule.enabled=true,\
-    metrics.dashboard.enabled=true,podAntiAffinityPreset=hard,image.pullSecrets={registry}";
+    metrics.dashboard.enabled=true,podAntiAffinityPreset=hard,image.pullSecrets={registry},\
+    tenants[0].name=a,tenantDomain=example.net";
 
 fn helm(arguments: &[&str]) -> Output {
     let [programs] = needs([HELM]);
@@ -47,6 +48,14 @@ fn assert_contains(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(text.contains(part), "no {part:?} in:\n{text}");
     }
+}
+
+#[test]
+fn each_tenant_is_a_line_for_quoratectl() {
+    let values = "tenants[0].name=a,tenants[1].name=b,tenants[1].open=true,\
+        tenants[1].limits.max-keys=20000000,tenants[1].limits.quota-bytes=1GiB";
+    let lines = "    a\n    b --open --max-keys=20000000 --quota-bytes=1GiB\n";
+    assert_contains(&render("tenants", values), &[lines, "tenant, apply"]);
 }
 
 #[test]
