@@ -35,7 +35,7 @@ async function extend(known, filter, signal) {
 const NOTHING = { changes: [], gaps: [], renewals: 0 };
 
 function Summary({ change }) {
-  const link = change.is_deletion && change.is_object && html` <a href=${recoverLink(fromBase64(change.key))}>Recover</a>`;
+  const link = change.is_deletion && change.is_object && html` <a href="${recoverLink(fromBase64(change.key))}?deleted=${change.revision}">Recover</a>`;
   return html`<span class=${change.is_deletion ? "summary deleted" : "summary"}><${Lines} text=${change.summary ?? ""} /></span>${link}`;
 }
 

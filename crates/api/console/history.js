@@ -10,17 +10,25 @@ import { useLive } from "./state.js";
 import { Comparison, Value } from "./value.js";
 import { html, useState } from "./vendor/preact.js";
 
+const PAGE = 50;
+
+/** A page of versions, and as `following` the one before them, with which the last is compared. */
 async function load(name, before, signal) {
-  const request = { key: toBase64(name), before_revision: before, limit: 50 };
-  const { versions = [], more } = await call("/v3/inspect/history", request, signal);
-  return { versions: versions.map((one) => ({ ...one, value: fromBase64(one.value) })), more };
+  const request = { key: toBase64(name), before_revision: before, limit: PAGE + 1 };
+  const response = await call("/v3/inspect/history", request, signal);
+  const versions = (response.versions ?? []).map((one) => ({ ...one, value: fromBase64(one.value) }));
+  // Large values end a page early.
+  const following = versions.length > (response.more ? 1 : PAGE) ? versions.pop() : undefined;
+  return { versions, following, more: Boolean(response.more || following) };
 }
 
 /** The first page; or that which begins with the version `linked`, if it is older. */
 async function loadFirst(name, linked, signal) {
   const page = await load(name, undefined, signal);
-  const isOlder = page.more && Number(linked) <= Number(page.versions.at(-1).revision);
-  return { ...(isOlder ? await load(name, Number(linked) + 1, signal) : page), newest: page.versions[0], isOlder };
+  const mayBeOlder = linked && page.more && Number(linked) < Number(page.versions.at(-1).revision);
+  const older = mayBeOlder && (await load(name, Number(linked) + 1, signal));
+  const isOlder = older?.versions?.[0]?.revision === linked;
+  return { ...(isOlder ? older : page), newest: page.versions[0], isOlder };
 }
 
 function summary(version, older) {
@@ -68,20 +76,22 @@ export function History({ name, linked = null, current, onChanged }) {
     return html`<p class="empty">Nothing is known about this key: it never existed, or its history is compacted.</p>`;
   }
   const at = Math.max(0, versions.findIndex((version) => version.revision === chosen));
-  const [version, before] = [versions[at], versions[at + 1]];
+  const previous = (index) => versions[index + 1] ?? (older.more === null ? data : older).following;
+  const [version, before] = [versions[at], previous(at)];
   const more = async () => {
     const page = await load(name, versions.at(-1).revision);
-    setOlder({ versions: [...older.versions, ...page.versions], more: page.more ?? false });
+    setOlder({ ...page, versions: [...older.versions, ...page.versions] });
   };
   const canRestore = mayWrite && !version.is_deletion && version.value !== current?.value;
   return html`
+    ${chosen && version.revision !== chosen && html`<p class="notice">The version of revision ${number(chosen)} is compacted. This is the newest one.</p>`}
     <div class="history">
       <ol class="versions" aria-label="Versions">
         ${data.isOlder && html`<li><a href="${keyLink(name)}?history">Newer versions</a></li>`}
         ${versions.map((one, index) => html`
           <li key=${one.revision}>
             <button aria-pressed=${String(index === at)} onClick=${() => setChosen(one.revision)}>
-              <b>${number(one.revision)}</b><span>${summary(one, versions[index + 1])}</span><${Time} ms=${one.written_at} />
+              <b>${number(one.revision)}</b><span>${summary(one, previous(index))}</span><${Time} ms=${one.written_at} />
             </button>
           </li>`)}
         ${(older.more ?? data.more) && html`<li><button onClick=${() => attempt(more)}>Older versions</button></li>`}

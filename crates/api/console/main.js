@@ -29,7 +29,7 @@ const PAGES = [
   ["", "Overview", Overview],
   ["events", "Events", Events, needsOperator],
   ["keys", "Keys", Keys],
-  ["changes", "Changes", Changes, needsPrefix("")],
+  ["changes", "Changes", Changes, needsPrefix("/registry/")],
   ["growth", "Growth", Growth, needsPrefix("")],
   ["clients", "Clients", Clients, needsOperator],
   ["leases", "Leases", Leases, needsLeases],

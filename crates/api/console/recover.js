@@ -6,7 +6,7 @@ import { number, plural } from "./format.js";
 import { Failure, Heading, KeyLink, save } from "./parts.js";
 import { useLive } from "./state.js";
 import { Lines, plain } from "./text.js";
-import { Yaml } from "./value.js";
+import { MAX_LENGTH, Yaml } from "./value.js";
 import { html, useState } from "./vendor/preact.js";
 
 const NAMESPACES = "/registry/namespaces/";
@@ -30,9 +30,10 @@ export const Stale = ({ isStale }) => isStale && html`
   </p>`;
 
 /** `subject` is a key, or the name of a namespace. */
-function request({ subject, at, revision, secrets }) {
+function request({ subject, at, revision, deleted, secrets }) {
+  if (at && revision) throw new Error("enter a time or a revision, but not both.");
   const objects = subject.includes("/") ? { keys: [toBase64(fromText(subject))] } : { namespace: subject };
-  return { ...objects, at: revision ? { revision } : moment(at, 999), with_secrets: Boolean(secrets) };
+  return { ...objects, at: revision ? { revision } : moment(at, 999), deleted_by: deleted, with_secrets: Boolean(secrets) };
 }
 
 const Notes = ({ notes = [] }) => notes.length > 0 && html`
@@ -42,7 +43,7 @@ const Notes = ({ notes = [] }) => notes.length > 0 && html`
   </ul>`;
 
 function Manifests({ values }) {
-  const { data, error } = useLive((signal) => call("/v3/inspect/recover", request(values), signal), []);
+  const { data, error } = useLive(async (signal) => call("/v3/inspect/recover", request(values), signal), []);
   if (!data) return html`<${Failure} error=${error} />`;
   const { manifests, objects, generated } = data;
   const others = generated > 0 && ` Left out, because Kubernetes creates them: ${number(generated)}.`;
@@ -50,24 +51,31 @@ function Manifests({ values }) {
     <${Stale} isStale=${data.is_stale} />
     <${Gaps} gaps=${data.gaps} />
     <${Notes} notes=${data.notes} />
-    ${!manifests && html`<p class="empty">There is nothing to recover. For an object that still exists, enter a time or a revision.</p>`}
+    ${!manifests && !data.notes?.some(({ is_error: isError }) => !isError) && html`
+      <p class="empty">
+        There is nothing to recover in the history that is not compacted.${!values.at && !values.revision && " For an object that still exists, enter a time or a revision."}
+        ${" For older ones, use "}<code>quoratectl recover --from-backup</code>.
+      </p>`}
     ${manifests && html`
       <div class="toolbar">
         <p>${plural(objects, "object")}, for <code>kubectl apply -f ${FILE}</code>.${others}</p>
         <button class="primary" onClick=${() => save(new Blob([manifests]), FILE)}>Download the manifests</button>
       </div>
+      ${manifests.length > MAX_LENGTH && html`<p class="notice">This is only the beginning. The download has all manifests.</p>`}
       <${Yaml} text=${manifests} />`}`;
 }
 
-/** `rest`: `recover/KEY?REVISION`, as `recoverLink` writes it. */
+/** `rest`: `recover/KEY?REVISION`, as `recoverLink` writes it, or `recover/KEY?deleted=REVISION`. */
 export function Recover({ rest }) {
   const [values, setValues] = useState(() => {
-    const [path, revision] = rest.slice("recover/".length).split("?");
-    return { subject: plain(fromUrl(path)).replace(NAMESPACES, ""), revision, searches: 0 };
+    const [path, query] = rest.slice("recover/".length).split("?");
+    const [revision, deleted] = query?.split("deleted=") ?? [];
+    return { subject: plain(fromUrl(path)).replace(NAMESPACES, ""), revision, deleted, searches: 0 };
   });
   const onSubmit = (event) => {
     event.preventDefault();
-    setValues({ ...Object.fromEntries(new FormData(event.target)), searches: values.searches + 1 });
+    const fields = Object.fromEntries(new FormData(event.target));
+    setValues({ ...fields, deleted: fields.subject === values.subject ? values.deleted : undefined, searches: values.searches + 1 });
   };
   const note = "Manifests for kubectl, as the objects were at a time or revision, or else just before their deletion. This writes nothing.";
   return html`

@@ -19,7 +19,7 @@ const PLAIN_YAML = /^(?!(?:true|false|null|yes|no|on|off|y|n)$)[a-z_/][\w./@-]*$
  * shown, and JSON with more tokens or levels is shown as it is: the indentation of 5,000 brackets
  * takes 50 MB.
  */
-const MAX_LENGTH = 100_000;
+export const MAX_LENGTH = 100_000;
 const MAX_TOKENS = 20_000;
 const MAX_DEPTH = 50;
 const MAX_HEX_BYTES = 16_384;

@@ -46,6 +46,8 @@ struct Candidate {
 pub struct Recovery {
     selection: Selection,
     with_secrets: bool,
+    /// Later writes only show which objects exist again.
+    deleted_by: Option<Revision>,
     scan: Scan,
     /// The keys that are still to be read at a revision. `None`: deletions are scanned.
     at: Option<(Revision, KeyRange)>,
@@ -70,6 +72,7 @@ impl Recovery {
         Ok(Self {
             selection: Selection::new(request)?,
             with_secrets: request.with_secrets,
+            deleted_by: Revision::from_wire(request.deleted_by),
             scan: Scan {
                 since,
                 until: None,
@@ -231,6 +234,14 @@ impl Recovery {
             return self.follow_unprinted(write);
         }
         let candidate = self.candidates.get_mut(&write.key[..]);
+        if self.deleted_by.is_some_and(|last| write.position.revision > last) {
+            // An object that was still terminating then is not a new one.
+            if let Some(candidate) = candidate {
+                let was_created = candidate.exists_again || write.before.is_none();
+                candidate.exists_again = was_created && write.after.is_some();
+            }
+            return;
+        }
         match (&write.before, &write.after) {
             (None, _) => candidate.into_iter().for_each(|it| it.exists_again = true),
             (Some(_), Some(after)) if !is_terminating(after) => {}

@@ -465,6 +465,51 @@ def test_the_manifests_of_deleted_objects_are_downloaded(page):
         page.get_by_role("button", name="Show", exact=True).click()
 
 
+def test_each_deletion_links_to_its_own_manifest(page):
+    key = "/registry/configmaps/twice/a"
+    for text in ("FIRST", "SECOND"):
+        put(key, json_object("ConfigMap", "a", "twice", data={"a": text}))
+        call("kv/deleterange", key=key)
+    for position, text in enumerate(("FIRST", "SECOND")):
+        go(page, "Changes")
+        page.get_by_label("Prefix").fill(key)
+        page.get_by_role("button", name="Show", exact=True).click()
+        expect(page.locator("tbody tr")).to_have_count(4)
+        page.get_by_role("link", name="Recover", exact=True).nth(position).click()
+        expect(page.locator("pre.value")).to_contain_text(text)
+    page.get_by_label("Time").fill("2030-01-01T00:00:01")
+    page.get_by_label("Revision").fill("2")
+    page.get_by_role("button", name="Show", exact=True).click()
+    expect(page.get_by_text("but not both")).to_be_visible()
+
+
+def test_a_history_of_several_pages_begins_with_the_newest_version(page):
+    for number in range(120):
+        put("/paged", str(number))
+    go(page, "Keys")
+    page.evaluate("location.hash = '#/keys//paged?history'")
+    versions = page.get_by_role("list", name="Versions").locator("button[aria-pressed]")
+    expect(page.locator(".added")).to_have_text("+119")
+    for count in (50, 100):
+        expect(versions).to_have_count(count)
+        versions.last.click()
+        expect(page.locator(".removed")).to_contain_text(str(119 - count))
+        page.get_by_role("button", name="Older versions").click()
+    expect(versions).to_have_count(120)
+
+
+def test_the_tenants_are_listed_with_their_limits(page):
+    for name in ("shop", "blog"):
+        call("inspect/tenant/change", name=name, limits=[{"name": "max-keys", "value": 1234}])
+    go(page, "Tenants")
+    expect(page.locator("tbody tr")).to_have_count(2)
+    page.get_by_label("Search").fill("sh")
+    page.get_by_role("link", name="shop").click()
+    expect(page.get_by_role("row", name="max-keys 0 1,234")).to_be_visible()
+    for name in ("shop", "blog"):
+        call("inspect/tenant/change", name=name, action="DELETE")
+
+
 def test_a_value_of_any_shape_is_shown_quickly(page):
     deep, long = "[" * 5000 + "]" * 5000, json.dumps(list(range(100_000)))
     put("/shape/deep", deep)
