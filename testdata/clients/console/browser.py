@@ -23,7 +23,7 @@ URLS = MEMBERS[::2]
 PIDS = dict(zip(URLS, map(int, MEMBERS[1::2])))
 HOME = URLS[0] + "/ui/"
 REBOOT_LOCK = "/coreos.com/updateengine/rebootlock/semaphore"
-PAGES = ["Overview", "Events", "Keys", "Changes", "Growth", "Clients", "Leases", "Locks", "Reboot lock", "Fleet", "Users", "Backup"]
+PAGES = ["Overview", "Events", "Keys", "Changes", "Growth", "Clients", "Leases", "Locks", "Reboot lock", "Fleet", "Tenants", "Users", "Backup"]
 # The machine may be busy.
 LIMIT_MS = 30_000
 FLAGS = ["--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
@@ -79,6 +79,7 @@ def test_every_page_has_content(page):
         "Overview": "All 3 members are up", "Keys": "app/", "Growth": "/many/", "Clients": "HTTP/1.1",
         "Leases": f"{int(lease):x}", "Locks": "/locks/deploy", "Reboot lock": "m7", "Fleet": "httpd",
         "Changes": "Field manager", "Users": "alice", "Backup": "Download a snapshot", "Events": "became the leader in term",
+        "Tenants": "quoratectl tenant create",
     }
     for name in PAGES:
         go(page, name)

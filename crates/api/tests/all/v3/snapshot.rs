@@ -207,6 +207,7 @@ fn a_snapshot_restored_here_loses_nothing() {
     // An offline export must write the same bytes.
     let export = UtilCommand::Export {
         data_dir,
+        tenant: None,
         file: before.clone(),
     };
     assert_eq!(quorate::util::run(&export), std::process::ExitCode::SUCCESS);
