@@ -7,8 +7,6 @@ use quorate_store::tenant::{Limit, Refusal};
 pub const MAX_RESPONSE_BYTES: u64 = 256 << 20;
 /// The same for a tenant, unless twice the longest request is more.
 pub(crate) const MAX_TENANT_RESPONSE_BYTES: u64 = 16 << 20;
-/// Size of a tenant's users and roles, in bytes.
-pub(crate) const MAX_TENANT_AUTH_BYTES: usize = 1 << 20;
 /// Number of keys that a transaction may examine beyond one pass over the store.
 pub const MAX_TXN_KEYS: u64 = 4_000_000;
 
@@ -34,12 +32,6 @@ pub enum Unavailable {
     /// Not done: the tenant has reached a limit on this member, which has this value.
     #[error("{}", Refusal::Exceeded(*.0, *.1))]
     Exceeded(Limit, u64),
-    /// Not done: the tenant's users and roles are too large.
-    #[error(
-        "the tenant's users and roles would exceed {} MiB: delete users, roles or permissions",
-        MAX_TENANT_AUTH_BYTES >> 20
-    )]
-    TooManyUsers,
     /// Not done: it would block other requests for too long; see [`MAX_TXN_KEYS`].
     #[error("the txn examines the same keys too often: split it, or use smaller ranges")]
     TooMuchWork,

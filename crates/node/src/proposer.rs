@@ -217,9 +217,6 @@ impl Proposer {
         if !self.reader.is_limited() {
             return Ok(Ok(0));
         }
-        if let Operation::Auth(change) = operation {
-            cost::check_auth(store.auth(), change)?;
-        }
         Ok(Ok(cost::keys(store, operation)))
     }
 

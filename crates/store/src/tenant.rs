@@ -30,9 +30,9 @@ pub use limits::{Limit, Limits};
 /// Maximum number of tenants in a cluster.
 pub const MAX_TENANTS: usize = 10_000;
 
-/// Size of a tenant's users and roles, in bytes, from which on its clients can add no more. NOSPACE
-/// does not stop their growth, and each checkpoint copies them in one step.
-pub const MAX_AUTH_BYTES: u64 = 1 << 20;
+/// Maximum size of a tenant's users and roles, in bytes. NOSPACE does not stop their growth, and
+/// each checkpoint copies them in one step.
+pub const MAX_AUTH_BYTES: usize = 1 << 20;
 
 /// Alarms of a tenant, from which on its clients can raise no more. They may name any member.
 pub const MAX_ALARMS: usize = 64;
@@ -141,8 +141,11 @@ pub enum Refusal {
     /// The command concerns the whole cluster, or is reserved to its operator.
     #[error("only the operator of the cluster may do this")]
     OperatorOnly,
-    /// The tenant has [`MAX_AUTH_BYTES`].
-    #[error("the tenant's users and roles have the maximum of {MAX_AUTH_BYTES} bytes: delete some")]
+    /// The command would exceed [`MAX_AUTH_BYTES`].
+    #[error(
+        "the tenant's users and roles would exceed {} MiB: delete users, roles or permissions",
+        MAX_AUTH_BYTES >> 20
+    )]
     TooManyUsers,
     /// The tenant has [`MAX_ALARMS`].
     #[error("the tenant has the maximum of {MAX_ALARMS} alarms: disarm them")]

@@ -156,7 +156,6 @@ pub(crate) fn unavailable(error: Unavailable) -> Status {
         Unavailable::TooManyRequests
         | Unavailable::TooManyPasswords
         | Unavailable::ResponseTooLong(_)
-        | Unavailable::TooManyUsers
         | Unavailable::TooMuchWork
         | Unavailable::NotDone(NotDone::TooMany) => Code::ResourceExhausted,
         Unavailable::NoLeader

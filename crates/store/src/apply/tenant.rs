@@ -2,10 +2,12 @@
 //!
 //! Like permissions, this is checked before a command is proposed, and again when it is applied.
 
+mod users;
+
 use alloc::collections::BTreeMap;
 
 use crate::command::{Op, Operation, Put, Txn};
-use crate::tenant::{Limit, MAX_ALARMS, MAX_AUTH_BYTES, Refusal, Status};
+use crate::tenant::{Limit, MAX_ALARMS, Refusal, Status};
 use crate::{KeyEnd, KeyRange, Requester, Store, auth, tree};
 
 /// What a command may need at most. Both branches of a txn count.
@@ -84,11 +86,7 @@ impl Store {
         let mut demand = Demand::default();
         let is_client = *requester != Requester::Member;
         match operation {
-            Operation::Auth(change)
-                if is_client && self.auth.bytes() >= MAX_AUTH_BYTES && may_grow(change) =>
-            {
-                return Err(Refusal::TooManyUsers);
-            }
+            Operation::Auth(change) if is_client => users::check(&self.auth, change)?,
             Operation::Alarm { raise: true, .. }
                 if is_client && self.alarms.len() >= MAX_ALARMS =>
             {
@@ -162,25 +160,6 @@ impl Store {
             | tree::Op::CompareAndSwap { .. }
             | tree::Op::Delete { .. }
             | tree::Op::CompareAndDelete { .. } => {}
-        }
-    }
-}
-
-/// Whether a change can add users, roles or permissions.
-fn may_grow(change: &auth::Change) -> bool {
-    use auth::Change::*;
-    use auth::tree::Write;
-    match change {
-        AddUser { .. } | AddRole { .. } | GrantRole { .. } | GrantPermission { .. } => true,
-        Tree(write) => matches!(
-            write,
-            Write::PutUser { .. } | Write::CreateRole { .. } | Write::UpdateRole { .. }
-        ),
-        // A client may send a hash of any length.
-        SetPassword { .. } => true,
-        Enable | Disable | Login(_) => false,
-        DeleteUser { .. } | DeleteRole { .. } | RevokeRole { .. } | RevokePermission { .. } => {
-            false
         }
     }
 }

@@ -484,13 +484,18 @@ fn rows_of_tenants_that_no_state_has_are_refused() {
 #[test]
 fn users_and_alarms_are_limited() {
     let mut cluster = Cluster::with_tenants(1);
-    let name = |letter: &str| letter.repeat(MAX_AUTH_BYTES as usize / 2);
+    let name = |letter: &str| letter.repeat(MAX_AUTH_BYTES / 3);
     let add = |letter| Operation::Auth(auth::Change::AddRole { name: name(letter) });
+    let add_user = |letter: &str| {
+        let (name, password) = (letter.to_owned(), Some(name(letter)));
+        Operation::Auth(auth::Change::AddUser { name, password })
+    };
     let delete = |letter| Operation::Auth(auth::Change::DeleteRole { name: name(letter) });
     for (operation, expected) in [
         (add("a"), Ok(())),
         (add("b"), Ok(())),
         (add("c"), Err(Refusal::TooManyUsers)),
+        (add_user("d"), Err(Refusal::TooManyUsers)),
         (delete("a"), Ok(())),
         (add("c"), Ok(())),
     ] {

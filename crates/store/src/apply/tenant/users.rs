@@ -1,0 +1,76 @@
+//! Limits the size of a tenant's users and roles.
+
+use alloc::string::String;
+
+use crate::auth::tree::{Patterns, Write};
+use crate::auth::{Change, Role};
+use crate::tenant::{MAX_AUTH_BYTES, Refusal};
+use crate::{Auth, KeyEnd, KeyRange};
+
+/// What a name or a permission counts in addition to its length, in bytes.
+const ITEM_BYTES: usize = 64;
+
+/// Refuses a change after which users and roles would exceed [`MAX_AUTH_BYTES`]. A role counts
+/// again for each of its users, whose rights are computed anew when it changes.
+pub(super) fn check(auth: &Auth, change: &Change) -> Result<(), Refusal> {
+    let role =
+        |name: &String| ITEM_BYTES + name.len() + auth.roles().get(name).map_or(0, role_bytes);
+    let copies = |role: &String| {
+        let users = auth.users().values();
+        1 + users.filter(|user| user.roles.contains(role)).count()
+    };
+    let length = |password: Option<&String>| password.map_or(0, String::len);
+    let added_bytes = match change {
+        Change::AddUser { name, password } => ITEM_BYTES + name.len() + length(password.as_ref()),
+        // A client may send a hash of any length.
+        Change::SetPassword { name, password } => {
+            let old = auth.users().get(name).and_then(|it| it.password.as_ref());
+            password.len().saturating_sub(length(old))
+        }
+        Change::AddRole { name } => ITEM_BYTES + name.len(),
+        Change::GrantRole { role: name, .. } => role(name),
+        Change::GrantPermission { role, range, .. } => range_bytes(range) * copies(role),
+        Change::Tree(Write::PutUser {
+            name, roles, grant, ..
+        }) => name.len() + roles.iter().chain(grant).map(role).sum::<usize>(),
+        Change::Tree(Write::CreateRole { name, permissions }) => {
+            ITEM_BYTES + name.len() + pattern_bytes(permissions)
+        }
+        Change::Tree(Write::UpdateRole { name, grant, .. }) => pattern_bytes(grant) * copies(name),
+        Change::Tree(_)
+        | Change::Enable
+        | Change::Disable
+        | Change::Login(_)
+        | Change::DeleteUser { .. }
+        | Change::DeleteRole { .. }
+        | Change::RevokeRole { .. }
+        | Change::RevokePermission { .. } => return Ok(()),
+    };
+    let users = auth.users().iter().map(|(name, user)| {
+        let password_bytes = length(user.password.as_ref());
+        ITEM_BYTES + name.len() + password_bytes + user.roles.iter().map(role).sum::<usize>()
+    });
+    let bytes: usize = users.chain(auth.roles().keys().map(role)).sum();
+    match added_bytes > 0 && bytes + added_bytes > MAX_AUTH_BYTES {
+        true => Err(Refusal::TooManyUsers),
+        false => Ok(()),
+    }
+}
+
+/// A pattern becomes a range with two keys.
+fn pattern_bytes(patterns: &Patterns) -> usize {
+    let all = patterns.read.iter().chain(&patterns.write);
+    all.map(|pattern| ITEM_BYTES + 2 * pattern.len()).sum()
+}
+
+fn role_bytes(role: &Role) -> usize {
+    role.keys().map(range_bytes).sum()
+}
+
+fn range_bytes(range: &KeyRange) -> usize {
+    let end_bytes = match &range.end {
+        KeyEnd::Before(end) => end.len(),
+        KeyEnd::Point | KeyEnd::Open => 0,
+    };
+    ITEM_BYTES + range.start.len() + end_bytes
+}
