@@ -17,6 +17,8 @@ struct Demand {
     new_leases: u64,
     /// Keys in the ranges that it deletes or examines.
     visited_keys: u64,
+    /// Nodes of the largest v2 directory with a TTL that it extends, or to which it gives a TTL.
+    expiring_nodes: u64,
     /// Keys that it attaches, by lease.
     attached_keys: BTreeMap<i64, u64>,
 }
@@ -46,7 +48,7 @@ impl Store {
         let lease_keys = demand.attached_keys.iter().map(|(id, new)| {
             new + (self.leases.get(id)).map_or(0, |lease| lease.keys.len() as u64)
         });
-        let work = lease_keys.fold(demand.visited_keys, u64::max);
+        let work = lease_keys.fold(demand.visited_keys.max(demand.expiring_nodes), u64::max);
         // The map also has deleted keys, so counting the others is rarely necessary.
         let exceeds_keys = |keys: u64| keys + demand.new_keys > max(Limit::Keys);
         let exceeded = if work > max(Limit::KeysPerWrite) {
@@ -96,7 +98,7 @@ impl Store {
             Operation::DeleteRange(delete) => self.add_range(&delete.range, max_keys, &mut demand),
             Operation::Txn(txn) => self.add_txn(txn, max_keys, &mut demand),
             Operation::LeaseGrant { .. } => demand.new_leases = 1,
-            Operation::Tree(request) => self.add_tree(request, max_keys, &mut demand),
+            Operation::Tree(request) => self.add_tree(request, &mut demand),
             Operation::Mirror(_) if !is_client => {}
             Operation::Mirror(_) | Operation::Member { .. } | Operation::Tenant(_) => {
                 return Err(Refusal::OperatorOnly);
@@ -116,7 +118,10 @@ impl Store {
 
     fn add_put(&self, put: &Put, demand: &mut Demand) {
         let previous = self.live_version(&put.key);
-        demand.new_keys += u64::from(previous.is_none());
+        if previous.is_none() {
+            demand.new_keys += 1;
+            self.add_node(&put.key, demand);
+        }
         if put.lease != 0 && previous.is_none_or(|it| it.expiry.lease() != put.lease) {
             *demand.attached_keys.entry(put.lease).or_default() += 1;
         }
@@ -143,23 +148,58 @@ impl Store {
         }
     }
 
-    fn add_tree(&self, request: &tree::Request, max_keys: u64, demand: &mut Demand) {
+    fn add_tree(&self, request: &tree::Request, demand: &mut Demand) {
         let path = request.path.as_bytes();
-        match request.op {
-            tree::Op::Set { dir: false, .. } | tree::Op::Create { dir: false, .. } => {
-                demand.new_keys = u64::from(self.live_version(path).is_none());
+        let (dir, write) = match &request.op {
+            tree::Op::Create {
+                dir,
+                in_order: true,
+                ..
+            } => {
+                demand.new_keys = u64::from(!dir);
+                return self.add_node(&[path, b"/"].concat(), demand);
             }
+            tree::Op::Set { dir, write } | tree::Op::Create { dir, write, .. } => {
+                if self.live_version(path).is_none() {
+                    demand.new_keys = u64::from(!dir);
+                    self.add_node(path, demand);
+                }
+                (*dir, write)
+            }
+            tree::Op::Update { write } => (self.live_version(path).is_none(), write),
             tree::Op::Delete {
                 recursive: true, ..
-            } => {
-                self.add_range(&auth::tree::below(path), max_keys, demand);
-            }
-            tree::Op::Set { .. }
-            | tree::Op::Create { .. }
-            | tree::Op::Update { .. }
-            | tree::Op::CompareAndSwap { .. }
+            } => return demand.visited_keys = self.nodes_below(path),
+            tree::Op::CompareAndSwap { .. }
             | tree::Op::Delete { .. }
-            | tree::Op::CompareAndDelete { .. } => {}
+            | tree::Op::CompareAndDelete { .. } => return,
+        };
+        if dir && write.ttl_s.is_some() && !self.is_expiring(path) {
+            demand.expiring_nodes = demand.expiring_nodes.max(self.nodes_below(path));
         }
+    }
+
+    /// Adds a new key or directory. Like a lease, a directory above it expires in one command.
+    fn add_node(&self, path: &[u8], demand: &mut Demand) {
+        if self.deadlines.is_empty() {
+            return;
+        }
+        let mut ancestors = tree::ancestors(path).take(tree::MAX_ELEMENTS);
+        if let Some(topmost) = ancestors.find(|ancestor| self.is_expiring(ancestor)) {
+            demand.expiring_nodes = demand.expiring_nodes.max(self.nodes_below(topmost) + 1);
+        }
+    }
+
+    /// Whether `path` is a v2 directory with a TTL.
+    fn is_expiring(&self, path: &[u8]) -> bool {
+        let entry = self.dirs.get(path).and_then(|chain| chain.live());
+        entry.is_some_and(|entry| entry.deadline.is_some())
+    }
+
+    /// The number of keys and v2 directories below `path`.
+    fn nodes_below(&self, path: &[u8]) -> u64 {
+        let range = auth::tree::below(path);
+        let count = |bounds| self.dirs.count(bounds, self.revision, usize::MAX).0 as u64;
+        self.keys_in(&range) + range.bounds().map_or(0, count)
     }
 }

@@ -14,8 +14,9 @@ pub enum Limit {
     Keys = 2,
     /// Leases that exist.
     Leases = 3,
-    /// Keys that one command deletes or examines, and so also the keys of one lease. Commands are
-    /// applied in order, so this bounds how long one tenant delays the writes of others.
+    /// Keys that one command deletes or examines, and so also the keys of one lease, and the nodes
+    /// of a v2 directory with a TTL. Commands are applied in order, so this bounds how long one
+    /// tenant delays the writes of others.
     KeysPerWrite = 4,
     /// Open watches on one member.
     Watches = 5,
@@ -56,7 +57,7 @@ impl Limit {
             Self::KeysPerWrite => (
                 "max-keys-per-write",
                 10_000,
-                "use smaller ranges, and attach fewer keys to a lease",
+                "use smaller ranges, and let fewer keys expire with one lease or directory",
             ),
             Self::Watches => ("max-watches", 10_000, "cancel watches"),
             Self::Connections => ("max-connections", 1_000, "close connections"),

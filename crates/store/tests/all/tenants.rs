@@ -10,7 +10,7 @@ use quorate_store::tenant::{
 };
 use quorate_store::{
     Alarm, AlarmBy, AlarmKind, ClusterTime, Command, KeyRange, MemberChange, Outcome, Purged,
-    Requester, Sliced, Store, StoreId, UnixMs, auth, mirror,
+    Requester, Sliced, Store, StoreId, UnixMs, auth, mirror, tree,
 };
 
 use crate::allocator::measure_peak;
@@ -333,6 +333,42 @@ fn the_keys_of_one_write_are_limited() {
     assert_eq!(cluster.attempt(1, &delete("k", "k100")), Ok(()));
     assert_eq!(cluster.attempt(1, &delete("k", "k200")), Ok(()));
     assert_eq!(cluster.store(1).live_key_count(), 800);
+}
+
+#[test]
+fn the_nodes_that_are_deleted_with_a_v2_directory_are_limited() {
+    let mut cluster = Cluster::with_tenants(1);
+    cluster.set(1, None, &[(Limit::KeysPerWrite, 10)]).unwrap();
+    let request = |path: &str, op| {
+        let path = tree::Path::parse(path.as_bytes()).unwrap();
+        Operation::Tree(Box::new(tree::Request { path, op }))
+    };
+    let write = |ttl_s| tree::Write {
+        value: Blob::new(Bytes::new()),
+        ttl_s,
+        refresh: false,
+    };
+    let make_dir = |path: &str, ttl_s| {
+        let (dir, write) = (true, write(ttl_s));
+        request(path, tree::Op::Set { dir, write })
+    };
+    let exceeded = Err(Refusal::Exceeded(Limit::KeysPerWrite, 10));
+    cluster.attempt(1, &make_dir("/ttl", Some(60))).unwrap();
+    for number in 0..1_000 {
+        let path = format!("/ttl/{number}");
+        let operations = [put(&path), make_dir(&path, None)];
+        let result = cluster.attempt(1, &operations[number % 2]);
+        assert_eq!(result.is_ok(), number < 10, "{path}");
+        let permanent = make_dir(&format!("/permanent/{number}"), None);
+        cluster.attempt(1, &permanent).unwrap();
+    }
+    assert_eq!(cluster.attempt(1, &put("/ttl/0")), Ok(()));
+    let (write, dir, recursive) = (write(Some(60)), true, true);
+    for op in [tree::Op::Update { write }, tree::Op::Delete { dir, recursive }] {
+        let permanent = request("/permanent", op.clone());
+        assert_eq!(cluster.attempt(1, &permanent), exceeded);
+        assert_eq!(cluster.attempt(1, &request("/ttl", op)), Ok(()));
+    }
 }
 
 /// TENANT-3

@@ -17,6 +17,8 @@ const SKIPPED_REVISIONS: u64 = 1_000;
 struct Usage {
     new_keys: usize,
     visited_keys: usize,
+    /// The most nodes that would expire with one directory.
+    expiring_nodes: usize,
     /// The keys that each lease would have.
     lease_keys: BTreeMap<i64, usize>,
 }
@@ -154,7 +156,7 @@ impl Model {
             (
                 Limit::KeysPerWrite,
                 0,
-                usage.visited_keys.max(largest_lease),
+                (usage.visited_keys.max(largest_lease)).max(usage.expiring_nodes),
             ),
             (Limit::Leases, self.leases.len(), new_leases),
             (Limit::Keys, self.files.len(), usage.new_keys),
@@ -173,23 +175,59 @@ impl Model {
             Operation::Put(put) => self.count_put(put, &mut usage),
             Operation::DeleteRange(delete) => self.count_range(&delete.range, &mut usage),
             Operation::Txn(txn) => self.count_txn(txn, &mut usage),
-            Operation::Tree(request) => {
-                let path = request.path.as_bytes();
-                if let tree::Op::Set { dir, .. } | tree::Op::Create { dir, .. } = request.op {
-                    usage.new_keys = usize::from(!dir && !self.files.contains_key(path));
-                } else if matches!(request.op, tree::Op::Delete { recursive, .. } if recursive) {
-                    let below = self.files.keys().filter(|key| is_below(key, path));
-                    usage.visited_keys = below.count().max(1);
-                }
-            }
+            Operation::Tree(request) => self.count_tree(request, &mut usage),
             _ => {}
         }
         usage
     }
 
+    fn count_tree(&self, request: &tree::Request, usage: &mut Usage) {
+        let path = request.path.as_bytes();
+        let is_new = !self.files.contains_key(path);
+        let gets_ttl = match &request.op {
+            tree::Op::Create { dir, in_order, .. } if *in_order => {
+                usage.new_keys = usize::from(!dir);
+                self.count_node(&[path, b"/1"].concat(), usage);
+                false
+            }
+            tree::Op::Set { dir, write } | tree::Op::Create { dir, write, .. } => {
+                usage.new_keys = usize::from(!dir && is_new);
+                if is_new {
+                    self.count_node(path, usage);
+                }
+                *dir && write.ttl_s.is_some()
+            }
+            tree::Op::Update { write } => is_new && write.ttl_s.is_some(),
+            tree::Op::Delete { recursive, .. } if *recursive => {
+                usage.visited_keys = self.nodes_below(path);
+                false
+            }
+            _ => false,
+        };
+        if gets_ttl && self.dirs.get(path).is_none_or(|dir| dir.due.is_none()) {
+            usage.expiring_nodes = usage.expiring_nodes.max(self.nodes_below(path));
+        }
+    }
+
+    fn count_node(&self, path: &[u8], usage: &mut Usage) {
+        for (above, dir) in &self.dirs {
+            if dir.due.is_some() && is_below(path, above) {
+                usage.expiring_nodes = usage.expiring_nodes.max(self.nodes_below(above) + 1);
+            }
+        }
+    }
+
+    fn nodes_below(&self, path: &[u8]) -> usize {
+        let nodes = self.files.keys().chain(self.dirs.keys());
+        nodes.filter(|node| is_below(node, path)).count()
+    }
+
     fn count_put(&self, put: &Put, usage: &mut Usage) {
         let old = self.files.get(&put.key[..]);
-        usage.new_keys += usize::from(old.is_none());
+        if old.is_none() {
+            usage.new_keys += 1;
+            self.count_node(&put.key, usage);
+        }
         if put.lease != 0 && old.map(|file| file.lease) != Some(put.lease) {
             let attached = self.files.values().filter(|file| file.lease == put.lease);
             *(usage.lease_keys.entry(put.lease)).or_insert(attached.count()) += 1;
