@@ -12,7 +12,8 @@
 //! active after the comparison, or mark it as moved at any later time. So the move is completed
 //! only from what is read after that mark, which is final (TENANT-3).
 //!
-//! MOVE-1: the target serves only after the source has moved.
+//! MOVE-1: the target serves only after the source has moved to it. The mark names one copy, so a
+//!     cut-over to any other cluster fails.
 //! MOVE-2: it then has all keys, leases and users that the source has.
 //!
 //! Source: docs/decisions/020-tenants.md.
@@ -34,8 +35,6 @@ use crate::{compare, copy, follow, users};
 
 /// Time for the last events. A revision that only changes v2 directories has none.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-
-const MARKED: &str = "a cut-over has marked the tenant as moved";
 
 struct Move<'a> {
     pair: Pair<'a>,
@@ -92,6 +91,17 @@ pub(crate) async fn run(
     }
 }
 
+/// Turns the refusal of a change into a retry if an earlier or another cut-over has marked the
+/// source meanwhile.
+fn unless_moved(tenant: &Tenant, result: Result<(), Stop>) -> Result<(), Stop> {
+    match result {
+        Err(Stop::Fail(text)) if text == Refusal::Moved(tenant.name.clone()).to_string() => {
+            Err(Stop::retry("a cut-over has marked the tenant as moved"))
+        }
+        result => result,
+    }
+}
+
 impl Move<'_> {
     /// Lets the source serve again.
     async fn resume(&self) -> Result<String, Stop> {
@@ -102,22 +112,13 @@ impl Move<'_> {
                 self.pair.command.with_flags("--cut-over")
             )));
         }
-        if !self.set_status(&tenant, Status::Active).await? {
-            return Err(Stop::retry(MARKED));
-        }
+        unless_moved(&tenant, self.old.set_status(&tenant, Status::Active).await)?;
         Ok(format!("The old cluster serves tenant {name}"))
     }
 
-    /// Changes the status of the source. Returns false if it has moved.
-    async fn set_status(&self, tenant: &Tenant, status: Status) -> Result<bool, Stop> {
-        let has_moved = Refusal::Moved(tenant.name.clone()).to_string();
-        match self.old.set_status(tenant, status).await {
-            Err(Stop::Fail(text)) if text == has_moved => Ok(false),
-            result => result.map(|()| true),
-        }
-    }
-
     fn moved_elsewhere(&self) -> Stop {
+        // There is nothing left to resume.
+        self.suspended_at.set(None);
         Stop::Fail(format!(
             "tenant {} has moved to a third cluster: delete any copy at --to, and pass that \
              cluster as --from",
@@ -174,6 +175,9 @@ impl Move<'_> {
             return Err(Stop::Fail(reason));
         }
         let copy = match self.new.find(name).await? {
+            Some(copy) if has_moved && copy.instance != tenant.instance => {
+                return Err(self.moved_elsewhere());
+            }
             Some(copy) => Some((copy.id, copy.status())),
             None if has_moved => return Err(self.moved_elsewhere()),
             None => self.new.create(tenant).await.map(|()| None)?,
@@ -190,10 +194,6 @@ impl Move<'_> {
             Some(_) | None => {}
         }
         let status = self.pair.target.status().await?;
-        // A cut-over begins an attempt before it marks the source.
-        if has_moved && (status.attempt == 0 || status.source != tenant.id) {
-            return Err(self.moved_elsewhere());
-        }
         let is_usable = match status.is_mirror {
             true => status.source == tenant.id,
             false => has_moved || self.pair.target.revision() == 1,
@@ -207,6 +207,8 @@ impl Move<'_> {
         self.copy_users().await?;
         // Also connects again, which must not prolong the pause.
         let status = target.status().await?;
+        let copy = self.new.find(self.name).await?;
+        let copy = copy.ok_or_else(|| Stop::retry("the copy was deleted"))?;
         if !has_v2_nodes {
             follow::approach(source, target).await?;
         }
@@ -216,21 +218,14 @@ impl Move<'_> {
             );
             let now = source.env.host.now();
             self.suspended_at.update(|first| first.or(Some(now)));
-            if !self.set_status(tenant, Status::Suspended).await? {
-                return Err(Stop::retry(MARKED));
-            }
+            unless_moved(tenant, self.old.set_status(tenant, Status::Suspended).await)?;
             source.env.watchdog.step();
         }
         let revision = self.catch_up().await?;
         compare::run(source, target, revision).await?;
         target.begin_attempt(&status, status.complete_at).await?;
         if !has_moved {
-            // The mark of an earlier attempt may have come first. Any other is not for this target.
-            if !self.set_status(tenant, Status::Moved).await? && status.attempt == 0 {
-                self.suspended_at.set(None);
-                self.is_suspended.set(false);
-                return Err(self.moved_elsewhere());
-            }
+            unless_moved(tenant, self.old.mark_moved(tenant, copy.instance).await)?;
             source.env.watchdog.step();
             // MOVE-2
             if source.latest().await?.revision != revision {

@@ -53,6 +53,13 @@ impl Tenants {
         self.send(request).await
     }
 
+    /// Ends the service of `tenant` for good, in favour of its copy with this instance.
+    pub(crate) async fn mark_moved(&self, tenant: &Tenant, instance: u64) -> Result<(), Stop> {
+        let mut request = request(Action::Move, tenant);
+        request.instance = instance;
+        self.send(request).await
+    }
+
     pub(crate) async fn delete(&self, tenant: &Tenant) -> Result<(), Stop> {
         self.send(request(Action::Delete, tenant)).await
     }

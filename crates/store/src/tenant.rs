@@ -56,6 +56,9 @@ pub struct Tenant {
     pub id: u64,
     /// A DNS label in lower case, unique in the cluster.
     pub name: String,
+    /// A random number that tells the copies of a tenant in several clusters apart. After a move,
+    /// it is that of the only copy that may serve.
+    pub instance: u64,
     /// Whether its host name gives access although it has no users.
     pub is_open: bool,
     /// Whether it is served.
@@ -91,6 +94,13 @@ pub enum Change {
         status: Option<Status>,
         /// New values of limits.
         limits: Vec<(Limit, u64)>,
+    },
+    /// Gives a tenant the status [`Status::Moved`].
+    Move {
+        /// The tenant.
+        id: u64,
+        /// The [`Tenant::instance`] of its copy in the other cluster.
+        instance: u64,
     },
     /// Removes a tenant with all its data.
     Delete {
@@ -161,6 +171,7 @@ impl Tenant {
         Self {
             id,
             name: name.into(),
+            instance: 0,
             is_open: false,
             status: Status::Active,
             limits: Limits::default(),
@@ -180,6 +191,7 @@ impl Tenant {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.u64(self.id);
         out.bytes(self.name.as_bytes());
+        out.u64(self.instance);
         out.bool(self.is_open);
         out.u8(self.status as u8);
         encode_limits(
@@ -190,6 +202,7 @@ impl Tenant {
 
     pub(crate) fn decode(read: &mut Read) -> Result<Self, DecodeError> {
         let mut tenant = Self::new(read.u64()?, read.string()?);
+        tenant.instance = read.u64()?;
         (tenant.is_open, tenant.status) = (read.bool()?, Status::decode(read)?);
         tenant.limits.set(decode_limits(read)?);
         Ok(tenant)
@@ -212,6 +225,7 @@ impl Change {
         match self {
             Self::Create(Tenant { id, .. })
             | Self::Set { id, .. }
+            | Self::Move { id, .. }
             | Self::Delete { id }
             | Self::Replace { id, .. } => *id,
         }
@@ -246,6 +260,11 @@ impl Change {
                 out.u64(*id);
                 out.u64(*source);
             }
+            Self::Move { id, instance } => {
+                out.u8(5);
+                out.u64(*id);
+                out.u64(*instance);
+            }
         }
     }
 
@@ -262,6 +281,10 @@ impl Change {
             4 => Self::Replace {
                 id: read.u64()?,
                 source: read.u64()?,
+            },
+            5 => Self::Move {
+                id: read.u64()?,
+                instance: read.u64()?,
             },
             _ => return Err(DecodeError::Bad("change of a tenant")),
         })

@@ -156,6 +156,7 @@ impl Proposal {
         let command = Command::decode(&Bytes::copy_from_slice(&self.bytes)).ok()?;
         match command.operation {
             Operation::Tenant(tenant::Change::Set { status, .. }) => status,
+            Operation::Tenant(tenant::Change::Move { .. }) => Some(tenant::Status::Moved),
             _ => None,
         }
     }

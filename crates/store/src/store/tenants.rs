@@ -127,6 +127,13 @@ impl Tenants {
                     }
                 });
             }
+            Change::Move { id, instance } => {
+                self.update(self.find_unmoved(id)?.0, |store| {
+                    let tenant = store.tenant.as_mut().expect("it is a tenant's store");
+                    (tenant.status, tenant.instance) = (Status::Moved, instance);
+                    store.restart_leases();
+                });
+            }
             Change::Delete { id } => {
                 self.delete(*self.by_id.get(&id).ok_or(Refusal::NotFound(id))?);
             }

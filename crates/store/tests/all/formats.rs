@@ -87,6 +87,7 @@ fn commands_and_rows_of_tenants_are_stable() {
         ("set", set),
         ("replace", Change::Replace { id: 7, source: 8 }),
         ("delete", Change::Delete { id: 8 }),
+        ("move", Change::Move { id: 7, instance: 9 }),
     ];
     let changes = changes.map(|(name, change)| (name, Operation::Tenant(change)));
     commands_are(Golden::open("golden_v5/commands"), changes.to_vec());

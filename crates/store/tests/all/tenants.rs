@@ -340,8 +340,8 @@ fn the_nodes_that_are_deleted_with_a_v2_directory_are_limited() {
     let mut cluster = Cluster::with_tenants(1);
     cluster.set(1, None, &[(Limit::KeysPerWrite, 10)]).unwrap();
     let request = |path: &str, op| {
-        let path = tree::Path::parse(path.as_bytes()).unwrap();
-        Operation::Tree(Box::new(tree::Request { path, op }))
+        let path = tree::Path::parse(path.to_owned().into()).unwrap();
+        Operation::Tree(tree::Request { path, op })
     };
     let write = |ttl_s| tree::Write {
         value: Blob::new(Bytes::new()),

@@ -79,11 +79,14 @@ impl Model {
                 tenant.limits.set(limits.iter().copied());
                 if let Some(status) = status.filter(|status| *status != tenant.status) {
                     tenant.status = status;
-                    for lease in model.leases.values_mut() {
-                        lease.renewed(now_ms);
-                        lease.logged = None;
-                    }
+                    model.restart_leases(now_ms);
                 }
+            }
+            Change::Move { id, instance } => {
+                let model = self.get_mut(self.find_unmoved(*id)?).expect("it was found");
+                let tenant = model.tenant.as_mut().expect("it is a tenant's");
+                (tenant.status, tenant.instance) = (Status::Moved, *instance);
+                model.restart_leases(now_ms);
             }
             Change::Delete { id } => drop(self.tenants.remove(&self.find_tenant(*id)?.0)),
             Change::Replace { id, source } => {
@@ -99,6 +102,13 @@ impl Model {
             }
         }
         Ok(())
+    }
+
+    fn restart_leases(&mut self, now_ms: u64) {
+        for lease in self.leases.values_mut() {
+            lease.renewed(now_ms);
+            lease.logged = None;
+        }
     }
 
     /// Generated names and ids must be valid.

@@ -157,7 +157,7 @@ impl Cluster {
                     self.add_first_users(leader, self.ledger.model.last_store);
                 }
             }
-            (Ok(_), Operation::Tenant(Change::Set { .. })) => {}
+            (Ok(_), Operation::Tenant(Change::Set { .. } | Change::Move { .. })) => {}
             (Ok(_), Operation::Tenant(change)) => {
                 stats.replaced += u64::from(matches!(change, Change::Replace { .. }));
                 stats.deleted_in_transfer += u64::from(!self.streams.0.is_empty());

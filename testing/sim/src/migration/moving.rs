@@ -2,6 +2,7 @@
 //!
 //! An operator follows, cuts over and aborts, and kills these commands. Clients write to each
 //! cluster that serves the tenant. Requests fail without a response, and may take effect later.
+//! Sometimes a cut-over to a third cluster marks the source first.
 
 mod site;
 
@@ -83,12 +84,16 @@ pub fn run(seed: u64, trace: Trace) -> (Tally, BTreeMap<&'static str, u64>) {
     // With the smallest batches, a copy never catches up with a write in each step.
     world.0.borrow_mut().writes_one_in = 100;
     let result = world.execute("--cut-over", COMMAND_TIMEOUT_MS);
-    assert_eq!(result, Some(Ok(())), "a cut-over without faults fails");
+    let result = result.expect("a cut-over without faults does not end");
     let world = &mut *world.0.borrow_mut();
+    match world.sites[0].is_in_third_cluster() {
+        true => assert!(result.as_ref().is_err_and(|it| it.contains("third cluster"))),
+        false => assert_eq!(result, Ok(()), "a cut-over without faults fails"),
+    }
     while !world.in_flight.is_empty() {
         world.step();
     }
-    world.check_exit("--cut-over", &Ok(()));
+    world.check_exit("--cut-over", &result);
     world.tally.ms = world.now;
     (world.tally, std::mem::take(&mut world.events))
 }
@@ -104,6 +109,11 @@ impl World {
             let (_, side, request, slot) = self.in_flight.remove(due);
             let is_late = Rc::strong_count(&slot) == 1;
             slot.replace(Some(self.respond(side, request, is_late)));
+        }
+        let is_suspended = self.sites[0].status() == Some(Status::Suspended);
+        if self.has_faults && is_suspended && self.rng.one_in(400) {
+            self.count("move to a third cluster");
+            self.sites[0].move_to_third_cluster(self.now);
         }
         for site in &mut self.sites {
             if site.status() == Some(Status::Active) && self.rng.one_in(self.writes_one_in) {
@@ -131,6 +141,7 @@ impl World {
         let [old, new] = self.sites.each_ref().map(Site::status);
         if new == Some(Status::Active) && before[1] != new {
             assert_eq!(old, Some(Status::Moved), "MOVE-1");
+            assert!(!self.sites[0].is_in_third_cluster(), "MOVE-1");
             self.sites[1].assert_serves_all_of(&self.sites[0]);
         }
         match old.filter(|_| old != before[0]) {

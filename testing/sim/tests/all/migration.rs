@@ -44,6 +44,7 @@ fn moves_of_tenants_keep_their_invariants_on_each_rare_path() {
     let expected = [
         "late mark",
         "late resumption",
+        "move to a third cluster",
         "refused abort",
         "resumption",
         "write after the comparison",

@@ -74,11 +74,14 @@ impl Api {
         };
         let status = inspect::tenant::Status::try_from(request.status).map_err(invalid)?;
         let status = STATUSES.iter().find(|(_, it)| *it == status).map(|it| it.0);
+        if status == Some(tenant::Status::Moved) {
+            return Err(Status::invalid_argument("a tenant gets the status MOVED only from a move: use `quorate migrate`"));
+        }
         let limits = limits(&request.limits)?;
         let id = match (action, request.id) {
             (Action::Create, 0) => u64::from_le_bytes(random()).max(1),
             (Action::Create, id) => id,
-            (Action::Set | Action::Delete | Action::Replace, expected) => {
+            (Action::Set | Action::Move | Action::Delete | Action::Replace, expected) => {
                 self.linearize().await?;
                 let (_, id) = self.find_tenant(&request.name).await?;
                 if ![0, id].contains(&expected) {
@@ -91,6 +94,7 @@ impl Api {
             Action::Create => {
                 self.check_operator_is_protected().await?;
                 let mut tenant = Tenant::new(id, request.name);
+                tenant.instance = u64::from_le_bytes(random());
                 tenant.is_open = is_open.unwrap_or(tenant.is_open);
                 tenant.status = status.unwrap_or(tenant.status);
                 tenant.limits.set(limits);
@@ -102,6 +106,7 @@ impl Api {
                 status,
                 limits,
             },
+            Action::Move => Change::Move { id, instance: request.instance },
             Action::Delete => Change::Delete { id },
             Action::Replace => Change::Replace {
                 id,
@@ -147,6 +152,7 @@ fn describe(store: &Store, load: Load) -> Option<inspect::Tenant> {
     Some(inspect::Tenant {
         id: tenant.id,
         name: tenant.name.clone(),
+        instance: tenant.instance,
         is_open: tenant.is_open,
         status: STATUSES[tenant.status as usize].1.into(),
         limits: limits.into(),

@@ -14,6 +14,8 @@ use crate::rng::Rng;
 
 pub(super) const NAME: &str = "a";
 const ID: u64 = 7;
+const TARGET_INSTANCE: u64 = 2;
+const THIRD_INSTANCE: u64 = 3;
 
 const STATUSES: [(Status, inspect::tenant::Status); 3] = [
     (Status::Active, inspect::tenant::Status::Active),
@@ -36,9 +38,24 @@ impl Site {
         site
     }
 
-    pub(super) fn status(&self) -> Option<Status> {
+    fn tenant(&self) -> Option<&Tenant> {
         let default = &self.default.store;
-        Some(default.get(default.find_by_id(ID)?)?.tenant()?.status)
+        default.get(default.find_by_id(ID)?)?.tenant()
+    }
+
+    pub(super) fn status(&self) -> Option<Status> {
+        Some(self.tenant()?.status)
+    }
+
+    /// The mark of a cut-over to another cluster.
+    pub(super) fn move_to_third_cluster(&mut self, now: u64) {
+        let (id, instance) = (ID, THIRD_INSTANCE);
+        let change = Operation::Tenant(Change::Move { id, instance });
+        self.default.apply(change, now).expect("it has not moved");
+    }
+
+    pub(super) fn is_in_third_cluster(&self) -> bool {
+        self.tenant().is_some_and(|it| it.instance == THIRD_INSTANCE)
     }
 
     /// Applies the request of a client. It may be refused.
@@ -151,10 +168,11 @@ impl Site {
 
     fn tenants(&self) -> Result<TenantsResponse, RequestError> {
         let missing = || permanent(&format!("tenant {NAME} not found"));
-        let status = self.status().ok_or_else(missing)?;
+        let Tenant { status, instance, .. } = *self.tenant().ok_or_else(missing)?;
         let tenant = inspect::Tenant {
             id: ID,
             name: NAME.to_owned(),
+            instance,
             status: STATUSES[status as usize].1.into(),
             ..Default::default()
         };
@@ -170,18 +188,20 @@ impl Site {
         now: u64,
     ) -> Result<ChangeTenantResponse, RequestError> {
         let status = STATUSES.iter().find(|(_, it)| *it == request.status());
-        let (status, _) = *status.expect("each change of a move sets it");
+        let status = status.map(|(status, _)| *status);
         let change = match request.action() {
             Action::Create => Change::Create(Tenant {
-                status,
+                status: status.expect("a copy is suspended"),
+                instance: TARGET_INSTANCE,
                 ..Tenant::new(request.id, NAME)
             }),
             Action::Set => Change::Set {
                 id: request.id,
                 is_open: None,
-                status: Some(status),
+                status,
                 limits: Vec::new(),
             },
+            Action::Move => Change::Move { id: request.id, instance: request.instance },
             Action::Delete | Action::Replace => panic!("a move sends {request:?}"),
         };
         self.default
