@@ -25,7 +25,7 @@ async function extend(known, filter, signal) {
     all.gaps = all.gaps.concat(page.gaps ?? []);
     all.renewals += Number(page.renewals ?? 0);
     all.more = page.more;
-    all.isStale = page.is_stale;
+    all.isStale ||= page.is_stale;
     if (page.next_revision) all.next = { next_revision: page.next_revision, next_sub: page.next_sub };
     if (!page.more || all.changes.length >= known.changes.length + PAGE) break;
   }

@@ -234,7 +234,10 @@ impl Recovery {
             return self.follow_unprinted(write);
         }
         let candidate = self.candidates.get_mut(&write.key[..]);
-        if self.deleted_by.is_some_and(|last| write.position.revision > last) {
+        if self
+            .deleted_by
+            .is_some_and(|last| write.position.revision > last)
+        {
             // An object that was still terminating then is not a new one.
             if let Some(candidate) = candidate {
                 let was_created = candidate.exists_again || write.before.is_none();

@@ -364,7 +364,10 @@ fn the_nodes_that_are_deleted_with_a_v2_directory_are_limited() {
     }
     assert_eq!(cluster.attempt(1, &put("/ttl/0")), Ok(()));
     let (write, dir, recursive) = (write(Some(60)), true, true);
-    for op in [tree::Op::Update { write }, tree::Op::Delete { dir, recursive }] {
+    for op in [
+        tree::Op::Update { write },
+        tree::Op::Delete { dir, recursive },
+    ] {
         let permanent = request("/permanent", op.clone());
         assert_eq!(cluster.attempt(1, &permanent), exceeded);
         assert_eq!(cluster.attempt(1, &request("/ttl", op)), Ok(()));

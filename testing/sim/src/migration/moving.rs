@@ -87,7 +87,11 @@ pub fn run(seed: u64, trace: Trace) -> (Tally, BTreeMap<&'static str, u64>) {
     let result = result.expect("a cut-over without faults does not end");
     let world = &mut *world.0.borrow_mut();
     match world.sites[0].is_in_third_cluster() {
-        true => assert!(result.as_ref().is_err_and(|it| it.contains("third cluster"))),
+        true => assert!(
+            result
+                .as_ref()
+                .is_err_and(|it| it.contains("third cluster"))
+        ),
         false => assert_eq!(result, Ok(()), "a cut-over without faults fails"),
     }
     while !world.in_flight.is_empty() {

@@ -32,7 +32,12 @@ pub(crate) fn tenant_change(rng: &mut Rng, model: &Model) -> Change {
         (0..=1, _) | (2..=7, Status::Moved) => return Change::Delete { id },
         (2..=3, _) => return Change::Replace { id, source },
         (_, Status::Suspended | Status::Moved) => Some(Status::Active),
-        (4, Status::Active) => return Change::Move { id, instance: any_id },
+        (4, Status::Active) => {
+            return Change::Move {
+                id,
+                instance: any_id,
+            };
+        }
         (5..=8, Status::Active) => Some(Status::Suspended),
         (_, Status::Active) => None,
     };

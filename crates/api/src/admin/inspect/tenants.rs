@@ -75,7 +75,9 @@ impl Api {
         let status = inspect::tenant::Status::try_from(request.status).map_err(invalid)?;
         let status = STATUSES.iter().find(|(_, it)| *it == status).map(|it| it.0);
         if status == Some(tenant::Status::Moved) {
-            return Err(Status::invalid_argument("a tenant gets the status MOVED only from a move: use `quorate migrate`"));
+            return Err(Status::invalid_argument(
+                "a tenant gets the status MOVED only from a move: use `quorate migrate`",
+            ));
         }
         let limits = limits(&request.limits)?;
         let id = match (action, request.id) {
@@ -106,7 +108,10 @@ impl Api {
                 status,
                 limits,
             },
-            Action::Move => Change::Move { id, instance: request.instance },
+            Action::Move => Change::Move {
+                id,
+                instance: request.instance,
+            },
             Action::Delete => Change::Delete { id },
             Action::Replace => Change::Replace {
                 id,

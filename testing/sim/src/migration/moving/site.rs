@@ -55,7 +55,8 @@ impl Site {
     }
 
     pub(super) fn is_in_third_cluster(&self) -> bool {
-        self.tenant().is_some_and(|it| it.instance == THIRD_INSTANCE)
+        self.tenant()
+            .is_some_and(|it| it.instance == THIRD_INSTANCE)
     }
 
     /// Applies the request of a client. It may be refused.
@@ -168,7 +169,9 @@ impl Site {
 
     fn tenants(&self) -> Result<TenantsResponse, RequestError> {
         let missing = || permanent(&format!("tenant {NAME} not found"));
-        let Tenant { status, instance, .. } = *self.tenant().ok_or_else(missing)?;
+        let Tenant {
+            status, instance, ..
+        } = *self.tenant().ok_or_else(missing)?;
         let tenant = inspect::Tenant {
             id: ID,
             name: NAME.to_owned(),
@@ -201,7 +204,10 @@ impl Site {
                 status,
                 limits: Vec::new(),
             },
-            Action::Move => Change::Move { id: request.id, instance: request.instance },
+            Action::Move => Change::Move {
+                id: request.id,
+                instance: request.instance,
+            },
             Action::Delete | Action::Replace => panic!("a move sends {request:?}"),
         };
         self.default
