@@ -45,19 +45,18 @@ pub use repair::{
 };
 pub use stalls::{slow_disk, slow_disks, stopped_leader};
 pub use tenant_space::{full_disks, full_tenant};
-pub use tenants::{TenantStats, short_suspensions};
+pub use tenants::short_suspensions;
 
 use crate::disk::Crash;
 use crate::ledger::{Ledger, NewCommand, describe};
 use crate::member::{Bootstrap, MemberEvent, SimMember, StopReason, first_member};
 use crate::node::SimNode;
-use crate::requests::{ReadKey, Requests};
+use crate::requests::{ReadKey, Requests, WaitingWrite};
 use crate::rng::Rng;
 use crate::tally::{Fault, Tally};
 use crate::trace::Trace;
 use network::{Network, NetworkEvent, Pair};
 use streams::Streams;
-use tenant_space::Write;
 use watches::Watching;
 
 /// Event counts of a run.
@@ -95,6 +94,33 @@ pub struct ClusterStats {
     pub tally: Tally,
 }
 
+/// Events of a run with tenants.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TenantStats {
+    /// Commands of tenants that succeeded.
+    pub executed: u64,
+    /// Commands for a store that was deleted, replaced or not active.
+    pub closed: u64,
+    /// Commands that exceeded a limit.
+    pub exceeded: u64,
+    /// Commands of a user who lacks the permission in that tenant.
+    pub denied: u64,
+    /// Tenants that got the store of another one.
+    pub replaced: u64,
+    /// Changes of a tenant that had moved, which were refused.
+    pub refused_after_move: u64,
+    /// Stores that were deleted or replaced while a member was sending its state.
+    pub deleted_in_transfer: u64,
+    /// Reads of a tenant while one of the commands was paused.
+    pub paused_reads: u64,
+    /// Compactions that a member proposed because of the limit on the history.
+    pub automatic_compactions: u64,
+    /// Writes that were refused for the quota of their tenant.
+    pub over_quota: u64,
+    /// Writes that were refused for a full disk or an alarm of the default store.
+    pub stopped_by_cluster: u64,
+}
+
 /// A client's request to renew a lease.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RenewalRequest {
@@ -118,7 +144,7 @@ pub struct Cluster {
     /// The entry that last granted each lease.
     granted: BTreeMap<(StoreId, i64), u64>,
     /// Writes of tenants that wait for their admission.
-    writes: Vec<Write>,
+    writes: Vec<WaitingWrite>,
     watching: Vec<Watching>,
     /// Reads answered in this turn.
     confirmed: Vec<ReadKey>,

@@ -8,7 +8,7 @@ use quorate_store::{AlarmKind, Store, StoreId};
 
 use super::{Cluster, ClusterPlan, ClusterStats};
 use crate::compare::everything;
-use crate::requests::ReadKey;
+use crate::requests::{Wait, WaitingWrite};
 use crate::tally::Fault;
 use crate::trace::Trace;
 use crate::workload;
@@ -16,25 +16,6 @@ use crate::workload;
 const QUOTA_BYTES: u64 = 4 << 10;
 /// How long a write waits for the read index, in milliseconds.
 const READ_TIMEOUT_MS: u64 = 3_000;
-
-/// A write that is not admitted yet.
-#[derive(Debug)]
-pub(super) struct Write {
-    /// The member, and the number of its process.
-    at: (u64, u64),
-    store: StoreId,
-    operation: Operation,
-    check: SpaceCheck,
-    /// What it waits for, and until when.
-    wait: Option<(Wait, u64)>,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Wait {
-    Read(ReadKey),
-    Purge,
-    Alarm,
-}
 
 /// One of two tenants fills its quota, and the member that raised the alarm may stop. Then the
 /// tenant frees space, or the operator raises the quota, also during a suspension.
@@ -101,7 +82,7 @@ impl Cluster {
             self.propose_for(id, store, &operation);
             return;
         };
-        self.writes.push(Write {
+        self.writes.push(WaitingWrite {
             at: (id, self.nodes[&id].life),
             store,
             operation,
@@ -122,7 +103,7 @@ impl Cluster {
     }
 
     /// Returns whether the write must wait.
-    fn advance_write(&mut self, write: &mut Write) -> bool {
+    fn advance_write(&mut self, write: &mut WaitingWrite) -> bool {
         let (id, _) = write.at;
         let member = self.member(id).expect("it is awake");
         let default = member.state_machine.store();
@@ -156,7 +137,7 @@ impl Cluster {
     fn perform_step(
         &mut self,
         step: SpaceStep,
-        write: &Write,
+        write: &WaitingWrite,
         is_cluster_full: bool,
     ) -> Option<(Wait, u64)> {
         let (id, _) = write.at;

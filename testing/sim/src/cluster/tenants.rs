@@ -15,33 +15,6 @@ use crate::trace::Trace;
 use crate::watchers::{TreeWatcher, Watcher};
 use crate::workload;
 
-/// Events of a run with tenants.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct TenantStats {
-    /// Commands of tenants that succeeded.
-    pub executed: u64,
-    /// Commands for a store that was deleted, replaced or not active.
-    pub closed: u64,
-    /// Commands that exceeded a limit.
-    pub exceeded: u64,
-    /// Commands of a user who lacks the permission in that tenant.
-    pub denied: u64,
-    /// Tenants that got the store of another one.
-    pub replaced: u64,
-    /// Changes of a tenant that had moved, which were refused.
-    pub refused_after_move: u64,
-    /// Stores that were deleted or replaced while a member was sending its state.
-    pub deleted_in_transfer: u64,
-    /// Reads of a tenant while one of the commands was paused.
-    pub paused_reads: u64,
-    /// Compactions that a member proposed because of the limit on the history.
-    pub automatic_compactions: u64,
-    /// Writes that were refused for the quota of their tenant.
-    pub over_quota: u64,
-    /// Writes that were refused for a full disk or an alarm of the default store.
-    pub stopped_by_cluster: u64,
-}
-
 /// Suspends and resumes tenants in quick succession, while the leader's disk is slow. So its lease
 /// clocks still run when the resumption arrives.
 ///

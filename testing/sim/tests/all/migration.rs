@@ -39,7 +39,7 @@ fn migrations_keep_their_invariants_on_each_rare_path() {
 // MOVE-1, MOVE-2.
 #[test]
 fn moves_of_tenants_keep_their_invariants_on_each_rare_path() {
-    let runs = (0..300).map(|seed| migration::run_move(seed, Trace::Silent));
+    let runs = (0..1_000).map(|seed| migration::run_move(seed, Trace::Silent));
     let events = BTreeSet::from_iter(runs.flat_map(|(_, events)| events.into_keys()));
     let expected = [
         "late mark",
