@@ -65,7 +65,7 @@ function Manifests({ values }) {
       <${Yaml} text=${manifests} />`}`;
 }
 
-/** `rest`: `recover/KEY?REVISION`, as `recoverLink` writes it, or `recover/KEY?deleted=REVISION`. */
+/** `rest`: `recover/KEY?REVISION`, as from `recoverLink`, or `recover/KEY?deleted=REVISION`. */
 export function Recover({ rest }) {
   const [values, setValues] = useState(() => {
     const [path, query] = rest.slice("recover/".length).split("?");

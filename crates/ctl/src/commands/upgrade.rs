@@ -214,9 +214,10 @@ mod tests {
             let specification = include_str!("../../../../docs/formats/command.md");
             specification.contains(&format!("Format version {format}."))
         };
-        // The version is set at a release. Until then, the next format has no row.
+        // The version is set at a release. Until then, later formats have no row.
         let is_unreleased = include_str!("../../../../CHANGELOG.md").contains("\n## Unreleased\n");
-        assert!(is_specified(last.format) || (is_unreleased && is_specified(last.format + 1)));
+        let is_later = (last.format + 1..100).any(is_specified);
+        assert!(is_specified(last.format) || (is_unreleased && is_later));
     }
 
     #[test]
