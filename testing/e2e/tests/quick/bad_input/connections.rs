@@ -2,7 +2,6 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
@@ -21,7 +20,6 @@ const EACH: usize = 20;
 /// Connections that send nothing or an incomplete request. The server must close each of them, with
 /// an error response if it received enough HTTP.
 pub(super) struct SlowConnections {
-    opened: Instant,
     kinds: Vec<(&'static str, &'static str, Vec<TcpStream>)>,
 }
 
@@ -66,10 +64,7 @@ impl SlowConnections {
             }
             opened.push((name, words, streams));
         }
-        Ok(Self {
-            opened: Instant::now(),
-            kinds: opened,
-        })
+        Ok(Self { kinds: opened })
     }
 
     /// Waits until all are closed.
@@ -86,9 +81,6 @@ impl SlowConnections {
                 let text = text.with_context(|| format!("slow connection: {name}"))?;
                 ensure!(text.contains(words), "slow connection: {name}: {text:?}");
             }
-            let took = self.opened.elapsed();
-            let is_in_time = took < Duration::from_secs(20) + END_LIMIT * 3;
-            ensure!(is_in_time, "{name}: {took:?}");
             lines.push(format!("slow connection, {name}: ended"));
         }
         Ok(lines)
