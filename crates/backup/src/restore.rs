@@ -368,6 +368,9 @@ impl<D: Disk> Recovery<'_, D> {
                 write.filter(|it| it.revision == revision).map(|it| it.wall)
             }
         };
+        let is_revision_of_copy =
+            self.scope == Scope::Cluster && self.target == RecoveryTarget::Revision(copied.get());
+        let mut unchanged = 0;
         for (id, tenant, head) in &mut tenants.heads {
             let store = default.get(*id).expect("it has this head");
             // A copy that is in progress keeps its state: its source has the keys.
@@ -375,8 +378,12 @@ impl<D: Disk> Recovery<'_, D> {
                 && [Scope::Cluster, Scope::Tenant(&tenant.name)].contains(&self.scope)
             {
                 let found = time.and_then(|time| self.tenant_revision_at(store, time));
-                let no_history = || BackupError::NoHistory(tenant.name.clone());
-                *head = head_at(store, found.ok_or_else(no_history)?);
+                match found {
+                    Some(found) => *head = head_at(store, found),
+                    // BACKUP-8: the copy itself is a moment of that revision.
+                    None if is_revision_of_copy => unchanged += 1,
+                    None => return Err(BackupError::NoHistory(tenant.name.clone())),
+                }
             }
         }
         let mut restored = Restored::at(state_machine, revision);
@@ -384,6 +391,12 @@ impl<D: Disk> Recovery<'_, D> {
             let note = "the tenants and their settings are those of a later full copy, so any \
                         that were deleted in between are missing";
             restored.notes.push(note.to_owned());
+        }
+        if unchanged > 0 {
+            restored.notes.push(format!(
+                "the keys of {unchanged} tenants are those of the full copy, because their history \
+                 lacks the moment at which revision {revision} was written"
+            ));
         }
         restored.tenants = tenants;
         restored.notes.push(format!(
