@@ -18,6 +18,11 @@ use crate::progress::Progress;
 use crate::ranges::Ranges;
 use crate::span::Span;
 
+/// After this many visits for each watcher, a publication wakes all watchers, and each searches for
+/// its own changes. Otherwise a write could cost its keys times the watchers. A visit takes about
+/// this fraction of the time of a needless wake-up.
+pub(crate) const MAX_VISITS_PER_WATCHER: usize = 32;
+
 /// All v3 watchers of this member.
 #[derive(Default)]
 pub struct Hub {
@@ -100,11 +105,13 @@ impl Hub {
         if index.watchers == 0 {
             return;
         }
-        for change in changes {
-            // The entries of v2's directories are invisible in v3.
-            if change.kind == KeyKind::Key {
-                index.notify(&change.key, change.revision);
+        let mut visits = 0;
+        // The entries of v2's directories are invisible in v3.
+        for change in changes.filter(|change| change.kind == KeyKind::Key) {
+            if visits > MAX_VISITS_PER_WATCHER * index.watchers {
+                return index.for_each(|entry| entry.notify(change.revision));
             }
+            visits += index.notify(&change.key, change.revision);
         }
     }
 
@@ -180,13 +187,18 @@ impl Index {
         };
     }
 
-    fn notify(&self, key: &[u8], revision: Revision) {
-        let mut notify =
-            |entries: &Entries| entries.iter().for_each(|entry| entry.notify(revision));
+    /// Returns the number of watchers of the key.
+    fn notify(&self, key: &[u8], revision: Revision) -> usize {
+        let mut visits = 0;
+        let mut notify = |entries: &Entries| {
+            visits += entries.len();
+            entries.iter().for_each(|entry| entry.notify(revision));
+        };
         if let Some(entries) = self.points.get(key) {
             notify(entries);
         }
         self.ranges.find(key, &mut notify);
+        visits
     }
 }
 
@@ -370,6 +382,20 @@ mod tests {
         registration.listen();
         hub.publish([change("k", 6)].iter());
         assert_eq!(taken(&inbox), [(5, 6)]);
+    }
+
+    #[test]
+    fn many_changes_for_many_watchers_end_with_one_notification_for_all() {
+        let (hub, inbox) = hub_with_inbox();
+        let _ranges = Vec::from_iter((0..99).map(|id| inbox.register(&range("k", "l"), id)));
+        let _other = inbox.register(&range("z", ""), 99);
+        let changes = Vec::from_iter((2..10_000).map(|revision| change("k", revision)));
+        let mut rest = changes.iter();
+        hub.publish(&mut rest);
+        assert!(rest.len() > 9_900);
+        let notified = taken(&inbox);
+        assert_eq!(notified[..99], Vec::from_iter((0..99).map(|id| (id, 2))));
+        assert_eq!(notified[99..], [(99, 35)]);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::task::{Poll, Waker};
 use quorate_store::tree::{self, Path};
 use quorate_store::{Change, KeyKind, Revision};
 
-use crate::hub::{OpenWatch, Target};
+use crate::hub::{MAX_VISITS_PER_WATCHER, OpenWatch, Target};
 use crate::progress::Progress;
 
 /// All v2 watchers of this member.
@@ -82,16 +82,20 @@ impl TreeHub {
         if watchers.open == 0 {
             return;
         }
+        let mut visits = 0;
         for change in changes {
+            if visits > MAX_VISITS_PER_WATCHER * watchers.open {
+                return watchers.all().for_each(|w| w.wake_for(change.revision));
+            }
             let key = &change.key[..];
             // A key that v3 has written is visible in v2 only if it is a valid path.
             if change.kind == KeyKind::Key && !tree::is_path(key) {
                 continue;
             }
-            watchers.wake_at(key, change.revision, false);
+            visits += watchers.wake_at(key, change.revision, false);
             // The root's path is empty, and is not among the ancestors.
             for above in std::iter::once(&b""[..]).chain(tree::ancestors(key)) {
-                watchers.wake_at(above, change.revision, true);
+                visits += watchers.wake_at(above, change.revision, true);
             }
             // This wakes too many if the directory was only updated: each watch decides by reading.
             if change.kind == KeyKind::Dir {
@@ -99,6 +103,7 @@ impl TreeHub {
                 let (start, end) = ([key, b"/"].concat(), [key, b"0"].concat());
                 let below = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
                 for (_, at_path) in watchers.paths.range::<[u8], _>(below) {
+                    visits += at_path.len();
                     at_path.values().for_each(|w| w.wake_for(change.revision));
                 }
             }
@@ -147,11 +152,15 @@ impl Watchers {
         self.paths.values().flat_map(BTreeMap::values)
     }
 
-    fn wake_at(&self, path: &[u8], revision: Revision, only_recursive: bool) {
-        let at_path = self.paths.get(path).into_iter().flat_map(BTreeMap::values);
-        at_path
+    /// Returns the number of watchers of the path.
+    fn wake_at(&self, path: &[u8], revision: Revision, only_recursive: bool) -> usize {
+        let Some(at_path) = self.paths.get(path) else {
+            return 0;
+        };
+        (at_path.values())
             .filter(|watcher| watcher.recursive || !only_recursive)
             .for_each(|watcher| watcher.wake_for(revision));
+        at_path.len()
     }
 }
 
