@@ -18,12 +18,12 @@ use quorate_stream::{Hubs, Mark};
 use tokio::sync::Semaphore;
 use tokio::sync::watch::Sender;
 
-use crate::auth::Identities;
+use crate::auth::{Identities, client_address};
 use crate::error::Unavailable;
 use crate::mutex::Mutex;
 use long_reads::LongReads;
-use meter::Meter;
 pub use meter::{Account, OpenRequest, RateLimiter};
+use meter::{AnonymousMeters, Meter};
 pub use usage::{Counts, Load, Rate};
 
 /// One store, as requests see it.
@@ -48,8 +48,7 @@ pub struct Scope {
     /// One permit: the clients of a tenant scan on one blocking thread at a time.
     pub(crate) scans: Arc<Semaphore>,
     meter: Arc<Meter>,
-    /// For connections that have not identified a user yet (METER-1).
-    anonymous_meter: Arc<Meter>,
+    anonymous_meters: Mutex<AnonymousMeters>,
 }
 
 impl Scope {
@@ -69,7 +68,7 @@ impl Scope {
             long_reads: LongReads::default(),
             scans: Arc::new(Semaphore::new(1)),
             meter: Meter::new(),
-            anonymous_meter: Meter::new(),
+            anonymous_meters: Mutex::default(),
         };
         scope.follow(store);
         scope.follow_tenant(store);
@@ -106,10 +105,11 @@ impl Scope {
     /// # Errors
     /// [`Unavailable::Exceeded`].
     pub fn connect(&self, needs_login: bool) -> Result<Account, Unavailable> {
-        match needs_login {
-            true => Account::open(&self.anonymous_meter, &self.meter),
-            false => Account::open(&self.meter, &self.meter),
-        }
+        let meter = match needs_login {
+            true => self.anonymous_meters.lock().of(client_address()),
+            false => self.meter.clone(),
+        };
+        Account::open(&meter, &self.meter)
     }
 
     /// Checks that a client may add a watch. Threads that do so at once may each add one.
@@ -129,13 +129,9 @@ impl Scope {
     }
 
     pub(crate) fn load(&self) -> Load {
-        let meters = [&self.meter, &self.anonymous_meter];
-        let [own, anonymous] = meters.map(|meter| meter.with(|usage| usage.load()));
         Load {
-            connections: own.connections + anonymous.connections,
             watches: self.watches(),
-            total: own.total + anonymous.total,
-            last_minute: own.last_minute + anonymous.last_minute,
+            ..self.meter.with(|usage| usage.load()) + self.anonymous_meters.lock().load()
         }
     }
 
@@ -203,9 +199,8 @@ impl Scope {
         }
         *tenant = store.tenant().cloned().map(Arc::new);
         if let Some(tenant) = &*tenant {
-            for meter in [&self.meter, &self.anonymous_meter] {
-                meter.with(|usage| usage.set_limits(tenant.limits));
-            }
+            self.meter.with(|usage| usage.set_limits(tenant.limits));
+            self.anonymous_meters.lock().set_limits(tenant.limits);
         }
         let is_active = tenant.as_ref().is_none_or(|it| it.status == Status::Active);
         if self.is_active.swap(is_active, Ordering::AcqRel) && !is_active {

@@ -146,7 +146,7 @@ impl Passwords {
 
 /// The client's address; for IPv6 its /64 network, because one machine may use all addresses of its
 /// network.
-fn client_address() -> IpAddr {
+pub(crate) fn client_address() -> IpAddr {
     match CONNECTION.try_with(|connection| connection.address.ip().to_canonical()) {
         Ok(IpAddr::V6(address)) => IpAddr::from((address.to_bits() >> 64 << 64).to_be_bytes()),
         Ok(address) => address,

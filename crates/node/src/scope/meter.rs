@@ -1,23 +1,28 @@
 //! Applies the decisions of [`Usage`] to the connections, requests and streams of a tenant.
 //!
 //! METER-1: everybody can connect to the host name of a tenant that has users. So connections that
-//!     have not identified a user have a second meter with the same limits, and cannot use up
-//!     those of the tenant's clients.
+//!     have not identified a user have a meter for each address, with the same limits. A
+//!     stranger can use up neither those of the tenant's clients, nor those of their logins.
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use quorate_net::{CONNECTION, ConnectionGroup};
+use quorate_store::tenant::Limits;
 use tokio::time::{Sleep, sleep};
 
-use super::usage::{Rate, Ticket, Usage};
+use super::usage::{Counts, Load, Rate, Ticket, Usage};
 use crate::error::Unavailable;
 use crate::mutex::Mutex;
 
 /// How soon a slowed stream notices a changed limit.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Meters without connections that are kept with their debts, beyond twice those in use.
+const MAX_UNUSED_METERS: usize = 16;
 
 /// The usage of some connections, with a clock.
 pub(super) struct Meter {
@@ -47,6 +52,51 @@ impl Meter {
         self.with(Usage::connect)?;
         let _ = CONNECTION.try_with(|open| open.join(self.group.clone()));
         Ok(self.clone())
+    }
+}
+
+/// The meters of the connections that have not identified a user yet (METER-1).
+#[derive(Default)]
+pub(super) struct AnonymousMeters {
+    limits: Limits,
+    by_address: BTreeMap<IpAddr, Arc<Meter>>,
+    /// The number of meters that the last removal of unused ones has left.
+    retained: usize,
+    /// Of the meters that were removed.
+    total: Counts,
+}
+
+impl AnonymousMeters {
+    pub(super) fn of(&mut self, address: IpAddr) -> Arc<Meter> {
+        if self.by_address.len() > 2 * self.retained + MAX_UNUSED_METERS {
+            self.by_address.retain(|_, meter| {
+                let is_used = Arc::strong_count(meter) > 1;
+                if !is_used {
+                    self.total = self.total + meter.with(|usage| usage.load().total);
+                }
+                is_used
+            });
+            self.retained = self.by_address.len();
+        }
+        let meter = self.by_address.entry(address).or_insert_with(Meter::new);
+        meter.with(|usage| usage.set_limits(self.limits));
+        meter.clone()
+    }
+
+    pub(super) fn set_limits(&mut self, limits: Limits) {
+        self.limits = limits;
+        for meter in self.by_address.values() {
+            meter.with(|usage| usage.set_limits(limits));
+        }
+    }
+
+    pub(super) fn load(&self) -> Load {
+        let removed = Load {
+            total: self.total,
+            ..Load::default()
+        };
+        let meters = self.by_address.values();
+        meters.fold(removed, |sum, meter| sum + meter.with(|usage| usage.load()))
     }
 }
 
@@ -157,4 +207,33 @@ impl RateLimiter {
 
 fn timer(delay: Duration) -> Pin<Box<Sleep>> {
     Box::pin(sleep(delay.min(RECHECK_INTERVAL)))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_store::tenant::Limit;
+
+    use super::*;
+
+    #[test]
+    fn meter_1_strangers_use_up_only_the_limits_of_their_own_address() {
+        let (mut meters, mut limits) = (AnonymousMeters::default(), Limits::default());
+        limits.set([(Limit::Connections, 1)]);
+        meters.set_limits(limits);
+        let identified = Meter::new();
+        let mut open = |address: u32| {
+            let meter = meters.of(IpAddr::from(address.to_be_bytes()));
+            Account::open(&meter, &identified)
+        };
+        let _first = open(0).unwrap();
+        for address in 1..=10_000 {
+            assert!(open(0).is_err());
+            open(address).unwrap().begin_request(false).unwrap();
+        }
+        assert!(meters.by_address.len() < 2 * MAX_UNUSED_METERS);
+        let Load {
+            connections, total, ..
+        } = meters.load();
+        assert_eq!((connections, total.requests), (1, 10_000));
+    }
 }

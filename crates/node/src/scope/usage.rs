@@ -230,6 +230,19 @@ impl Usage {
     }
 }
 
+impl Add for Load {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            connections: self.connections + other.connections,
+            watches: self.watches + other.watches,
+            total: self.total + other.total,
+            last_minute: self.last_minute + other.last_minute,
+        }
+    }
+}
+
 impl Add for Counts {
     type Output = Self;
 
