@@ -9,6 +9,7 @@ use quorate_store::tenant::{self, Change, Limit, Tenant};
 use quorate_store::{AlarmKind, Operation, Requester, Store, StoreId};
 use tonic::Status;
 
+use crate::domain::host_name;
 use crate::grpc::{Api, status};
 
 /// Tenants that are described under one lock of the state.
@@ -61,6 +62,24 @@ impl Api {
         })
     }
 
+    /// A host that a member advertises selects the default store, so no tenant may depend on it.
+    async fn check_name_is_no_member(&self, name: &str) -> Result<(), Status> {
+        let Some(domain) = &self.tenant_domain else {
+            return Ok(());
+        };
+        let host = format!("{name}.{domain}");
+        let is_member = self.view(|store| {
+            let mut urls = store.members().values().flat_map(|it| &it.client_urls);
+            urls.any(|url| host_name(url) == host)
+        });
+        match is_member.await {
+            true => Err(Status::invalid_argument(format!(
+                "{host} is the host of a member: choose another name for the tenant"
+            ))),
+            false => Ok(()),
+        }
+    }
+
     pub(super) async fn change_tenant(
         &self,
         requester: &Requester,
@@ -95,6 +114,7 @@ impl Api {
         let change = match action {
             Action::Create => {
                 self.check_operator_is_protected().await?;
+                self.check_name_is_no_member(&request.name).await?;
                 let mut tenant = Tenant::new(id, request.name);
                 tenant.instance = u64::from_le_bytes(random());
                 tenant.is_open = is_open.unwrap_or(tenant.is_open);
