@@ -9,6 +9,8 @@ pub const MAX_RESPONSE_BYTES: u64 = 256 << 20;
 pub(crate) const MAX_TENANT_RESPONSE_BYTES: u64 = 16 << 20;
 /// Number of keys that a transaction may examine beyond one pass over the store.
 pub const MAX_TXN_KEYS: u64 = 4_000_000;
+/// The same for a tenant. It equals 16 MiB of values.
+pub(crate) const MAX_TENANT_TXN_KEYS: u64 = 1 << 16;
 
 /// A timeout whose likely cause has not been determined yet.
 pub(crate) const TIMED_OUT: Unavailable = Unavailable::TimedOut(TimeoutCause::Unknown);
@@ -33,7 +35,9 @@ pub enum Unavailable {
     #[error("{}", Refusal::Exceeded(*.0, *.1))]
     Exceeded(Limit, u64),
     /// Not done: it would block other requests for too long; see [`MAX_TXN_KEYS`].
-    #[error("the txn examines the same keys too often: split it, or use smaller ranges")]
+    #[error(
+        "the txn examines the same keys too often, or too many values: split it, or use smaller ranges"
+    )]
     TooMuchWork,
     /// Not done: the leader did not append it to the log.
     #[error(transparent)]

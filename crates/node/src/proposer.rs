@@ -19,7 +19,7 @@ use crate::audit::{Client, LeaseKeys, PendingWrite};
 use crate::auth::Identities;
 use crate::cluster::Cluster;
 use crate::cost;
-use crate::error::{MAX_TXN_KEYS, TIMED_OUT, TimeoutCause, Unavailable};
+use crate::error::{TIMED_OUT, TimeoutCause, Unavailable};
 use crate::inbox::{Inbox, MAX_WAITING, Queue};
 use crate::lanes::{self, Decision, LaneId};
 use crate::links::Links;
@@ -207,7 +207,7 @@ impl Proposer {
                 return Ok(Err(Outcome { revision, result }));
             }
         }
-        if matches!(operation, Operation::Txn(txn) if store.exceeds_work(txn, MAX_TXN_KEYS)) {
+        if matches!(operation, Operation::Txn(txn) if self.reader.exceeds_work(store, txn)) {
             return Err(Unavailable::TooMuchWork);
         }
         let max_bytes = self.reader.max_response_bytes();

@@ -43,6 +43,10 @@ impl Store {
                     Op::Range(range) => self.range_bytes(range, puts, max),
                     Op::DeleteRange(delete) => self.deleted_bytes(delete, max),
                     Op::Txn(inner) => self.branch_bytes(inner, puts, max),
+                    Op::Put(put) if put.prev_kv => {
+                        let key = KeyRange::point(put.key.clone());
+                        self.bytes_at(&key, self.revision(), 1, false, max)
+                    }
                     Op::Put(_) => 0,
                 };
                 // The exact size above the limit does not matter, and counting it costs time.

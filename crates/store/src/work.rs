@@ -2,6 +2,7 @@
 //!
 //! With nested txns, one request can have 100,000 ranges or comparisons that cover the same keys.
 
+use alloc::borrow::Cow;
 use alloc::vec::Vec;
 
 use crate::command::{Op, Operand, SortTarget, Txn};
@@ -9,14 +10,15 @@ use crate::{KeyEnd, KeyRange, Store};
 
 /// Approximate overhead of each key in a response, in bytes.
 pub(crate) const ROW_BYTES: u64 = 64;
-/// A txn with up to this many scans is always accepted, so that ordinary ones are not measured.
+/// A txn with up to this many scans is accepted, so that ordinary ones are not measured. In a
+/// tenant, they must not read values.
 const UNMEASURED_SCANS: usize = 4;
 /// Reading this many bytes of a value counts as examining one key.
 const VALUE_BYTES_PER_KEY: usize = 256;
 
 /// An operation or comparison whose work is not bounded by the size of its response.
 struct Scan<'a> {
-    range: &'a KeyRange,
+    range: Cow<'a, KeyRange>,
     /// 0 or less for the latest.
     revision: i64,
     reads_values: bool,
@@ -28,7 +30,8 @@ impl Store {
     pub fn exceeds_work(&self, txn: &Txn, max_keys: u64) -> bool {
         let mut scans = Vec::new();
         add_scans(txn, &mut scans);
-        if scans.len() <= UNMEASURED_SCANS {
+        let is_trusted = self.tenant().is_none() || scans.iter().all(|scan| !scan.reads_values);
+        if scans.len() <= UNMEASURED_SCANS && is_trusted {
             return false;
         }
         // One pass over the whole store is always allowed: a single range may need that.
@@ -40,9 +43,9 @@ impl Store {
                 continue;
             };
             // The scan also visits the keys that the txn itself puts.
-            keys += puts.bytes_in(scan.range) / ROW_BYTES;
+            keys += puts.bytes_in(&scan.range) / ROW_BYTES;
             // The keys are visited, but no value is read: the index has their lengths.
-            for (_, version) in self.visit(scan.range, revision) {
+            for (_, version) in self.visit(&scan.range, revision) {
                 let read = version.filter(|_| scan.reads_values);
                 let value_bytes = read.map_or(0, |version| version.value.len());
                 keys += 1 + (value_bytes / VALUE_BYTES_PER_KEY) as u64;
@@ -58,7 +61,7 @@ impl Store {
 fn add_scans<'a>(txn: &'a Txn, scans: &mut Vec<Scan<'a>>) {
     let scan = |range: &'a KeyRange, revision, reads_values| {
         let scan = Scan {
-            range,
+            range: Cow::Borrowed(range),
             revision,
             reads_values,
         };
@@ -77,6 +80,11 @@ fn add_scans<'a>(txn: &'a Txn, scans: &mut Vec<Scan<'a>>) {
             }
             Op::DeleteRange(delete) => scans.extend(scan(&delete.range, 0, false)),
             Op::Txn(inner) => add_scans(inner, scans),
+            Op::Put(put) if put.ignore_value => scans.push(Scan {
+                range: Cow::Owned(KeyRange::point(put.key.clone())),
+                revision: 0,
+                reads_values: true,
+            }),
             Op::Put(_) => {}
         }
     }

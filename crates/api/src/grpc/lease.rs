@@ -23,8 +23,8 @@ use tonic::Status;
 use super::messages::{self, Messages, Responses};
 use super::unary::{decode, framed};
 use super::{Api, encode, limits, status};
-use quorate_node::MAX_RENEWALS;
 use quorate_node::auth::Caller;
+use quorate_node::{MAX_RENEWALS, Unavailable};
 
 const KEEP_ALIVE_LIMITS: KeepAliveLimits = KeepAliveLimits {
     leases: MAX_RENEWALS,
@@ -127,12 +127,16 @@ impl Api {
                 // JOB-1: a paused command may have detached some of them.
                 let is_complete = lease.is_none() || !store.is_paused();
                 let keys = lease.into_iter().flat_map(|lease| &lease.keys);
+                let max_bytes = self.node.reader().max_response_bytes();
+                if keys.clone().map(|key| key.len() as u64).sum::<u64>() > max_bytes {
+                    return Some(Err(Unavailable::ResponseTooLong(max_bytes)));
+                }
                 let keys = keys.map(|key| Bytes::copy_from_slice(key));
-                is_complete.then(|| (store.revision(), keys.collect()))
+                is_complete.then(|| Ok((store.revision(), keys.collect())))
             };
             let (revision, keys) = loop {
                 if let Some(attached) = self.view(attached).await {
-                    break attached;
+                    break attached.map_err(status::unavailable)?;
                 }
                 self.linearize().await?;
                 // The commands after the paused one may have attached keys.

@@ -250,9 +250,9 @@ impl Api {
                         // Its own key may be deleted first: with the lease, or by a client.
                         let (before, own) = (point(&key), point(contender.key()));
                         tokio::select! {
-                            _ = self.changed(&before, from) => {}
-                            _ = self.changed(&own, from) => {}
-                        }
+                            changed = self.changed(&before, from) => changed?,
+                            changed = self.changed(&own, from) => changed?,
+                        };
                         contender.check()
                     }
                     Next::Acquired(grant) => return Ok(Some((header, grant))),
@@ -280,7 +280,7 @@ impl Api {
         seen: Option<(Bytes, i64)>,
     ) -> Result<(LeaderResponse, Option<(Bytes, i64)>), Status> {
         if let Some((key, from)) = seen
-            && let Some(at) = self.changed(&point(&key), from).await
+            && let Some(at) = self.changed(&point(&key), from).await?
             && let Some(row) = self.row(caller, &key, at).await?
         {
             let seen = Some((key, at.next().to_wire()));
@@ -294,7 +294,7 @@ impl Api {
                     return Ok((leader_response(header, row), Some((key, from))));
                 }
                 LeaderStatus::NoLeader { prefix, from } => {
-                    self.changed(&below(&prefix), from).await;
+                    self.changed(&below(&prefix), from).await?;
                 }
             }
         }
@@ -319,9 +319,12 @@ impl Api {
     }
 
     /// Waits for the first change in a range from revision `from` on, and returns its revision;
-    /// `None` if `from` was compacted.
-    async fn changed(&self, range: &KeyRange, from: i64) -> Option<Revision> {
-        let mut from = Revision::from_wire(from)?;
+    /// `None` if `from` was compacted. It counts as a watch of the tenant.
+    async fn changed(&self, range: &KeyRange, from: i64) -> Result<Option<Revision>, Status> {
+        (self.admit_watch(range.start.len())).map_err(status::unavailable)?;
+        let Some(mut from) = Revision::from_wire(from) else {
+            return Ok(None);
+        };
         let bounds = range.bounds().expect("a recipe watches a key or a prefix");
         let inbox = Inbox::new(&self.node.watches().keys, quorate_net::connection_id());
         let (registration, mut notifications) = (inbox.register(range, 0), Vec::new());
@@ -341,7 +344,7 @@ impl Api {
                 }
             });
             match searched.await {
-                ControlFlow::Break(found) => return found,
+                ControlFlow::Break(found) => return Ok(found),
                 ControlFlow::Continue(true) => continue,
                 ControlFlow::Continue(false) => {}
             }

@@ -16,12 +16,25 @@ use quorate_proto::etcdserverpb::WatchRequest;
 
 use super::messages::Messages;
 use super::{Api, unary};
+use quorate_node::Unavailable;
 use quorate_node::auth::Caller;
 use quorate_node::metrics::{Call, Metrics};
 use stream::WatchBody;
 use tonic::Status;
 
+/// Maximum length of the keys of a tenant's watch, which stay in memory, in bytes.
+const MAX_TENANT_KEY_BYTES: usize = 16 << 10;
+
 impl Api {
+    /// Checks one more watch, whose keys have `key_bytes`, against the limits of a tenant.
+    pub(super) fn admit_watch(&self, key_bytes: usize) -> Result<(), Unavailable> {
+        match self.account {
+            None => Ok(()),
+            Some(_) if key_bytes > MAX_TENANT_KEY_BYTES => Err(Unavailable::TooLarge),
+            Some(_) => self.node.scope().admit_watch(),
+        }
+    }
+
     /// Serves a Watch call until `over` resolves.
     pub(super) async fn watch(
         &self,

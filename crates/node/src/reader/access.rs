@@ -10,6 +10,7 @@ use bytes::Bytes;
 use quorate_member::{Purged, StateMachine};
 use quorate_net::long_read_turn;
 use quorate_store::auth::Refusal;
+use quorate_store::command::Txn;
 use quorate_store::tenant::Status;
 use quorate_store::{Revision, Store, StoreId, Values};
 use tokio::runtime::Handle;
@@ -18,7 +19,10 @@ use tokio::sync::oneshot;
 use super::values::Waits;
 use crate::auth::Identities;
 use crate::cluster::Cluster;
-use crate::error::{MAX_RESPONSE_BYTES, MAX_TENANT_RESPONSE_BYTES, TIMED_OUT, Unavailable};
+use crate::error::{
+    MAX_RESPONSE_BYTES, MAX_TENANT_RESPONSE_BYTES, MAX_TENANT_TXN_KEYS, MAX_TXN_KEYS, TIMED_OUT,
+    Unavailable,
+};
 use crate::inbox::{Inbox, MAX_WAITING};
 use crate::process::Process;
 use crate::repair::Repairer;
@@ -67,11 +71,20 @@ impl Reader {
     }
 
     /// Length of the longest response that is built under the state's lock, in bytes.
-    pub(crate) fn max_response_bytes(&self) -> u64 {
+    pub fn max_response_bytes(&self) -> u64 {
         match self.is_limited() {
             true => MAX_TENANT_RESPONSE_BYTES.max(2 * self.process.config().max_request_bytes),
             false => MAX_RESPONSE_BYTES,
         }
+    }
+
+    /// Whether a txn would hold the state's lock for too long.
+    pub(crate) fn exceeds_work(&self, store: &Store, txn: &Txn) -> bool {
+        let max_keys = match self.is_limited() {
+            true => MAX_TENANT_TXN_KEYS,
+            false => MAX_TXN_KEYS,
+        };
+        store.exceeds_work(txn, max_keys)
     }
 
     /// Refuses new requests during a quarantine, and for a store that is closed.

@@ -19,7 +19,7 @@ use quorate_store::{ReadError, Refusal, Requester, Revision, Row, Store, TxnRepl
 use super::access::Reader;
 use super::encoder::RangeEncoder;
 use super::pages::Pages;
-use crate::error::{MAX_TXN_KEYS, Unavailable};
+use crate::error::Unavailable;
 
 /// Number of attempts to begin reading a range in pages.
 const PAGING_ATTEMPTS: usize = 4;
@@ -115,7 +115,7 @@ impl Reader {
                     let checked = store.check_tenant(requester, operation);
                     checked.map_err(quorate_store::Refusal::Tenant)?;
                 }
-                if store.exceeds_work(txn, MAX_TXN_KEYS) {
+                if self.exceeds_work(store, txn) {
                     return Ok(Err(Unavailable::TooMuchWork));
                 }
                 if store.txn_response_bytes(txn, max_bytes) > max_bytes {

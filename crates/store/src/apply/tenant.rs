@@ -15,7 +15,7 @@ use crate::{KeyEnd, KeyRange, Requester, Store, auth, tree};
 struct Demand {
     new_keys: u64,
     new_leases: u64,
-    /// Keys in the ranges that it deletes or examines.
+    /// Keys that it puts, deletes or examines.
     visited_keys: u64,
     /// Nodes of the largest v2 directory with a TTL that it extends, or to which it gives a TTL.
     expiring_nodes: u64,
@@ -117,6 +117,7 @@ impl Store {
     }
 
     fn add_put(&self, put: &Put, demand: &mut Demand) {
+        demand.visited_keys += 1;
         let previous = self.live_version(&put.key);
         if previous.is_none() {
             demand.new_keys += 1;
@@ -128,7 +129,9 @@ impl Store {
     }
 
     fn add_range(&self, range: &KeyRange, max_keys: u64, demand: &mut Demand) {
-        if range.end != KeyEnd::Point && demand.visited_keys <= max_keys {
+        if range.end == KeyEnd::Point {
+            demand.visited_keys += 1;
+        } else if demand.visited_keys <= max_keys {
             // Searching an empty range is work, too.
             demand.visited_keys += self.keys_in(range).max(1);
         }

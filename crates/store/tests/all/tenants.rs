@@ -521,6 +521,29 @@ fn rows_of_tenants_that_no_state_has_are_refused() {
 }
 
 #[test]
+fn a_role_that_v2_creates_again_counts_for_the_users_that_still_have_it() {
+    let mut cluster = Cluster::with_tenants(1);
+    let name = || "role".to_owned();
+    let mut change = |change| cluster.attempt(1, &Operation::Auth(change));
+    change(auth::Change::AddRole { name: name() }).unwrap();
+    for user in (0..100).map(|number| format!("user{number}")) {
+        let (password, role) = (None, name());
+        let name = user.clone();
+        change(auth::Change::AddUser { name, password }).unwrap();
+        change(auth::Change::GrantRole { user, role }).unwrap();
+    }
+    let mut write = |write| change(auth::Change::Tree(write));
+    write(auth::tree::Write::DeleteRole { name: name() }).unwrap();
+    let permissions = auth::tree::Patterns {
+        read: vec!["/k".repeat(MAX_AUTH_BYTES / 10)],
+        write: Vec::new(),
+    };
+    let name = name();
+    let created = write(auth::tree::Write::CreateRole { name, permissions });
+    assert_eq!(created, Err(Refusal::TooManyUsers));
+}
+
+#[test]
 fn users_and_alarms_are_limited() {
     let mut cluster = Cluster::with_tenants(1);
     let name = |letter: &str| letter.repeat(MAX_AUTH_BYTES / 3);

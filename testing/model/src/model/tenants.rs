@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_store::command::{Command, Op, Operation, Put, Txn};
 use quorate_store::tenant::{Change, Limit, Refusal, Status, Tenant};
-use quorate_store::{KeyEnd, KeyRange, Outcome, Revision, StoreId, tree};
+use quorate_store::{KeyRange, Outcome, Revision, StoreId, tree};
 
 use super::records::contains;
 use super::{Model, Times, is_below};
@@ -233,6 +233,7 @@ impl Model {
     }
 
     fn count_put(&self, put: &Put, usage: &mut Usage) {
+        usage.visited_keys += 1;
         let old = self.files.get(&put.key[..]);
         if old.is_none() {
             usage.new_keys += 1;
@@ -245,10 +246,8 @@ impl Model {
     }
 
     fn count_range(&self, range: &KeyRange, usage: &mut Usage) {
-        if range.end != KeyEnd::Point {
-            let keys = self.files.keys().filter(|key| contains(range, key));
-            usage.visited_keys += keys.count().max(1);
-        }
+        let keys = self.files.keys().filter(|key| contains(range, key));
+        usage.visited_keys += keys.count().max(1);
     }
 
     fn count_txn(&self, txn: &Txn, usage: &mut Usage) {

@@ -31,9 +31,6 @@ use crate::grpc::{Api, limits, status, unary};
 /// Longest wait for the leader before a progress request gets the revision of this member.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// Maximum length of the keys of a tenant's watch, which stay in memory, in bytes.
-const MAX_TENANT_KEY_BYTES: usize = 16 << 10;
-
 type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// Response body of a Watch call.
@@ -128,11 +125,8 @@ impl WatchBody {
 
     fn admit(&self, message: &WatchRequest) -> Result<(), Unavailable> {
         match &message.request_union {
-            Some(RequestUnion::CreateRequest(create)) if self.api.account.is_some() => {
-                match create.key.len() + create.range_end.len() > MAX_TENANT_KEY_BYTES {
-                    true => Err(Unavailable::TooLarge),
-                    false => self.api.node.scope().admit_watch(),
-                }
+            Some(RequestUnion::CreateRequest(create)) => {
+                (self.api).admit_watch(create.key.len() + create.range_end.len())
             }
             _ => Ok(()),
         }

@@ -135,6 +135,9 @@ fn watches_of_both_apis_are_limited_together() {
             }
         }
         assert_eq!(watches.len(), 3);
+        let observe = |name: &str| a.call("Election/Observe", json!({"name": base64(name)}));
+        assert_refused(observe("e").await, text);
+        assert_refused(observe(&"e".repeat(20_000)).await, "too large");
         let refused = a.http("GET", "/v2/keys/k?wait=true", "").await;
         assert!(refused.2.contains(text), "{refused:?}");
         assert_eq!(load(&operator).await["watches"], "3");
@@ -240,7 +243,27 @@ fn the_work_of_reading_txns_and_the_size_of_users_are_limited() {
         let point = json!({"request_range": {"key": base64("k")}});
         let long = json!({"success": vec![point; 100]});
         assert_refused(a.call("KV/Txn", long).await, "longer than 16 MiB");
+        let compare = json!({"key": base64("k"), "target": "VALUE", "value": ""});
+        let compares = json!({"compare": vec![compare; 100]});
+        assert_refused(a.call("KV/Txn", compares).await, "too many values");
+        let puts = |flag: &str| {
+            let put = |key| json!({"request_put": {"key": base64(&format!("p{key}")), flag: true}});
+            json!({"success": Vec::from_iter((0..20).map(put))})
+        };
+        for key in 0..20 {
+            let put = json!({"key": base64(&format!("p{key}")), "value": "eHh4".repeat(350_000)});
+            operator.ok("KV/Put", put).await;
+        }
+        assert_refused(a.call("KV/Txn", puts("prev_kv")).await, "longer than 16");
+        assert_refused(
+            a.call("KV/Txn", puts("ignore_value")).await,
+            "too many values",
+        );
         set(&member, Limit::KeysPerWrite, 10).await;
+        assert_refused(
+            a.call("KV/Txn", puts("prev_kv")).await,
+            "max-keys-per-write",
+        );
         let all = json!({"key": "AA==", "range_end": "AA==", "count_only": true});
         let counts = json!({"success": vec![json!({"request_range": all}); 100]});
         assert_refused(a.call("KV/Txn", counts.clone()).await, "max-keys-per-write");

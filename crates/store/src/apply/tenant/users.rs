@@ -34,7 +34,8 @@ pub(super) fn check(auth: &Auth, change: &Change) -> Result<(), Refusal> {
             name, roles, grant, ..
         }) => name.len() + roles.iter().chain(grant).map(role).sum::<usize>(),
         Change::Tree(Write::CreateRole { name, permissions }) => {
-            ITEM_BYTES + name.len() + pattern_bytes(permissions)
+            // Users keep the name of a role that v2 has deleted.
+            ITEM_BYTES + name.len() + pattern_bytes(permissions) * copies(name)
         }
         Change::Tree(Write::UpdateRole { name, grant, .. }) => pattern_bytes(grant) * copies(name),
         Change::Tree(_)
