@@ -7,7 +7,7 @@
 //!     certificate, unless its listener is local.
 //!
 //! The admission of requests enforces that. The checks here refuse the changes after which it would
-//! lock the operator out: creating a tenant, and disabling authentication.
+//! lock the operator out: creating the first tenant, and disabling authentication.
 
 use futures_util::future::join_all;
 use quorate_node::Node;

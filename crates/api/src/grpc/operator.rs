@@ -39,7 +39,10 @@ impl Api {
     /// Names a member that serves such clients, or does not respond.
     pub async fn check_operator_is_protected(&self) -> Result<(), Status> {
         self.linearize().await?;
-        if self.view(|store| store.auth().is_enabled()).await {
+        // Further tenants change nothing (EXPOSURE-1), and a restore must work while a member is
+        // down.
+        let is_settled = |store: &Store| store.auth().is_enabled() || store.tenant_count() > 0;
+        if self.view(is_settled).await {
             return Ok(());
         }
         let checked = exposure::check_listeners(&self.node).await;

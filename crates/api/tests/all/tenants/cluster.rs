@@ -9,6 +9,7 @@ use quorate_api::{Config, Router, TenantDomain};
 use quorate_embedded::block_on;
 use quorate_net::Handler as _;
 use quorate_net::limits::Role;
+use quorate_store::Store;
 
 use super::client::{assert_refused, create};
 use crate::metrics::cluster::Cluster;
@@ -30,8 +31,28 @@ fn a_member_that_lags_catches_up_before_it_refuses_a_tenant() {
             let response = router.respond(request.body(Body::empty()).unwrap()).await;
             assert_eq!(response.status(), 200);
         }
-        // The listeners of a member that is down are not known.
+        // Further tenants need no check of the members.
+        cluster.members.remove(follower).stop().await;
+        let leader = &cluster.members[leader - usize::from(follower < leader)];
+        let api = Api::new(leader.node.clone(), Duration::MAX);
+        api.check_operator_is_protected().await.unwrap();
+        for member in cluster.members {
+            member.stop().await;
+        }
+    });
+}
+
+#[test]
+fn the_first_tenant_is_refused_while_the_listeners_of_a_member_are_unknown() {
+    block_on(async {
+        let mut cluster = Cluster::with_delay(3, Duration::ZERO).await;
+        let (leader, follower) = cluster.leader_and_follower().await;
         let api = Api::new(cluster.members[leader].node.clone(), Duration::MAX);
+        // The check leaves out a member that has not published its name yet.
+        let have_names = |store: &Store| store.members().values().all(|it| !it.name.is_empty());
+        while !cluster.members[leader].node.reader().view(have_names).await {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
         api.check_operator_is_protected().await.unwrap();
         cluster.members.remove(follower).stop().await;
         assert_refused(api.check_operator_is_protected().await, "does not respond");
