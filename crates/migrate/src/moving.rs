@@ -108,7 +108,8 @@ impl Move<'_> {
         let (name, tenant) = (self.name, self.source_tenant().await?);
         if tenant.status() == Status::Moved {
             return Err(Stop::Fail(format!(
-                "The old cluster never serves tenant {name} again: finish the move with {}",
+                "The old cluster never serves tenant {name} again. Unless it has moved to a third \
+                 cluster, finish the move with {}",
                 self.pair.command.with_flags("--cut-over")
             )));
         }
@@ -175,6 +176,10 @@ impl Move<'_> {
             return Err(Stop::Fail(reason));
         }
         let copy = match self.new.find(name).await? {
+            Some(copy) if (copy.instance, copy.status) == (tenant.instance, tenant.status) => {
+                let reason = "--from and --to reach the same cluster: check both URLs";
+                return Err(Stop::fail(reason));
+            }
             Some(copy) if has_moved && copy.instance != tenant.instance => {
                 return Err(self.moved_elsewhere());
             }
@@ -222,7 +227,13 @@ impl Move<'_> {
             source.env.watchdog.step();
         }
         let revision = self.catch_up().await?;
-        compare::run(source, target, revision).await?;
+        let compared = compare::run(source, target, revision).await;
+        compared.map_err(|stop| match stop {
+            Stop::Fail(text) => Stop::Fail(format!(
+                "{text}. If the tenant was restored meanwhile, delete its copy at --to, and repeat"
+            )),
+            stop => stop,
+        })?;
         target.begin_attempt(&status, status.complete_at).await?;
         if !has_moved {
             unless_moved(tenant, self.old.mark_moved(tenant, copy.instance).await)?;

@@ -145,6 +145,12 @@ pub enum Refusal {
     /// active.
     #[error("a restore needs two different tenants, and neither may be suspended or being copied")]
     UnusableSource,
+    /// The copy of a tenant that is being moved here cannot become active.
+    #[error(
+        "this is an unfinished copy of a tenant of another cluster: finish the move with `quorate \
+         migrate --cut-over`, or delete the copy"
+    )]
+    UnfinishedMove,
     /// The store of the command no longer exists, or its tenant is not active.
     #[error("the tenant was deleted, restored, suspended or moved: connect again")]
     Closed,

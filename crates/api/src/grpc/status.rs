@@ -130,7 +130,7 @@ pub(crate) fn tenant(refusal: &tenant::Refusal) -> Status {
         R::NotFound(_) => Code::NotFound,
         R::NameExists(_) | R::IdExists(_) => Code::AlreadyExists,
         R::Invalid => Code::InvalidArgument,
-        R::Moved(_) | R::UnusableSource => Code::FailedPrecondition,
+        R::Moved(_) | R::UnusableSource | R::UnfinishedMove => Code::FailedPrecondition,
         R::Closed => return unavailable(Unavailable::TenantClosed),
         R::OperatorOnly => Code::PermissionDenied,
         R::TooMany | R::TooManyUsers | R::TooManyAlarms | R::Exceeded(..) => {

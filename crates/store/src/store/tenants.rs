@@ -117,7 +117,14 @@ impl Tenants {
                 status,
                 limits,
             } => {
-                self.update(self.find_unmoved(id)?.0, |store| {
+                let (store_id, store) = self.find_unmoved(id)?;
+                // The mirror of a move has the tenant itself as its source (MOVE-1).
+                if status == Some(Status::Active)
+                    && store.mirror().is_some_and(|it| it.source == id)
+                {
+                    return Err(Refusal::UnfinishedMove);
+                }
+                self.update(store_id, |store| {
                     let tenant = store.tenant.as_mut().expect("it is a tenant's store");
                     tenant.is_open = is_open.unwrap_or(tenant.is_open);
                     tenant.limits.set(limits);
