@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 
 use quorate_log::{Disk, Journal, LogError};
 use quorate_member::StateMachine;
+use quorate_store::tenant::Status;
 use quorate_store::{Revision, Store, StoreId, Values};
 
 use crate::BackupError::{Corrupt, NotCovered};
@@ -55,7 +56,11 @@ pub fn restore_store<D: Disk>(
 /// The store of a tenant, unless it is only the target of a migration or restore.
 fn own_store<'a>(default: &'a Store, name: &str) -> Option<(StoreId, &'a Store)> {
     let id = default.find_by_name(name)?;
-    Some((id, default.get(id).filter(|it| it.mirror().is_none())?))
+    let store = default.get(id)?;
+    // A copy is created suspended, and becomes a mirror with the next command.
+    let is_new_copy =
+        store.revision() == Revision::FIRST && store.tenant()?.status == Status::Suspended;
+    (store.mirror().is_none() && !is_new_copy).then_some((id, store))
 }
 
 /// Finds the last log entry after which a tenant exists, or the one that has written its revision.

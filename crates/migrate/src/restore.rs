@@ -82,8 +82,11 @@ pub(crate) async fn run(
     let (is_temporary, may_serve) = (filled.id != tenant.id, Cell::new(false));
     let work = async {
         let revision = fill(&target, snapshot, bump_revision).await?;
-        env.retry(async || check_limits(&tenants, &filled).await)
-            .await?;
+        // A new tenant has no data to lose, and no limit that could be raised first.
+        if is_temporary {
+            let check = async || check_replacement(&tenants, tenant, &filled).await;
+            env.retry(check).await?;
+        }
         may_serve.set(!is_temporary);
         env.retry(async || tenants.activate(&filled).await).await?;
         if is_temporary {
@@ -196,11 +199,23 @@ async fn copy_and_compare(target: &Target, snapshot: &Snapshot) -> Result<i64, S
     }
 }
 
-/// The commands of a mirror are limited only by the quota.
-async fn check_limits(tenants: &Tenants, filled: &Tenant) -> Result<(), Stop> {
+/// Checks that `filled` may replace `tenant`. The commands of a mirror are limited only by the
+/// quota.
+async fn check_replacement(
+    tenants: &Tenants,
+    tenant: &Tenant,
+    filled: &Tenant,
+) -> Result<(), Stop> {
     let current = tenants.find(&filled.name).await?;
     let current = current.filter(|it| it.id == filled.id && it.status() == Status::Suspended);
     let current = current.ok_or_else(|| Stop::fail("the copy was deleted or changed"))?;
+    if current.keys == 0 && tenant.keys > 0 {
+        return Err(Stop::Fail(format!(
+            "that state has no keys, and tenant {} has {}. Was the snapshot saved without \
+             --tenant? To restore it anyway, delete those keys first",
+            tenant.name, tenant.keys
+        )));
+    }
     for (limit, count) in [(Limit::Keys, current.keys), (Limit::Leases, current.leases)] {
         let name = limit.name();
         let mut values = current.limits.iter().filter(|it| it.name == name);

@@ -4,19 +4,21 @@ use std::fs::File;
 use std::io::BufWriter;
 use std::path::PathBuf;
 
-use quorate_backup::REVISION_BUMP;
+use quorate_backup::{REVISION_BUMP, Restored};
 use quorate_client::failure::Failure;
 use quorate_etcd_files::bolt::Database;
 use quorate_etcd_files::{HashCheck, SnapshotHeader, SnapshotWriter};
 use quorate_migrate::{Data, Destination};
 use quorate_proto::inspect::tenant::Status;
 use quorate_proto::inspect::{Moment, Tenant, TenantLimit, TenantsRequest};
+use quorate_store::Store;
 use quorate_store::tenant::{self, Limit};
 
 use crate::arguments::{MOMENT, moment};
 use crate::commands::work::Signals;
 use crate::context::Context;
 use crate::from_backup::{self, Backup, FromBackup, failed};
+use crate::print::note;
 
 /// Replace the data of a tenant with that of a snapshot or of the continuous backup.
 ///
@@ -61,17 +63,9 @@ impl Restore {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let name = &self.name;
         let current = find(context, name).await?;
-        if current
-            .as_ref()
-            .is_some_and(|it| it.status() != Status::Active || it.is_mirror)
-        {
-            return Err(failed(format!(
-                "tenant {name} is suspended, has moved, or is being copied: resume it with \
-                 `quoratectl tenant set {name} --suspended=false`, or delete it if a killed \
-                 command has left it incomplete"
-            )));
-        }
+        current.iter().try_for_each(check_is_served)?;
         let (data, recorded) = self.origin.open(name).await?;
+        let before = current.clone();
         let destination = match (current, recorded) {
             (Some(current), Some(recorded)) if current.id != recorded.id => {
                 return Err(failed(format!(
@@ -84,23 +78,54 @@ impl Restore {
                 tenant,
                 temporary_id: fastrand::u64(1..),
             },
-            (None, Some(recorded)) if recorded.status() == Status::Moved => {
-                return Err(failed(format!(
-                    "tenant {name} has moved to another cluster: restore it there, or use \
-                     `quoratectl tenant clone`"
-                )));
+            (None, Some(tenant)) => {
+                let last = self.origin.last_state(&tenant).await;
+                if last.status() == Status::Moved {
+                    return Err(has_moved(name));
+                }
+                // Its clients may also have seen revisions that the backup lacks.
+                let bump_revision = last.revision - tenant.revision + REVISION_BUMP.cast_signed();
+                Destination::New {
+                    tenant,
+                    bump_revision,
+                }
             }
-            // The last revision that its clients have seen is unknown.
-            (None, Some(tenant)) => Destination::New {
-                tenant,
-                bump_revision: REVISION_BUMP.cast_signed(),
-            },
             (None, None) => return Err(not_found(name)),
         };
         let revision = copy(context, data, &destination).await?;
-        let text = format!("Tenant {name} restored to the state of revision {revision}");
+        let mut text = format!("Tenant {name} restored to the state of revision {revision}");
+        // The restore has succeeded, whatever happens to this request.
+        if let Ok(Some(after)) = find(context, name).await {
+            text += &format!(", as revision {}. Keys: {}", after.revision, after.keys);
+            if before.is_some_and(|it| it.is_auth_enabled) && !after.is_auth_enabled {
+                note("in that state, the tenant's authentication is disabled");
+            }
+        }
         context.print.line(text)
     }
+}
+
+fn check_is_served(tenant: &Tenant) -> Result<(), Failure> {
+    let name = &tenant.name;
+    match tenant.status() {
+        Status::Moved => Err(has_moved(name)),
+        _ if tenant.is_mirror => Err(failed(format!(
+            "tenant {name} is being copied: finish that, or delete it if a killed command has \
+             left it incomplete"
+        ))),
+        Status::Active => Ok(()),
+        Status::Suspended | Status::Unchanged => Err(failed(format!(
+            "tenant {name} is suspended: resume it with `quoratectl tenant set {name} \
+             --suspended=false`"
+        ))),
+    }
+}
+
+fn has_moved(name: &str) -> Failure {
+    failed(format!(
+        "tenant {name} has moved to another cluster: restore it there, or use `quoratectl tenant \
+         clone`"
+    ))
 }
 
 impl CloneTenant {
@@ -133,7 +158,7 @@ impl CloneTenant {
 
 impl Origin {
     /// Returns the data of the tenant `name`. A backup also has its id and settings.
-    async fn open(self, name: &str) -> Result<(Data, Option<Tenant>), Failure> {
+    async fn open(&self, name: &str) -> Result<(Data, Option<Tenant>), Failure> {
         if let Some(file) = &self.from_snapshot {
             let database = quorate_etcd_files::open(file, HashCheck::IfPresent);
             return Ok((Data::File(database.map_err(failed)?), None));
@@ -141,9 +166,25 @@ impl Origin {
         let Some(location) = self.backup.location() else {
             return Ok((Data::Tenant(name.to_owned()), None));
         };
-        let read = move |backup: &Backup| write_snapshot(backup, self.at);
+        let at = self.at;
+        let read = move |backup: &Backup| write_snapshot(backup, at);
         let (file, tenant) = from_backup::read_store(Some(name.into()), location, read).await?;
         Ok((Data::File(Database::open(file).map_err(failed)?), tenant))
+    }
+
+    /// The last state of a deleted tenant. It is `recorded` if the backup cannot tell.
+    async fn last_state(&self, recorded: &Tenant) -> Tenant {
+        let Some(location) = self.backup.location().filter(|_| self.at.is_some()) else {
+            return recorded.clone();
+        };
+        let read = |backup: &Backup| backup.restore(None, |it, store, _| Ok(describe(it, store)));
+        match from_backup::read_store(Some(recorded.name.clone()), location, read).await {
+            Ok(Some(last)) if last.id == recorded.id => last,
+            _ => {
+                note("its last state is unknown: if it has moved, delete it again at once");
+                recorded.clone()
+            }
+        }
     }
 }
 
@@ -159,11 +200,12 @@ fn write_snapshot(backup: &Backup, at: Option<Moment>) -> Result<(File, Option<T
         let file = BufWriter::new(tempfile::tempfile()?);
         let file = SnapshotWriter::new((store, values), header).write(file);
         let file = file.map_err(failed)?.into_inner().map_err(failed)?;
-        Ok((file, store.tenant().map(describe)))
+        Ok((file, describe(restored, store)))
     })
 }
 
-fn describe(tenant: &tenant::Tenant) -> Tenant {
+fn describe(restored: &Restored, store: &Store) -> Option<Tenant> {
+    let tenant = store.tenant()?;
     let limits = Limit::ALL.map(|limit| TenantLimit {
         name: limit.name().to_owned(),
         value: tenant.limits.get(limit),
@@ -172,14 +214,15 @@ fn describe(tenant: &tenant::Tenant) -> Tenant {
         tenant::Status::Moved => Status::Moved,
         tenant::Status::Active | tenant::Status::Suspended => Status::Active,
     };
-    Tenant {
+    Some(Tenant {
         id: tenant.id,
+        revision: restored.head.revision.to_wire(),
         name: tenant.name.clone(),
         is_open: tenant.is_open,
         status: status.into(),
         limits: limits.into(),
         ..Tenant::default()
-    }
+    })
 }
 
 async fn find(context: &Context, name: &str) -> Result<Option<Tenant>, Failure> {

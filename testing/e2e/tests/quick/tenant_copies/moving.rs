@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 use quorate_testkit::{Member, Process, base64, int, program, run, wait_until};
 use serde_json::{Value, json};
 
-use super::{Client, assert_fails, ctl, start};
+use super::{Client, assert_fails, ctl, path, start, wait_for_backup};
 
 fn migrate([from, to]: [&Member; 2], flags: &str) -> Command {
     let mut command = program("quorate");
@@ -63,6 +63,10 @@ fn a_tenant_moves_under_load_and_its_watch_resumes() {
                 .is_err()
         );
         drop(follower);
+        let resumed = ctl(&new, "tenant set a --suspended=false");
+        assert_fails(resumed, "unfinished copy");
+        let onto_itself = run(&mut migrate([&old, &old], "--from-tenant=a --cut-over"));
+        assert_fails(onto_itself, "the same cluster");
         ctl(&old, "--tenant a role add late").success();
         println!(
             "{}",
@@ -196,4 +200,18 @@ fn a_prefix_gets_its_revisions_and_only_its_leases() {
     cut_over().success();
     old.put("/a/k", "stray");
     assert_fails(cut_over(), "a client has written \"/a/k\"");
+}
+
+/// MOVE-1
+#[test]
+fn no_moment_of_a_moved_tenant_is_restored_in_the_old_cluster() {
+    let [old, new] = [&["a"][..], &[]].map(|tenants| start(tenants, &[]));
+    let revision = Client(&old, "a").put("k", "v");
+    run(&mut migrate([&old, &new], "--from-tenant=a --cut-over")).success();
+    ctl(&old, "tenant delete a --force").success();
+    wait_for_backup(&old);
+    let restore = format!("tenant restore a --from-backup {}", path(&old, "backup"));
+    for at in [String::new(), format!("--at={revision}")] {
+        assert_fails(ctl(&old, &format!("{restore} {at}")), "has moved");
+    }
 }

@@ -106,11 +106,21 @@ fn a_tenant_returns_to_any_moment_of_the_backup_also_after_its_deletion() {
 
     let last = a.put("k", "last");
     ctl(&member, "tenant delete a --force").success();
+    // What an interrupted restore leaves in the backup.
+    let copy = json!({"name": "a", "id": 9, "status": "SUSPENDED"});
+    member.call("inspect/tenant/change", copy);
+    ctl(&member, "tenant delete a --force").success();
     wait_for_backup(&member);
     restore("").success();
     assert_eq!((a.get("k").as_deref(), a.id()), (Some("last"), id));
     assert!(a.is_compacted(last + 1));
     assert!(ctl(&member, "tenant show a").success().contains("77"));
+
+    let last = a.put("k", "later");
+    ctl(&member, "tenant delete a --force").success();
+    wait_for_backup(&member);
+    restore(&format!("--at={first}")).success();
+    assert!(a.revision() > last);
 
     ctl(&member, "tenant delete a --force").success();
     ctl(&member, "tenant create a --open").success();
@@ -148,6 +158,11 @@ fn a_failed_restore_changes_nothing_and_the_next_one_deletes_leftovers() {
         assert_fails(restore(), error);
         assert_eq!((a.revision(), names(&member).len()), (revision, 2));
     }
+
+    let empty = path(&member, "default.db");
+    ctl(&member, &format!("snapshot save {empty}")).success();
+    let restore_empty = format!("tenant restore a --from-snapshot {empty}");
+    assert_fails(ctl(&member, &restore_empty), "has no keys");
 
     // What a killed restore leaves, and a tenant that only has such a name.
     for (name, id) in [
