@@ -9,7 +9,7 @@
 use serde_json::{Value, json};
 
 use crate::error::Error;
-use crate::object::{LAST_APPLIED, Object};
+use crate::object::Object;
 use crate::{definition, yaml};
 
 /// `kubectl apply` copies the object into an annotation, and those may have 256 KiB in all.
@@ -30,7 +30,7 @@ const GENERATED_KINDS: [&str; 12] = [
     "VolumeAttachment",
 ];
 const SERVER_ANNOTATIONS: [&str; 10] = [
-    LAST_APPLIED,
+    "kubectl.kubernetes.io/last-applied-configuration",
     "batch.kubernetes.io/job-tracking",
     "deployment.kubernetes.io/revision",
     "deprecated.daemonset.template.generation",
@@ -128,6 +128,15 @@ impl Object {
         }
         clean_metadata(&mut object);
         let mut warnings = Vec::from_iter(clean_spec(self.built_in_kind(), &mut object));
+        for name in ["clusterIP", "nodeName"] {
+            let old = &self.fields["spec"][name];
+            if old.is_string() && object["spec"][name].is_null() && self.has_chosen(name) {
+                let old = yaml::scalar(old);
+                warnings.push(format!(
+                    "spec.{name} was set to {old}: add that if you need it"
+                ));
+            }
+        }
         // Only protobuf has fields without names. In JSON, `#1` is a name like any other.
         if let Some(path) = unknown_field(&object).filter(|_| self.is_protobuf) {
             return Err(Omission::UnknownField(path));
@@ -158,6 +167,14 @@ impl Object {
             entry["subresource"].is_null() && entry["fieldsV1"]["f:status"].is_object()
         };
         self.built_in_kind().is_empty() && entries.into_iter().flatten().any(writes_it)
+    }
+
+    /// Whether a client has set this field of `spec`. Kubernetes records no manager for a value
+    /// that it allocates.
+    fn has_chosen(&self, name: &str) -> bool {
+        let entries = self.fields["metadata"]["managedFields"].as_array();
+        let sets_it = |entry: &Value| entry["fieldsV1"]["f:spec"][format!("f:{name}")].is_object();
+        entries.into_iter().flatten().any(sets_it)
     }
 
     fn owners(&self) -> impl Iterator<Item = &Value> {
@@ -243,6 +260,10 @@ fn clean_service(spec: &mut Value) -> Option<String> {
         remove(spec, &["clusterIP", "clusterIPs"]);
     }
     remove(spec, &["healthCheckNodePort"]);
+    // Then the user has chosen the node ports, and there would be no new ones.
+    if spec["allocateLoadBalancerNodePorts"] == false {
+        return None;
+    }
     let mut node_ports = Vec::new();
     for port in spec.get_mut("ports")?.as_array_mut()? {
         node_ports.extend(port["nodePort"].as_u64().map(|number| number.to_string()));

@@ -15,8 +15,8 @@ const ENCRYPTED: &[u8] = b"k8s:enc:";
 const JSON: [&[u8]; 2] = [br#"{"apiVersion":""#, br#"{"kind":""#];
 /// How much of a value is searched for its format or its encryption key, in bytes.
 const MAX_HEADER_BYTES: usize = 256;
-/// `kubectl apply` copies the whole manifest into this annotation.
-pub(crate) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+/// The prefixes of the annotations of a Secret that are known to have only names.
+const PUBLIC_ANNOTATIONS: [&str; 2] = ["kubernetes.io/service-account.", "meta.helm.sh/"];
 
 /// What is shown of an object. The default is the least.
 #[derive(Clone, Copy, Debug, Default)]
@@ -148,11 +148,19 @@ impl Object {
             for (name, value) in private.filter(|(name, _)| !public.contains(&name.as_str())) {
                 hide(value, before.and_then(|before| before.fields.get(name)));
             }
-            let pointer = format!("/annotations/{}", LAST_APPLIED.replace('/', "~1"));
-            let metadata = object.get_mut("metadata");
-            if let Some(value) = metadata.and_then(|it| it.pointer_mut(&pointer)) {
-                let before = before.and_then(|before| before.fields.get("metadata"));
-                hide(value, before.and_then(|it| it.pointer(&pointer)));
+            // Tools such as kubectl and kapp keep a copy of the whole object in an annotation.
+            let before = before.map(|before| &before.fields["metadata"]["annotations"]);
+            let annotations = object
+                .get_mut("metadata")
+                .and_then(|it| it.get_mut("annotations"));
+            for (name, value) in annotations
+                .and_then(Value::as_object_mut)
+                .into_iter()
+                .flatten()
+            {
+                if !PUBLIC_ANNOTATIONS.iter().any(|it| name.starts_with(it)) {
+                    hide(value, before.and_then(|before| before.get(name)));
+                }
             }
         }
         if let (false, Some(Value::Object(it))) = (view.managed_fields, object.get_mut("metadata"))

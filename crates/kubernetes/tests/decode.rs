@@ -184,7 +184,7 @@ fn values_and_texts_far_beyond_the_limits_are_refused() {
 #[test]
 fn the_data_of_a_secret_is_hidden_until_it_is_asked_for() {
     let secret = |text: &str| {
-        let annotations = json!({"kubectl.kubernetes.io/last-applied-configuration": text});
+        let annotations = json!({"example.com/original": text});
         let data = json!({"same": "private", "key": text});
         json!({"data": data, "future": [text], "metadata": {"annotations": annotations}})
     };
@@ -365,6 +365,15 @@ spec:
 ";
     assert_eq!(yaml, expected);
     assert!(warnings.contains("instead of 30080") && warnings.contains("App shop"));
+    let chosen = json!({
+        "metadata": {"managedFields": [{"fieldsV1": {"f:spec": {"f:clusterIP": {}}}}]},
+        "spec": {
+            "clusterIP": "10.0.0.10", "allocateLoadBalancerNodePorts": false,
+            "ports": [{"port": 53, "nodePort": 30053}],
+        },
+    });
+    let (yaml, warnings) = manifest("Service", chosen);
+    assert!(yaml.contains("30053") && warnings.contains("clusterIP was set to 10.0.0.10"));
     let (headless, _) = manifest("Service", json!({"spec": {"clusterIP": "None"}}));
     assert!(headless.contains("clusterIP: None"));
     let (_, warnings) = manifest("ConfigMap", json!({"data": {"a": "a".repeat(1 << 20)}}));
