@@ -7,14 +7,16 @@ use std::cell::Cell;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 
-use quorate_backup::{BackupError, Catalog, KeyFile, Point, RecoveryTarget, Repository, Restored};
+use quorate_backup::{
+    BackupError, Catalog, Generation, KeyFile, Point, RecoveryTarget, Repository, Restored,
+};
 use quorate_backup_io::{Location, ScratchDisk};
 use quorate_client::failure::Failure;
 use quorate_member::DiskValues;
 use quorate_proto::inspect::Gap;
 use quorate_proto::time::rfc3339;
 use quorate_recorder::{Moment, Source};
-use quorate_store::{Revision, Store};
+use quorate_store::{Revision, Store, StoreId};
 
 use crate::context::Context;
 use crate::print::note;
@@ -29,16 +31,32 @@ pub(crate) struct FromBackup {
     /// The file with the key of an encrypted backup.
     #[arg(long, value_name = "FILE")]
     backup_key_file: Option<PathBuf>,
+    /// Read this generation of the backup, for the time before a `quorate restore`. Default: the
+    /// newest.
+    #[arg(long, value_name = "NUMBER", requires = "from_backup")]
+    backup_generation: Option<u64>,
 }
 
-/// One store in the newest generation of a backup.
+/// What the flags select.
+#[derive(Clone)]
+pub(crate) struct BackupLocation {
+    location: Location,
+    generation: Option<Generation>,
+}
+
+/// One store in one generation of a backup.
 pub(crate) struct Backup {
     repository: Repository,
     catalog: Catalog,
+    generation: Generation,
     /// The name of the tenant; `None` for the default store.
     tenant: Option<String>,
     /// Its id, once a replay has seen it.
     tenant_id: Cell<Option<u64>>,
+    /// The id of its store, which a restore of the tenant changes.
+    store_id: Cell<Option<StoreId>>,
+    /// The first revision that a replay has skipped because of damage.
+    first_damaged: Cell<Option<Revision>>,
 }
 
 /// Reads a state, and decides whether the replay continues.
@@ -64,10 +82,13 @@ impl ReplayEnd {
 
 impl FromBackup {
     /// Returns `None` without `--from-backup`.
-    pub(crate) fn location(&self) -> Option<Location> {
-        Some(Location {
-            url: self.from_backup.clone()?,
-            key_file: self.backup_key_file.clone().map(KeyFile::new),
+    pub(crate) fn location(&self) -> Option<BackupLocation> {
+        Some(BackupLocation {
+            location: Location {
+                url: self.from_backup.clone()?,
+                key_file: self.backup_key_file.clone().map(KeyFile::new),
+            },
+            generation: self.backup_generation.map(Generation),
         })
     }
 }
@@ -75,7 +96,7 @@ impl FromBackup {
 /// Opens a backup, and runs `work` on the store that `--tenant` selects.
 pub(crate) async fn read<T: Send + 'static>(
     context: &Context,
-    location: Location,
+    location: BackupLocation,
     work: impl FnOnce(&Backup) -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
     read_store(context.client.settings.tenant.clone(), location, work).await
@@ -84,15 +105,19 @@ pub(crate) async fn read<T: Send + 'static>(
 /// The same for any tenant. Uses a thread, because the backup has a runtime of its own.
 pub(crate) async fn read_store<T: Send + 'static>(
     tenant: Option<String>,
-    location: Location,
+    location: BackupLocation,
     work: impl FnOnce(&Backup) -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
     let done = tokio::task::spawn_blocking(move || {
         let backup = Backup::open(&location, tenant).map_err(failed)?;
         let result = work(&backup)?;
         // An empty result must not hide a wrong name.
-        match backup.tenant.filter(|_| backup.tenant_id.get().is_none()) {
-            Some(name) => Err(failed(BackupError::NoTenant(name))),
+        match backup
+            .tenant
+            .clone()
+            .filter(|_| backup.tenant_id.get().is_none())
+        {
+            Some(name) => Err(backup.explain(BackupError::NoTenant(name))),
             None => Ok(result),
         }
     });
@@ -101,16 +126,21 @@ pub(crate) async fn read_store<T: Send + 'static>(
 }
 
 impl Backup {
-    fn open(location: &Location, tenant: Option<String>) -> Result<Self, BackupError> {
-        let repository = location.open()?.newest()?;
+    fn open(selected: &BackupLocation, tenant: Option<String>) -> Result<Self, BackupError> {
+        let all = selected.location.open()?;
+        let generation = (selected.generation).map_or_else(|| all.newest_generation(), Ok)?;
+        let repository = all.generation(generation);
         let catalog = repository.catalog()?;
         let is_empty = catalog.copies.is_empty();
         (!is_empty)
             .then_some(Self {
                 repository,
                 catalog,
+                generation,
                 tenant,
                 tenant_id: Cell::new(None),
+                store_id: Cell::new(None),
+                first_damaged: Cell::new(None),
             })
             .ok_or(BackupError::NoCopy)
     }
@@ -161,7 +191,17 @@ impl Backup {
         };
         // A store that was just deleted has the last writes of its tenant.
         let is_named = |store: &&Store| store.tenant().is_some_and(|it| it.name == *name);
-        let store = default.find_by_name(name).and_then(|id| default.get(id));
+        let store_id = default.find_by_name(name);
+        let store = store_id.and_then(|id| default.get(id));
+        if let Some((new, store)) = store_id.zip(store)
+            && self.store_id.replace(store_id).is_some_and(|old| old < new)
+        {
+            note(format_args!(
+                "tenant {name} was restored before its revision {}. That has replaced all keys, \
+                 and is not shown as a write",
+                store.revision()
+            ));
+        }
         let store = store.or_else(|| default.walked_stores().map(|(_, it)| it).find(is_named));
         let Some(id) = store.and_then(|store| Some(store.tenant()?.id)) else {
             return Ok(None);
@@ -201,6 +241,10 @@ impl Backup {
                 )),
                 None => failed(error),
             },
+            BackupError::NoTenant(_) if self.generation != Generation::FIRST => failed(format!(
+                "{error}\nthis is generation {}: for an earlier one, use --backup-generation",
+                self.generation.0
+            )),
             _ => failed(error),
         }
     }
@@ -262,6 +306,7 @@ impl Backup {
                         note(format_args!("the last writes are missing, because {error}"));
                         return Ok(ReplayEnd::CutShort(self.gap_after(revision)));
                     }
+                    (self.first_damaged).update(|first| first.or(Some(revision.next())));
                     note(format_args!(
                         "continuing with the next full copy, because {error}"
                     ));
@@ -274,6 +319,16 @@ impl Backup {
             self.describe(self.end())
         ));
         Ok(ReplayEnd::Complete)
+    }
+
+    /// A gap without a first revision means that the backup is younger than the requested time.
+    /// After damage, that is not certain, so this gives it one.
+    pub(crate) fn blame_damage(&self, gaps: &mut [Gap]) {
+        if let Some(first) = self.first_damaged.get() {
+            for gap in gaps.iter_mut().filter(|gap| gap.first_revision == 0) {
+                gap.first_revision = first.to_wire().min(gap.last_revision);
+            }
+        }
     }
 
     /// The revisions after one, up to the last that the name of an object has. A name may have only

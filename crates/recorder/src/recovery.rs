@@ -25,6 +25,8 @@ use crate::source::{Moment, Source};
 const MAX_BYTES: usize = 64 << 20;
 /// The number of versions that are searched for one that is not terminating.
 const MAX_VERSIONS: usize = 64;
+/// The start of a scan that reports the compacted revisions as a gap.
+const ALL_HISTORY: Moment = Moment::Revision(Revision::ZERO);
 
 /// The selected objects exceed 64 MiB.
 #[derive(Debug, Eq, PartialEq, thiserror::Error)]
@@ -38,6 +40,8 @@ struct Candidate {
     value: Option<Bytes>,
     /// When its deletion has begun; `None` if that is before the scan, or it was not deleted.
     ended: Option<(Revision, UnixMs)>,
+    /// When the deletion of an earlier object with this key has begun.
+    earlier_end: Option<Revision>,
     exists_again: bool,
 }
 
@@ -69,6 +73,9 @@ impl Recovery {
         if since.and(Moment::from_wire(request.at)).is_some() {
             return Err(InvalidSelection::TwoMoments);
         }
+        // A named key has its own note if it is not found. Other objects would just be missing.
+        let is_open_ended = request.is_prefix || !request.namespace.is_empty();
+        let since = since.or(is_open_ended.then_some(ALL_HISTORY));
         Ok(Self {
             selection: Selection::new(request)?,
             with_secrets: request.with_secrets,
@@ -264,9 +271,11 @@ impl Recovery {
         let value =
             (!is_generated(value) || self.selection.keys.contains(key)).then(|| value.clone());
         let bytes = |it: &Candidate| key.len() + it.value.as_ref().map_or(0, Bytes::len);
+        let earlier = self.candidates.get(key).and_then(|it| it.ended);
         let candidate = Candidate {
             value,
             ended,
+            earlier_end: earlier.map(|(revision, _)| revision),
             exists_again: false,
         };
         self.bytes += bytes(&candidate);
@@ -285,6 +294,18 @@ impl Recovery {
             gaps: self.gaps.clone(),
             ..RecoverResponse::default()
         };
+        // RECOVER-2: nothing that was deleted before its namespace would be printed.
+        let namespace = self.selection.namespace.as_ref();
+        let namespace = namespace.map(|name| self.selection.namespace_key(name));
+        let namespace = namespace.and_then(|key| self.candidates.get(&key));
+        let is_compaction = |gap: &Gap| gap.first_revision == Revision::FIRST.next().to_wire();
+        if self.scan.since == Some(ALL_HISTORY) && self.gaps.first().is_some_and(is_compaction) {
+            match namespace.is_some_and(|it| it.ended.is_some()) {
+                true => drop(response.gaps.remove(0)),
+                // The request has not asked for these revisions, so this is no error.
+                false => response.gaps[0].first_revision = 0,
+            }
+        }
         let (selected, mut printed) = (self.selected(&mut response.notes), BTreeSet::new());
         for key in &selected {
             if self.print(key, &self.candidates[key], &mut response) {
@@ -475,6 +496,14 @@ impl Recovery {
                 "it was created again, and this manifest changes the new object",
                 false,
             );
+        }
+        if let Some(end) = candidate.earlier_end {
+            let at = end.previous();
+            let text = format!(
+                "an earlier object of this name was deleted at revision {end}: for that one, use \
+                 --at {at}"
+            );
+            add_note(&text, false);
         }
         if is_terminating {
             add_note(

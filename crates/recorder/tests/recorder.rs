@@ -599,3 +599,39 @@ fn a_secret_that_a_controller_owns_is_named() {
     assert_eq!((response.generated, response.notes.len()), (2, 1));
     assert!(notes(&response).contains("shop/password left out, because a controller owns it"));
 }
+
+/// RECOVER-3.
+#[test]
+fn a_compaction_between_deletions_is_named_unless_the_namespace_was_deleted_later() {
+    let mut cluster = Cluster::default();
+    cluster.put("/registry/namespaces/shop", object("Namespace", 0));
+    let mut delete = |name: &str| {
+        let key = format!("/registry/configmaps/shop/{name}");
+        cluster.put(&key, object("ConfigMap", 0));
+        cluster.delete(&key)
+    };
+    let (early, _) = (delete("early"), delete("late"));
+    assert_eq!(cluster.recover(&shop()).gaps, []);
+    cluster.compact(early);
+    let gap = Gap {
+        first_revision: 0,
+        last_revision: early,
+    };
+    let response = cluster.recover(&shop());
+    assert_eq!(printed(&response), ["configmaps/shop/late"]);
+    assert_eq!(response.gaps, [gap]);
+    cluster.delete("/registry/namespaces/shop");
+    assert_eq!(cluster.recover(&shop()).gaps, []);
+}
+
+#[test]
+fn an_object_that_was_deleted_twice_names_the_earlier_deletion() {
+    let (mut cluster, key) = (Cluster::default(), "/registry/configmaps/shop/a");
+    for spec in ["real", "temporary"] {
+        cluster.put(key, object("ConfigMap", spec));
+        cluster.delete(key);
+    }
+    let response = cluster.recover(&named(key));
+    assert!(response.manifests.contains("temporary"));
+    assert!(notes(&response).contains("revision 3: for that one, use --at 2"));
+}

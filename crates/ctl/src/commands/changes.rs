@@ -104,7 +104,8 @@ fn read_backup(backup: &Backup, request: &ChangesRequest, print: Printer) -> Res
     let mut gaps = Vec::new();
     let end = backup.replay(since, &mut |source: Source<'_>| loop {
         while changes.add(changes.read(source).map_err(failed)?) {}
-        let page = changes.take_page();
+        let mut page = changes.take_page();
+        backup.blame_damage(&mut page.gaps);
         output.page(&page)?;
         gaps.extend(page.gaps);
         if changes.is_done() {

@@ -14,7 +14,7 @@ use super::changes::{NOT_IN_BACKUP, check_complete, note_gap};
 use crate::arguments::bytes;
 use crate::context::Context;
 use crate::from_backup::{self, Backup, FromBackup, failed};
-use crate::print::{Text, key, size, undecoded};
+use crate::print::{Format, Printer, Text, key, size, undecoded};
 
 /// Values up to this length are compared, in bytes.
 const MAX_COMPARED: usize = 64 << 10;
@@ -63,6 +63,7 @@ impl History {
                 "there is no version of this key: it was never written, or its history is compacted",
             ));
         }
+        check_secrets(context.print, &response.versions)?;
         context.print.response(&response, |out| {
             for (at, version) in response.versions.iter().enumerate() {
                 show(out, version, all.get(at + 1));
@@ -202,6 +203,23 @@ impl Search<'_> {
             end = end.max(Some(last));
         }
         gaps
+    }
+}
+
+/// Fails if the output format would print the stored bytes of a Secret without `--show-secrets`.
+pub(super) fn check_secrets<'a>(
+    print: Printer,
+    versions: impl IntoIterator<Item = &'a Version>,
+) -> Result<(), Failure> {
+    let is_secret = |version: &Version| {
+        decode(&version.value).is_some_and(|it| it.is_ok_and(|it| it.kind() == "Secret"))
+    };
+    let is_raw = print.format != Format::Simple && !print.view.secrets;
+    match is_raw && versions.into_iter().any(is_secret) {
+        true => Err(Failure::error(
+            "this output format cannot hide the data of a Secret: add --show-secrets",
+        )),
+        false => Ok(()),
     }
 }
 

@@ -86,6 +86,12 @@ impl Recover {
             .gaps
             .iter()
             .for_each(|gap| note_gap(gap, gap_reason));
+        if self.at.is_some() && response.objects > 0 {
+            note(
+                "`kubectl apply` keeps fields that were added since: to roll back an object that \
+                 still exists, use `kubectl replace`",
+            );
+        }
         report(
             &response,
             if self.at.is_some() {
@@ -137,10 +143,10 @@ fn read_backup(backup: &Backup, mut request: RecoverRequest) -> Result<RecoverRe
         step(&mut recovery, source).map(ControlFlow::Continue)
     })?;
     let mut response = recovery.finish().map_err(failed)?;
-    // A backup may be younger than the default period.
-    response
-        .gaps
-        .retain(|gap| !is_default || gap.first_revision > 0);
+    backup.blame_damage(&mut response.gaps);
+    if is_default && backup.replay_start(since).is_some() {
+        note("only the last 24 hours were searched: for earlier deletions, use --since");
+    }
     response.gaps.extend(end.gap());
     Ok(response)
 }

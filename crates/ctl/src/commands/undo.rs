@@ -3,7 +3,7 @@ use std::io::{BufRead as _, IsTerminal as _, Write as _, stderr, stdin};
 use quorate_client::failure::Failure;
 use quorate_proto::inspect::{KeyDifference, UndoRequest, UndoResponse};
 
-use super::history::show_changes;
+use super::history::{check_secrets, show_changes};
 use crate::arguments::Keys;
 use crate::context::Context;
 use crate::print::{Format, Text, key};
@@ -67,6 +67,8 @@ impl Undo {
         }
         let mut request = self.request()?;
         let found = context.inspect(request.clone()).await?;
+        let versions = found.keys.iter().flat_map(|key| [&key.before, &key.now]);
+        check_secrets(print, versions.flatten())?;
         if is_text || self.dry_run {
             print.response(&found, |out| self.show(out, &found))?;
         }

@@ -294,6 +294,51 @@ fn history_fills_a_gap_in_the_log_from_a_later_copy_or_names_it() -> anyhow::Res
     Ok(())
 }
 
+#[test]
+fn damage_before_the_first_write_of_a_period_is_not_taken_for_a_young_backup() -> anyhow::Result<()>
+{
+    let (mut member, backup) = member_with_backup();
+    member.put(KEY, &deployment(1));
+    member.ctl(&["del", KEY]).success();
+    member.ctl(&["compaction", "3"]).success();
+    let other = "/registry/deployments/shop/other";
+    member.put(other, &deployment(2));
+    member.ctl(&["del", other]).success();
+    wait_for_copy(&member);
+    member.kill();
+    fs::remove_dir_all(backup.join("log"))?;
+    for (file, _, revision) in objects(&backup, "full")? {
+        if ![1, 5].contains(&revision) {
+            fs::remove_file(file)?;
+        }
+    }
+    for arguments in [&["changes"][..], &["recover", "--namespace=shop"]] {
+        let text = read_backup(&backup, arguments).failure();
+        let is_noted = text.contains("the revisions 2 to 3 are not in the backup");
+        assert!(is_noted && text.contains(other), "{text}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_format_that_cannot_hide_a_secret_needs_the_flag() {
+    let ([member], key) = (cluster(&[]), "/registry/secrets/shop/login");
+    member.put(
+        key,
+        r#"{"apiVersion":"v1","kind":"Secret","metadata":{"name":"login"}}"#,
+    );
+    for command in [
+        &["history", key][..],
+        &["undo", "--revision=2", "--dry-run"],
+    ] {
+        let text = member.ctl(&[command, &["-w=json"]].concat()).failure();
+        assert!(text.contains("add --show-secrets"), "{text}");
+        member
+            .ctl(&[command, &["-w=json", "--show-secrets"]].concat())
+            .success();
+    }
+}
+
 /// RECORDER-1.
 #[test]
 fn a_member_that_lags_never_misses_a_deletion_silently() {
