@@ -8,7 +8,7 @@ import { confirmBypass, hasObject, recoverLink } from "./kubernetes.js";
 import { attempt, Failure, keyLink, mayWrite, say, Time } from "./parts.js";
 import { useLive } from "./state.js";
 import { Comparison, Value } from "./value.js";
-import { html, useState } from "./vendor/preact.js";
+import { html, useRef, useState } from "./vendor/preact.js";
 
 const PAGE = 50;
 
@@ -22,12 +22,18 @@ async function load(name, before, signal) {
   return { versions, following, more: Boolean(response.more || following) };
 }
 
-/** The first page; or that which begins with the version `linked`, if it is older. */
-async function loadFirst(name, linked, signal) {
-  const page = await load(name, undefined, signal);
-  const mayBeOlder = linked && page.more && Number(linked) < Number(page.versions.at(-1).revision);
-  const older = mayBeOlder && (await load(name, Number(linked) + 1, signal));
-  const isOlder = older?.versions?.[0]?.revision === linked;
+/** Continues `page` with the versions of `held`, unless there would be a hole between them. */
+function join(page, held) {
+  const at = held?.versions.findIndex((one) => one.revision === page.following?.revision) ?? -1;
+  return at < 0 ? page : { ...held, versions: [...page.versions, ...held.versions.slice(at)] };
+}
+
+/** The newest versions; or the page that begins with the version `wanted`, if it is older. */
+async function loadFirst(name, { wanted, held }, signal) {
+  const page = join(await load(name, undefined, signal), held);
+  const mayBeOlder = wanted && page.more && Number(wanted) < Number(page.versions.at(-1).revision);
+  const older = mayBeOlder && (await load(name, Number(wanted) + 1, signal));
+  const isOlder = older?.versions?.[0]?.revision === wanted;
   return { ...(isOlder ? older : page), newest: page.versions[0], isOlder };
 }
 
@@ -65,22 +71,24 @@ async function restore(name, version, newest, current, onChanged) {
 /** `linked`: the revision to select at first. */
 export function History({ name, linked = null, current, onChanged }) {
   const revision = current?.mod_revision ?? "0";
-  const { data, error } = useLive((signal) => loadFirst(name, linked, signal), [name, revision]);
-  const [older, setOlder] = useState({ versions: [], more: null });
   const [chosen, setChosen] = useState(linked);
+  const shown = useRef({ wanted: linked });
+  const { data: first, error } = useLive((signal) => loadFirst(name, shown.current, signal), [name, revision]);
+  const [extended, setExtended] = useState(null);
   const [isWhole, setWhole] = useState(false);
-  if (!data) return html`<${Failure} error=${error} />`;
-  const known = new Set(data.versions.map((version) => version.revision));
-  const versions = [...data.versions, ...older.versions.filter((version) => !known.has(version.revision))];
+  if (!first) return html`<${Failure} error=${error} />`;
+  const data = extended?.first === first ? extended : first;
+  shown.current = { wanted: chosen, held: data };
+  const { versions } = data;
   if (!versions.length) {
     return html`<p class="empty">Nothing is known about this key: it never existed, or its history is compacted.</p>`;
   }
   const at = Math.max(0, versions.findIndex((version) => version.revision === chosen));
-  const previous = (index) => versions[index + 1] ?? (older.more === null ? data : older).following;
+  const previous = (index) => versions[index + 1] ?? data.following;
   const [version, before] = [versions[at], previous(at)];
   const more = async () => {
     const page = await load(name, versions.at(-1).revision);
-    setOlder({ ...page, versions: [...older.versions, ...page.versions] });
+    setExtended({ ...data, ...page, first, versions: [...versions, ...page.versions] });
   };
   const canRestore = mayWrite && !version.is_deletion && version.value !== current?.value;
   return html`
@@ -94,7 +102,7 @@ export function History({ name, linked = null, current, onChanged }) {
               <b>${number(one.revision)}</b><span>${summary(one, previous(index))}</span><${Time} ms=${one.written_at} />
             </button>
           </li>`)}
-        ${(older.more ?? data.more) && html`<li><button onClick=${() => attempt(more)}>Older versions</button></li>`}
+        ${data.more && html`<li><button onClick=${() => attempt(more)}>Older versions</button></li>`}
       </ol>
       <div class="version">
         <div class="toolbar">
@@ -114,5 +122,10 @@ function Version({ version, before, isWhole }) {
   if (version.is_deletion) return html`<p class="empty">The key was deleted at this revision.</p>`;
   const older = before && !before.is_deletion ? before.value : "";
   if (isWhole || !(older || version.value)) return html`<${Value} bytes=${version.value} revision=${version.revision} />`;
+  if (!before && version.version !== "1") {
+    return html`
+      <p class="notice">The version before this one is compacted, so this is the whole value.</p>
+      <${Value} bytes=${version.value} revision=${version.revision} />`;
+  }
   return html`<${Comparison} older=${older} newer=${version.value} revision=${version.revision} />`;
 }

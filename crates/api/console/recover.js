@@ -39,7 +39,7 @@ function request({ subject, at, revision, deleted, secrets }) {
 const Notes = ({ notes = [] }) => notes.length > 0 && html`
   <ul class="problems" aria-label="Warnings">
     ${notes.map(({ key, text, is_error: isError }) => html`
-      <li>${isError && html`<b>Not recovered: </b>`}<${KeyLink} bytes=${fromBase64(key)} /><span><${Lines} text=${text.replace("--show-secrets", "Include Secrets")} /></span></li>`)}
+      <li>${isError && html`<b>Not recovered: </b>`}<${KeyLink} bytes=${fromBase64(key)} /><span><${Lines} text=${text.replace("--show-secrets", "Include Secrets").replace(/--at (?=\d)/, "the revision ")} /></span></li>`)}
   </ul>`;
 
 function Manifests({ values }) {
@@ -61,6 +61,7 @@ function Manifests({ values }) {
         <p>${plural(objects, "object")}, for <code>kubectl apply -f ${FILE}</code>.${others}</p>
         <button class="primary" onClick=${() => save(new Blob([manifests]), FILE)}>Download the manifests</button>
       </div>
+      ${(values.at || values.revision) && html`<p class="quiet">That keeps fields that were added since. To roll back an object that still exists, use <code>kubectl replace</code>.</p>`}
       ${manifests.length > MAX_LENGTH && html`<p class="notice">This is only the beginning. The download has all manifests.</p>`}
       <${Yaml} text=${manifests} />`}`;
 }

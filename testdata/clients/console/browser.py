@@ -497,6 +497,10 @@ def test_a_history_of_several_pages_begins_with_the_newest_version(page):
         expect(page.locator(".removed")).to_contain_text(str(119 - count))
         page.get_by_role("button", name="Older versions").click()
     expect(versions).to_have_count(120)
+    for number in range(120, 123):
+        put("/paged", str(number))
+    expect(versions).to_have_count(123)
+    expect(page.locator(".added")).to_have_text("+20")
 
 
 def test_the_tenants_are_listed_with_their_limits(page):
