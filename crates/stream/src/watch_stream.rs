@@ -177,6 +177,28 @@ impl WatchStream {
         Ok(next)
     }
 
+    /// Sends a last progress notification to each watcher that wants them and has caught up, while
+    /// the caller holds the store's read lock. Without it, the client would resume an idle watch
+    /// from its last event, which may be compacted: an API server then lists again.
+    pub fn report_final_progress(
+        &mut self,
+        store: &Store,
+        waker: &Waker,
+        output: &mut impl Output,
+    ) {
+        if !self.hubs.has_published_all() {
+            return;
+        }
+        // HUBS-1, WATCH-2
+        self.take_notifications(waker);
+        let present = store.revision();
+        for (&id, watcher) in &self.watchers {
+            if watcher.progress_notify && watcher.has_caught_up(present) {
+                send(output, id, present, Content::Progress);
+            }
+        }
+    }
+
     fn has_work(&self) -> bool {
         let is_progress_due = self.progress_requests > 0 && !self.needs_read_index;
         !self.queue.ids.is_empty()
@@ -358,9 +380,8 @@ impl WatchStream {
             return;
         };
         for (&id, watcher) in self.watchers.range_mut((cursor, Bound::Unbounded)) {
-            let has_caught_up = watcher.start <= present && watcher.ticket.is_none();
             // A watcher that has received events since the last tick knows its progress from them.
-            if watcher.progress_notify && watcher.is_quiet && has_caught_up {
+            if watcher.progress_notify && watcher.is_quiet && watcher.has_caught_up(present) {
                 send(output, id, present, Content::Progress);
             }
             watcher.is_quiet = true;

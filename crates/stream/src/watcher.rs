@@ -288,6 +288,11 @@ impl Watcher {
         // The header stays: `collect` sees from it that earlier revisions had events.
         (batch.bytes, batch.complete, batch.revisions) = (0, 0, 0);
     }
+
+    /// Whether it has sent all events up to `present`, provided that it has its notifications.
+    pub(crate) fn has_caught_up(&self, present: Revision) -> bool {
+        self.start <= present && self.ticket.is_none()
+    }
 }
 
 impl EventBatch {

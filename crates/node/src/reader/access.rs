@@ -136,6 +136,15 @@ impl Reader {
             .map(look)
     }
 
+    /// The same, also while its tenant is suspended or has moved. Nothing of its keys may reach a
+    /// client then.
+    pub fn view_inactive_in_poll(&self, context: &mut Context<'_>, look: impl FnOnce(&Store)) {
+        let state_machine = self.state.read(Unlocked::of(context));
+        if let Some(store) = self.scope.find(state_machine.store()) {
+            look(store);
+        }
+    }
+
     /// Waits until the compacted versions of the store are purged. Long reads that need them fail.
     pub async fn purged(&self) {
         if self.scope.store() == StoreId::DEFAULT {

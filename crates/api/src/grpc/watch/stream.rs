@@ -87,6 +87,11 @@ impl WatchBody {
     /// Steps the stream until it yields or waits.
     fn work(&mut self, context: &mut Context<'_>) -> Result<Next, Status> {
         if let Poll::Ready(status) = self.over.as_mut().poll(context) {
+            let mut encoder = Encoder::new(&self.api, &self.caller, &mut self.out);
+            let waker = context.waker().clone();
+            (self.api.node.reader()).view_inactive_in_poll(context, |store| {
+                (self.stream).report_final_progress(store, &waker, &mut encoder);
+            });
             return Err(status);
         }
         loop {
@@ -156,13 +161,7 @@ impl WatchBody {
     }
 
     fn step(&mut self, context: &mut Context<'_>) -> Result<Next, Status> {
-        let mut encoder = Encoder {
-            identities: self.api.node.logins().identities(),
-            caller: &self.caller,
-            cache: &self.api.own.recent_events,
-            header: self.api.header(Revision::ZERO),
-            out: &mut self.out,
-        };
+        let mut encoder = Encoder::new(&self.api, &self.caller, &mut self.out);
         let (reader, waker) = (self.api.node.reader(), self.waker.get(context));
         let stepped = reader.poll_read(context, &mut self.waits, |store, values| {
             self.stream.step(store, values, waker, &mut encoder)
@@ -172,6 +171,18 @@ impl WatchBody {
             Poll::Ready(next) => next.map_err(status::value),
             // The reader wakes the task when a value is loaded, or a quarantine has ended.
             Poll::Pending => Ok(Next::Wait),
+        }
+    }
+}
+
+impl<'a> Encoder<'a> {
+    fn new(api: &'a Api, caller: &'a Caller, out: &'a mut Outgoing) -> Self {
+        Self {
+            identities: api.node.logins().identities(),
+            caller,
+            cache: &api.own.recent_events,
+            header: api.header(Revision::ZERO),
+            out,
         }
     }
 }

@@ -259,3 +259,20 @@ fn connections_end_when_their_tenant_is_no_longer_served() {
         member.stop().await;
     });
 }
+
+#[test]
+fn an_idle_watch_learns_the_last_revision_before_its_tenant_is_suspended() {
+    block_on(async {
+        let member = start().await;
+        let client = Client::connect(&member, "a.etcd.test").await;
+        let create = json!({"create_request": {"key": "eg==", "progress_notify": true}});
+        let mut watch = client.open("Watch/Watch", create).await;
+        watch.next().await.unwrap();
+        let last = client.put("1").await.unwrap();
+        set(&member.node, 0xa, None, Some(Status::Suspended)).await;
+        let progress = watch.next().await.unwrap();
+        assert_eq!(progress["header"]["revision"], last["header"]["revision"]);
+        watch.next().await.unwrap_err();
+        member.stop().await;
+    });
+}
