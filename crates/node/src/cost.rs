@@ -1,14 +1,20 @@
 //! Estimates how long the command of a tenant keeps others waiting.
 
 use quorate_store::auth::{self, Change};
-use quorate_store::command::{Op, Txn};
+use quorate_store::command::{DeleteRange, Op, Txn};
 use quorate_store::{KeyEnd, KeyRange, Operation, Store, tree};
+
+/// What a key whose value is returned counts. Its size may change until the command is applied, so
+/// this bounds the responses in a lane's window to 128 values.
+const RETURNED_POINT_KEYS: u64 = 16;
+/// The least that a returned range counts: a window has at most eight.
+const RETURNED_RANGE_KEYS: u64 = 256;
 
 /// The number of keys that a command deletes or examines; `u64::MAX` if it may take long for
 /// another reason.
 pub(crate) fn keys(store: &Store, operation: &Operation) -> u64 {
     match operation {
-        Operation::DeleteRange(delete) => keys_in(store, &delete.range),
+        Operation::DeleteRange(delete) => keys_of_deletion(store, delete),
         Operation::Txn(txn) => keys_of_txn(store, txn),
         Operation::LeaseRevoke { id } => {
             let lease = store.leases().get(id);
@@ -42,12 +48,27 @@ fn keys_in(store: &Store, range: &KeyRange) -> u64 {
     }
 }
 
+fn returned_keys(store: &Store, range: &KeyRange) -> u64 {
+    match range.end == KeyEnd::Point {
+        true => RETURNED_POINT_KEYS,
+        false => keys_in(store, range).max(RETURNED_RANGE_KEYS),
+    }
+}
+
+fn keys_of_deletion(store: &Store, delete: &DeleteRange) -> u64 {
+    match delete.prev_kv {
+        true => returned_keys(store, &delete.range),
+        false => keys_in(store, &delete.range),
+    }
+}
+
 fn keys_of_txn(store: &Store, txn: &Txn) -> u64 {
     let compared = txn.compare.iter().map(|it| keys_in(store, &it.range));
     let visited = txn.success.iter().chain(&txn.failure).map(|op| match op {
+        Op::Put(put) if put.prev_kv => RETURNED_POINT_KEYS,
         Op::Put(_) => 1,
-        Op::Range(range) => keys_in(store, &range.range),
-        Op::DeleteRange(delete) => keys_in(store, &delete.range),
+        Op::Range(range) => returned_keys(store, &range.range),
+        Op::DeleteRange(delete) => keys_of_deletion(store, delete),
         Op::Txn(inner) => keys_of_txn(store, inner),
     });
     compared.chain(visited).sum()

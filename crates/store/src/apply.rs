@@ -77,7 +77,7 @@ impl Store {
         // Permissions may have changed since the command was proposed.
         let step = match self.permit(&command.requester, &command.operation) {
             Err(refusal) if !planted!(SkipsPermissionCheck) => Err(refusal.into()),
-            _ => match self.check_tenant(&command.requester, &command.operation) {
+            _ => match self.check_committed(&command) {
                 Ok(()) => self.perform(command.operation, &mut batch, values)?,
                 Err(refusal) => Err(refusal.into()),
             },

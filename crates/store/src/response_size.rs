@@ -1,9 +1,9 @@
 //! Estimates the size of the response to a command. Each member builds the whole response when it
 //! applies the command, so a command whose response would be too large must not be logged.
 
-use crate::command::{DeleteRange, Op, Operation, Range, Txn};
+use crate::command::{DeleteRange, Op, Operation, Range, Sort, Txn};
 use crate::work::{Puts, ROW_BYTES};
-use crate::{KeyRange, Revision, Store};
+use crate::{KeyRange, Revision, Row, Store};
 
 impl Store {
     /// Approximate size of the response to a command in the current state, in bytes. Counting stops
@@ -70,7 +70,22 @@ impl Store {
             .ok()
             .filter(|limit| *limit > 0);
         let limit = limit.unwrap_or(usize::MAX);
-        let stored = self.bytes_at(&request.range, revision, limit, request.keys_only, max);
+        let bytes = |limit| self.bytes_at(&request.range, revision, limit, request.keys_only, max);
+        let filters = [
+            request.min_mod,
+            request.max_mod,
+            request.min_create,
+            request.max_create,
+        ];
+        let returns_first = request.sort == Sort::default() && filters == [0; 4];
+        let stored = if returns_first || limit == usize::MAX {
+            bytes(limit)
+        } else {
+            // Any rows may be returned, so assume the largest.
+            let rows = self.scan(&request.range, revision);
+            let largest = rows.map(|row| row_bytes(&row, request.keys_only)).max();
+            bytes(usize::MAX).min(largest.unwrap_or(0).saturating_mul(limit as u64))
+        };
         // The range also sees the keys that the txn itself puts.
         stored + puts.bytes_in(&request.range)
     }
@@ -93,18 +108,22 @@ impl Store {
     ) -> u64 {
         let mut bytes = 0;
         for row in self.scan(range, revision).take(limit) {
-            let value = if keys_only {
-                0
-            } else {
-                row.version.value.len()
-            };
-            bytes += ROW_BYTES + (row.key.len() + value) as u64;
+            bytes += row_bytes(&row, keys_only);
             if bytes > max {
                 break;
             }
         }
         bytes
     }
+}
+
+fn row_bytes(row: &Row<'_>, keys_only: bool) -> u64 {
+    let value_bytes = if keys_only {
+        0
+    } else {
+        row.version.value.len()
+    };
+    ROW_BYTES + (row.key.len() + value_bytes) as u64
 }
 
 #[cfg(test)]

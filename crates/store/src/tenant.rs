@@ -36,6 +36,8 @@ pub const MAX_AUTH_BYTES: usize = 1 << 20;
 
 /// Alarms of a tenant, from which on its clients can raise no more. They may name any member.
 pub const MAX_ALARMS: usize = 64;
+/// Bytes of values that one write of a tenant may return, and that it may examine.
+pub const MAX_READ_BYTES: u64 = 32 << 20;
 
 /// Maximum length of a name, in bytes: that of a DNS label.
 const MAX_NAME_BYTES: usize = 63;
@@ -148,9 +150,12 @@ pub enum Refusal {
     /// The copy of a tenant that is being moved here cannot become active.
     #[error(
         "this is an unfinished copy of a tenant of another cluster: finish the move with `quorate \
-         migrate --cut-over`, or delete the copy"
+         migrate --cut-over`. If that cluster is lost, use `quoratectl tenant clone`"
     )]
     UnfinishedMove,
+    /// The command would return or examine more than [`MAX_READ_BYTES`].
+    #[error("the write returns or examines more than 32 MiB of values: split it")]
+    ReadsTooMuch,
     /// The store of the command no longer exists, or its tenant is not active.
     #[error("the tenant was deleted, restored, suspended or moved: connect again")]
     Closed,

@@ -56,6 +56,23 @@ impl Store {
         }
         false
     }
+
+    /// The bytes of values that a txn compares, sorts or keeps. Counting stops above `max`. Unlike
+    /// [`Self::exceeds_work`], this is the same on all members.
+    pub(crate) fn examined_bytes(&self, txn: &Txn, max: u64) -> u64 {
+        let mut scans = Vec::new();
+        add_scans(txn, &mut scans);
+        scans.retain(|scan| scan.reads_values);
+        let (puts, mut bytes) = (Puts::of(txn), 0);
+        for scan in scans {
+            if let (Ok(revision), true) = (self.resolve_revision(scan.revision), bytes <= max) {
+                let rows = self.scan(&scan.range, revision);
+                bytes += rows.map(|row| row.version.value.len() as u64).sum::<u64>();
+                bytes += puts.bytes_in(&scan.range);
+            }
+        }
+        bytes
+    }
 }
 
 fn add_scans<'a>(txn: &'a Txn, scans: &mut Vec<Scan<'a>>) {

@@ -133,7 +133,7 @@ pub(crate) fn tenant(refusal: &tenant::Refusal) -> Status {
         R::Moved(_) | R::UnusableSource | R::UnfinishedMove => Code::FailedPrecondition,
         R::Closed => return unavailable(Unavailable::TenantClosed),
         R::OperatorOnly => Code::PermissionDenied,
-        R::TooMany | R::TooManyUsers | R::TooManyAlarms | R::Exceeded(..) => {
+        R::ReadsTooMuch | R::TooMany | R::TooManyUsers | R::TooManyAlarms | R::Exceeded(..) => {
             Code::ResourceExhausted
         }
     };

@@ -7,8 +7,8 @@ mod users;
 use alloc::collections::BTreeMap;
 
 use crate::command::{Op, Operation, Put, Txn};
-use crate::tenant::{Limit, MAX_ALARMS, Refusal, Status};
-use crate::{KeyEnd, KeyRange, Requester, Store, auth, tree};
+use crate::tenant::{Limit, MAX_ALARMS, MAX_READ_BYTES, Refusal, Status};
+use crate::{Command, KeyEnd, KeyRange, Requester, Store, auth, tree};
 
 /// What a command may need at most. Both branches of a txn count.
 #[derive(Default)]
@@ -64,6 +64,20 @@ impl Store {
             return Ok(());
         };
         Err(Refusal::Exceeded(exceeded, max(exceeded)))
+    }
+
+    /// [`Self::check_tenant`] for a committed command. The member that has proposed it has checked
+    /// its size more strictly, but could not see the writes that were still in flight.
+    pub(super) fn check_committed(&self, command: &Command) -> Result<(), Refusal> {
+        self.check_tenant(&command.requester, &command.operation)?;
+        let (operation, max) = (&command.operation, MAX_READ_BYTES);
+        let is_too_large = self.tenant().is_some()
+            && (self.response_bytes(operation, max) > max
+                || matches!(operation, Operation::Txn(txn) if self.examined_bytes(txn, max) > max));
+        match is_too_large {
+            true => Err(Refusal::ReadsTooMuch),
+            false => Ok(()),
+        }
     }
 
     /// The number of keys that exist.

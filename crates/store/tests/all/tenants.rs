@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use quorate_store::command::{
-    Blob, Compare, DeleteRange, Limits, Op, Operand, Operation, Proposal, Put, Relation, RequestId,
-    Txn,
+    Blob, Compare, DeleteRange, Limits, Op, Operand, Operation, Proposal, Put, Range, Relation,
+    RequestId, Txn,
 };
 use quorate_store::tenant::{
     Change, Limit, MAX_ALARMS, MAX_AUTH_BYTES, MAX_TENANTS, Refusal, Status, Tenant,
@@ -541,6 +541,41 @@ fn a_role_that_v2_creates_again_counts_for_the_users_that_still_have_it() {
     let name = name();
     let created = write(auth::tree::Write::CreateRole { name, permissions });
     assert_eq!(created, Err(Refusal::TooManyUsers));
+}
+
+#[test]
+fn the_values_that_a_committed_write_reads_are_limited() {
+    let mut cluster = Cluster::with_tenants(1);
+    cluster.apply(1, &put("a"));
+    let large = Put {
+        value: Blob::new(vec![0; 1 << 20].into()),
+        ..put_with("b", 0)
+    };
+    cluster.apply(1, &Operation::Put(large));
+    let first = Range {
+        limit: 1,
+        ..Range::all(between("a", "c"))
+    };
+    let (mut last, mut filtered) = (first.clone(), first.clone());
+    (last.sort.descending, filtered.min_mod) = (true, 3);
+    let ranges = |range| Txn {
+        success: vec![Op::Range(range); 1_000],
+        ..Txn::default()
+    };
+    let compare = Compare {
+        range: between("a", "c"),
+        relation: Relation::Equal,
+        operand: Operand::Value(Bytes::new()),
+    };
+    let compares = Txn {
+        compare: vec![compare; 1_000],
+        ..Txn::default()
+    };
+    let mut attempt = |txn| cluster.attempt(1, &Operation::Txn(Box::new(txn)));
+    assert_eq!(attempt(ranges(first)), Ok(()));
+    for txn in [ranges(last), ranges(filtered), compares] {
+        assert_eq!(attempt(txn), Err(Refusal::ReadsTooMuch));
+    }
 }
 
 #[test]
