@@ -11,6 +11,7 @@ use quorate_etcd_files::{HashCheck, SnapshotHeader, SnapshotWriter};
 use quorate_migrate::{Data, Destination};
 use quorate_proto::inspect::tenant::Status;
 use quorate_proto::inspect::{Moment, Tenant, TenantLimit, TenantsRequest};
+use quorate_proto::time::rfc3339;
 use quorate_store::Store;
 use quorate_store::tenant::{self, Limit};
 
@@ -32,6 +33,10 @@ pub(crate) struct Restore {
     name: String,
     #[command(flatten)]
     origin: Origin,
+    /// Create it although the backup does not show its deletion, for example from the backup of a
+    /// lost cluster. If another cluster still serves it, both then do.
+    #[arg(long, requires = "from_backup")]
+    force: bool,
 }
 
 /// Create a tenant with a new id, and with the settings, keys, leases and users of another.
@@ -79,7 +84,16 @@ impl Restore {
                 temporary_id: fastrand::u64(1..),
             },
             (None, Some(tenant)) => {
-                let last = self.origin.last_state(&tenant).await;
+                let last = match self.origin.state_at_deletion(&tenant).await {
+                    Ok(last) => last,
+                    Err(_) if self.force => tenant.clone(),
+                    Err(reason) => {
+                        return Err(failed(format!(
+                            "{reason}, so it may have moved, or have later writes. Repeat this \
+                             when the backup has caught up, or add --force"
+                        )));
+                    }
+                };
                 if last.status() == Status::Moved {
                     return Err(has_moved(name));
                 }
@@ -111,7 +125,7 @@ fn check_is_served(tenant: &Tenant) -> Result<(), Failure> {
         Status::Moved => Err(has_moved(name)),
         _ if tenant.is_mirror => Err(failed(format!(
             "tenant {name} is being copied: finish that, or delete it if a killed command has \
-             left it incomplete"
+             left it incomplete. If its source is lost, first save it with `quoratectl tenant clone`"
         ))),
         Status::Active => Ok(()),
         Status::Suspended | Status::Unchanged => Err(failed(format!(
@@ -172,18 +186,29 @@ impl Origin {
         Ok((Data::File(Database::open(file).map_err(failed)?), tenant))
     }
 
-    /// The last state of a deleted tenant. It is `recorded` if the backup cannot tell.
-    async fn last_state(&self, recorded: &Tenant) -> Tenant {
-        let Some(location) = self.backup.location().filter(|_| self.at.is_some()) else {
-            return recorded.clone();
+    /// The last state of a deleted tenant, or why the backup cannot tell.
+    async fn state_at_deletion(&self, recorded: &Tenant) -> Result<Tenant, String> {
+        let read = |backup: &Backup| {
+            backup.restore(None, |restored, store, _| {
+                let (end, index) = (backup.end(), restored.state_machine.applied().0);
+                Ok((
+                    describe(restored, store),
+                    (index >= end.index).then_some(end.time),
+                ))
+            })
         };
-        let read = |backup: &Backup| backup.restore(None, |it, store, _| Ok(describe(it, store)));
-        match from_backup::read_store(Some(recorded.name.clone()), location, read).await {
-            Ok(Some(last)) if last.id == recorded.id => last,
-            _ => {
-                note("its last state is unknown: if it has moved, delete it again at once");
-                recorded.clone()
+        let (name, location) = (&recorded.name, self.backup.location());
+        let location = location.expect("only a backup records a tenant");
+        match from_backup::read_store(Some(name.clone()), location, read).await {
+            Ok((Some(last), _)) if last.id == recorded.id && last.status() == Status::Moved => {
+                Ok(last)
             }
+            Ok((Some(last), None)) if last.id == recorded.id => Ok(last),
+            Ok((Some(last), Some(end))) if last.id == recorded.id => Err(format!(
+                "tenant {name} still exists at the end of the backup, {}",
+                rfc3339(end.0)
+            )),
+            _ => Err(format!("the last state of tenant {name} cannot be read")),
         }
     }
 }
