@@ -151,6 +151,11 @@ impl Backup {
         last.map(|(_, end)| end).unwrap_or_default()
     }
 
+    /// The first state.
+    pub(crate) fn start(&self) -> Point {
+        self.catalog.copies[0].point
+    }
+
     /// Restores a moment, by default the last one, and passes its revision to `read`.
     pub(crate) fn at<T>(
         &self,
@@ -277,6 +282,8 @@ impl Backup {
         visit: &mut Visitor<'_>,
     ) -> Result<ReplayEnd, Failure> {
         let (count, mut revision) = (self.catalog.copies.len(), Revision::ZERO);
+        // Whether no state was visited since the last damage: the tenant may be gone by then.
+        let mut ends_with_damage = false;
         for position in self.copy_before(since)..count {
             let mut journal = ScratchDisk::journal().map_err(failed)?;
             let backup = (&self.repository, &self.catalog);
@@ -287,7 +294,7 @@ impl Backup {
                         Ok(None) => return ControlFlow::Continue(()),
                         Err(failure) => return ControlFlow::Break(Err(failure)),
                     };
-                    revision = revision.max(store.revision());
+                    (revision, ends_with_damage) = (revision.max(store.revision()), false);
                     let oldest = store.oldest_unpurged();
                     match visit(Source {
                         store,
@@ -306,7 +313,9 @@ impl Backup {
                         note(format_args!("the last writes are missing, because {error}"));
                         return Ok(ReplayEnd::CutShort(self.gap_after(revision)));
                     }
-                    (self.first_damaged).update(|first| first.or(Some(revision.next())));
+                    ends_with_damage = true;
+                    (self.first_damaged)
+                        .update(|first| first.into_iter().chain([revision.next()]).min());
                     note(format_args!(
                         "continuing with the next full copy, because {error}"
                     ));
@@ -318,7 +327,15 @@ impl Backup {
             "the backup ends with {}",
             self.describe(self.end())
         ));
-        Ok(ReplayEnd::Complete)
+        Ok(match ends_with_damage {
+            true => ReplayEnd::CutShort(self.gap_after(revision)),
+            false => ReplayEnd::Complete,
+        })
+    }
+
+    /// The first revision that a replay has skipped because of damage.
+    pub(crate) fn first_damaged(&self) -> Option<Revision> {
+        self.first_damaged.get()
     }
 
     /// A gap without a first revision means that the backup is younger than the requested time.

@@ -133,7 +133,24 @@ fn read_backup(
             .next()
             .map_or(start, |oldest| start.min(*oldest));
     }
-    let gaps = search.gaps().into_iter().chain(last_gap).collect();
+    // Damage before the first period may hide older versions.
+    let oldest = search
+        .periods
+        .keys()
+        .next()
+        .filter(|_| search.versions.len() < limit);
+    let first_gap = backup.first_damaged().zip(oldest);
+    let first_gap = first_gap
+        .filter(|(first, oldest)| first < oldest)
+        .map(|(first, oldest)| Gap {
+            first_revision: first.to_wire(),
+            last_revision: oldest.previous().to_wire(),
+        });
+    let gaps = first_gap
+        .into_iter()
+        .chain(search.gaps())
+        .chain(last_gap)
+        .collect();
     let versions = search.versions.into_values().rev().collect();
     Ok((
         HistoryResponse {
@@ -211,13 +228,16 @@ pub(super) fn check_secrets<'a>(
     print: Printer,
     versions: impl IntoIterator<Item = &'a Version>,
 ) -> Result<(), Failure> {
-    let is_secret = |version: &Version| {
-        decode(&version.value).is_some_and(|it| it.is_ok_and(|it| it.kind() == "Secret"))
+    let is_secret = |version: &Version| match decode(&version.value) {
+        Some(Ok(object)) => object.kind() == "Secret",
+        None | Some(Err(Error::Encrypted { .. })) => false,
+        // Its kind is unknown.
+        Some(Err(_)) => true,
     };
     let is_raw = print.format != Format::Simple && !print.view.secrets;
     match is_raw && versions.into_iter().any(is_secret) {
         true => Err(Failure::error(
-            "this output format cannot hide the data of a Secret: add --show-secrets",
+            "this output format cannot hide the data of a Secret or of a damaged object: add --show-secrets",
         )),
         false => Ok(()),
     }

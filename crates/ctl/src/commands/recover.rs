@@ -144,7 +144,7 @@ fn read_backup(backup: &Backup, mut request: RecoverRequest) -> Result<RecoverRe
     })?;
     let mut response = recovery.finish().map_err(failed)?;
     backup.blame_damage(&mut response.gaps);
-    if is_default && backup.replay_start(since).is_some() {
+    if is_default && backup.start().time.0 < time {
         note("only the last 24 hours were searched: for earlier deletions, use --since");
     }
     response.gaps.extend(end.gap());

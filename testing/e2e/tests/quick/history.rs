@@ -317,6 +317,13 @@ fn damage_before_the_first_write_of_a_period_is_not_taken_for_a_young_backup() -
         let is_noted = text.contains("the revisions 2 to 3 are not in the backup");
         assert!(is_noted && text.contains(other), "{text}");
     }
+    for (file, _, revision) in objects(&backup, "full")? {
+        if revision == 1 {
+            fs::write(file, "damaged")?;
+        }
+    }
+    let text = read_backup(&backup, &["history", KEY]).failure();
+    assert!(text.contains("are not in the backup"), "{text}");
     Ok(())
 }
 
