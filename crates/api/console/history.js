@@ -72,13 +72,18 @@ async function restore(name, version, newest, current, onChanged) {
 export function History({ name, linked = null, current, onChanged }) {
   const revision = current?.mod_revision ?? "0";
   const [chosen, setChosen] = useState(linked);
+  const [resets, setResets] = useState(0);
   const shown = useRef({ wanted: linked });
-  const { data: first, error } = useLive((signal) => loadFirst(name, shown.current, signal), [name, revision]);
+  const { data: first, error } = useLive((signal) => loadFirst(name, shown.current, signal), [name, revision, resets]);
   const [extended, setExtended] = useState(null);
   const [isWhole, setWhole] = useState(false);
   if (!first) return html`<${Failure} error=${error} />`;
   const data = extended?.first === first ? extended : first;
   shown.current = { wanted: chosen, held: data };
+  const showNewest = () => {
+    setChosen(null);
+    setResets(resets + 1);
+  };
   const { versions } = data;
   if (!versions.length) {
     return html`<p class="empty">Nothing is known about this key: it never existed, or its history is compacted.</p>`;
@@ -95,7 +100,7 @@ export function History({ name, linked = null, current, onChanged }) {
     ${chosen && version.revision !== chosen && html`<p class="notice">The version of revision ${number(chosen)} is compacted. This is the newest one.</p>`}
     <div class="history">
       <ol class="versions" aria-label="Versions">
-        ${data.isOlder && html`<li><a href="${keyLink(name)}?history">Newer versions</a></li>`}
+        ${data.isOlder && html`<li><a href="${keyLink(name)}?history" onClick=${showNewest}>Newer versions</a></li>`}
         ${versions.map((one, index) => html`
           <li key=${one.revision}>
             <button aria-pressed=${String(index === at)} onClick=${() => setChosen(one.revision)}>

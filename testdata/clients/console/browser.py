@@ -428,7 +428,7 @@ def test_a_search_for_changes_pauses_after_its_calls_and_a_stale_member_is_named
     assert starts == list(range(100)), starts
     page.route("**/v3/inspect/recover", lambda route: route.fulfill(json={"is_stale": True}))
     page.goto(HOME + "#/changes/recover/shop")
-    expect(page.get_by_text("There is nothing to recover.")).to_be_visible()
+    expect(page.get_by_text("There is nothing to recover")).to_be_visible()
     expect(notice).to_be_visible()
 
 
