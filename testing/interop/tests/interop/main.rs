@@ -17,6 +17,7 @@ mod pods;
 mod python;
 mod snapshot;
 mod systems;
+mod tenant;
 mod testkit;
 mod tls;
 

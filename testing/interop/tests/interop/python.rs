@@ -13,7 +13,7 @@ use quorate_tools::needs::{AETCD, ETCD, ETCD3, ETCD3GW, PGREP, PYTHON_ETCD, SSEC
 use quorate_tools::search_path;
 use quorate_tools::workspace::root;
 
-use crate::{on_default_port, run_script};
+use crate::{on_default_port, run_script, tenant};
 
 /// These tests start their own servers, from the first `etcd` in `PATH`, and kill them.
 #[test]
@@ -33,15 +33,35 @@ fn the_integration_tests_of_python_etcd_pass() {
 /// A client of the JSON gateway.
 #[test]
 fn the_tests_of_etcd3gw_pass() {
-    let ([venv], member) = (needs([ETCD3GW]), single(&server(), &[]));
+    let tests = [
+        "-m",
+        "unittest",
+        "etcd3gw.tests.test_client",
+        "etcd3gw.tests.test_etcd3gw",
+    ];
+    run_etcd3gw(&tests, &single(&server(), &[]));
+}
+
+#[test]
+fn the_tests_of_etcd3gw_pass_inside_a_tenant() {
+    let members = [single(&server(), &[tenant::DOMAIN])];
+    // The tests name only a port.
+    let script = format!(
+        "import functools, unittest, etcd3gw.client; client = etcd3gw.client.Etcd3Client; \
+         client.__init__ = functools.partialmethod(client.__init__, host='{}'); \
+         unittest.main('etcd3gw.tests.test_etcd3gw')",
+        tenant::HOST
+    );
+    tenant::run_inside(&members, || run_etcd3gw(&["-c", &script], &members[0]));
+}
+
+fn run_etcd3gw(arguments: &[&str], member: &Member) {
+    let ([venv], port) = (needs([ETCD3GW]), member.client.number.to_string());
     let mut tests = Command::new(venv.join("python"));
     // Unbuffered, so that the result follows what the tests print.
-    tests
-        .args(["-u", "-m", "unittest"])
-        .current_dir(member.path(""));
-    tests.args(["etcd3gw.tests.test_client", "etcd3gw.tests.test_etcd3gw"]);
+    tests.arg("-u").args(arguments).current_dir(member.path(""));
     tests.env("TOOZ_TEST_HTTP_URL", member.url());
-    let text = run_script(tests.env("TOOZ_TEST_ETCD_PORT", member.client.number.to_string()));
+    let text = run_script(tests.env("TOOZ_TEST_ETCD_PORT", port));
     // Without a server the tests would be skipped, not fail.
     assert!(
         text.contains("\nRan ") && text.ends_with("\nOK\n"),

@@ -20,7 +20,7 @@ pub struct Normaliser {
 const RULES: &[(&str, &str)] = &[
     // Log lines of etcdctl, such as retries.
     (r#"(?m)^\{"level":.*\n?"#, ""),
-    (r"127\.0\.0\.1:\d+", "<address>"),
+    (r"(127\.0\.0\.1|[a-z.]+\.etcd\.test):\d+", "<address>"),
     (
         r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?( ?Z|[+-]\d\d:\d\d| [+-]\d{4} [A-Z]+)?",
         "<time>",
