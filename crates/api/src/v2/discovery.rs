@@ -110,7 +110,7 @@ fn has_room(store: &Store) -> bool {
     while tokens < MAX_TOKENS {
         match walk.step() {
             Step::Open { .. } => tokens += 1,
-            Step::Close => {}
+            Step::Skip(_) | Step::Close => {}
             Step::End => return true,
         }
     }

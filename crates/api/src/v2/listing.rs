@@ -8,9 +8,11 @@
 //! oldest entry usually comes last unless `sorted=true`. Some clients, such as kombu, take the last
 //! entry of a list, and others the first, so a fixed position could starve the oldest entry.
 
+use std::future::ready;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
+use futures_util::TryStreamExt as _;
 use futures_util::{StreamExt, stream};
 use quorate_store::auth::Rights;
 use quorate_store::tree::{FileOrDir, Lister, Path, Step, View};
@@ -81,17 +83,18 @@ impl Listing {
         })
     }
 
-    /// Writes the next piece.
+    /// Writes the next piece. It is empty if it has only skipped children.
     pub(super) fn write(
         &mut self,
         out: &mut Vec<u8>,
         store: &Store,
         values: &dyn Values,
     ) -> Result<(), ValueError> {
-        let mut walk = self.lister.resume(store);
-        while !self.done && out.len() < PIECE_BYTES {
+        let (mut walk, mut skipped_bytes) = (self.lister.resume(store), 0);
+        while !self.done && out.len() + skipped_bytes < PIECE_BYTES {
             match walk.step() {
                 Step::Open { path, found } => self.nodes.open(out, &path, found, values)?,
+                Step::Skip(bytes) => skipped_bytes += bytes,
                 Step::Close => self.nodes.close(out),
                 Step::End => {
                     if let Some(last) = self.last.take()
@@ -134,6 +137,7 @@ impl Listing {
             let (next, piece) = written.await?;
             Ok::<_, ReadError>(Some((piece, (pinned, next))))
         });
+        let rest = rest.try_filter(|piece| ready(!piece.is_empty()));
         Content::Stream(Body::from_stream(stream::iter([Ok(first)]).chain(rest)))
     }
 }

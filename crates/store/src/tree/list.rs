@@ -52,6 +52,8 @@ pub enum Step<'a> {
         /// The node.
         found: FileOrDir<'a>,
     },
+    /// A hidden or invalid child with a path of this many bytes. The work grows with that length.
+    Skip(usize),
     /// The end of the child opened last.
     Close,
     /// The end of the walk.
@@ -124,16 +126,16 @@ impl<'a> Walk<'_, 'a> {
         let Some(mut open) = self.lister.open.pop() else {
             return Step::End;
         };
-        while let Some((name, found)) = self.next_child(&open) {
+        if let Some((name, found)) = self.next_child(&open) {
             let child = [&open.prefix[..], &name].concat();
             let hidden = name.starts_with(b"_");
             assert!(name > open.last, "children are in the order of their names");
             open.last = name;
+            self.lister.open.push(open);
             // Skipping a child also skips everything below it.
             if hidden || !path::is_path(&child) {
-                continue;
+                return Step::Skip(child.len());
             }
-            self.lister.open.push(open);
             self.lister.entered = Some(child.clone());
             return Step::Open { path: child, found };
         }
@@ -170,7 +172,11 @@ impl<'a> Walk<'_, 'a> {
         let name = first_element(relative);
         // The key `a-b` comes before `a/c`, but the name `a` before `a-b`. So each prefix that is
         // followed by a byte below `/` may be an earlier directory that has not been found yet.
-        let earlier = (1..name.len()).filter(|&at| name[at] < b'/' && name[..at] > last[..]);
+        // Only those that fit into a path are searched: a key may be far longer.
+        let end = name
+            .len()
+            .min((path::MAX_BYTES + 1).saturating_sub(prefix.len()));
+        let earlier = (1..end).filter(|&at| name[at] < b'/' && name[..at] > last[..]);
         let mut implied = earlier.map(|at| &name[..at]).filter_map(|name| {
             let (_, first) = self.view.keys_below(&[&prefix[..], name].concat()).next()?;
             Some((name, first))
@@ -294,6 +300,7 @@ mod tests {
                     depth += 1;
                     paths.push(String::from_utf8(path).unwrap());
                 }
+                Step::Skip(_) => {}
                 Step::Close => depth -= 1,
                 Step::End => break,
             }
@@ -318,6 +325,22 @@ mod tests {
         }
         let names = ["/d/a", "/d/a-b", "/d/a.b", "/d/ab", "/d/b", "/d/b-"];
         assert_eq!(listed(&store, "/d", false), names);
+    }
+
+    #[test]
+    fn a_name_far_beyond_the_limit_of_a_path_is_one_short_step() {
+        let mut store = Store::default();
+        let longest = std::format!("/d/{}", "-".repeat(path::MAX_BYTES - 3));
+        // Without the limit, this would search a million prefixes of half a megabyte.
+        let too_long = std::format!("{longest}{}", "-".repeat(1 << 20));
+        for key in [&too_long, &std::format!("{longest}/x"), "/d/z"] {
+            put(&mut store, key);
+        }
+        assert_eq!(listed(&store, "/d", false), [&longest, "/d/z"]);
+        let mut lister = Lister::new(b"/d", store.revision(), false);
+        lister.pass(&Path::parse(longest.into()).unwrap());
+        let step = lister.resume(&store).step();
+        assert!(matches!(step, Step::Skip(bytes) if bytes == too_long.len()));
     }
 
     #[test]

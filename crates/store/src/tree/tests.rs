@@ -254,7 +254,7 @@ fn image(store: &Store, at: Revision) -> Vec<String> {
                     FileOrDir::Dir(dir) => format!("{name}/ {} {}", dir.modified, dir.created),
                 });
             }
-            Step::Close => {}
+            Step::Skip(_) | Step::Close => {}
             Step::End => return lines,
         }
     }
