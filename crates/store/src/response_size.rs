@@ -2,7 +2,7 @@
 //! applies the command, so a command whose response would be too large must not be logged.
 
 use crate::command::{DeleteRange, Op, Operation, Range, Sort, Txn};
-use crate::work::{Puts, ROW_BYTES};
+use crate::work::{ROW_BYTES, Writes};
 use crate::{KeyRange, Revision, Row, Store};
 
 impl Store {
@@ -32,17 +32,17 @@ impl Store {
 
     /// The same for a txn: the maximum of both branches.
     pub fn txn_response_bytes(&self, txn: &Txn, max: u64) -> u64 {
-        self.branch_bytes(txn, &Puts::of(txn), max)
+        self.branch_bytes(txn, &Writes::of(txn), max)
     }
 
-    fn branch_bytes(&self, txn: &Txn, puts: &Puts<'_>, max: u64) -> u64 {
+    fn branch_bytes(&self, txn: &Txn, writes: &Writes<'_>, max: u64) -> u64 {
         let branch = |ops: &[Op]| {
             let mut bytes = 0;
             for op in ops {
                 bytes += match op {
-                    Op::Range(range) => self.range_bytes(range, puts, max),
+                    Op::Range(range) => self.range_bytes(range, writes, max),
                     Op::DeleteRange(delete) => self.deleted_bytes(delete, max),
-                    Op::Txn(inner) => self.branch_bytes(inner, puts, max),
+                    Op::Txn(inner) => self.branch_bytes(inner, writes, max),
                     Op::Put(put) if put.prev_kv => {
                         let key = KeyRange::point(put.key.clone());
                         self.bytes_at(&key, self.revision(), 1, false, max)
@@ -60,7 +60,7 @@ impl Store {
         branch(&txn.success).max(branch(&txn.failure))
     }
 
-    fn range_bytes(&self, request: &Range, puts: &Puts<'_>, max: u64) -> u64 {
+    fn range_bytes(&self, request: &Range, writes: &Writes<'_>, max: u64) -> u64 {
         // A refused range and a count return no keys.
         let (Ok(revision), false) = (self.resolve_revision(request.revision), request.count_only)
         else {
@@ -77,7 +77,8 @@ impl Store {
             request.min_create,
             request.max_create,
         ];
-        let returns_first = request.sort == Sort::default() && filters == [0; 4];
+        let returns_first =
+            request.sort == Sort::default() && filters == [0; 4] && !writes.has_deletion;
         let stored = if returns_first || limit == usize::MAX {
             bytes(limit)
         } else {
@@ -87,7 +88,7 @@ impl Store {
             bytes(usize::MAX).min(largest.unwrap_or(0).saturating_mul(limit as u64))
         };
         // The range also sees the keys that the txn itself puts.
-        stored + puts.bytes_in(&request.range)
+        stored + writes.bytes_in(&request.range)
     }
 
     fn deleted_bytes(&self, delete: &DeleteRange, max: u64) -> u64 {

@@ -36,14 +36,14 @@ impl Store {
         }
         // One pass over the whole store is always allowed: a single range may need that.
         let limit = max_keys.saturating_add(self.keys.len() as u64);
-        let (puts, mut keys) = (Puts::of(txn), 0);
+        let (writes, mut keys) = (Writes::of(txn), 0);
         for scan in scans {
             // Such a scan is not executed.
             let Ok(revision) = self.resolve_revision(scan.revision) else {
                 continue;
             };
             // The scan also visits the keys that the txn itself puts.
-            keys += puts.bytes_in(&scan.range) / ROW_BYTES;
+            keys += writes.bytes_in(&scan.range) / ROW_BYTES;
             // The keys are visited, but no value is read: the index has their lengths.
             for (_, version) in self.visit(&scan.range, revision) {
                 let read = version.filter(|_| scan.reads_values);
@@ -63,12 +63,12 @@ impl Store {
         let mut scans = Vec::new();
         add_scans(txn, &mut scans);
         scans.retain(|scan| scan.reads_values);
-        let (puts, mut bytes) = (Puts::of(txn), 0);
+        let (writes, mut bytes) = (Writes::of(txn), 0);
         for scan in scans {
             if let (Ok(revision), true) = (self.resolve_revision(scan.revision), bytes <= max) {
                 let rows = self.scan(&scan.range, revision);
                 bytes += rows.map(|row| row.version.value.len() as u64).sum::<u64>();
-                bytes += puts.bytes_in(&scan.range);
+                bytes += writes.bytes_in(&scan.range);
             }
         }
         bytes
@@ -107,22 +107,26 @@ fn add_scans<'a>(txn: &'a Txn, scans: &mut Vec<Scan<'a>>) {
     }
 }
 
-/// The puts of a txn, which its later ranges see. Each has its key, and the bytes of the rows up to
-/// and including it, in key order.
-pub(crate) struct Puts<'a>(Vec<(&'a [u8], u64)>);
+/// The writes of a txn, which its later ranges see.
+#[derive(Default)]
+pub(crate) struct Writes<'a> {
+    /// Each has its key, and the bytes of the rows up to and including it, in key order.
+    puts: Vec<(&'a [u8], u64)>,
+    pub(crate) has_deletion: bool,
+}
 
-impl<'a> Puts<'a> {
+impl<'a> Writes<'a> {
     pub(crate) fn of(txn: &'a Txn) -> Self {
-        let mut puts = Self(Vec::new());
-        puts.add(txn);
-        puts.0.sort_unstable();
+        let mut writes = Self::default();
+        writes.add(txn);
+        writes.puts.sort_unstable();
         // Running totals make the size of any range a difference of two entries.
         let mut total = 0;
-        for (_, bytes) in &mut puts.0 {
+        for (_, bytes) in &mut writes.puts {
             total += *bytes;
             *bytes = total;
         }
-        puts
+        writes
     }
 
     fn add(&mut self, txn: &'a Txn) {
@@ -130,10 +134,11 @@ impl<'a> Puts<'a> {
             match op {
                 Op::Put(put) => {
                     let bytes = put.key.len() + put.value.bytes.len();
-                    self.0.push((&put.key[..], ROW_BYTES + bytes as u64));
+                    self.puts.push((&put.key[..], ROW_BYTES + bytes as u64));
                 }
                 Op::Txn(inner) => self.add(inner),
-                Op::Range(_) | Op::DeleteRange(_) => {}
+                Op::DeleteRange(_) => self.has_deletion = true,
+                Op::Range(_) => {}
             }
         }
     }
@@ -141,9 +146,11 @@ impl<'a> Puts<'a> {
     /// Approximate size of the rows that the puts add to a range, in bytes.
     pub(crate) fn bytes_in(&self, range: &KeyRange) -> u64 {
         // The puts are sorted by key, so those in the range are adjacent.
-        let start = self.0.partition_point(|(key, _)| *key < &range.start[..]);
-        let count = self.0[start..].partition_point(|(key, _)| range.contains(key));
-        let bytes_before = |position: usize| self.0[..position].last().map_or(0, |put| put.1);
+        let start = self
+            .puts
+            .partition_point(|(key, _)| *key < &range.start[..]);
+        let count = self.puts[start..].partition_point(|(key, _)| range.contains(key));
+        let bytes_before = |position: usize| self.puts[..position].last().map_or(0, |put| put.1);
         bytes_before(start + count) - bytes_before(start)
     }
 }
@@ -218,9 +225,9 @@ mod tests {
         let mut ops = vec![put_op("c", 999), put_op("a", 999), put_op("b", 999)];
         ops.extend(vec![Op::Range(Range::all(range("b", "z"))); 100]);
         let (store, txn, row) = (Store::default(), txn(ops), ROW_BYTES + 1_000);
-        let puts = Puts::of(&txn);
+        let writes = Writes::of(&txn);
         let ranges = [("a", ""), ("b", "\0"), ("a", "c"), ("c", "a"), ("d", "")];
-        let rows = ranges.map(|(start, end)| puts.bytes_in(&range(start, end)) / row);
+        let rows = ranges.map(|(start, end)| writes.bytes_in(&range(start, end)) / row);
         assert_eq!(rows, [1, 2, 2, 0, 0]);
         assert_eq!(store.txn_response_bytes(&txn, u64::MAX), 200 * row);
         assert!(store.exceeds_work(&txn, 100));

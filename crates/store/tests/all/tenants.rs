@@ -572,8 +572,11 @@ fn the_values_that_a_committed_write_reads_are_limited() {
         ..Txn::default()
     };
     let mut attempt = |txn| cluster.attempt(1, &Operation::Txn(Box::new(txn)));
-    assert_eq!(attempt(ranges(first)), Ok(()));
-    for txn in [ranges(last), ranges(filtered), compares] {
+    assert_eq!(attempt(ranges(first.clone())), Ok(()));
+    let (mut uncovered, range) = (ranges(first), between("a", "b"));
+    let prev_kv = false;
+    (uncovered.success).insert(0, Op::DeleteRange(DeleteRange { range, prev_kv }));
+    for txn in [ranges(last), ranges(filtered), uncovered, compares] {
         assert_eq!(attempt(txn), Err(Refusal::ReadsTooMuch));
     }
 }
