@@ -47,7 +47,7 @@ fn the_tests_of_etcd3gw_pass_inside_a_tenant() {
     let members = [single(&server(), &[tenant::DOMAIN])];
     // The tests name only a port.
     let script = format!(
-        "import functools, unittest, etcd3gw.client; client = etcd3gw.client.Etcd3Client; \
+        "import functools, unittest; from etcd3gw.client import Etcd3Client as client; \
          client.__init__ = functools.partialmethod(client.__init__, host='{}'); \
          unittest.main('etcd3gw.tests.test_etcd3gw')",
         tenant::HOST
