@@ -122,6 +122,11 @@ impl WatchStream {
         self.needs_ticks
     }
 
+    /// Whether a watcher is behind, and may hold events that it has not sent.
+    pub fn is_reading(&self) -> bool {
+        !self.queue.ids.is_empty()
+    }
+
     /// Starts a round of progress notifications.
     pub fn tick(&mut self) {
         self.tick_cursor = Some(Bound::Unbounded);

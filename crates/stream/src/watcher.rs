@@ -169,6 +169,10 @@ impl Watcher {
             }
             reading.budget = reading.budget.saturating_sub(1);
             long.batch.extend(self.event(change, reading)?);
+            if !long.batch.reserve(reading) {
+                *long = LongRevision::default();
+                return Ok(Position::WithinRevision);
+            }
         }
         long.batch.end_revision(revision);
         self.send(&mut long.batch, reading);
@@ -216,6 +220,10 @@ impl Watcher {
                     batch.events.truncate(batch.complete);
                     return Ok(Some(revision));
                 }
+            }
+            if !batch.reserve(reading) {
+                batch.events.truncate(batch.complete);
+                return Ok(Some(revision));
             }
         }
         batch.end_revision(revision);
@@ -308,6 +316,15 @@ impl EventBatch {
             self.header = revision;
         }
         self.complete = self.events.len();
+    }
+
+    /// Ends the step unless the output has room for the batch.
+    fn reserve(&self, reading: &mut Reading<'_, impl Output>) -> bool {
+        let has_room = reading.output.reserve(self.bytes);
+        if !has_room {
+            reading.budget = 0;
+        }
+        has_room
     }
 
     fn is_full(&self, reading: &Reading<'_, impl Output>) -> bool {

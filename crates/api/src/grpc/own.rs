@@ -3,6 +3,7 @@
 //! That of a tenant exists only while a connection or a call uses it.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use quorate_node::Node;
@@ -26,6 +27,8 @@ pub(crate) struct Own {
     pub(super) lease_ids: lease::Ids,
     pub(super) hashes: HashCache,
     pub(super) recent_events: EventCache,
+    /// Bytes of events that the clients of a tenant have not read.
+    pub(super) unread_events: Arc<AtomicUsize>,
     pub(super) snapshots: Share,
     pub(crate) decoder: Decoder,
     /// The last revision of the batch that the Mirror service proposed last.
@@ -38,6 +41,7 @@ impl Own {
             lease_ids: lease::Ids::new(node.member_id()),
             hashes: HashCache::default(),
             recent_events: EventCache::new(is_tenant(node)),
+            unread_events: Arc::default(),
             snapshots: Share::new(MAX_SNAPSHOTS),
             decoder: Decoder::default(),
             mirror_proposed: watch::Sender::default(),

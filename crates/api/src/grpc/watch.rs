@@ -5,6 +5,7 @@
 //! ([`super::event`]) and the responses of a stream are sent together ([`output`]).
 
 mod output;
+mod reservation;
 mod stream;
 
 use std::sync::Arc;

@@ -14,6 +14,7 @@ use quorate_store::{Auth, Requester, ValueError};
 use quorate_stream::{Content, CreateError, Event, EventSource, NO_WATCHER, Output, Response};
 use tonic::Status;
 
+use super::reservation::Reservation;
 use crate::grpc::event::EventCache;
 use crate::grpc::limits::{MAX_SENT_BYTES, too_long};
 use crate::grpc::{encode, status, unary};
@@ -42,6 +43,12 @@ pub(super) struct Outgoing {
     added: (u64, usize, usize),
     /// The length of a message that no client accepts. Nothing is added after it.
     oversized: Option<usize>,
+    /// For a client of a tenant: `bytes` and `unsent_bytes`.
+    reservation: Option<Reservation>,
+    /// Events that the stream has encoded, but not added yet.
+    unsent_bytes: usize,
+    /// Why the reservation could not grow.
+    refusal: Option<Status>,
 }
 
 impl Encoder<'_> {
@@ -85,6 +92,18 @@ impl Output for Encoder<'_> {
         self.cache.event(source)
     }
 
+    fn reserve(&mut self, bytes: usize) -> bool {
+        let out = &mut *self.out;
+        let Some(reservation) = &mut out.reservation else {
+            return true;
+        };
+        match reservation.try_set(out.bytes + bytes) {
+            Ok(()) => out.unsent_bytes = bytes,
+            Err(status) => (out.unsent_bytes, out.refusal) = (0, Some(status)),
+        }
+        out.refusal.is_none()
+    }
+
     fn response_bytes(&self, response: Response<'_>) -> usize {
         let (head, events) = self.split(response);
         head.encoded_len() + bytes(events)
@@ -101,12 +120,33 @@ impl Output for Encoder<'_> {
 }
 
 impl Outgoing {
+    pub(super) fn new(reservation: Option<Reservation>) -> Self {
+        Self {
+            reservation,
+            ..Self::default()
+        }
+    }
+
+    /// Notes that the stream holds no events.
+    pub(super) fn note_idle(&mut self) {
+        self.unsent_bytes = 0;
+        self.update_reservation();
+    }
+
+    fn update_reservation(&mut self) {
+        if let Some(reservation) = &mut self.reservation {
+            reservation.set(self.bytes + self.unsent_bytes);
+        }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.bytes == 0
     }
 
-    /// Returns Go's gRPC error if a message was longer than any client accepts.
-    pub(super) fn check(&self) -> Result<(), Status> {
+    /// Returns Go's gRPC error if a message was longer than any client accepts, or why a
+    /// tenant has no room for more events.
+    pub(super) fn check(&mut self) -> Result<(), Status> {
+        self.refusal.take().map_or(Ok(()), Err)?;
         self.oversized.map_or(Ok(()), |len| Err(too_long(len)))
     }
 
@@ -117,7 +157,11 @@ impl Outgoing {
         }
         let chunk = self.chunks.pop_front()?;
         self.bytes -= chunk.len();
-        Some(chunk)
+        self.update_reservation();
+        Some(match &self.reservation {
+            Some(reservation) => reservation.attach_to(chunk),
+            None => chunk,
+        })
     }
 
     /// Adds the new messages to the metrics.
@@ -151,6 +195,7 @@ impl Outgoing {
         let (messages, bytes, count) = self.added;
         self.added = (messages + 1, bytes + len, count + events.len());
         self.bytes += unary::PREFIX_BYTES + len;
+        self.unsent_bytes = self.unsent_bytes.saturating_sub(len - head_len);
         let lengths = events.iter().map(|event| event.bytes.len());
         let copied = head_len + lengths.take_while(|len| *len < SHARED_BYTES).sum::<usize>();
         self.buffer.reserve(unary::PREFIX_BYTES + copied);

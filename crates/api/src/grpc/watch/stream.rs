@@ -25,6 +25,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, timeout};
 use tonic::Status;
 
 use super::output::{Encoder, Outgoing};
+use super::reservation::Reservation;
 use crate::grpc::messages::Messages;
 use crate::grpc::{Api, limits, status, unary};
 
@@ -67,6 +68,7 @@ impl WatchBody {
     ) -> Self {
         let limits = Limits::new(limits::receive_bytes(api.node.config()));
         let hubs = api.node.watches().clone();
+        let reservation = (api.account.as_ref()).map(|_| Reservation::new(&api.own.unread_events));
         Self {
             stream: WatchStream::new(hubs, limits, quorate_net::connection_id()),
             _open: api.node.metrics().watch_streams.open(),
@@ -79,7 +81,7 @@ impl WatchBody {
             ticker: None,
             read_index: None,
             waits: Waits::default(),
-            out: Outgoing::default(),
+            out: Outgoing::new(reservation),
             end: None,
         }
     }
@@ -205,6 +207,10 @@ impl HttpBody for WatchBody {
                 Ok(next) => (is_idle, has_worked) = (next == Next::Wait, true),
                 Err(status) => this.end = Some(status),
             }
+        }
+        // A step that waits for a value may be within a long revision.
+        if is_idle && !this.stream.is_reading() {
+            this.out.note_idle();
         }
         if let Some(chunk) = this.out.take() {
             if let Some(call) = &this.call {

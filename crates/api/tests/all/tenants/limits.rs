@@ -296,3 +296,31 @@ fn only_a_metrics_port_names_tenants() {
         member.stop().await;
     });
 }
+
+#[test]
+fn a_revision_beyond_the_limit_on_unread_events_ends_only_the_watches_that_need_it() {
+    block_on(async {
+        let member = start().await;
+        let [a, _, operator] = connect(&member).await;
+        let operator = operator.in_tenant("a");
+        for key in 0..140 {
+            let put = json!({"key": base64(&format!("p{key}")), "value": "eHh4".repeat(350_000)});
+            operator.ok("KV/Put", put).await;
+        }
+        let (key, end) = (base64("p"), base64("q"));
+        let deletion = json!({"key": key, "range_end": end});
+        let revision = a.ok("KV/DeleteRange", deletion).await["header"]["revision"].take();
+        let events = async |prev_kv: bool| {
+            let create = json!({"create_request": {
+                "key": key, "range_end": end, "prev_kv": prev_kv, "start_revision": revision,
+            }});
+            let mut watch = a.open("Watch/Watch", create).await;
+            watch.next().await.unwrap();
+            watch.next().await
+        };
+        assert_refused(events(true).await, "limit of 128 MiB");
+        let events = events(false).await.unwrap();
+        assert_eq!(events["events"].as_array().unwrap().len(), 140);
+        member.stop().await;
+    });
+}
