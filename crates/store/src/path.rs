@@ -80,7 +80,8 @@ fn check(bytes: &[u8]) -> Result<(), PathError> {
 
 /// Whether a v3 key is a valid path.
 pub fn is_path(key: &[u8]) -> bool {
-    check(key).is_ok()
+    // The length first: a key may have megabytes, and v2 watches ask for each change.
+    key.len() <= MAX_BYTES && check(key).is_ok()
 }
 
 /// The ancestors of `path`, topmost first, without the root.
