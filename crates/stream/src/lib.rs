@@ -63,7 +63,7 @@
 //!     // The other methods encode an event as its key, and never report a full buffer.
 //! #   fn encode(&self, source: quorate_stream::EventSource<'_>)
 //! #       -> Result<Event, ValueError> {
-//! #       Ok(Event { is_delete: false, bytes: source.change.key.to_vec().into() })
+//! #       Ok(Event { bytes: source.change.key.to_vec().into() })
 //! #   }
 //! #   fn response_bytes(&self, _: Response<'_>) -> usize { 0 }
 //! #   fn buffered_bytes(&self) -> usize { 0 }

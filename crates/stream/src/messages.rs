@@ -113,8 +113,6 @@ pub enum CreateError {
 /// An encoded event.
 #[derive(Clone, Debug)]
 pub struct Event {
-    /// Whether the key was deleted.
-    pub is_delete: bool,
     /// What it adds to a response.
     pub bytes: Bytes,
 }

@@ -240,6 +240,15 @@ impl Watcher {
         change.kind == KeyKind::Key && self.registration.range().contains(&change.key)
     }
 
+    fn passes_filter(&self, change: &Change, store: &Store) -> bool {
+        let version = || store.version_written_at(&change.key, change.revision);
+        match (self.puts, self.deletes) {
+            (true, true) => true,
+            (_, deletes) if version().is_some_and(|it| it.count == 0) => deletes,
+            (puts, _) => puts,
+        }
+    }
+
     /// As in etcd, a previous pair that was compacted is left out.
     fn sends_previous(&self, revision: Revision, store: &Store) -> bool {
         self.prev_kv && revision.previous() >= store.oldest()
@@ -251,7 +260,8 @@ impl Watcher {
         change: &Change,
         reading: &Reading<'_, impl Output>,
     ) -> Result<Option<Event>, ValueError> {
-        if !self.watches(change) {
+        // Before it is encoded: no limit counts the bytes of an event that is not sent.
+        if !self.watches(change) || !self.passes_filter(change, reading.store) {
             return Ok(None);
         }
         let event = reading.output.encode(EventSource {
@@ -260,11 +270,7 @@ impl Watcher {
             store: reading.store,
             values: reading.values,
         })?;
-        let passes_filter = match event.is_delete {
-            true => self.deletes,
-            false => self.puts,
-        };
-        Ok(passes_filter.then_some(event))
+        Ok(Some(event))
     }
 
     /// Sends the events of `batch` as one response, in fragments if requested and necessary.

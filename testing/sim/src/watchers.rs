@@ -220,7 +220,6 @@ pub(crate) fn store_event(source: EventSource<'_>) -> Result<Event, ValueError> 
     let (value, previous) = (value.transpose()?, previous.transpose()?);
     let values = [value.as_deref(), previous.as_deref()];
     Ok(Event {
-        is_delete: value.is_none(),
         bytes: encode(change.revision.get(), key, values),
     })
 }

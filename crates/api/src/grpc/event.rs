@@ -149,5 +149,5 @@ fn encode(
         rows::put_row(&mut to, prev, false, values)?;
     }
     let bytes = to.freeze();
-    Ok(Event { is_delete, bytes })
+    Ok(Event { bytes })
 }

@@ -265,13 +265,7 @@ mod tests {
             kv.value = vec![b'v'; kv.value.len() + missing.div_ceil(2)].into();
         }
         let bytes = wrap(&put);
-        (
-            put,
-            Event {
-                is_delete: false,
-                bytes,
-            },
-        )
+        (put, Event { bytes })
     }
 
     /// Returns the responses sent, and the number of chunks.
