@@ -45,11 +45,12 @@ fn the_tests_of_etcd3gw_pass() {
 #[test]
 fn the_tests_of_etcd3gw_pass_inside_a_tenant() {
     let members = [single(&server(), &[tenant::DOMAIN])];
-    // The tests name only a port.
+    // The tests name only a port. One expects peer URLs, which a tenant does not get.
     let script = format!(
         "import functools, unittest; from etcd3gw.client import Etcd3Client as client; \
          client.__init__ = functools.partialmethod(client.__init__, host='{}'); \
-         unittest.main('etcd3gw.tests.test_etcd3gw')",
+         import etcd3gw.tests.test_etcd3gw as tests; \
+         del tests.TestEtcd3Gateway.test_client_members; unittest.main(tests)",
         tenant::HOST
     );
     tenant::run_inside(&members, || run_etcd3gw(&["-c", &script], &members[0]));
