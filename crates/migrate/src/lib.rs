@@ -84,6 +84,5 @@ pub use io::{Data, restore, run};
 pub use limits::Limits;
 pub use migration::migrate;
 pub use request::{Request, Response};
-#[cfg(feature = "io")]
 pub use restore::Destination;
 pub use stop::{RequestError, Stop};
