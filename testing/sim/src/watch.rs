@@ -34,7 +34,7 @@ use tree::TreeClient;
 /// If a promise is broken; the message names it.
 pub fn watch_streams(seed: u64, trace: Trace) -> WatchStats {
     let mut rng = Rng::new(seed);
-    let plan = WatchPlan::draw(&mut rng);
+    let plan = WatchPlan::draw(seed, &mut rng);
     let mut world = World {
         state: State::new(plan, rng, trace),
         keys: Vec::new(),
@@ -108,7 +108,8 @@ impl World {
             self.trees.extend(TreeClient::connect(state));
         }
         if self.keys.len() > 3 {
-            self.keys.swap_remove(state.rng.below(3) as usize);
+            let closed = self.keys.swap_remove(state.rng.below(3) as usize);
+            closed.end(state);
             state.stats.disconnects += 1;
         }
         if self.trees.len() > 5 {

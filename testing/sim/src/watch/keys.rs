@@ -43,6 +43,8 @@ pub(super) struct KeyClient {
     read_index: Option<bool>,
     /// The client reads at one in this many chances.
     reads_every: u64,
+    /// False once it settles: a long revision needs many steps with room.
+    has_faults: bool,
 }
 
 /// What the task does when it runs next. Other threads run in between.
@@ -70,6 +72,7 @@ impl KeyClient {
             ticker: None,
             read_index: None,
             reads_every: *state.rng.pick(&[1, 1, 3, 100]),
+            has_faults: true,
         }
     }
 
@@ -118,6 +121,7 @@ impl KeyClient {
 
     /// Lets the stream catch up. A tick and a request must then report progress, once each.
     pub(super) fn settle(&mut self, state: &mut State) {
+        self.has_faults = false;
         self.run_until_idle(state);
         // The first tick skips watchers with recent events.
         self.tick();
@@ -127,6 +131,17 @@ impl KeyClient {
         self.send(Request::Progress);
         self.run_until_idle(state);
         self.checker.check_progress_was_reported(state);
+    }
+
+    /// Ends the stream as the server does when it stops, or when the tenant is moved.
+    pub(super) fn end(mut self, state: &mut State) {
+        if state.is_locked {
+            return;
+        }
+        let mut connection = Connection::new(&mut self.checker, state);
+        (self.stream).report_final_progress(state.store(), &self.waker, &mut connection);
+        let (stats, _) = connection.finish(false);
+        state.stats.final_progress += stats.progress - state.stats.progress;
     }
 
     fn run_until_idle(&mut self, state: &mut State) {
@@ -181,6 +196,11 @@ impl KeyClient {
     }
 
     fn step(&mut self, state: &mut State) {
+        let is_scarce = state.plan.has_scarce_room && state.rng.one_in(4);
+        self.checker.room_bytes = match is_scarce && self.has_faults {
+            true => state.rng.below(200) as usize,
+            false => usize::MAX,
+        };
         let mut connection = Connection::new(&mut self.checker, state);
         let (store, values) = (state.store(), state.values(&self.loaded));
         let stepped = self

@@ -20,10 +20,12 @@ pub(super) struct WatchPlan {
     pub(super) is_mirror: bool,
     /// Whether the state is quarantined and replaced.
     pub(super) replaces_state: bool,
+    /// Whether outputs often have no room for events.
+    pub(super) has_scarce_room: bool,
 }
 
 impl WatchPlan {
-    pub(super) fn draw(rng: &mut Rng) -> Self {
+    pub(super) fn draw(seed: u64, rng: &mut Rng) -> Self {
         let (is_mirror, has_bursts) = (rng.one_in(5), rng.one_in(24));
         Self {
             steps: if has_bursts {
@@ -48,6 +50,7 @@ impl WatchPlan {
             is_mirror,
             replaces_state: rng.one_in(2),
             slice_keys: *rng.pick(&[1, 3, 2_048]),
+            has_scarce_room: seed % 4 == 2,
         }
     }
 }
@@ -63,6 +66,10 @@ pub struct WatchStats {
     pub fragments: u64,
     /// Progress responses and notifications.
     pub progress: u64,
+    /// Those that a stream has sent at its end.
+    pub final_progress: u64,
+    /// Times that an output had no room for events.
+    pub refused_reservations: u64,
     /// Watchers of v3 that were not created.
     pub refused: u64,
     /// Watchers of v3 that were cancelled as compacted.
