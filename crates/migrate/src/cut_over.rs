@@ -69,6 +69,15 @@ async fn confirm_prefix(
                   clients of the prefix; unless some have switched, migrate again to an empty \
                   tenant or cluster";
     check_unwritten(source, ended_at, advice).await?;
+    // That revision may be compacted by now.
+    if let Ok(copied) = source.count_prefix(ended_at).await
+        && let deleted @ 1.. = copied - source.count_prefix(0).await?
+    {
+        source.env.note(format_args!(
+            "warning: {deleted} keys of the prefix were deleted in etcd, or have expired, after \
+             revision {ended_at}. The new cluster still has them"
+        ));
+    }
     source.env.note(
         "warning: etcd still accepts writes to the prefix: revoke the permission of its clients",
     );
@@ -78,16 +87,11 @@ async fn confirm_prefix(
 /// Fails if a key of the prefix was written after `revision`. Deletions do not count, because the
 /// leases of the stopped clients expire.
 async fn check_unwritten(source: &Source, revision: i64, advice: &str) -> Result<(), Stop> {
-    let prefix = source.prefix.clone().unwrap_or_default();
-    let mut end = prefix.to_vec();
-    // The prefix is UTF-8, so its last byte is not the highest one.
-    end.last_mut().into_iter().for_each(|last| *last += 1);
     let request = RangeRequest {
-        range_end: end.into(),
         min_mod_revision: revision + 1,
         keys_only: true,
         limit: 1,
-        ..RangeRequest::of(prefix)
+        ..source.prefix_range()
     };
     match source.client.request(request, true).await?.kvs.first() {
         None => Ok(()),

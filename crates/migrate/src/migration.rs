@@ -6,6 +6,7 @@ use std::rc::Rc;
 use futures_util::future::LocalBoxFuture;
 use quorate_proto::mirrorpb::{ResumeExpiryRequest, StatusResponse};
 use quorate_store::mirror::Refusal;
+use quorate_store::tenant::Limit;
 
 use crate::client::Client;
 use crate::command::Migrate;
@@ -18,6 +19,7 @@ use crate::release::StoppedBy;
 use crate::source::Source;
 use crate::stop::Stop;
 use crate::target::Target;
+use crate::tenants::Tenants;
 use crate::{alarm, back, copy, follow, moving, release, users, v2};
 
 /// Executes the command. `--back` and `--cut-over` stop when `shutdown` resolves. Dropping the
@@ -150,7 +152,15 @@ async fn advance(
     v2::check(pair).await?;
     check_alarms(source, command).await?;
     if !copy::is_complete(&status, compacted) || copy_again {
+        if command.prefix.is_some() && !status.is_mirror && source.count_prefix(0).await? == 0 {
+            return Err(Stop::fail(
+                "no key of etcd begins with --prefix: check it. Nothing was changed",
+            ));
+        }
         copy::run(pair, &latest, status.is_mirror).await?;
+    }
+    if let Some(name) = &command.to_tenant {
+        check_tenant_limits(target, name).await?;
     }
     match (command.cut_over, &command.prefix) {
         (true, None) => cut_over::run(pair, stopped_by).await,
@@ -190,6 +200,22 @@ async fn advance_v2(pair: Pair<'_>, stopped_by: &Cell<Option<StoppedBy>>) -> Res
     }
 }
 
+/// Only the quota stops a copy, but clients could add no keys or leases beyond these limits.
+async fn check_tenant_limits(target: &Target, name: &str) -> Result<(), Stop> {
+    let tenants = Tenants::of(&*target.client.0).map_err(Stop::Fail)?;
+    let tenant = tenants.find(name).await?.unwrap_or_default();
+    for (limit, used) in [(Limit::Keys, tenant.keys), (Limit::Leases, tenant.leases)] {
+        let (flag, mut limits) = (limit.name(), tenant.limits.iter());
+        if limits.any(|it| it.name == flag && (1..=used).contains(&it.value)) {
+            return Err(Stop::Fail(format!(
+                "the copy has reached the tenant's limit: run `quoratectl tenant set {name} \
+                 --{flag}` with more than {used}, and repeat this command"
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Refuses an etcd that has found corruption, and reports its other alarms.
 async fn check_alarms(source: &Source, command: &Migrate) -> Result<(), Stop> {
     if !command.cut_over && alarm::is_raised(source).await? {
@@ -220,7 +246,8 @@ fn has_ended(status: &StatusResponse, cluster_id: u64, latest: i64) -> Result<bo
         return Ok(true);
     } else if !status.is_mirror && copied > 1 {
         format!(
-            "the new cluster has data of its own, at revision {copied}: migrate to an empty cluster"
+            "the new cluster has data of its own, at revision {copied}: migrate to an empty cluster \
+             or tenant"
         )
     } else {
         return Ok(false);

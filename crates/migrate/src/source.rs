@@ -103,6 +103,28 @@ impl Source {
         self.prefix.as_ref().is_none_or(|it| key.starts_with(it))
     }
 
+    /// A request for all keys with the prefix.
+    pub(crate) fn prefix_range(&self) -> RangeRequest {
+        let prefix = self.prefix.clone().unwrap_or_default();
+        let mut end = prefix.to_vec();
+        // The prefix is UTF-8, so its last byte is not the highest one.
+        end.last_mut().into_iter().for_each(|last| *last += 1);
+        RangeRequest {
+            range_end: end.into(),
+            ..RangeRequest::of(prefix)
+        }
+    }
+
+    /// The number of those keys at `revision`, or at the latest one if that is 0.
+    pub(crate) async fn count_prefix(&self, revision: i64) -> Result<i64, Stop> {
+        let request = RangeRequest {
+            revision,
+            count_only: true,
+            ..self.prefix_range()
+        };
+        Ok(self.client.request(request, true).await?.count)
+    }
+
     /// The revision of the last compaction; -1 if there was none. No request of all versions
     /// returns it, so this searches for the oldest revision that can be read.
     pub(crate) async fn compacted(&self, latest: i64) -> Result<i64, Stop> {

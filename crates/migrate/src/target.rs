@@ -21,6 +21,8 @@ use crate::window::Window;
 
 /// Separates nothing, so that the names below the empty prefix are all keys.
 const NO_DELIMITER: &str = "\u{10ffff}\u{10ffff}";
+/// Part of the error of a full quota or disk.
+const NO_SPACE: &str = "database space exceeded";
 
 /// The new cluster.
 pub(crate) struct Target {
@@ -239,7 +241,14 @@ impl Target {
         request: R,
         is_repeatable: bool,
     ) -> Result<StatusResponse, Stop> {
-        let response = self.client.request(request, is_repeatable).await?;
+        let response = self.client.request(request, is_repeatable).await;
+        let response = response.map_err(|mut error| {
+            if error.text.contains(NO_SPACE) {
+                error.text += ": free the new cluster's disks, or raise its --quota-backend-bytes, \
+                               or the --quota-bytes of the tenant";
+            }
+            error
+        })?;
         let header = response.header.unwrap_or_default();
         self.revision.set(header.revision);
         Ok(response)
