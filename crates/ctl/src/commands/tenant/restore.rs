@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::BufWriter;
 use std::path::PathBuf;
+use std::time::SystemTime;
 
 use quorate_backup::{REVISION_BUMP, Restored};
 use quorate_client::failure::Failure;
@@ -11,7 +12,7 @@ use quorate_etcd_files::{HashCheck, SnapshotHeader, SnapshotWriter};
 use quorate_migrate::{Data, Destination};
 use quorate_proto::inspect::tenant::Status;
 use quorate_proto::inspect::{Moment, Tenant, TenantLimit, TenantsRequest};
-use quorate_proto::time::rfc3339;
+use quorate_proto::time::{rfc3339, unix_ms};
 use quorate_store::Store;
 use quorate_store::tenant::{self, Limit};
 
@@ -181,6 +182,13 @@ impl Origin {
             return Ok((Data::Tenant(name.to_owned()), None));
         };
         let at = self.at;
+        // Most likely a wrong zone, which would restore the state after the accident.
+        if let Some(at) = at.filter(|at| at.time > unix_ms(SystemTime::now())) {
+            return Err(failed(format!(
+                "--at {} is in the future: check its zone, or omit it for the last state",
+                rfc3339(at.time)
+            )));
+        }
         let read = move |backup: &Backup| write_snapshot(backup, at);
         let (file, tenant) = from_backup::read_store(Some(name.into()), location, read).await?;
         Ok((Data::File(Database::open(file).map_err(failed)?), tenant))

@@ -119,6 +119,7 @@ fn a_tenant_returns_to_any_moment_of_the_backup_also_after_its_deletion() {
     let last = a.put("k", "later");
     ctl(&member, "tenant delete a --force").success();
     wait_for_backup(&member);
+    assert_fails(restore("--at=2999-01-01T00:00:00Z"), "is in the future");
     restore(&format!("--at={first}")).success();
     assert!(a.revision() > last);
 
