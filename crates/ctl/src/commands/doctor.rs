@@ -2,6 +2,7 @@
 
 pub(super) mod checks;
 mod migration;
+mod tenants;
 
 use std::time::SystemTime;
 
@@ -22,8 +23,8 @@ use crate::metrics::Metrics;
 use crate::print::{Format, Printer};
 use checks::{Cluster, Finding, Member, NEEDS_QUORATE};
 
-/// Check the cluster: members, disks, clocks, certificates, quota, alarms, backups, security and
-/// configuration.
+/// Check the cluster: members, disks, clocks, certificates, quota, alarms, backups, tenants,
+/// security and configuration.
 ///
 /// Prints each problem and what to do about it. The exit code is 1 if there is any. Also checks
 /// clusters of etcd, with fewer checks.
@@ -39,6 +40,7 @@ impl Doctor {
         let (cluster, skipped) = collect(client).await?;
         let mut findings = cluster.check();
         findings.extend(migration::check(client).await);
+        findings.extend(tenants::check(client).await);
         findings.extend(own_certificates(client));
         findings.retain(|finding| !self.skip.iter().any(|check| check == finding.check));
         show(*print, &findings, skipped.as_deref())?;

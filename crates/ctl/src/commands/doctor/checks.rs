@@ -37,7 +37,7 @@ const MAX_ENTRIES_BEHIND: u64 = 10_000;
 const MIN_CERTIFICATE_DAYS: i64 = 30;
 const MIN_FREE_BYTES: u64 = 1 << 30;
 /// Part of the quota that should be free.
-const MIN_FREE_QUOTA: f64 = 0.2;
+pub(super) const MIN_FREE_QUOTA: f64 = 0.2;
 
 impl Cluster {
     /// Runs all checks.

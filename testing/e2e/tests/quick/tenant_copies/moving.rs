@@ -176,6 +176,13 @@ fn a_prefix_gets_its_revisions_and_only_its_leases() {
     put_leased("/a/leased", 1);
     put_leased("/b/leased", 2);
     ctl(&old, "role add of-b").success();
+    let mistyped = run(&mut migrate([&old, &new], "--prefix=/A/ --to-tenant=a"));
+    assert_fails(mistyped, "no key of etcd begins with --prefix");
+    ctl(&new, "tenant set a --max-keys=1").success();
+    let limited = run(&mut migrate([&old, &new], flags));
+    assert_fails(limited, "set a --max-keys` with more than 1");
+    assert_fails(ctl(&new, "doctor"), "a is an unfinished copy");
+    ctl(&new, "tenant set a --max-keys=100").success();
     let follower = Process::spawn(&mut migrate([&old, &new], flags));
     follower.wait_for_log("the copy is complete");
     old.put("/a/k", "v");
@@ -197,7 +204,10 @@ fn a_prefix_gets_its_revisions_and_only_its_leases() {
     assert_eq!(leases, json!([{"ID": "1"}, {"ID": "3"}]));
     assert!(!ctl(&new, "--tenant a role list").success().contains("of-b"));
     assert_eq!(target.put("/a/k", "new"), old.put("/b/k", "others go on"));
-    cut_over().success();
+    assert!(!cut_over().success().contains("deleted"));
+    ctl(&old, "del /a/late").success();
+    let warning = "1 keys of the prefix were deleted";
+    assert!(cut_over().success().contains(warning));
     old.put("/a/k", "stray");
     assert_fails(cut_over(), "a client has written \"/a/k\"");
 }
@@ -208,6 +218,7 @@ fn no_moment_of_a_moved_tenant_is_restored_in_the_old_cluster() {
     let [old, new] = [&["a"][..], &[]].map(|tenants| start(tenants, &[]));
     let revision = Client(&old, "a").put("k", "v");
     run(&mut migrate([&old, &new], "--from-tenant=a --cut-over")).success();
+    assert_fails(ctl(&old, "doctor"), "a has moved to another cluster");
     ctl(&old, "tenant delete a --force").success();
     wait_for_backup(&old);
     let restore = format!("tenant restore a --from-backup {}", path(&old, "backup"));

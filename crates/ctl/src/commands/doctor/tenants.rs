@@ -1,0 +1,71 @@
+//! Finds tenants that are stopped, nearly full, or left over.
+
+use quorate_client::client::Client;
+use quorate_proto::inspect::tenant::Status;
+use quorate_proto::inspect::{Tenant, TenantsRequest};
+use quorate_store::tenant::Limit;
+
+use super::checks::{Finding, MIN_FREE_QUOTA, finding};
+
+/// Finds nothing in an etcd, or if the client is not the operator.
+pub(super) async fn check(client: &Client) -> Vec<Finding> {
+    let response = client.read(TenantsRequest::default()).await;
+    let tenants = response.map(|it| it.tenants).unwrap_or_default();
+    Vec::from_iter(tenants.iter().filter_map(|tenant| {
+        let (problem, action) = problem(tenant)?;
+        let problem = format!("{} {problem}", tenant.name);
+        Some(finding("tenants", problem, action))
+    }))
+}
+
+/// The most urgent problem of a tenant, and what to do about it.
+fn problem(tenant: &Tenant) -> Option<(String, String)> {
+    let name = &tenant.name;
+    let (problem, action) = match tenant.status() {
+        Status::Moved => (
+            "has moved to another cluster, and still takes space here",
+            format!("once it is served there, run `quoratectl tenant delete {name}`"),
+        ),
+        _ if tenant.is_mirror => (
+            "is an unfinished copy",
+            format!(
+                "finish the migration or restore. If its command was killed, repeat it, or run \
+                 `quoratectl tenant delete {name}`"
+            ),
+        ),
+        Status::Suspended => (
+            "is suspended, so its clients are refused",
+            format!(
+                "unless it is being moved, run `quoratectl tenant set {name} --suspended=false`"
+            ),
+        ),
+        _ if tenant.is_full => (
+            "has the alarm NOSPACE, so writes that need space are refused",
+            raise(name, Limit::QuotaBytes),
+        ),
+        Status::Active | Status::Unchanged => return nearly_full(tenant),
+    };
+    Some((problem.to_owned(), action))
+}
+
+fn nearly_full(tenant: &Tenant) -> Option<(String, String)> {
+    let usage = [
+        (Limit::QuotaBytes, tenant.bytes),
+        (Limit::Keys, tenant.keys),
+        (Limit::Leases, tenant.leases),
+    ];
+    usage.into_iter().find_map(|(limit, used)| {
+        let max = tenant.limits.iter().find(|it| it.name == limit.name())?;
+        let part = used as f64 / max.value as f64;
+        let problem = format!("uses {:.0} % of its --{}", 100.0 * part, limit.name());
+        (max.value > 0 && part > 1.0 - MIN_FREE_QUOTA)
+            .then(|| (problem, raise(&tenant.name, limit)))
+    })
+}
+
+fn raise(name: &str, limit: Limit) -> String {
+    format!(
+        "free space in it, or raise the limit with `quoratectl tenant set {name} --{}`",
+        limit.name()
+    )
+}
