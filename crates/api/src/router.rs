@@ -265,6 +265,9 @@ impl Handler for Router {
             let api = &router.target().grpc;
             let (open, response) = match admitted {
                 Ok((open, Ok(admitted), payload)) => {
+                    if let Some(open) = &open {
+                        open.wait().await;
+                    }
                     (open, api.unary(method, admitted, payload).await)
                 }
                 Ok((_, Err(status), _)) => (None, CallResponse::Http(status.into_http())),

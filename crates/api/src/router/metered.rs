@@ -80,6 +80,7 @@ pub(super) async fn serve<F: Future<Output = Response<Body>>>(
             return format.refuse(refusal).await;
         }
     };
+    open.wait().await;
     // The messages of a keep-alive stream have a limit of their own (USAGE-2).
     let request = match is_keep_alive {
         true => request,

@@ -115,15 +115,16 @@ impl Account {
         })
     }
 
-    /// Admits a request of this task's connection.
+    /// Admits a request of this task's connection. It begins after [`OpenRequest::wait`].
     ///
     /// # Errors
     /// [`Unavailable::Exceeded`]; [`Unavailable::TooManyRequests`] if too many are open.
     pub fn begin_request(&self, is_keep_alive: bool) -> Result<OpenRequest, Unavailable> {
         let meter = self.meter()?;
-        meter.with(|usage| usage.begin_request(is_keep_alive))?;
+        let delay = meter.with(|usage| usage.begin_request(is_keep_alive))?;
         Ok(OpenRequest {
             meter,
+            delay,
             is_keep_alive,
         })
     }
@@ -148,10 +149,19 @@ impl Drop for Account {
 /// A request that was admitted. It counts as open until this is dropped.
 pub struct OpenRequest {
     meter: Arc<Meter>,
+    delay: Option<Duration>,
     is_keep_alive: bool,
 }
 
 impl OpenRequest {
+    /// Waits until the tenant's rates allow the request: at most two seconds.
+    pub async fn wait(&self) {
+        if let Some(delay) = self.delay {
+            // Boxed, to keep the future of each call small.
+            Box::pin(sleep(delay)).await;
+        }
+    }
+
     /// Counts bytes of the request or of its response.
     pub fn charge(&self, bytes: usize) {
         (self.meter).with(|usage| usage.charge(Rate::Bytes, bytes as u64));

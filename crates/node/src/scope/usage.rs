@@ -1,10 +1,11 @@
 //! Decides whether the clients of a tenant are within their limits on this member. No clocks.
 //!
-//! Each rate has a bucket, whose debt grows with use and is repaid at the rate. A debt of one
-//! second is free. Beyond it, new requests are refused, and streams are slowed. Debts are repaid
+//! Each rate has a bucket, whose debt grows with use and is repaid at the rate. A small debt, the
+//! burst, is free. Beyond it, requests wait and streams are slowed, so that a flood reaches the
+//! member evenly. Once the debt is that of a second, new requests are refused. Debts are repaid
 //! when they are looked at, so an idle tenant needs no timer.
 //!
-//! USAGE-1: in any period, a tenant gets at most its rate, and the burst.
+//! USAGE-1: in any period, a tenant begins at most its rate of requests, and the burst.
 //! USAGE-2: keep-alives are not refused or slowed because of other requests or their bytes.
 //! USAGE-3: streams that are slowed continue in the order in which they have used the bucket.
 
@@ -17,6 +18,11 @@ use crate::error::Unavailable;
 
 /// Number of requests that may be open in addition to one for each permitted watch.
 const MAX_OPEN_REQUESTS: u64 = 10_000;
+/// The burst is this part of a second's rate: the time for which others may wait for it.
+const BURSTS_PER_SECOND: u64 = 100;
+/// The smallest bursts, unless the rate is even lower.
+const MIN_BURST_MESSAGES: u64 = 32;
+const MIN_BURST_BYTES: u64 = 256 << 10;
 /// The period of [`Load::last_minute`].
 const MINUTE: Duration = Duration::from_secs(60);
 /// Debts are in billionths, so that each nanosecond repays a whole number of them.
@@ -136,29 +142,35 @@ impl Usage {
         }
     }
 
-    /// Admits a request. [`Self::end_request`] must follow.
-    pub(super) fn begin_request(&mut self, is_keep_alive: bool) -> Result<(), Unavailable> {
+    /// Admits a request, and returns how long it must wait: at most two seconds.
+    /// [`Self::end_request`] must follow.
+    pub(super) fn begin_request(
+        &mut self,
+        is_keep_alive: bool,
+    ) -> Result<Option<Duration>, Unavailable> {
         self.total.requests += 1;
         if let Some(refusal) = self.refusal(is_keep_alive) {
             self.total.refused += 1;
             return Err(refusal);
         }
         self.open_requests[usize::from(is_keep_alive)] += 1;
-        match is_keep_alive {
-            true => self.charge(Rate::KeepAlives, 1),
-            false => self.charge(Rate::Requests, 1),
-        };
-        Ok(())
+        if is_keep_alive {
+            self.charge(Rate::KeepAlives, 1);
+            return Ok(None);
+        }
+        // Its own bytes delay the requests after it.
+        let (request, bytes) = (self.charge(Rate::Requests, 1), self.charge(Rate::Bytes, 0));
+        Ok(self.delay(request).max(self.delay(bytes)))
     }
 
     fn refusal(&self, is_keep_alive: bool) -> Option<Unavailable> {
         // Whether one more would raise the debt above that of some seconds.
         let exceeds = |rate: Rate, seconds: u128| {
             let Bucket { charged, repaid } = self.buckets[rate as usize];
-            charged - repaid + SCALE > seconds * self.burst(rate)
+            charged - repaid + SCALE > seconds * u128::from(self.per_second(rate)) * SCALE
         };
         let max_open = (self.limits.max(Limit::Watches)).saturating_add(MAX_OPEN_REQUESTS);
-        // Slowed streams keep a debt of one second, which must not refuse all new requests.
+        // Slowed streams keep a debt of up to a second, which must not refuse all new requests.
         match is_keep_alive {
             _ if self.open_requests[usize::from(is_keep_alive)] >= max_open => {
                 Some(Unavailable::TooManyRequests)
@@ -222,7 +234,13 @@ impl Usage {
     }
 
     fn burst(&self, rate: Rate) -> u128 {
-        u128::from(self.per_second(rate)) * SCALE
+        let per_second = self.per_second(rate);
+        let min = match rate {
+            Rate::Requests | Rate::WatchMessages => MIN_BURST_MESSAGES,
+            Rate::Bytes => MIN_BURST_BYTES,
+            Rate::KeepAlives => per_second,
+        };
+        u128::from((per_second / BURSTS_PER_SECOND).max(min).min(per_second)) * SCALE
     }
 
     fn exceeded(&self, limit: Limit) -> Unavailable {
@@ -277,13 +295,31 @@ mod tests {
     fn flood(usage: &mut Usage, count: usize, is_keep_alive: bool) -> usize {
         let is_admitted = |_: &usize| {
             let begun = usage.begin_request(is_keep_alive);
-            begun.map(|()| usage.end_request(is_keep_alive)).is_ok()
+            begun.map(|_| usage.end_request(is_keep_alive)).is_ok()
         };
         (0..count).filter(is_admitted).count()
     }
 
     #[test]
-    fn usage_1_a_flood_gets_the_rate_and_one_burst() {
+    fn usage_1_requests_beyond_the_burst_begin_evenly() {
+        let mut usage = usage(Limit::RequestsPerSecond, 5_000);
+        let delays = Vec::from_iter((0..500_000).filter_map(|_| usage.begin_request(false).ok()));
+        let (burst, waiting) = delays.split_at(50);
+        assert_eq!(burst, [None; 50]);
+        let expected = (1..=4_950).map(|number| Some(number * SECOND / 5_000));
+        assert_eq!(waiting, Vec::from_iter(expected));
+    }
+
+    #[test]
+    fn a_request_waits_for_the_bytes_before_it() {
+        let mut usage = usage(Limit::BytesPerSecond, 1 << 20);
+        usage.charge(Rate::Bytes, 1 << 20);
+        assert_eq!(usage.begin_request(false), Ok(Some(SECOND * 3 / 4)));
+        assert_eq!(usage.begin_request(true), Ok(None), "USAGE-2");
+    }
+
+    #[test]
+    fn a_flood_is_refused_beyond_the_debt_of_a_second() {
         let mut usage = usage(Limit::RequestsPerSecond, 100);
         let mut admitted = 0;
         for millis in 0..=10_000 {
@@ -347,9 +383,9 @@ mod tests {
             usage.begin_request(false).is_ok()
         };
         assert_eq!((0..200_000).filter(is_admitted).count(), 20_000);
-        assert_eq!(usage.begin_request(true), Ok(()));
+        assert_eq!(usage.begin_request(true), Ok(None));
         usage.end_request(false);
-        assert_eq!(usage.begin_request(false), Ok(()));
+        assert_eq!(usage.begin_request(false), Ok(None));
     }
 
     #[test]
