@@ -1,5 +1,6 @@
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -14,6 +15,7 @@ use crate::open::{CONNECTION, OpenConnection};
 use crate::port::{ConnectionLimit, Handler, Port, shutdown};
 use crate::threads::ClientThreads;
 use crate::tls::{Accepted, HandshakeError, SecretError, Stream, detect_scheme};
+use crate::turns::in_slices;
 use crate::{Counters, Scheme};
 
 /// How long to wait after a connection could not be accepted.
@@ -148,7 +150,8 @@ impl<H: Handler> Port<H> {
             },
         };
         if let Some(accepted) = accepted {
-            let serving = connection::serve(accepted, open.clone(), self, stopping);
+            let serving = pin!(connection::serve(accepted, open.clone(), self, stopping));
+            let serving = in_slices(open, serving);
             CONNECTION.scope(open.clone(), serving).await;
         }
     }

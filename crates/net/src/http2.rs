@@ -22,7 +22,7 @@ mod convert;
 mod wakers;
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ use crate::open::Counted;
 use crate::panics;
 use crate::port::{CallResponse, Handler, Port};
 use crate::tls::{ClientCertificate, Stream};
-use crate::turns::without_long_reads;
+use crate::turns::{is_slice_over, without_long_reads};
 use crate::unread::Unread;
 use body::BodySender;
 use buffered::{LONG_READ_BYTES, Reserve, Writes};
@@ -86,7 +86,8 @@ pub(crate) struct Serving<H: Handler> {
     unread: Unread,
     writes: Arc<Writes>,
     wakers: Wakers,
-    woken: Vec<u32>,
+    /// Calls that are to be polled. Some are left when a slice ends (GROUP-2).
+    woken: VecDeque<u32>,
     port: Arc<Port<H>>,
     handler: Arc<H>,
     client: Option<ClientCertificate>,
@@ -141,7 +142,7 @@ impl<H: Handler> Serving<H> {
             writes: Writes::new(),
             shutdown: Some((shutdown, wakers.get(0))),
             wakers,
-            woken: vec![0],
+            woken: [0].into(),
             port,
             handler,
             client,
@@ -171,6 +172,9 @@ impl<H: Handler> Serving<H> {
         self.http2.output().give_back(&mut buffers.output);
         BUFFERS.set(buffers);
         self.unread.set(self.http2.buffered());
+        if !self.woken.is_empty() {
+            context.waker().wake_by_ref();
+        }
         if let (Poll::Pending, Poll::Ready(error)) = (&over, self.unread.poll_stalled(context)) {
             return Poll::Ready(Err(error));
         }
@@ -220,6 +224,9 @@ impl<H: Handler> Serving<H> {
                 return Poll::Ready(Ok(()));
             }
             self.take(buffer.filled());
+            if is_slice_over() {
+                break;
+            }
         }
         context.waker().wake_by_ref();
         Poll::Pending
@@ -417,15 +424,15 @@ impl<H: Handler> Serving<H> {
 
     /// Polls the calls that were woken.
     fn poll_woken(&mut self, context: &Context<'_>) {
-        let mut woken = std::mem::take(&mut self.woken);
-        self.wakers.take_woken(context, &mut woken);
-        for stream in woken.drain(..) {
+        self.wakers.take_woken(context, &mut self.woken);
+        while !is_slice_over()
+            && let Some(stream) = self.woken.pop_front()
+        {
             match stream {
                 0 => self.poll_shutdown(),
                 stream => self.poll_call(stream),
             }
         }
-        self.woken = woken;
     }
 
     fn poll_shutdown(&mut self) {
@@ -441,6 +448,9 @@ impl<H: Handler> Serving<H> {
     }
 
     fn poll_call(&mut self, stream: u32) {
+        if is_slice_over() {
+            return self.woken.push_back(stream);
+        }
         let is_full = self.is_full();
         let may_read_long = self.next_long_read([stream]).is_some();
         let had_reader_room = !self.exceeds(self.reserve.max_reader_bytes());

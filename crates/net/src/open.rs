@@ -11,7 +11,7 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use quorate_metrics::Counter;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -23,6 +23,10 @@ use crate::tls::{ProvedSecret, Secured, Stream, split};
 
 /// Time for the open requests of a connection that is drained.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// A group is busy after this much work at once, and while it uses over half of a thread.
+const BUSY_AFTER: Duration = Duration::from_millis(1);
+/// Longest time for which a group counts as busy after its last work.
+const MAX_BUSY_TIME: Duration = Duration::from_millis(20);
 
 tokio::task_local! {
     /// The connection that this task serves.
@@ -47,9 +51,29 @@ struct State {
 pub struct ConnectionGroup {
     pub(crate) arriving_bytes: Counter,
     pub(crate) unread_bytes: Counter,
+    work: Mutex<RecentWork>,
+}
+
+/// When the recent work of a group would be complete, if it had half of a thread.
+#[derive(Debug, Default)]
+pub(crate) struct RecentWork(Option<Instant>);
+
+impl RecentWork {
+    pub(crate) fn add(&mut self, began: Instant, duration: Duration) {
+        let end = self.0.map_or(began, |end| end.max(began)) + 2 * duration;
+        self.0 = Some(end.min(began + duration + MAX_BUSY_TIME));
+    }
+
+    pub(crate) fn is_busy(&self, now: Instant) -> bool {
+        self.0.is_some_and(|end| end > now + BUSY_AFTER)
+    }
 }
 
 impl ConnectionGroup {
+    pub(crate) fn work(&self) -> MutexGuard<'_, RecentWork> {
+        self.work.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// That of the connection that this task serves.
     pub(crate) fn current() -> Option<Arc<Self>> {
         let group = CONNECTION.try_with(|open| open.group().clone());
@@ -143,7 +167,7 @@ impl OpenConnection {
         *self.group() = Some(group);
     }
 
-    fn group(&self) -> MutexGuard<'_, Option<Arc<ConnectionGroup>>> {
+    pub(crate) fn group(&self) -> MutexGuard<'_, Option<Arc<ConnectionGroup>>> {
         self.group.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -319,4 +343,21 @@ pub(crate) fn in_group<T>(group: &Arc<ConnectionGroup>, work: impl FnOnce() -> T
     let open = OpenConnection::new(0, ([127, 0, 0, 1], 0).into(), true);
     open.join(group.clone());
     CONNECTION.sync_scope(open, work)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_is_busy_beyond_half_of_a_thread_and_not_for_long_afterwards() {
+        let (start, period) = (Instant::now(), Duration::from_millis(1));
+        for (percent, expected) in [(50, false), (60, true), (100, true)] {
+            let mut work = RecentWork::default();
+            (0..100_000).for_each(|it| work.add(start + it * period, period * percent / 100));
+            let end = start + 100_000 * period;
+            assert_eq!(work.is_busy(end), expected, "{percent} %");
+            assert!(!work.is_busy(end + MAX_BUSY_TIME));
+        }
+    }
 }

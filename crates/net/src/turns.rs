@@ -1,17 +1,28 @@
 //! Lets long reads on a thread take turns, so that a short request waits behind one of them,
 //! however many there are. Groups of connections take turns first, so that the many reads of one
 //! tenant count as one for the others (GROUP-1).
+//!
+//! A group also takes turns for all its other work, once it keeps a thread busy. That is measured,
+//! so it holds for requests whose cost no limit foresees. An idle thread is never denied to it.
+//!
+//! GROUP-2: however many connections and calls a busy group has, another connection waits for one
+//!     [`SLICE`] of them, and for the call that runs at its end.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Poll, ready};
+use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
-use crate::ConnectionGroup;
+use crate::{ConnectionGroup, OpenConnection};
+
+/// How long a connection of a group runs before it lets others run.
+const SLICE: Duration = Duration::from_micros(500);
 
 /// The waiting reads of each group that has some, by its address.
 type Waiting = VecDeque<(Option<usize>, VecDeque<oneshot::Sender<()>>)>;
@@ -21,6 +32,8 @@ thread_local! {
     /// wait.
     static WAITING: RefCell<Option<Waiting>> = const { RefCell::new(None) };
     static GATE: Cell<Gate> = const { Cell::new(Gate::Open) };
+    /// Present while a connection of a group is polled.
+    static SLICE_END: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
 /// Whether the call that is being polled may continue a long read.
@@ -67,6 +80,14 @@ pub async fn long_read_turn() {
 ///
 /// Between two of them, the thread looks for new input and runs all tasks that are ready.
 pub async fn thread_turn() {
+    if let Some(turn) = request_turn() {
+        // An error means that the runtime stops.
+        let _ = turn.await;
+    }
+}
+
+/// `None` if it is this task's turn now.
+fn request_turn() -> Option<oneshot::Receiver<()>> {
     let turn = WAITING.with_borrow_mut(|waiting| {
         let Some(waiting) = waiting else {
             *waiting = Some(VecDeque::new());
@@ -80,11 +101,47 @@ pub async fn thread_turn() {
         }
         Some(turn)
     });
-    match turn {
-        // An error means that the runtime stops.
-        Some(turn) => drop(turn.await),
-        None => drop(tokio::spawn(Turns.run())),
+    if turn.is_none() {
+        tokio::spawn(Turns.run());
     }
+    turn
+}
+
+/// Runs the future that serves a connection. While its group is busy, each poll waits for a turn
+/// (GROUP-2).
+pub(crate) async fn in_slices(open: &OpenConnection, mut serving: Pin<&mut impl Future>) {
+    struct EndSlice;
+    impl Drop for EndSlice {
+        fn drop(&mut self) {
+            SLICE_END.set(None);
+        }
+    }
+    let mut turn = None;
+    let sliced = poll_fn(|context| {
+        let Some(group) = open.group().clone() else {
+            return serving.as_mut().poll(context);
+        };
+        let began = Instant::now();
+        if turn.is_none() && group.work().is_busy(began) {
+            turn = request_turn();
+        }
+        if let Some(waiting) = &mut turn {
+            let _ = ready!(Pin::new(waiting).poll(context));
+            turn = None;
+        }
+        let _end = EndSlice;
+        SLICE_END.set(Some(began + SLICE));
+        let polled = serving.as_mut().poll(context);
+        group.work().add(began, began.elapsed());
+        polled
+    });
+    sliced.await;
+}
+
+/// Whether the connection that is being polled must leave its further calls for the next poll.
+#[inline]
+pub(crate) fn is_slice_over() -> bool {
+    SLICE_END.get().is_some_and(|end| Instant::now() >= end)
 }
 
 /// Whether [`response_room`] would return at once.
@@ -183,6 +240,35 @@ mod tests {
         wait(&other).await;
         flood.retain_mut(|turn| turn.as_mut().now_or_never().is_none());
         assert!(flood.len() > 990, "{}", flood.len());
+    }
+
+    #[tokio::test]
+    async fn group_2_another_task_runs_between_the_slices_of_a_group() {
+        let (group, slices) = (Arc::<ConnectionGroup>::default(), Rc::new(Cell::new(0)));
+        let run = async move {
+            for _ in 0..200 {
+                let open = OpenConnection::new(0, ([127, 0, 0, 1], 0).into(), true);
+                open.join(group.clone());
+                let slices = slices.clone();
+                spawn_local(crate::CONNECTION.scope(open.clone(), async move {
+                    let work = async {
+                        while !is_slice_over() {}
+                        slices.set(slices.get() + 1);
+                    };
+                    in_slices(&open, std::pin::pin!(work)).await;
+                }));
+            }
+            let mut steps = Vec::new();
+            while slices.get() < 200 {
+                let before = slices.get();
+                yield_now().await;
+                assert!(!is_slice_over(), "this task has no slice");
+                steps.push(slices.get() - before);
+            }
+            // Without turns, the runtime polls 61 tasks in a row.
+            assert!(steps.len() > 50, "{steps:?}");
+        };
+        LocalSet::new().run_until(run).await;
     }
 
     #[tokio::test]
