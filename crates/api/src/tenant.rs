@@ -30,8 +30,13 @@ pub(crate) enum Selection {
     Default,
     /// Only by its certificate.
     Certificate,
-    /// By a host with this name of a tenant, and perhaps also by its certificate.
-    Host(Arc<(String, TenantDomain)>),
+    /// By a host.
+    Host {
+        /// The tenant's name in it, and its domain.
+        host: Arc<(String, TenantDomain)>,
+        /// Whether the client also has a certificate of the tenant.
+        has_certificate: bool,
+    },
     /// By [`HEADER`].
     Operator,
 }
@@ -57,14 +62,20 @@ impl Selection {
 
     fn url(&self, member_name: &str, advertised: &str) -> Option<String> {
         let mut url = Url::parse(advertised).ok()?;
-        match self {
-            Self::Host(_) if url.scheme.is_unix() => return None,
-            Self::Host(host) => url.host = host.1.host(&host.0, member_name, &url.host),
-            // Without TLS, there is no certificate.
-            Self::Certificate if !url.scheme.is_secure() => return None,
-            Self::Certificate | Self::Default | Self::Operator => {}
-        }
-        Some(url.to_string())
+        let has_certificate = match self {
+            Self::Host { .. } if url.scheme.is_unix() => return None,
+            Self::Host {
+                host,
+                has_certificate,
+            } => {
+                url.host = host.1.host(&host.0, member_name, &url.host);
+                *has_certificate
+            }
+            Self::Certificate => true,
+            Self::Default | Self::Operator => false,
+        };
+        // Without TLS, the client would lose its certificate.
+        (url.scheme.is_secure() || !has_certificate).then(|| url.to_string())
     }
 }
 

@@ -272,7 +272,10 @@ impl Selector {
             (_, true) => {}
         }
         let selection = match name.zip(self.config.tenant_domain.clone()) {
-            Some((name, domain)) => Selection::Host(Arc::new((name.to_owned(), domain))),
+            Some((name, domain)) => Selection::Host {
+                host: Arc::new((name.to_owned(), domain)),
+                has_certificate: id.is_some(),
+            },
             None => Selection::Certificate,
         };
         let target = Target {

@@ -125,6 +125,10 @@ fn a_certificate_selects_its_tenant_or_is_refused() {
         let secure = setup.member.url.replace("http", "https");
         assert_eq!(list["members"][0]["clientURLs"], json!([secure]));
         drop(client);
+        let client = setup.connect("a.etcd.test", &[A]).await;
+        let list = client.ok("Cluster/MemberList", json!({})).await.to_string();
+        assert!(list.contains("https://a.") && !list.contains("http://"));
+        drop(client);
         setup.member.stop().await;
     });
 }
