@@ -84,15 +84,12 @@ pub(crate) fn is_tenant(node: &Node) -> bool {
     node.scope().tenant_id().is_some()
 }
 
-/// The alarms that concern a store, in order: its own, and those of the default store.
+/// The alarms that concern a store, in order: its own, and those of the cluster.
 pub(crate) async fn alarms(node: &Node) -> Vec<Alarm> {
     let raised = node.reader().view_cluster(|default| {
-        let stores = [Some(default), default.get(node.scope().store())];
-        let alarms = stores
-            .into_iter()
-            .flatten()
-            .flat_map(|it| it.alarms().keys());
-        std::collections::BTreeSet::from_iter(alarms.copied())
+        let own = default.get(node.scope().store()).into_iter();
+        let own = own.flat_map(|it| it.alarms().keys());
+        std::collections::BTreeSet::from_iter(own.chain(default.cluster_alarms()).copied())
     });
     Vec::from_iter(raised.await)
 }

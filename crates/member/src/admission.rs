@@ -98,13 +98,12 @@ impl SpaceCheck {
         let [is_over_quota, is_disk_low] = is_full.map(|it| it && !default.is_replica(own_id));
         // With the CORRUPT alarm, the write is refused for that reason when it is applied. That of
         // a tenant counts last: its root can raise it, and must not get past a full disk this way.
-        let alarm = |store: &Store| {
-            let mut kinds = [AlarmKind::Corrupt, AlarmKind::NoSpace].into_iter();
-            kinds.find(|kind| store.is_raised(*kind))
-        };
+        let kinds = || [AlarmKind::Corrupt, AlarmKind::NoSpace].into_iter();
+        let of_cluster = || kinds().find(|kind| default.is_raised_for_cluster(*kind));
+        let own = || kinds().find(|kind| store.is_raised(*kind));
         let alarm = match planted!(TenantAlarmHidesFullDisk) {
-            true => alarm(store).or_else(|| alarm(default)),
-            false => alarm(default).or_else(|| alarm(store)),
+            true => own().or_else(of_cluster),
+            false => of_cluster().or_else(own),
         };
         let has_alarm = alarm == Some(AlarmKind::NoSpace);
         // A write that is larger than the whole quota raises no alarm: smaller ones may still fit.
@@ -178,6 +177,6 @@ impl QueueLimits {
         // A disk fills up when the queue is full, and until the alarm is logged, the other members
         // keep writing. `Upkeep` proposes few alarms, so the queue stays bounded.
         (requests < self.max_requests && bytes < self.max_bytes(peers))
-            || matches!(operation, Operation::Alarm { by, .. } if *by == AlarmBy::Member)
+            || matches!(operation, Operation::Alarm { by, .. } if *by != AlarmBy::Client)
     }
 }

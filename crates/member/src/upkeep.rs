@@ -9,6 +9,7 @@
 //! UPKEEP-2: the leader clears the alarm of a member that it does not hear from, once the quota has
 //!     space. A member that returns and still has no space raises its alarm again.
 //! UPKEEP-3: a replica raises no alarm and compacts nothing, so that it can only fail alone.
+//! UPKEEP-4: a member's alarm stops the tenants only while its disk is full.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -285,7 +286,7 @@ impl StoreUpkeep {
     /// UPKEEP-3. It may have raised one while it was still an ordinary learner.
     fn clear_alarm_of_replica(&mut self, now: Monotonic, store: &Store) -> Vec<Operation> {
         let (alarm, raise, by) = (self.own, false, AlarmBy::Member);
-        if store.alarms().get(&alarm) != Some(&by) || now < self.next_alarm {
+        if !is_automatic(store.alarms().get(&alarm)) || now < self.next_alarm {
             return Vec::new();
         }
         self.next_alarm = after(now, INTERVAL_MS);
@@ -299,17 +300,21 @@ impl StoreUpkeep {
         store: &Store,
         is_silent: impl Fn(u64) -> bool,
     ) -> Vec<Operation> {
-        let (raise, by) = (false, AlarmBy::Member);
         // Alarms that are not inserted again below, because their member is back, lose their timer.
         let mut previous = std::mem::take(&mut self.orphaned_alarms);
         let mut commands = Vec::new();
         for (&alarm, raised_by) in store.alarms() {
-            let is_automatic = alarm.kind == AlarmKind::NoSpace && *raised_by == by;
-            if !is_automatic || alarm == self.own || !is_silent(alarm.member) {
+            let may_clear = alarm.kind == AlarmKind::NoSpace && is_automatic(Some(raised_by));
+            if !may_clear || alarm == self.own || !is_silent(alarm.member) {
                 continue;
             }
             let mut due = previous.remove(&alarm).unwrap_or(after(now, SILENCE_MS));
-            if now >= due && self.limits.has_space(store, 0) && !planted!(KeepsOrphanedAlarm) {
+            // With a full quota, the alarm stays, but no longer for a full disk (UPKEEP-4).
+            let (raise, by) = match self.limits.has_space(store, 0) {
+                true => (false, AlarmBy::Member),
+                false => (true, cause(store, false)),
+            };
+            if now >= due && (!raise || by != *raised_by) && !planted!(KeepsOrphanedAlarm) {
                 due = after(now, INTERVAL_MS);
                 commands.push(Operation::Alarm { alarm, raise, by });
             }
@@ -342,7 +347,7 @@ impl StoreUpkeep {
         if raised.is_none() && (is_over || is_overrun || is_low_on_space) {
             self.refused_bytes = refused;
             self.should_raise = Some(true);
-        } else if raised == Some(&AlarmBy::Member)
+        } else if is_automatic(raised)
             && !space.is_low_on_space
             && self.limits.has_space(store, self.refused_bytes)
         {
@@ -353,9 +358,11 @@ impl StoreUpkeep {
             *should_raise == raised.is_some() || raised == Some(&AlarmBy::Client)
         });
         // The decision is proposed again at intervals until the store shows it.
-        let raise = self.should_raise.filter(|_| now >= self.next_alarm)?;
+        let (alarm, by) = (self.own, cause(store, space.is_low_on_space));
+        let has_other_cause = is_automatic(raised) && raised != Some(&by);
+        let raise = self.should_raise.or(has_other_cause.then_some(true));
+        let raise = raise.filter(|_| now >= self.next_alarm)?;
         self.next_alarm = after(now, INTERVAL_MS);
-        let (alarm, by) = (self.own, AlarmBy::Member);
         Some(Operation::Alarm { alarm, raise, by })
     }
 
@@ -416,6 +423,19 @@ impl StoreUpkeep {
             self.history_checks = 0;
             revision.get()
         })
+    }
+}
+
+/// Whether an alarm is raised, and not by a client.
+fn is_automatic(raised_by: Option<&AlarmBy>) -> bool {
+    raised_by.is_some_and(|by| *by != AlarmBy::Client)
+}
+
+/// UPKEEP-4. Until there are tenants, older versions must be able to read the alarm (TENANT-4).
+fn cause(store: &Store, is_low_on_space: bool) -> AlarmBy {
+    match store.has_had_tenants() && !is_low_on_space {
+        true => AlarmBy::Quota,
+        false => AlarmBy::Member,
     }
 }
 

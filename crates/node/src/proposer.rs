@@ -25,7 +25,7 @@ use crate::lanes::{self, Decision, LaneId};
 use crate::links::Links;
 use crate::process::{Process, wall_clock};
 use crate::reader::Reader;
-use crate::scope::Scope;
+use crate::scope::{NoSpace, Scope};
 use crate::space::Space;
 use crate::state::State;
 use crate::waiters::{ProposalResult, WaitingWrite};
@@ -308,7 +308,8 @@ impl Proposer {
             return;
         }
         // ADMISSION-1: the disk's reserve has no room for the writes that wait in lanes.
-        let is_full = self.space.is_low_on_space() || *self.state.scopes.default.has_alarm.borrow();
+        let no_space = *self.state.scopes.default.no_space.borrow();
+        let is_full = self.space.is_low_on_space() || no_space.in_cluster;
         let (now, mut inbox) = (Instant::now(), self.inbox.lock());
         loop {
             let is_crowded = self.is_crowded(&inbox);
@@ -419,10 +420,12 @@ impl Proposer {
                         true => &self.state.scopes.default,
                         false => &self.reader.scope,
                     };
-                    let mut has_alarm = scope.has_alarm.subscribe();
+                    let mut no_space = scope.no_space.subscribe();
                     space.refuse(self.reader.scope.store(), refusal);
                     self.inbox.wake();
-                    let raised = async { has_alarm.wait_for(|has_alarm| *has_alarm).await.is_ok() };
+                    let is_raised =
+                        |it: &NoSpace| it.in_cluster || it.in_store && !refusal.refused_for_disk;
+                    let raised = async { no_space.wait_for(is_raised).await.is_ok() };
                     let _ = timeout(limit, raised).await;
                 }
                 SpaceStep::Refuse => {

@@ -38,8 +38,7 @@ pub struct Scope {
     is_active: AtomicBool,
     revision: AtomicU64,
     is_incomplete: AtomicBool,
-    /// Whether the store has a NOSPACE alarm.
-    pub(crate) has_alarm: Sender<bool>,
+    pub(crate) no_space: Sender<NoSpace>,
     pub(crate) identities: Arc<Identities>,
     pub(crate) hubs: Arc<Hubs>,
     /// The state that `hubs` know.
@@ -49,6 +48,14 @@ pub struct Scope {
     pub(crate) scans: Arc<Semaphore>,
     meter: Arc<Meter>,
     anonymous_meters: Mutex<AnonymousMeters>,
+}
+
+/// Whether a store has a NOSPACE alarm.
+#[derive(Clone, Copy, Default, Eq, PartialEq)]
+pub(crate) struct NoSpace {
+    pub(crate) in_store: bool,
+    /// For the default store: one that also stops the tenants.
+    pub(crate) in_cluster: bool,
 }
 
 impl Scope {
@@ -61,7 +68,7 @@ impl Scope {
             is_active: AtomicBool::new(true),
             revision: AtomicU64::new(0),
             is_incomplete: AtomicBool::new(false),
-            has_alarm: Sender::new(false),
+            no_space: Sender::new(NoSpace::default()),
             identities: Arc::new(identities),
             hubs: Arc::default(),
             published: Mutex::new(Mark::of(store)),
@@ -171,9 +178,12 @@ impl Scope {
             .store(store.is_incomplete(), Ordering::Relaxed);
         self.revision
             .store(store.revision().get(), Ordering::Release);
-        let has_alarm = store.is_raised(AlarmKind::NoSpace);
-        if *self.has_alarm.borrow() != has_alarm {
-            self.has_alarm.send_replace(has_alarm);
+        let no_space = NoSpace {
+            in_store: store.is_raised(AlarmKind::NoSpace),
+            in_cluster: store.is_raised_for_cluster(AlarmKind::NoSpace),
+        };
+        if *self.no_space.borrow() != no_space {
+            self.no_space.send_replace(no_space);
         }
         std::mem::replace(&mut self.published.lock(), Mark::of(store))
     }

@@ -37,6 +37,9 @@ pub enum AlarmBy {
     Client = 0,
     /// The member that the alarm is about, or the leader on its behalf.
     Member = 1,
+    /// The same, for the quota of the default store in a cluster that has had tenants. Unlike the
+    /// other alarms of that store, it does not stop the tenants.
+    Quota = 2,
 }
 
 impl AlarmBy {
@@ -53,6 +56,7 @@ impl AlarmBy {
         match read.u8()? {
             0 => Ok(Self::Client),
             1 => Ok(Self::Member),
+            2 => Ok(Self::Quota),
             _ => Err(DecodeError::Bad("author of an alarm")),
         }
     }

@@ -115,8 +115,7 @@ impl Store {
             let result = Err(refusal);
             Ok(Sliced::Done(Outcome { revision, result }))
         };
-        // The disks and the agreement of the members concern all stores.
-        let alarm = self.check_alarms(&command.operation);
+        let alarm = self.check_alarms(&command.operation, Self::is_raised_for_cluster);
         let applied = self.tenants.update(id, |store| match alarm {
             Ok(()) => store.apply_slice(command, position, values, budget),
             Err(refusal) => refuse(store.revision, refusal),
@@ -146,7 +145,7 @@ impl Store {
     ) -> Result<Result<Step, Refusal>, ValueError> {
         // In this function, the outer error stops the member, and the inner one is the client's
         // response.
-        if let Err(refusal) = self.check_alarms(&operation) {
+        if let Err(refusal) = self.check_alarms(&operation, Self::is_raised) {
             return Ok(Err(refusal));
         }
         if let Err(refusal) = self.check_mirror(&operation) {

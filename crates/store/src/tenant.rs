@@ -11,7 +11,7 @@
 //! ends with its store, and never affects the next one.
 //!
 //! TENANT-1: a command changes only the store that it names, and its outcome depends only on that
-//!     store and on the alarms of the default store.
+//!     store and on the alarms of the cluster.
 //! TENANT-2: a [`StoreId`] is never used again.
 //! TENANT-3: a tenant that has moved is never served again.
 //! TENANT-4: without tenants, commands, rows and digests are those of versions that lack them.

@@ -44,7 +44,7 @@ pub use repair::{
     corrupt_disks, corrupt_leader, diverged_leader, missed_put, quarantined_successor,
 };
 pub use stalls::{slow_disk, slow_disks, stopped_leader};
-pub use tenant_space::{full_disks, full_tenant};
+pub use tenant_space::{full_default_store, full_disks, full_tenant};
 pub use tenants::short_suspensions;
 
 use crate::disk::Crash;

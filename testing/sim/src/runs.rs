@@ -3,9 +3,9 @@
 
 use crate::cluster::{
     ClusterPlan, ClusterStats, Script, abandoned_lease, cluster, corrupt_disks, corrupt_leader,
-    diverged_leader, few_at_once, full_disks, full_tenant, last_of_two, missed_put,
-    quarantined_successor, rolled_back, shared_lock, short_suspensions, slow_disk, slow_disks,
-    stopped_leader, third_of_three,
+    diverged_leader, few_at_once, full_default_store, full_disks, full_tenant, last_of_two,
+    missed_put, quarantined_successor, rolled_back, shared_lock, short_suspensions, slow_disk,
+    slow_disks, stopped_leader, third_of_three,
 };
 use crate::disk::Crash;
 use crate::plan::Plan;
@@ -52,6 +52,7 @@ pub fn tenants(seed: u64, without: &[Fault], trace: Trace) -> ClusterStats {
         5 => (ClusterPlan::ailing, missed_put),
         6 => (ClusterPlan::ailing, corrupt_disks),
         7 => (ClusterPlan::draw, short_suspensions),
+        9 => (ClusterPlan::ailing, full_default_store),
         _ => (ClusterPlan::draw, cluster),
     };
     let mut plan = draw(seed);

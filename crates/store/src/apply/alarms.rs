@@ -12,7 +12,7 @@ impl Store {
             let by = if clients { AlarmBy::Client } else { by };
             self.alarms.insert(alarm, by);
             true
-        } else if clients && by == AlarmBy::Member {
+        } else if clients && by != AlarmBy::Client {
             false
         } else {
             self.alarms.remove(&alarm).is_some()
@@ -20,16 +20,32 @@ impl Store {
         Reply::Alarm(affected.then_some(alarm))
     }
 
-    /// Refuses a command that a raised alarm forbids.
-    pub(crate) fn check_alarms(&self, operation: &Operation) -> Result<(), Refusal> {
+    /// The alarms of this default store that also stop its tenants: the disks and the agreement of
+    /// the members concern all stores.
+    pub fn cluster_alarms(&self) -> impl Iterator<Item = &Alarm> {
+        let alarms = self.alarms.iter().filter(|(_, by)| **by != AlarmBy::Quota);
+        alarms.map(|(alarm, _)| alarm)
+    }
+
+    /// Whether one of the [`Self::cluster_alarms`] is of this kind.
+    pub fn is_raised_for_cluster(&self, kind: AlarmKind) -> bool {
+        self.cluster_alarms().any(|alarm| alarm.kind == kind)
+    }
+
+    /// Refuses a command that one of the alarms forbids for which `is_raised` returns true.
+    pub(crate) fn check_alarms(
+        &self,
+        operation: &Operation,
+        is_raised: fn(&Self, AlarmKind) -> bool,
+    ) -> Result<(), Refusal> {
         if self.alarms.is_empty() {
             return Ok(());
         }
-        if writes(operation) && self.is_raised(AlarmKind::Corrupt) {
+        if writes(operation) && is_raised(self, AlarmKind::Corrupt) {
             return Err(Refusal::Corrupt);
         }
         // Commands that add nothing still work, so that clients can free space.
-        if operation.growth_bytes().is_some() && self.is_raised(AlarmKind::NoSpace) {
+        if operation.growth_bytes().is_some() && is_raised(self, AlarmKind::NoSpace) {
             return Err(Refusal::NoSpace);
         }
         Ok(())

@@ -326,7 +326,10 @@ impl Operation {
                     | MemberChange::Resize { .. },
                 ..
             } => JOIN_FORMAT,
-            Self::Tenant(_) => TENANT_FORMAT,
+            Self::Tenant(_)
+            | Self::Alarm {
+                by: AlarmBy::Quota, ..
+            } => TENANT_FORMAT,
             _ => 1,
         }
     }

@@ -252,20 +252,22 @@ fn a_tenant_cannot_change_members_tenants_or_mirrors() {
 }
 
 #[test]
-fn an_alarm_stops_its_own_tenant_and_that_of_the_default_store_stops_all() {
+fn a_full_quota_stops_its_own_store_and_a_full_disk_stops_all() {
     let mut cluster = Cluster::with_tenants(2);
-    let (member, kind, raise, by) = (1, AlarmKind::NoSpace, true, AlarmBy::Member);
-    let alarm = Operation::Alarm {
-        alarm: Alarm { member, kind },
-        raise,
-        by,
-    };
-    let refused =
-        |cluster: &mut Cluster| [0, 1, 2].map(|id| cluster.apply(id, &put("a")).result.is_err());
-    cluster.apply(1, &alarm);
-    assert_eq!(refused(&mut cluster), [false, true, false]);
-    cluster.apply(0, &alarm);
-    assert_eq!(refused(&mut cluster), [true; 3]);
+    let (member, kind, raise) = (1, AlarmKind::NoSpace, true);
+    for (store, by, expected) in [
+        (1, AlarmBy::Member, [false, true, false]),
+        (0, AlarmBy::Quota, [true, true, false]),
+        (0, AlarmBy::Member, [true; 3]),
+        (0, AlarmBy::Quota, [true, true, false]),
+        (0, AlarmBy::Client, [true; 3]),
+        (0, AlarmBy::Quota, [true; 3]),
+    ] {
+        let alarm = Alarm { member, kind };
+        cluster.apply(store, &Operation::Alarm { alarm, raise, by });
+        let refused = [0, 1, 2].map(|id| cluster.apply(id, &put("a")).result.is_err());
+        assert_eq!(refused, expected, "{by:?}");
+    }
 }
 
 #[test]

@@ -38,9 +38,12 @@ fn tenants_are_created_changed_and_deleted() {
         assert!(text.contains(error), "{line}: {text}");
     }
     assert_eq!(member.get("key"), None);
+    let doctor = || ctl(&member, "doctor").failure();
+    assert!(doctor().contains("a uses 100 % of its --max-keys"));
 
     ctl(&member, "tenant set a --suspended --max-keys=0").success();
     assert!(ctl(&member, "tenant list").success().contains("suspended"));
+    assert!(doctor().contains("a is suspended"));
     ctl(&member, "--tenant=a --command-timeout=300ms put other 1").failure();
     assert_eq!(get(&member, "a", "key"), "1");
     ctl(&member, "tenant set a --suspended=false").success();
@@ -106,6 +109,8 @@ fn a_full_tenant_stops_alone_and_continues_after_a_compaction() {
             .contains("NOSPACE")
     );
     assert_eq!(ctl(&member, "alarm list").success(), "");
+    let findings = ctl(&member, "doctor").failure();
+    assert!(findings.contains("a has the alarm NOSPACE"), "{findings}");
     put("b").success();
     member.put("key", "1");
 
@@ -116,6 +121,25 @@ fn a_full_tenant_stops_alone_and_continues_after_a_compaction() {
         ctl(&member, "--tenant=a alarm list").success().is_empty()
     });
     put("a").success();
+}
+
+/// UPKEEP-4
+#[test]
+fn a_full_default_store_stops_no_tenant() {
+    let [mut member] = cluster(&["--quota-backend-bytes=10000"]);
+    ctl(&member, "tenant create a").success();
+    let put = format!("put key {}", "x".repeat(6_000));
+    ctl(&member, &put).success();
+    for _ in 0..2 {
+        let refusal = ctl(&member, &put).failure();
+        assert!(refusal.contains("database space exceeded"), "{refusal}");
+        assert!(ctl(&member, "alarm list").success().contains("NOSPACE"));
+        ctl(&member, &format!("--tenant=a {put}")).success();
+        assert_eq!(ctl(&member, "--tenant=a alarm list").success(), "");
+        member.kill();
+        member.restart();
+        member.wait_ready();
+    }
 }
 
 #[test]

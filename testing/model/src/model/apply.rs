@@ -26,7 +26,7 @@ impl Apply<'_> {
             .users
             .permit(&self.command.requester, operation, &model.files)?;
         model.check_tenant(operation)?;
-        model.check_alarms(operation)?;
+        model.check_alarms(operation, true)?;
         Ok(match operation {
             Operation::Put(put) => {
                 self.check_put(put)?;
@@ -62,7 +62,7 @@ impl Apply<'_> {
             Operation::Alarm { alarm, raise, by } => {
                 let raised_by = self.model.alarms.get(alarm).copied();
                 // Members cannot change alarms that a client has raised.
-                let stays = raised_by == Some(AlarmBy::Client) && *by == AlarmBy::Member;
+                let stays = raised_by == Some(AlarmBy::Client) && *by != AlarmBy::Client;
                 if *raise && !stays {
                     self.model.alarms.insert(*alarm, *by);
                 } else if !stays {
@@ -263,8 +263,12 @@ impl Model {
 
     /// Under an alarm, only commands that free space, expire something or clear the alarm are
     /// allowed. If members have diverged, not even deletes are allowed.
-    pub(super) fn check_alarms(&self, operation: &Operation) -> Result<(), Refusal> {
-        let raised = |kind| self.alarms.keys().any(|alarm| alarm.kind == kind);
+    /// `is_own`: the command is for this store, and not for one of its tenants.
+    pub(super) fn check_alarms(&self, operation: &Operation, is_own: bool) -> Result<(), Refusal> {
+        let raised = |kind| {
+            let mut alarms = self.alarms.iter();
+            alarms.any(|(alarm, by)| alarm.kind == kind && (is_own || *by != AlarmBy::Quota))
+        };
         let only_frees = match operation {
             Operation::LeaseRevoke { .. }
             | Operation::LeaseRenew { .. }

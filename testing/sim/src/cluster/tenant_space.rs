@@ -4,7 +4,7 @@
 use quorate_member::admission::{SpaceCheck, SpaceStep};
 use quorate_store::command::{DeleteRange, Operation};
 use quorate_store::tenant::{Limit, Status};
-use quorate_store::{AlarmKind, Store, StoreId};
+use quorate_store::{AlarmBy, AlarmKind, StoreId};
 
 use super::{Cluster, ClusterPlan, ClusterStats};
 use crate::compare::everything;
@@ -54,6 +54,43 @@ pub fn full_tenant(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
     cluster.settle_and_end()
 }
 
+/// The default store fills its quota, before or after the first tenant is created. Then a disk
+/// fills up for a while, and its member may stop.
+///
+/// # Panics
+/// If the tenant is stopped by the quota, or not by the disk (UPKEEP-4).
+pub fn full_default_store(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
+    let mut plan = plan.quiet();
+    plan.sizes.quota_bytes = Some(QUOTA_BYTES);
+    let mut cluster = Cluster::new(plan, trace);
+    let early = cluster.rng.one_in(2).then(|| cluster.create_tenant(1, &[]));
+    let put = Operation::Put(workload::simple_put());
+    while cluster.execute(&put).result.is_ok() {}
+    let tenant = early.unwrap_or_else(|| cluster.create_tenant(1, &[]));
+    let is_stopped = |cluster: &Cluster| {
+        let mut causes = cluster.ledger.model.alarms.values();
+        causes.any(|by| *by != AlarmBy::Quota)
+    };
+    cluster.wait("UPKEEP-4: an alarm of the quota", |it| !is_stopped(it));
+    assert!(cluster.put_in(tenant), "UPKEEP-4: the tenant is stopped");
+
+    let (alarm, _) = (cluster.ledger.model.alarms.first_key_value()).expect("a put was refused");
+    let id = alarm.member;
+    cluster.fill_disk(id);
+    while !is_stopped(&cluster) && cluster.member(id).is_some() {
+        cluster.execute_in(tenant, &put);
+    }
+    cluster.node(id).disk.set_capacity(u64::MAX);
+    if cluster.rng.one_in(2) && cluster.member(id).is_some() {
+        cluster.crash(id);
+        cluster.node(id).starts_ms = u64::MAX;
+    }
+    cluster.wait("UPKEEP-4: no alarm of a disk", |it| !is_stopped(it));
+    assert!(cluster.execute(&put).result.is_err(), "the quota is full");
+    cluster.free_space(StoreId::DEFAULT);
+    cluster.settle_and_end()
+}
+
 /// The disks fill up one after the other, and get more space some seconds later. The clients do not
 /// limit their queues, so a member may stop meanwhile.
 ///
@@ -65,9 +102,7 @@ pub fn full_disks(plan: ClusterPlan, trace: Trace) -> (Trace, ClusterStats) {
         let id = 1 + cluster.rng.below(cluster.plan.members);
         cluster.run_until(cluster.now_ms + 2_000);
         if cluster.injects(Fault::Disk) {
-            let node = cluster.node(id);
-            node.disk.set_capacity(node.disk.used_bytes());
-            node.may_lack_space = true;
+            cluster.fill_disk(id);
         }
         cluster.run_until(cluster.now_ms + 3_000);
         cluster.node(id).disk.set_capacity(u64::MAX);
@@ -112,12 +147,12 @@ impl Cluster {
             self.propose_for(id, write.store, &write.operation);
             return false;
         };
-        let has_alarm = |store: &Store| store.is_raised(AlarmKind::NoSpace);
+        let has_alarm = default.is_raised_for_cluster(AlarmKind::NoSpace);
         if let Some((wait, deadline_ms)) = write.wait {
             let is_over = match wait {
                 Wait::Read(key) => !self.requests.is_reading(&key),
                 Wait::Purge => store.is_purged(),
-                Wait::Alarm => has_alarm(default) || has_alarm(store),
+                Wait::Alarm => has_alarm || store.is_raised(AlarmKind::NoSpace),
             };
             let is_in_time = self.now_ms < deadline_ms;
             if !is_over && (is_in_time || matches!(wait, Wait::Read(_))) {
@@ -125,8 +160,7 @@ impl Cluster {
             }
         }
         let is_disk_low = member.is_low_on_space();
-        let is_cluster_full =
-            is_disk_low || (has_alarm(default) && !default.is_raised(AlarmKind::Corrupt));
+        let is_cluster_full = is_disk_low || (has_alarm && !default.is_raised(AlarmKind::Corrupt));
         let step = (write.check).advance(id, &member.limits, (default, store), is_disk_low);
         let wait = self.perform_step(step, write, is_cluster_full);
         write.wait = wait.map(|(wait, timeout_ms)| (wait, self.now_ms + timeout_ms));
@@ -193,8 +227,18 @@ impl Cluster {
                 let change = workload::tenant_settings(tenant, Some(status), &limits);
                 self.execute(&Operation::Tenant(change));
             }
-            return;
+        } else {
+            self.free_space(store);
         }
+    }
+
+    fn fill_disk(&mut self, id: u64) {
+        let node = self.node(id);
+        node.disk.set_capacity(node.disk.used_bytes());
+        node.may_lack_space = true;
+    }
+
+    fn free_space(&mut self, store: StoreId) {
         let (range, prev_kv) = (everything(), false);
         let delete = Operation::DeleteRange(DeleteRange { range, prev_kv });
         let revision = self.execute_in(store, &delete).revision.to_wire();

@@ -151,7 +151,7 @@ fn no_space(by: AlarmBy, status: Option<&MemberStatus>) -> (&'static str, &'stat
             "the disk is full, so writes that need space are refused",
             "free space on the disk of the data directory, or enlarge it; the alarm then clears itself",
         ),
-        (AlarmBy::Member, _) => (
+        (AlarmBy::Member | AlarmBy::Quota, _) => (
             "the data has reached the quota, so writes that need space are refused",
             "delete keys and compact (`quoratectl du` shows what takes the space), or restart the members with a larger \
              --quota-backend-bytes; the alarm then clears itself",

@@ -219,7 +219,7 @@ fn show(world: &World, what: &str) -> Result<String, String> {
         "users" => write!(out, "{}", users::show(store.auth())),
         "alarms" => store.alarms().iter().try_for_each(|(alarm, by)| match by {
             AlarmBy::Client => writeln!(out, "{alarm:?}"),
-            AlarmBy::Member => writeln!(out, "{alarm:?} by itself"),
+            AlarmBy::Member | AlarmBy::Quota => writeln!(out, "{alarm:?} by itself"),
         }),
         _ => return Err(format!("what is {what:?}?\n")),
     };
