@@ -150,8 +150,14 @@ impl<H: Handler> Port<H> {
             },
         };
         if let Some(accepted) = accepted {
+            let role = self.role;
             let serving = pin!(connection::serve(accepted, open.clone(), self, stopping));
-            let serving = in_slices(open, serving);
+            let serving = async {
+                match role {
+                    Role::Client => in_slices(open, serving).await,
+                    Role::Peer | Role::Metrics => serving.await,
+                }
+            };
             CONNECTION.scope(open.clone(), serving).await;
         }
     }

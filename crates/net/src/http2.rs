@@ -88,6 +88,8 @@ pub(crate) struct Serving<H: Handler> {
     wakers: Wakers,
     /// Calls that are to be polled. Some are left when a slice ends (GROUP-2).
     woken: VecDeque<u32>,
+    /// How many of them were there after the last read, and must be polled before the next.
+    backlog: usize,
     port: Arc<Port<H>>,
     handler: Arc<H>,
     client: Option<ClientCertificate>,
@@ -143,6 +145,7 @@ impl<H: Handler> Serving<H> {
             shutdown: Some((shutdown, wakers.get(0))),
             wakers,
             woken: [0].into(),
+            backlog: 0,
             port,
             handler,
             client,
@@ -214,6 +217,10 @@ impl<H: Handler> Serving<H> {
             if self.http2.is_congested() {
                 ready!(written);
             }
+            // Otherwise requests could arrive faster than slices serve them.
+            if self.backlog > 0 {
+                break;
+            }
             let partial = self.partial.len();
             input.resize(READ_BYTES, 0);
             input[..partial].copy_from_slice(&self.partial);
@@ -225,6 +232,7 @@ impl<H: Handler> Serving<H> {
             }
             self.take(buffer.filled());
             if is_slice_over() {
+                self.backlog = self.woken.len();
                 break;
             }
         }
@@ -428,6 +436,7 @@ impl<H: Handler> Serving<H> {
         while !is_slice_over()
             && let Some(stream) = self.woken.pop_front()
         {
+            self.backlog = self.backlog.saturating_sub(1);
             match stream {
                 0 => self.poll_shutdown(),
                 stream => self.poll_call(stream),

@@ -40,6 +40,8 @@ pub use port::{CallResponse, ClientInfo, Handler, Parsed, Port};
 pub use recent::RecentErrors;
 pub use redact::{redact, redact_arguments};
 pub use threads::{ClientThreads, runtime};
-pub use turns::{has_response_room, long_read_turn, response_room, thread_turn};
+pub use turns::{
+    has_response_room, long_read_turn, response_room, share_thread, spawn_for_client, thread_turn,
+};
 pub use unread::{MAX_UNREAD_BYTES, Unread};
 pub use url::{ListenUrl, Scheme, Url, UrlError};

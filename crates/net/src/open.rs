@@ -3,6 +3,10 @@
 //! The counters of a connection are changed only by the task that serves it, so they cost no more
 //! than an addition. [`OpenConnections`] is locked when a connection of a client begins and ends,
 //! never by a request.
+//!
+//! GROUP-1: a [`ConnectionGroup`] that exceeds its part is limited as the whole server would be,
+//!     and long before that is. So its own clients are refused, slowed or disconnected, and no
+//!     others.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -44,9 +48,6 @@ struct State {
 }
 
 /// Connections that share a part of the server's buffers and turns: those of one tenant.
-///
-/// GROUP-1: a group that exceeds its part is limited as the whole server would be, and long before
-///     that is. So its own clients are refused, slowed or disconnected, and no others.
 #[derive(Debug, Default)]
 pub struct ConnectionGroup {
     pub(crate) arriving_bytes: Counter,
@@ -55,7 +56,7 @@ pub struct ConnectionGroup {
 }
 
 /// When the recent work of a group would be complete, if it had half of a thread.
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RecentWork(Option<Instant>);
 
 impl RecentWork {

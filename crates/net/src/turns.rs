@@ -4,6 +4,8 @@
 //!
 //! A group also takes turns for all its other work, once it keeps a thread busy. That is measured,
 //! so it holds for requests whose cost no limit foresees. An idle thread is never denied to it.
+//! Everybody can connect without a group. So once a thread has served one, those connections count
+//! as one more.
 //!
 //! GROUP-2: however many connections and calls a busy group has, another connection waits for one
 //!     [`SLICE`] of them, and for the call that runs at its end.
@@ -11,15 +13,17 @@
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
+use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
 
-use crate::{ConnectionGroup, OpenConnection};
+use crate::open::RecentWork;
+use crate::{CONNECTION, ConnectionGroup, OpenConnection};
 
 /// How long a connection of a group runs before it lets others run.
 const SLICE: Duration = Duration::from_micros(500);
@@ -32,8 +36,10 @@ thread_local! {
     /// wait.
     static WAITING: RefCell<Option<Waiting>> = const { RefCell::new(None) };
     static GATE: Cell<Gate> = const { Cell::new(Gate::Open) };
-    /// Present while a connection of a group is polled.
+    /// Present while a connection is polled in a slice.
     static SLICE_END: Cell<Option<Instant>> = const { Cell::new(None) };
+    /// The work of the connections without a group; `None` until this thread has served a group.
+    static UNGROUPED: Cell<Option<RecentWork>> = const { Cell::new(None) };
 }
 
 /// Whether the call that is being polled may continue a long read.
@@ -118,11 +124,12 @@ pub(crate) async fn in_slices(open: &OpenConnection, mut serving: Pin<&mut impl 
     }
     let mut turn = None;
     let sliced = poll_fn(|context| {
-        let Some(group) = open.group().clone() else {
+        let group = open.group().clone();
+        let Some(work) = group.as_ref().map(|it| *it.work()).or(UNGROUPED.get()) else {
             return serving.as_mut().poll(context);
         };
         let began = Instant::now();
-        if turn.is_none() && group.work().is_busy(began) {
+        if turn.is_none() && work.is_busy(began) {
             turn = request_turn();
         }
         if let Some(waiting) = &mut turn {
@@ -132,10 +139,33 @@ pub(crate) async fn in_slices(open: &OpenConnection, mut serving: Pin<&mut impl 
         let _end = EndSlice;
         SLICE_END.set(Some(began + SLICE));
         let polled = serving.as_mut().poll(context);
-        group.work().add(began, began.elapsed());
+        let mut ungrouped = UNGROUPED.get().unwrap_or_default();
+        match group {
+            Some(group) => group.work().add(began, began.elapsed()),
+            None => ungrouped.add(began, began.elapsed()),
+        }
+        UNGROUPED.set(Some(ungrouped));
         polled
     });
     sliced.await;
+}
+
+/// Spawns a task that may outlive this task's connection, but has its client and its turns.
+pub fn spawn_for_client(task: impl Future<Output = ()> + Send + 'static) {
+    match CONNECTION.try_with(Arc::clone) {
+        Ok(open) => tokio::spawn(CONNECTION.scope(open.clone(), async move {
+            in_slices(&open, pin!(task)).await;
+        })),
+        Err(_) => tokio::spawn(task),
+    };
+}
+
+/// Lets others run if this task has had its share. For loops whose steps never wait.
+pub async fn share_thread() {
+    match is_slice_over() {
+        true => yield_now().await,
+        false => consume_budget().await,
+    }
 }
 
 /// Whether the connection that is being polled must leave its further calls for the next poll.
@@ -246,16 +276,18 @@ mod tests {
     async fn group_2_another_task_runs_between_the_slices_of_a_group() {
         let (group, slices) = (Arc::<ConnectionGroup>::default(), Rc::new(Cell::new(0)));
         let run = async move {
-            for _ in 0..200 {
+            for number in 0..200 {
                 let open = OpenConnection::new(0, ([127, 0, 0, 1], 0).into(), true);
-                open.join(group.clone());
+                if number % 2 == 0 {
+                    open.join(group.clone());
+                }
                 let slices = slices.clone();
-                spawn_local(crate::CONNECTION.scope(open.clone(), async move {
+                spawn_local(CONNECTION.scope(open.clone(), async move {
                     let work = async {
                         while !is_slice_over() {}
                         slices.set(slices.get() + 1);
                     };
-                    in_slices(&open, std::pin::pin!(work)).await;
+                    in_slices(&open, pin!(work)).await;
                 }));
             }
             let mut steps = Vec::new();

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
-use quorate_net::CONNECTION;
+use quorate_net::{share_thread, spawn_for_client};
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, ResponseHeader};
 use quorate_proto::method::{ElectionMethod, LockMethod};
 use quorate_proto::mvccpb::KeyValue;
@@ -345,7 +345,10 @@ impl Api {
             });
             match searched.await {
                 ControlFlow::Break(found) => return Ok(found),
-                ControlFlow::Continue(true) => continue,
+                ControlFlow::Continue(true) => {
+                    share_thread().await;
+                    continue;
+                }
                 ControlFlow::Continue(false) => {}
             }
             poll_fn(|context| {
@@ -359,14 +362,6 @@ impl Api {
             .await;
             notifications.clear();
         }
-    }
-}
-
-/// Spawns a task whose writes have the address of this task's client in the audit log.
-fn spawn_for_client(task: impl Future<Output = ()> + Send + 'static) {
-    match CONNECTION.try_with(Clone::clone) {
-        Ok(connection) => drop(tokio::spawn(CONNECTION.scope(connection, task))),
-        Err(_) => drop(tokio::spawn(task)),
     }
 }
 

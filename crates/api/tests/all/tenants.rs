@@ -8,4 +8,5 @@ mod hosts;
 mod isolation;
 mod limits;
 mod operator;
+mod pipelining;
 mod recorded;
