@@ -5,6 +5,7 @@
 //!
 //! Source: docs/spec/v3-api.md §2.10 "who needs what", one-store.md M12.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use crate::auth::{Refusal, Requester, Rights};
@@ -14,24 +15,22 @@ use crate::{KeyRange, Store, auth};
 
 impl Rights {
     /// A txn requires the rights for both branches.
-    fn may_txn(&self, txn: &Txn, may_lease: &impl Fn(i64) -> bool) -> bool {
+    fn may_txn(&self, txn: &Txn) -> bool {
         // Both branches, so that the result does not depend on what the comparisons find.
         let mut ops = txn.success.iter().chain(&txn.failure);
         txn.compare.iter().all(|c| self.may_read(&c.range))
             && ops.all(|op| match op {
                 Op::Range(range) => self.may_read(&range.range),
-                Op::Put(put) => self.may_put(put, may_lease),
+                Op::Put(put) => self.may_put(put),
                 Op::DeleteRange(delete) => self.may_delete(delete),
-                Op::Txn(txn) => self.may_txn(txn, may_lease),
+                Op::Txn(txn) => self.may_txn(txn),
             })
     }
 
-    fn may_put(&self, put: &Put, may_lease: &impl Fn(i64) -> bool) -> bool {
+    fn may_put(&self, put: &Put) -> bool {
         let key = KeyRange::point(put.key.clone());
-        self.may_write(&key)
-            // The previous value is returned, so it must be readable.
-            && (!put.prev_kv || self.may_read(&key))
-            && (put.lease == 0 || may_lease(put.lease))
+        // The previous value is returned, so it must be readable.
+        self.may_write(&key) && (!put.prev_kv || self.may_read(&key))
     }
 
     fn may_delete(&self, delete: &DeleteRange) -> bool {
@@ -58,8 +57,7 @@ impl Store {
     /// # Errors
     /// As [`Self::permit`].
     pub fn permit_read_txn(&self, requester: &Requester, txn: &Txn) -> Result<(), crate::Refusal> {
-        // A read-only txn has no puts, so it uses no lease.
-        let may = self.auth.rights(requester)?.may_txn(txn, &|_| true);
+        let may = self.auth.rights(requester)?.may_txn(txn);
         may.then_some(()).ok_or(Refusal::Denied.into())
     }
 
@@ -72,20 +70,14 @@ impl Store {
         if rights.is_root() {
             return Ok(());
         }
-        // Using a lease requires write access to all its keys.
-        let may_lease = |id: i64| {
-            let lease = self.leases.get(&id);
-            // An unknown lease passes here, so that the command is refused with "lease not found".
-            lease.is_none_or(|lease| rights.may_write_lease(lease))
-        };
         let permitted = match operation {
-            Operation::Put(put) => rights.may_put(put, &may_lease),
+            Operation::Put(put) => rights.may_put(put),
             Operation::DeleteRange(delete) => rights.may_delete(delete),
-            Operation::Txn(txn) => rights.may_txn(txn, &may_lease),
-            // A new lease has no keys, so every user may grant one.
-            Operation::LeaseGrant { .. } => true,
-            Operation::LeaseRevoke { id } | Operation::LeaseRenew { id } => may_lease(*id),
-            Operation::LeaseRenewBatch { ids } => ids.iter().copied().all(may_lease),
+            Operation::Txn(txn) => rights.may_txn(txn),
+            Operation::LeaseGrant { .. }
+            | Operation::LeaseRevoke { .. }
+            | Operation::LeaseRenew { .. }
+            | Operation::LeaseRenewBatch { .. } => true,
             Operation::Tree(request) => self.may_write_tree(rights, request),
             // Only root and the members themselves may run these.
             Operation::Compact { .. }
@@ -98,7 +90,23 @@ impl Store {
             | Operation::Tenant(_)
             | Operation::Member { .. } => false,
         };
+        // Using a lease requires write access to all its keys. An unknown one passes here, so that
+        // the command is refused with "lease not found".
+        let leases = used_leases(operation).into_iter();
+        let mut leases = leases.filter_map(|id| self.leases.get(&id));
+        let permitted = permitted && leases.all(|lease| rights.may_write_lease(lease));
         permitted.then_some(()).ok_or(Refusal::Denied)
+    }
+
+    /// The most searches that [`Self::permit`] needs for the keys of leases, however many keys
+    /// these get meanwhile: one for each lease and each range that the user may write.
+    pub fn lease_checks(&self, requester: &Requester, operation: &Operation) -> u64 {
+        match self.auth.rights(requester) {
+            Ok(rights) if !rights.is_root() => {
+                used_leases(operation).len() as u64 * rights.writable_ranges() as u64
+            }
+            _ => 0,
+        }
     }
 
     /// A recursive delete and a directory's ttl can delete everything below the path, so they
@@ -122,4 +130,38 @@ impl Store {
         (rights.may_write(&point(path.to_vec())) || rights.may_write(&point([path, b"/"].concat())))
             && (!reaches_below || rights.may_write(&auth::tree::below(path)))
     }
+}
+
+/// The leases that a command revokes or renews, or to which it attaches keys.
+fn used_leases(operation: &Operation) -> BTreeSet<i64> {
+    fn add(txn: &Txn, leases: &mut BTreeSet<i64>) {
+        for op in txn.success.iter().chain(&txn.failure) {
+            match op {
+                Op::Put(put) if put.lease != 0 => _ = leases.insert(put.lease),
+                Op::Txn(inner) => add(inner, leases),
+                Op::Put(_) | Op::Range(_) | Op::DeleteRange(_) => {}
+            }
+        }
+    }
+    let mut leases = BTreeSet::new();
+    match operation {
+        Operation::Put(put) if put.lease != 0 => leases.extend([put.lease]),
+        Operation::Txn(txn) => add(txn, &mut leases),
+        Operation::LeaseRevoke { id } | Operation::LeaseRenew { id } => leases.extend([id]),
+        Operation::LeaseRenewBatch { ids } => leases.extend(ids),
+        Operation::Put(_)
+        | Operation::DeleteRange(_)
+        | Operation::Tree(_)
+        | Operation::LeaseGrant { .. }
+        | Operation::Compact { .. }
+        | Operation::LeaseEnds { .. }
+        | Operation::Alarm { .. }
+        | Operation::Auth(_)
+        | Operation::Mirror(_)
+        | Operation::Expire
+        | Operation::Tick
+        | Operation::Tenant(_)
+        | Operation::Member { .. } => {}
+    }
+    leases
 }

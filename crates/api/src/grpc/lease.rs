@@ -16,7 +16,8 @@ use quorate_proto::etcdserverpb::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use quorate_proto::method::LeaseMethod;
-use quorate_store::{AlarmKind, Operation, Refusal, Reply, Requester, Store};
+use quorate_store::auth::Rights;
+use quorate_store::{AlarmKind, Lease, Operation, Refusal, Reply, Requester, Store};
 use quorate_stream::{KeepAliveLimits, KeepAliveStream, RenewalBatch};
 use tonic::Status;
 
@@ -149,12 +150,9 @@ impl Api {
 
     async fn leases(&self, requester: &Requester) -> Result<LeaseLeasesResponse, Status> {
         self.refuse_in_mirror().await?;
-        self.permit(requester, |store, rights| {
-            let mut all = store.leases().values();
-            all.all(|lease| rights.may_read_lease(lease))
-        })
-        .await?;
         let leases = self.node.leases().leases_by_end();
+        let permitted = self.permit_leases(requester, &leases, Rights::may_read_lease);
+        permitted.await.map_err(|(_, status)| status)?;
         Ok(LeaseLeasesResponse {
             header: self.latest_header(),
             leases: leases.into_iter().map(|id| LeaseStatus { id }).collect(),
@@ -216,17 +214,30 @@ impl Api {
         let from_first = |status| (0, status);
         let requester = self.requester(caller).await.map_err(from_first)?;
         self.refuse_in_mirror().await.map_err(from_first)?;
-        if !self.node.logins().identities().is_enabled() {
+        (self.permit_leases(&requester, ids, Rights::may_write_lease)).await
+    }
+
+    /// Checks one lease at a time, because each may have very many keys. The error has the position
+    /// of the first one that is denied.
+    async fn permit_leases(
+        &self,
+        requester: &Requester,
+        ids: &[i64],
+        may: fn(&Rights, &Lease) -> bool,
+    ) -> Result<(), (usize, Status)> {
+        let is_root = |store: &Store| store.auth().rights(requester).is_ok_and(Rights::is_root);
+        if !self.node.logins().identities().is_enabled() || self.view(is_root).await {
             return Ok(());
         }
+        // Even without leases, the user must exist.
+        let known = self.permit(requester, |_, _| true).await;
+        known.map_err(|status| (0, status))?;
         for (position, id) in ids.iter().enumerate() {
-            let permitted = self.permit(&requester, |store, rights| {
-                let lease = store.leases().get(id);
-                lease.is_none_or(|lease| rights.may_write_lease(lease))
+            let permitted = self.permit(requester, |store, rights| {
+                (store.leases().get(id)).is_none_or(|lease| may(rights, lease))
             });
             permitted.await.map_err(|status| (position, status))?;
-            // A lease may have very many keys.
-            tokio::task::coop::consume_budget().await;
+            quorate_net::share_thread().await;
         }
         Ok(())
     }

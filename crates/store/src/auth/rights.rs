@@ -80,6 +80,11 @@ impl Rights {
         self.everything || self.read.contains_all(&lease.keys)
     }
 
+    /// The number of separate ranges that may be written.
+    pub(crate) fn writable_ranges(&self) -> usize {
+        self.write.intervals()
+    }
+
     /// Whether the keys of a lease may be written, as revoking or renewing it requires.
     pub fn may_write_lease(&self, lease: &crate::Lease) -> bool {
         self.everything || self.write.contains_all(&lease.keys)
