@@ -171,6 +171,7 @@ impl Ledger {
         assert!(
             entry.data[0] < TENANT_FORMAT
                 || store != StoreId::DEFAULT
+                || self.model.last_store != StoreId::DEFAULT
                 || matches!(operation, Operation::Tenant(_)),
             "TENANT-4: the format of entry {index}"
         );
