@@ -20,7 +20,7 @@
 //! ADMISSION-1: admitted writes do not use up the reserve. This assumes that a segment is prepared,
 //!     and an alarm is committed, faster than clients fill a segment.
 //! ADMISSION-2: deletes and compactions are never refused for space, nor a member's own alarm for a
-//!     full queue.
+//!     full queue. On a full disk, `node` limits the rate of a tenant's.
 //! ADMISSION-3: a refusal for space is linearizable, and does not count compacted versions.
 //! ADMISSION-4: as in etcd, the alarm is raised before the client learns of the refusal.
 //! ADMISSION-5: once space is freed, writes are admitted again without an operator.

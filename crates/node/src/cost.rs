@@ -1,14 +1,37 @@
 //! Estimates how long the command of a tenant keeps others waiting.
 
+use bytes::Bytes;
 use quorate_store::auth::{self, Change};
 use quorate_store::command::{DeleteRange, Op, Txn};
-use quorate_store::{KeyEnd, KeyRange, Operation, Store, tree};
+use quorate_store::{KeyEnd, KeyRange, Operation, Requester, Store, tree};
+
+use crate::error::{MAX_TENANT_TXN_KEYS, Unavailable};
 
 /// What a key whose value is returned counts. Its size may change until the command is applied, so
 /// this bounds the responses in a lane's window to 128 values.
 const RETURNED_POINT_KEYS: u64 = 16;
-/// The least that a returned range counts: a window has at most eight.
-const RETURNED_RANGE_KEYS: u64 = 256;
+/// The least that a range counts: a window has at most four. Any range may take a pass over the
+/// store when it is applied, because no limit counts the deleted keys in it.
+const RANGE_KEYS: u64 = 500;
+/// Ranges of one write that may contain the same key. This bounds the passes of one command.
+const MAX_OVERLAPPING_RANGES: usize = 8;
+
+/// Refuses a command whose permission check or ranges could take long in some state: writes before
+/// it may change the one that it is checked in. Returns the work of that check, in keys.
+pub(crate) fn check(
+    store: &Store,
+    requester: &Requester,
+    operation: &Operation,
+) -> Result<u64, Unavailable> {
+    let lease_checks = store.lease_checks(requester, operation);
+    match operation {
+        _ if lease_checks > MAX_TENANT_TXN_KEYS => Err(Unavailable::TooMuchWork),
+        Operation::Txn(txn) if txn.overlapping_ranges() > MAX_OVERLAPPING_RANGES => {
+            Err(Unavailable::TooMuchWork)
+        }
+        _ => Ok(lease_checks),
+    }
+}
 
 /// The number of keys that a command deletes or examines; `u64::MAX` if it may take long for
 /// another reason.
@@ -21,7 +44,12 @@ pub(crate) fn keys(store: &Store, operation: &Operation) -> u64 {
             lease.map_or(0, |lease| lease.keys.len() as u64)
         }
         Operation::Tree(request) if matches!(request.op, tree::Op::Delete { .. }) => {
-            keys_in(store, &auth::tree::below(request.path.as_bytes()))
+            let path = request.path.as_bytes();
+            let key = KeyRange::point(Bytes::copy_from_slice(path));
+            match store.scan(&key, store.revision()).next() {
+                Some(_) => 1,
+                None => keys_in(store, &auth::tree::below(path)),
+            }
         }
         Operation::Auth(Change::Login(_)) => 0,
         Operation::Auth(_) => u64::MAX,
@@ -44,14 +72,14 @@ pub(crate) fn keys(store: &Store, operation: &Operation) -> u64 {
 fn keys_in(store: &Store, range: &KeyRange) -> u64 {
     match range.end == KeyEnd::Point {
         true => 1,
-        false => store.count_keys(range, store.revision(), usize::MAX).0,
+        false => RANGE_KEYS.max(store.count_keys(range, store.revision(), usize::MAX).0),
     }
 }
 
 fn returned_keys(store: &Store, range: &KeyRange) -> u64 {
     match range.end == KeyEnd::Point {
         true => RETURNED_POINT_KEYS,
-        false => keys_in(store, range).max(RETURNED_RANGE_KEYS),
+        false => keys_in(store, range),
     }
 }
 

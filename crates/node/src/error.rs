@@ -36,7 +36,7 @@ pub enum Unavailable {
     Exceeded(Limit, u64),
     /// Not done: it would block other requests for too long; see [`MAX_TXN_KEYS`].
     #[error(
-        "the txn examines the same keys too often, or too many values: split it, or use smaller ranges"
+        "the txn examines the same keys too often, or too many values or leases: split it, or use smaller ranges"
     )]
     TooMuchWork,
     /// Not done: the leader did not append it to the log.

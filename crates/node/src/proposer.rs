@@ -162,6 +162,18 @@ impl Proposer {
         operation: &Operation,
     ) -> Result<Submitted, Unavailable> {
         self.reader.admit()?;
+        let mut lease_checks = 0;
+        if self.reader.is_limited() {
+            let checked = self.state.view(|state_machine| {
+                let store = self.reader.store_in(state_machine);
+                cost::check(
+                    store.ok_or(Unavailable::TenantClosed)?,
+                    requester,
+                    operation,
+                )
+            });
+            lease_checks = checked.await?;
+        }
         // A write without permission needs no log entry.
         if let Err(refusal) = self
             .reader
@@ -188,7 +200,7 @@ impl Proposer {
         if let Some(outcome) = self.refuse_for_space(operation).await? {
             return Ok(Submitted::Refused(outcome));
         }
-        self.queue(requester, operation, keys)
+        self.queue(requester, operation, keys.saturating_add(lease_checks))
     }
 
     /// Refuses a command that would take too long to apply, or whose response would be too long.
@@ -231,6 +243,9 @@ impl Proposer {
         let (sender, receiver) = oneshot::channel();
         let mut inbox = self.inbox.lock();
         let proposal = self.proposal(&inbox, store, requester, operation)?;
+        if self.reader.is_limited() && *requester != Requester::Member && self.is_disk_full() {
+            self.reader.scope.use_reserve(proposal.len())?;
+        }
         let lane = self.reader.is_limited().then(|| {
             let is_upkeep = *requester == Requester::Member;
             (
@@ -291,6 +306,11 @@ impl Proposer {
         }
     }
 
+    /// Whether this member or another one has only its reserve left.
+    fn is_disk_full(&self) -> bool {
+        self.space.is_low_on_space() || self.state.scopes.default.no_space.borrow().in_cluster
+    }
+
     fn is_crowded(&self, inbox: &Queue) -> bool {
         inbox.waiters.len() >= MAX_WAITING / 2
             || inbox.waiters.bytes() >= self.space.queue.max_bytes(inbox.others) / 2
@@ -308,8 +328,7 @@ impl Proposer {
             return;
         }
         // ADMISSION-1: the disk's reserve has no room for the writes that wait in lanes.
-        let no_space = *self.state.scopes.default.no_space.borrow();
-        let is_full = self.space.is_low_on_space() || no_space.in_cluster;
+        let is_full = self.is_disk_full();
         let (now, mut inbox) = (Instant::now(), self.inbox.lock());
         loop {
             let is_crowded = self.is_crowded(&inbox);
@@ -318,7 +337,7 @@ impl Proposer {
             };
             let proposal = if write.deadline <= now || write.sender.is_closed() {
                 Err(TIMED_OUT)
-            } else if is_full && write.operation.growth_bytes().is_some() {
+            } else if is_full && !lane.is_upkeep {
                 Err(self.too_many_requests())
             } else {
                 self.proposal(&inbox, lane.store, &write.requester, &write.operation)

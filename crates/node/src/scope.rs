@@ -131,6 +131,11 @@ impl Scope {
         (self.meter).with(|usage| usage.check(Limit::Watches, watches))
     }
 
+    /// Admits a write of this length while a disk is full (USAGE-4).
+    pub(crate) fn use_reserve(&self, bytes: usize) -> Result<(), Unavailable> {
+        self.meter.with(|usage| usage.use_reserve(bytes as u64))
+    }
+
     fn watches(&self) -> u64 {
         (self.hubs.keys.watchers() + self.hubs.tree.watchers()) as u64
     }

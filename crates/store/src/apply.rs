@@ -273,8 +273,9 @@ impl Store {
         &'a self,
         range: &KeyRange,
     ) -> impl Iterator<Item = (&'a Key, &'a KeyVersion)> + use<'a> {
-        let found = range.bounds().map(|bounds| self.keys.range(bounds));
-        let (chains, horizon) = (found.into_iter().flatten(), self.horizon());
+        let horizon = self.horizon();
+        let found = range.bounds().map(|it| self.keys.range_at(it, horizon));
+        let chains = found.into_iter().flatten();
         chains.filter_map(move |(key, chain)| Some((key, chain.live_at(horizon)?)))
     }
 

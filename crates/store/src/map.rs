@@ -296,6 +296,14 @@ impl<V: Lifetime> KeyMap<V> {
         }
     }
 
+    /// As [`Self::range`], but skips the blocks that are known to have no key at `revision`
+    /// (MAP-4). Queues and locks leave many deleted keys, which stay until they are compacted.
+    pub(crate) fn range_at(&self, bounds: Bounds<'_>, revision: Revision) -> Range<'_, V> {
+        let mut range = self.range(bounds);
+        range.blocks.live_at = Some(revision);
+        range
+    }
+
     /// As [`Self::range`], but block by block, each with its revision (MAP-2).
     pub(crate) fn blocks(&self, (start, end): Bounds<'_>) -> Blocks<'_, V> {
         // `find` returns where a missing key would be, which is a valid bound, too.
@@ -313,7 +321,12 @@ impl<V: Lifetime> KeyMap<V> {
         };
         assert!(from <= to, "a range does not start after its end");
         let groups = &self.groups.entries;
-        Blocks { groups, from, to }
+        Blocks {
+            groups,
+            from,
+            to,
+            live_at: None,
+        }
     }
 
     /// Drops the last group, and returns how many keys it had at most.
@@ -550,6 +563,8 @@ pub(crate) struct Blocks<'a, V> {
     groups: &'a [(Key, Group<V>)],
     from: Slot,
     to: Slot,
+    /// Blocks without a key at this revision are cut to nothing.
+    live_at: Option<Revision>,
 }
 
 impl<V> Default for Blocks<'_, V> {
@@ -558,6 +573,7 @@ impl<V> Default for Blocks<'_, V> {
             groups: &[],
             from: Slot::default(),
             to: Slot::default(),
+            live_at: None,
         }
     }
 }
@@ -568,7 +584,14 @@ impl<'a, V> Iterator for Blocks<'a, V> {
     fn next(&mut self) -> Option<Self::Item> {
         let Slot { group, block, at } = self.from;
         let (_, Group { blocks, .. }) = self.groups.get(group)?;
-        let (_, Block { keys, written, .. }) = &blocks.entries[block];
+        let (
+            _,
+            Block {
+                keys,
+                written,
+                live,
+            },
+        ) = &blocks.entries[block];
         // Only the first and the last block of the range are cut.
         let entries = match (group, block).cmp(&(self.to.group, self.to.block)) {
             Ordering::Less => &keys.entries[at..],
@@ -586,7 +609,8 @@ impl<'a, V> Iterator for Blocks<'a, V> {
                 ..Slot::default()
             },
         };
-        Some((entries, *written))
+        let is_skipped = (self.live_at).is_some_and(|revision| live.at(revision) == Some(0));
+        Some((if is_skipped { &[] } else { entries }, *written))
     }
 }
 

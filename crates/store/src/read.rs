@@ -82,7 +82,7 @@ impl Store {
         range: &KeyRange,
         revision: Revision,
     ) -> impl Iterator<Item = Row<'a>> + use<'a> {
-        let visited = self.visit(range, revision);
+        let visited = self.visit_keys(range, revision, true);
         visited.filter_map(|(key, version)| {
             Some(Row {
                 key,
@@ -98,15 +98,27 @@ impl Store {
         range: &KeyRange,
         revision: Revision,
     ) -> impl Iterator<Item = (&'a Key, Option<&'a KeyVersion>)> + use<'a> {
+        self.visit_keys(range, revision, false)
+    }
+
+    /// `skips_missing`: some of the keys that did not exist may be left out.
+    fn visit_keys<'a>(
+        &'a self,
+        range: &KeyRange,
+        revision: Revision,
+        skips_missing: bool,
+    ) -> impl Iterator<Item = (&'a Key, Option<&'a KeyVersion>)> + use<'a> {
         assert!(revision <= self.revision, "{revision} is in the future");
         // Not `oldest`: a long read may continue after a compaction, until its versions are purged.
         assert!(revision >= self.unpurged, "{revision} is purged");
+        let chains = |bounds| match skips_missing {
+            true => self.keys.range_at(bounds, revision),
+            false => self.keys.range(bounds),
+        };
         // Finding a single key takes half as long as finding both ends of a range.
         let (one, many) = match range.end {
             KeyEnd::Point => (self.keys.get_key_value(&range.start), None),
-            KeyEnd::Before(_) | KeyEnd::Open => {
-                (None, range.bounds().map(|bounds| self.keys.range(bounds)))
-            }
+            KeyEnd::Before(_) | KeyEnd::Open => (None, range.bounds().map(chains)),
         };
         let chains = one.into_iter().chain(many.into_iter().flatten());
         chains.map(move |(key, chain)| (key, chain.live_at(revision)))
@@ -294,7 +306,8 @@ impl Store {
         };
         let mut rows = Vec::new();
         let mut count = 0;
-        for (visited, (key, version)) in self.visit(&request.range, revision).enumerate() {
+        let keys = self.visit_keys(&request.range, revision, true);
+        for (visited, (key, version)) in keys.enumerate() {
             if visited == max_keys {
                 return Ok(None);
             }

@@ -39,6 +39,10 @@ pub const MAX_ALARMS: usize = 64;
 /// Bytes of values that one write of a tenant may return, and that it may examine.
 pub const MAX_READ_BYTES: u64 = 32 << 20;
 
+/// Maximum length of a key that a tenant's client creates, in bytes: that of a v2 path. Deletions,
+/// purges and checkpoints work in steps of a number of keys.
+pub const MAX_KEY_BYTES: usize = crate::path::MAX_BYTES;
+
 /// Maximum length of a name, in bytes: that of a DNS label.
 const MAX_NAME_BYTES: usize = 63;
 
@@ -156,6 +160,9 @@ pub enum Refusal {
     /// The command would return or examine more than [`MAX_READ_BYTES`].
     #[error("the write returns or examines more than 32 MiB of values: split it")]
     ReadsTooMuch,
+    /// The command would create a key of over [`MAX_KEY_BYTES`].
+    #[error("a key of a tenant may have {MAX_KEY_BYTES} bytes: use a shorter one")]
+    KeyTooLong,
     /// The store of the command no longer exists, or its tenant is not active.
     #[error("the tenant was deleted, restored, suspended or moved: connect again")]
     Closed,

@@ -6,7 +6,7 @@ use alloc::borrow::Cow;
 use alloc::vec::Vec;
 
 use crate::command::{Op, Operand, SortTarget, Txn};
-use crate::{KeyEnd, KeyRange, Store};
+use crate::{KeyEnd, KeyRange, Refusal, Store};
 
 /// Approximate overhead of each key in a response, in bytes.
 pub(crate) const ROW_BYTES: u64 = 64;
@@ -38,9 +38,12 @@ impl Store {
         let limit = max_keys.saturating_add(self.keys.len() as u64);
         let (writes, mut keys) = (Writes::of(txn), 0);
         for scan in scans {
-            // Such a scan is not executed.
-            let Ok(revision) = self.resolve_revision(scan.revision) else {
-                continue;
+            let revision = match self.resolve_revision(scan.revision) {
+                Ok(revision) => revision,
+                // It may exist when the txn is applied.
+                Err(Refusal::Future { .. }) => self.revision,
+                // Such a scan is not executed.
+                Err(_) => continue,
             };
             // The scan also visits the keys that the txn itself puts.
             keys += writes.bytes_in(&scan.range) / ROW_BYTES;
@@ -72,6 +75,30 @@ impl Store {
             }
         }
         bytes
+    }
+}
+
+impl Txn {
+    /// The most ranges that contain the same key, in both branches; single keys do not count. So in
+    /// any state, the txn needs at most as many passes over the store.
+    pub fn overlapping_ranges(&self) -> usize {
+        let mut scans = Vec::new();
+        add_scans(self, &mut scans);
+        // At the same key, ends come before starts.
+        let mut edges = Vec::new();
+        for Scan { range, .. } in scans.iter().filter(|scan| !scan.range.is_empty()) {
+            match &range.end {
+                KeyEnd::Point => {}
+                KeyEnd::Before(end) => edges.extend([(&range.start, true), (end, false)]),
+                KeyEnd::Open => edges.push((&range.start, true)),
+            }
+        }
+        edges.sort_unstable();
+        let depths = edges.into_iter().scan(0, |depth, (_, is_start)| {
+            *depth = if is_start { *depth + 1 } else { *depth - 1 };
+            Some(*depth)
+        });
+        depths.max().unwrap_or(0)
     }
 }
 

@@ -22,6 +22,8 @@ use crate::span::Span;
 /// its own changes. Otherwise a write could cost its keys times the watchers. A visit takes about
 /// this fraction of the time of a needless wake-up.
 pub(crate) const MAX_VISITS_PER_WATCHER: usize = 32;
+/// Comparing this many bytes of a key takes about as long as a visit.
+const KEY_BYTES_PER_VISIT: usize = 256;
 
 /// All v3 watchers of this member.
 #[derive(Default)]
@@ -111,7 +113,8 @@ impl Hub {
             if visits > MAX_VISITS_PER_WATCHER * index.watchers {
                 return index.for_each(|entry| entry.notify(change.revision));
             }
-            visits += index.notify(&change.key, change.revision);
+            let weight = 1 + change.key.len() / KEY_BYTES_PER_VISIT;
+            visits += weight * index.notify(&change.key, change.revision);
         }
     }
 

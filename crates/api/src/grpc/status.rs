@@ -129,7 +129,7 @@ pub(crate) fn tenant(refusal: &tenant::Refusal) -> Status {
     let code = match refusal {
         R::NotFound(_) => Code::NotFound,
         R::NameExists(_) | R::IdExists(_) => Code::AlreadyExists,
-        R::Invalid => Code::InvalidArgument,
+        R::Invalid | R::KeyTooLong => Code::InvalidArgument,
         R::Moved(_) | R::UnusableSource | R::UnfinishedMove => Code::FailedPrecondition,
         R::Closed => return unavailable(Unavailable::TenantClosed),
         R::OperatorOnly => Code::PermissionDenied,

@@ -111,12 +111,13 @@ impl Reader {
         let within = |max_bytes: u64| {
             move |store: &Store, values: &dyn Values| {
                 store.permit_read_txn(requester, txn)?;
+                // First, because it also bounds the work of the next check.
+                if self.exceeds_work(store, txn) {
+                    return Ok(Err(Unavailable::TooMuchWork));
+                }
                 if let Some(operation) = as_write {
                     let checked = store.check_tenant(requester, operation);
                     checked.map_err(quorate_store::Refusal::Tenant)?;
-                }
-                if self.exceeds_work(store, txn) {
-                    return Ok(Err(Unavailable::TooMuchWork));
                 }
                 if store.txn_response_bytes(txn, max_bytes) > max_bytes {
                     return Ok(Err(Unavailable::ResponseTooLong(max_bytes)));

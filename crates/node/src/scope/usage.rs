@@ -8,6 +8,8 @@
 //! USAGE-1: in any period, a tenant begins at most its rate of requests, and the burst.
 //! USAGE-2: keep-alives are not refused or slowed because of other requests or their bytes.
 //! USAGE-3: streams that are slowed continue in the order in which they have used the bucket.
+//! USAGE-4: while a disk is full, a tenant can still delete, but too slowly to use up the disk's
+//!     reserve before checkpoints free the log. A member stops without a reserve.
 
 use std::ops::Add;
 use std::time::Duration;
@@ -23,6 +25,8 @@ const BURSTS_PER_SECOND: u64 = 100;
 /// The smallest bursts, unless the rate is even lower.
 const MIN_BURST_MESSAGES: u64 = 32;
 const MIN_BURST_BYTES: u64 = 256 << 10;
+/// USAGE-4: some hundred deletions.
+const RESERVE_BYTES_PER_SECOND: u64 = 64 << 10;
 /// The period of [`Load::last_minute`].
 const MINUTE: Duration = Duration::from_secs(60);
 /// Debts are in billionths, so that each nanosecond repays a whole number of them.
@@ -39,6 +43,8 @@ pub enum Rate {
     WatchMessages,
     /// Keep-alive streams and their messages: as many as requests, and one for each lease.
     KeepAlives,
+    /// Bytes of commands that are logged while a disk is full.
+    Reserve,
 }
 
 /// What a tenant's clients have done in some period.
@@ -80,7 +86,7 @@ struct Bucket {
 pub(super) struct Usage {
     limits: Limits,
     now: Duration,
-    buckets: [Bucket; 4],
+    buckets: [Bucket; 5],
     connections: u64,
     /// Other requests, and keep-alive streams.
     open_requests: [u64; 2],
@@ -98,6 +104,7 @@ impl Usage {
             Rate::Bytes,
             Rate::WatchMessages,
             Rate::KeepAlives,
+            Rate::Reserve,
         ] {
             let repaid = u128::from(self.per_second(rate)) * (now - self.now).as_nanos();
             let bucket = &mut self.buckets[rate as usize];
@@ -186,6 +193,17 @@ impl Usage {
         self.open_requests[usize::from(is_keep_alive)] -= 1;
     }
 
+    /// Admits a command of this length while a disk is full (USAGE-4).
+    pub(super) fn use_reserve(&mut self, bytes: u64) -> Result<(), Unavailable> {
+        let earlier = self.charge(Rate::Reserve, 0);
+        if self.delay(earlier).is_some() {
+            self.total.refused += 1;
+            return Err(Unavailable::TooManyRequests);
+        }
+        self.charge(Rate::Reserve, bytes);
+        Ok(())
+    }
+
     /// Adds to a debt. A stream continues once the ticket has no [`Self::delay`].
     pub(super) fn charge(&mut self, rate: Rate, amount: u64) -> Ticket {
         if rate == Rate::Bytes {
@@ -229,6 +247,7 @@ impl Usage {
         match rate {
             Rate::Requests | Rate::WatchMessages => max(Limit::RequestsPerSecond),
             Rate::Bytes => max(Limit::BytesPerSecond),
+            Rate::Reserve => RESERVE_BYTES_PER_SECOND,
             Rate::KeepAlives => max(Limit::RequestsPerSecond).saturating_add(max(Limit::Leases)),
         }
     }
@@ -238,7 +257,7 @@ impl Usage {
         let min = match rate {
             Rate::Requests | Rate::WatchMessages => MIN_BURST_MESSAGES,
             Rate::Bytes => MIN_BURST_BYTES,
-            Rate::KeepAlives => per_second,
+            Rate::KeepAlives | Rate::Reserve => per_second,
         };
         u128::from((per_second / BURSTS_PER_SECOND).max(min).min(per_second)) * SCALE
     }
@@ -356,6 +375,23 @@ mod tests {
         usage.advance(SECOND / 2);
         assert_eq!(usage.delay(ticket), None);
         assert_eq!(usage.delay(later), Some(99 * SECOND + SECOND / 2));
+    }
+
+    #[test]
+    fn usage_4_a_flood_of_deletions_logs_little_on_a_full_disk() {
+        for bytes in [100, 1 << 20] {
+            let (mut usage, mut logged) = (usage(Limit::BytesPerSecond, 0), 0);
+            for millis in 0..100_000 {
+                usage.advance(Duration::from_millis(millis));
+                logged +=
+                    bytes * (0..10).filter(|_| usage.use_reserve(bytes).is_ok()).count() as u64;
+            }
+            let expected = 100 * RESERVE_BYTES_PER_SECOND;
+            assert!(
+                (expected..expected + (2 << 20)).contains(&logged),
+                "{logged}"
+            );
+        }
     }
 
     #[test]

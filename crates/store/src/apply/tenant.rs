@@ -7,13 +7,15 @@ mod users;
 use alloc::collections::BTreeMap;
 
 use crate::command::{Op, Operation, Put, Txn};
-use crate::tenant::{Limit, MAX_ALARMS, MAX_READ_BYTES, Refusal, Status};
+use crate::tenant::{Limit, MAX_ALARMS, MAX_KEY_BYTES, MAX_READ_BYTES, Refusal, Status};
 use crate::{Command, KeyEnd, KeyRange, Requester, Store, auth, tree};
 
 /// What a command may need at most. Both branches of a txn count.
 #[derive(Default)]
 struct Demand {
     new_keys: u64,
+    /// Whether one of them exceeds [`MAX_KEY_BYTES`].
+    has_long_key: bool,
     new_leases: u64,
     /// Keys that it puts, deletes or examines.
     visited_keys: u64,
@@ -29,7 +31,7 @@ impl Store {
     ///
     /// # Errors
     /// [`Refusal::Closed`], [`Refusal::OperatorOnly`], [`Refusal::Exceeded`],
-    /// [`Refusal::TooManyUsers`], [`Refusal::TooManyAlarms`].
+    /// [`Refusal::KeyTooLong`], [`Refusal::TooManyUsers`], [`Refusal::TooManyAlarms`].
     pub fn check_tenant(
         &self,
         requester: &Requester,
@@ -45,6 +47,9 @@ impl Store {
         }
         let max = |limit| tenant.limits.max(limit);
         let demand = self.demand(requester, operation, max(Limit::KeysPerWrite))?;
+        if demand.has_long_key {
+            return Err(Refusal::KeyTooLong);
+        }
         let lease_keys = demand.attached_keys.iter().map(|(id, new)| {
             new + (self.leases.get(id)).map_or(0, |lease| lease.keys.len() as u64)
         });
@@ -109,7 +114,9 @@ impl Store {
                 return Err(Refusal::TooManyAlarms);
             }
             Operation::Put(put) => self.add_put(put, &mut demand),
-            Operation::DeleteRange(delete) => self.add_range(&delete.range, max_keys, &mut demand),
+            Operation::DeleteRange(delete) => {
+                self.add_range(&delete.range, 0, max_keys, &mut demand)
+            }
             Operation::Txn(txn) => self.add_txn(txn, max_keys, &mut demand),
             Operation::LeaseGrant { .. } => demand.new_leases = 1,
             Operation::Tree(request) => self.add_tree(request, &mut demand),
@@ -135,6 +142,7 @@ impl Store {
         let previous = self.live_version(&put.key);
         if previous.is_none() {
             demand.new_keys += 1;
+            demand.has_long_key |= put.key.len() > MAX_KEY_BYTES;
             self.add_node(&put.key, demand);
         }
         if put.lease != 0 && previous.is_none_or(|it| it.expiry.lease() != put.lease) {
@@ -142,24 +150,26 @@ impl Store {
         }
     }
 
-    fn add_range(&self, range: &KeyRange, max_keys: u64, demand: &mut Demand) {
+    /// `revision` is that of the request: 0 or less for the latest.
+    fn add_range(&self, range: &KeyRange, revision: i64, max_keys: u64, demand: &mut Demand) {
         if range.end == KeyEnd::Point {
             demand.visited_keys += 1;
         } else if demand.visited_keys <= max_keys {
+            let revision = self.resolve_revision(revision).unwrap_or(self.revision);
             // Searching an empty range is work, too.
-            demand.visited_keys += self.keys_in(range).max(1);
+            demand.visited_keys += self.count_keys(range, revision, usize::MAX).0.max(1);
         }
     }
 
     fn add_txn(&self, txn: &Txn, max_keys: u64, demand: &mut Demand) {
         for compare in &txn.compare {
-            self.add_range(&compare.range, max_keys, demand);
+            self.add_range(&compare.range, 0, max_keys, demand);
         }
         for op in txn.success.iter().chain(&txn.failure) {
             match op {
                 Op::Put(put) => self.add_put(put, demand),
-                Op::Range(range) => self.add_range(&range.range, max_keys, demand),
-                Op::DeleteRange(delete) => self.add_range(&delete.range, max_keys, demand),
+                Op::Range(range) => self.add_range(&range.range, range.revision, max_keys, demand),
+                Op::DeleteRange(delete) => self.add_range(&delete.range, 0, max_keys, demand),
                 Op::Txn(inner) => self.add_txn(inner, max_keys, demand),
             }
         }

@@ -6,7 +6,7 @@ use quorate_store::command::{
     RequestId, Txn,
 };
 use quorate_store::tenant::{
-    Change, Limit, MAX_ALARMS, MAX_AUTH_BYTES, MAX_TENANTS, Refusal, Status, Tenant,
+    Change, Limit, MAX_ALARMS, MAX_AUTH_BYTES, MAX_KEY_BYTES, MAX_TENANTS, Refusal, Status, Tenant,
 };
 use quorate_store::{
     Alarm, AlarmBy, AlarmKind, ClusterTime, Command, KeyRange, MemberChange, Outcome, Purged,
@@ -580,6 +580,78 @@ fn the_values_that_a_committed_write_reads_are_limited() {
     (uncovered.success).insert(0, Op::DeleteRange(DeleteRange { range, prev_kv }));
     for txn in [ranges(last), ranges(filtered), uncovered, compares] {
         assert_eq!(attempt(txn), Err(Refusal::ReadsTooMuch));
+    }
+}
+
+#[test]
+fn only_a_tenant_refuses_long_keys() {
+    let mut cluster = Cluster::with_tenants(1);
+    for (store, bytes, expected) in [
+        (1, MAX_KEY_BYTES, Ok(())),
+        (1, MAX_KEY_BYTES + 1, Err(Refusal::KeyTooLong)),
+        (1, 300 * MAX_KEY_BYTES, Err(Refusal::KeyTooLong)),
+        (0, 300 * MAX_KEY_BYTES, Ok(())),
+    ] {
+        assert_eq!(cluster.attempt(store, &put(&"k".repeat(bytes))), expected);
+    }
+}
+
+#[test]
+fn a_range_counts_with_the_keys_of_its_revision() {
+    let mut cluster = Cluster::with_tenants(1);
+    (0..1_000).for_each(|number| _ = cluster.apply(1, &put(&format!("k{number}"))));
+    let deleted = cluster.apply(1, &delete("k", "l")).revision.to_wire();
+    cluster.set(1, None, &[(Limit::KeysPerWrite, 10)]).unwrap();
+    let exceeded = Err(Refusal::Exceeded(Limit::KeysPerWrite, 10));
+    for (revision, expected) in [(0, Ok(())), (11, Ok(())), (deleted - 1, exceeded)] {
+        let range = Range::all(between("k", "l"));
+        let txn = Txn {
+            success: vec![Op::Range(Range { revision, ..range })],
+            ..Txn::default()
+        };
+        assert_eq!(cluster.attempt(1, &Operation::Txn(txn.into())), expected);
+    }
+}
+
+#[test]
+fn reads_skip_deleted_keys_and_the_work_of_a_future_revision_is_measured() {
+    let mut cluster = Cluster::with_tenants(1);
+    (0..10_000).for_each(|number| _ = cluster.apply(1, &put(&format!("k{number}"))));
+    let deleted = cluster.apply(1, &delete("k", "l")).revision.to_wire();
+    let at = |revision| Range {
+        revision,
+        ..Range::all(between("k", "l"))
+    };
+    let store = cluster.store(1);
+    let read = |revision| {
+        store
+            .range_within(&at(revision), &cluster.log, 1, 0)
+            .unwrap()
+    };
+    assert!(read(deleted).is_some() && read(deleted - 1).is_none());
+    let txn = Txn {
+        success: vec![Op::Range(at(deleted + 1)); 1_000],
+        ..Txn::default()
+    };
+    assert!(store.exceeds_work(&txn, 100_000));
+}
+
+#[test]
+fn only_ranges_with_a_common_key_overlap() {
+    for (ranges, expected) in [
+        (&[("a", ""), ("a", ""), ("c", "a")][..], 0),
+        (&[("a", "b"), ("b", "c"), ("c", "\0")], 1),
+        (&[("a", "z"), ("b", "c"), ("c", "d")], 2),
+        (&[("a", "\0"), ("y", "z"), ("b", "\0")], 3),
+    ] {
+        let ops = ranges
+            .iter()
+            .map(|it| Op::Range(Range::all(between(it.0, it.1))));
+        let txn = Txn {
+            failure: ops.collect(),
+            ..Txn::default()
+        };
+        assert_eq!(txn.overlapping_ranges(), expected, "{ranges:?}");
     }
 }
 

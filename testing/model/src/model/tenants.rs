@@ -257,6 +257,13 @@ impl Model {
         for op in txn.success.iter().chain(&txn.failure) {
             match op {
                 Op::Put(put) => self.count_put(put, usage),
+                Op::Range(range)
+                    if (self.compacted.max(1)..self.revision as i64).contains(&range.revision) =>
+                {
+                    let past = self.files_at(range.revision as u64).into_keys();
+                    let keys = past.filter(|key| contains(&range.range, key));
+                    usage.visited_keys += keys.count().max(1);
+                }
                 Op::Range(range) => self.count_range(&range.range, usage),
                 Op::DeleteRange(delete) => self.count_range(&delete.range, usage),
                 Op::Txn(inner) => self.count_txn(inner, usage),

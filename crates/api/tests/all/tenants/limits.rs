@@ -16,7 +16,7 @@ use crate::metrics::client::HttpClient as _;
 const REQUESTS: &str = "limit max-requests-per-second of 1 is exceeded";
 
 /// Sets a limit of the tenant `a`.
-async fn set(member: &Member, limit: Limit, value: u64) {
+pub(super) async fn set(member: &Member, limit: Limit, value: u64) {
     let set = Change::Set {
         id: 0xa,
         is_open: None,
@@ -278,6 +278,46 @@ fn the_work_of_reading_txns_and_the_size_of_users_are_limited() {
         a.ok("Auth/RoleDelete", json!({"role": role(0)["name"]}))
             .await;
         a.ok("Auth/RoleAdd", role(99)).await;
+        member.stop().await;
+    });
+}
+
+#[test]
+fn a_write_is_refused_if_its_ranges_or_leases_could_take_long_in_any_state() {
+    block_on(async {
+        let member = start().await;
+        let [a, _, operator] = connect(&member).await;
+        let operator = operator.in_tenant("a");
+        for (count, is_accepted) in [(8, true), (9, false), (120, false)] {
+            let range = json!({"request_range": {"key": base64("a"), "range_end": base64("b")}});
+            let put = json!({"request_put": {"key": base64("k")}});
+            let txn = json!({"success": [put], "failure": vec![range; count]});
+            let result = a.call("KV/Txn", txn).await;
+            match is_accepted {
+                true => drop(result.unwrap()),
+                false => assert_refused(result, "the same keys too often"),
+            }
+        }
+        let key = |number: usize| base64(&format!("k{number}"));
+        operator.ok("Auth/RoleAdd", json!({"name": "r"})).await;
+        let grants = (0..700).map(|number| {
+            let grant = json!({"name": "r", "perm": {"permType": "WRITE", "key": key(number)}});
+            operator.ok("Auth/RoleGrantPermission", grant)
+        });
+        run_all(grants).await;
+        let alice = json!({"name": "alice", "password": "pw"});
+        operator.ok("Auth/UserAdd", alice).await;
+        let grant = json!({"user": "alice", "role": "r"});
+        operator.ok("Auth/UserGrantRole", grant).await;
+        operator.enable().await;
+        let a = a.log_in("alice").await;
+        a.ok("Lease/LeaseGrant", json!({"ID": 1, "TTL": 600})).await;
+        let puts = |leases: usize| {
+            let put = |it| json!({"request_put": {"key": key(it), "lease": 1 + it % leases}});
+            json!({"success": Vec::from_iter((0..120).map(put))})
+        };
+        a.ok("KV/Txn", puts(1)).await;
+        assert_refused(a.call("KV/Txn", puts(120)).await, "or leases");
         member.stop().await;
     });
 }
