@@ -1,6 +1,5 @@
 //! What a snapshot is made from.
 
-use quorate_member::StateMachine;
 use quorate_store::{ClusterTime, Head, Store, ValueError, Values};
 
 /// A state that stays readable while commands are applied. Nothing may be purged from it.
@@ -43,17 +42,4 @@ pub struct SnapshotHeader {
     pub time: ClusterTime,
     /// Leases, members, alarms, users, the revision and the compaction.
     pub head: Head,
-}
-
-impl SnapshotHeader {
-    /// The header of the current state. Nothing is purged from `state_machine` until
-    /// [`StateMachine::end_walk`].
-    pub fn of(state_machine: &mut StateMachine) -> Self {
-        let (_, cursor) = state_machine.begin_walk();
-        Self {
-            applied: state_machine.applied(),
-            time: state_machine.time(),
-            head: cursor.head().clone(),
-        }
-    }
 }

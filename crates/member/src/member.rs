@@ -108,6 +108,8 @@ pub struct Member {
     /// Segments that hold a value that no member can read.
     unreadable: BTreeSet<u32>,
     is_purged: bool,
+    /// The last purge has left only versions that tenants read. They could do so all the time.
+    is_blocked_in_tenants: bool,
     /// There is more to purge since the last purge began.
     has_compacted: bool,
     /// Changes made since the last purge.
@@ -145,6 +147,7 @@ impl Member {
             is_reclaiming: false,
             unreadable: BTreeSet::new(),
             is_purged: false,
+            is_blocked_in_tenants: false,
             has_compacted: false,
             changes: 0,
             install: Install::None,
@@ -300,6 +303,7 @@ impl Member {
             Done::Purge(purged) => {
                 // Another compaction may have been applied since the purge ran.
                 self.is_purged = purged == Purged::All && !self.has_compacted;
+                self.is_blocked_in_tenants = purged == Purged::BlockedInTenants;
                 if self.is_purged && self.is_low_on_space {
                     // The purged versions may have been the last ones in some segments.
                     self.free_early();
@@ -407,7 +411,7 @@ impl Member {
     fn maybe_reclaim(&mut self, conditions: Conditions, out: &mut Vec<Effect>) {
         let is_busy = self.is_checkpointing || self.forced_checkpoints > 0 || self.is_reclaiming;
         // Until the purge has finished, compacted values still count as live.
-        if is_busy || !self.is_purged {
+        if is_busy || !(self.is_purged || self.is_blocked_in_tenants) {
             return;
         }
         // Segments are freed only after two more checkpoints, so reclaiming must free enough space.

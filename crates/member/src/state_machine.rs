@@ -37,6 +37,8 @@ pub struct StateMachine {
     format: u8,
     /// Number of walks in progress; see [`Self::begin_walk`]. Meanwhile nothing is purged.
     walks: usize,
+    /// The stores of the walks that read only one; see [`Self::begin_store_walk`].
+    walked_stores: Vec<StoreId>,
     /// Why no more entries can be applied.
     failed: Option<Halt>,
     /// The paused command, if there is one.
@@ -466,10 +468,11 @@ impl StateMachine {
     pub fn purge_unless(
         &mut self,
         max: usize,
-        is_read: impl FnMut(StoreId, &Store) -> bool,
+        mut is_read: impl FnMut(StoreId, &Store) -> bool,
     ) -> Purged {
+        // A walk reads old versions, which a purge would remove.
+        let is_read = |id, store: &Store| self.walked_stores.contains(&id) || is_read(id, store);
         match self.walks {
-            // A walk reads old versions, which a purge would remove.
             0 => self.store.purge_unless(max, is_read),
             _ => Purged::Blocked,
         }
@@ -494,6 +497,17 @@ impl StateMachine {
     pub fn end_walk(&mut self) {
         assert!(self.walks > 0, "a walk that ends has begun");
         self.walks -= 1;
+    }
+
+    /// Keeps one store from being purged or freed until [`Self::end_store_walk`].
+    pub fn begin_store_walk(&mut self, store: StoreId) {
+        self.walked_stores.push(store);
+    }
+
+    /// Ends such a walk.
+    pub fn end_store_walk(&mut self, store: StoreId) {
+        let position = self.walked_stores.iter().position(|it| *it == store);
+        (self.walked_stores).swap_remove(position.expect("a walk that ends has begun"));
     }
 
     /// Rebuilds the state from the rows of a walk.

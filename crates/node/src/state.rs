@@ -8,7 +8,7 @@ use std::sync::{Arc, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use quorate_log::CopiedValue;
 use quorate_member::{LiveValue, Quarantine, StateMachine};
-use quorate_store::Role;
+use quorate_store::{Role, StoreId};
 use tokio::sync::watch::Sender;
 
 use crate::auth::Identities;
@@ -43,8 +43,9 @@ pub struct State {
     /// The number of this member's [`Role`].
     pub(crate) role: AtomicU8,
     pub(crate) scopes: Scopes,
-    /// The state numbers of walks that were dropped, but that `state_machine` still counts.
-    dropped_walks: Mutex<Vec<u64>>,
+    /// The walks that were dropped, but that `state_machine` still counts: the number of their
+    /// state, and their store unless they read all.
+    dropped_walks: Mutex<Vec<(u64, Option<StoreId>)>>,
     inbox: Arc<Inbox>,
 }
 
@@ -171,31 +172,55 @@ impl State {
         begin: impl FnOnce(&mut StateMachine) -> T,
     ) -> (T, StateReadGuard) {
         let mut state_machine = self.write(unlocked);
+        (begin(&mut state_machine), self.guard(None))
+    }
+
+    /// The same for a walk of one store, which `begin` only looks at.
+    pub(crate) fn begin_store_walk<T>(
+        self: &Arc<Self>,
+        unlocked: &mut Unlocked,
+        store: StoreId,
+        begin: impl FnOnce(&StateMachine) -> T,
+    ) -> (T, StateReadGuard) {
+        let mut state_machine = self.write(unlocked);
+        state_machine.begin_store_walk(store);
+        (begin(&state_machine), self.guard(Some(store)))
+    }
+
+    fn guard(self: &Arc<Self>, store: Option<StoreId>) -> StateReadGuard {
         let (state, number) = (self.clone(), self.state_number());
-        (begin(&mut state_machine), StateReadGuard { state, number })
+        StateReadGuard {
+            state,
+            number,
+            store,
+        }
     }
 
     /// Ends the walks whose guards were dropped. A guard cannot: it may be dropped under the lock.
     pub(crate) fn end_dropped_walks(&self, state_machine: &mut StateMachine) {
-        for number in self.dropped_walks.lock().drain(..) {
+        for (number, store) in self.dropped_walks.lock().drain(..) {
             // A state does not know the walks of the one that it has replaced.
             if number == self.state_number() {
-                state_machine.end_walk();
+                match store {
+                    Some(store) => state_machine.end_store_walk(store),
+                    None => state_machine.end_walk(),
+                }
             }
         }
     }
 
     /// What the clients of a tenant use on this member; nothing if its store does not exist.
-    pub fn load(&self, store: quorate_store::StoreId) -> crate::scope::Load {
+    pub fn load(&self, store: StoreId) -> crate::scope::Load {
         let scope = self.scopes.get(store);
         scope.map(|scope| scope.load()).unwrap_or_default()
     }
 }
 
-/// A walk over the state: nothing is purged until it is dropped.
+/// A walk over the state or one store, which is not purged until this is dropped.
 pub(crate) struct StateReadGuard {
     state: Arc<State>,
     number: u64,
+    store: Option<StoreId>,
 }
 
 impl StateReadGuard {
@@ -207,7 +232,10 @@ impl StateReadGuard {
 
 impl Drop for StateReadGuard {
     fn drop(&mut self) {
-        self.state.dropped_walks.lock().push(self.number);
+        self.state
+            .dropped_walks
+            .lock()
+            .push((self.number, self.store));
         self.state.inbox.wake();
     }
 }

@@ -89,7 +89,7 @@ impl Tasks {
                 let purged = reader.purge(unlocked, max);
                 context.inbox.done(Done::Purge(purged));
                 // A reader that blocks the purge wakes the driver when it ends.
-                if purged != Purged::Blocked {
+                if matches!(purged, Purged::All | Purged::Part) {
                     context.inbox.wake();
                 }
             }

@@ -31,8 +31,8 @@ use crate::space::Space;
 use crate::state::State;
 use crate::unlocked::Unlocked;
 
-/// How often a tenant's request checks whether its store is purged.
-const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How often a request in a cluster with tenants checks whether its store is purged.
+pub(super) const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Reads one store. Each `attempt` or `look` blocks writes while it runs, so it does bounded work.
 #[derive(Clone)]
@@ -147,7 +147,7 @@ impl Reader {
 
     /// Waits until the compacted versions of the store are purged. Long reads that need them fail.
     pub async fn purged(&self) {
-        if self.scope.store() == StoreId::DEFAULT {
+        if !self.view_cluster(Store::has_had_tenants).await {
             return self.state.purged().await;
         }
         let _awaited = self.scope.long_reads.await_purge();

@@ -6,12 +6,12 @@ use quorate_etcd_files::{SnapshotHeader, Source};
 use quorate_member::StateMachine;
 use quorate_store::{Store, StoreId, ValueError, Values};
 
-use super::access::Reader;
+use super::access::{PURGE_POLL_INTERVAL, Reader};
 use crate::state::StateReadGuard;
 use crate::throttle::RequestThrottle;
 use crate::unlocked::{Unlocked, spawn_blocking};
 
-/// The state that a snapshot reads. Nothing is purged until this is dropped, so compacted versions
+/// The store that a snapshot reads. It is not purged until this is dropped, so compacted versions
 /// take space until then.
 pub struct SnapshotSource<'a> {
     reader: &'a Reader,
@@ -27,15 +27,16 @@ impl Reader {
         write: impl FnOnce(SnapshotHeader, SnapshotSource<'_>) + Send + 'static,
     ) {
         spawn_blocking(move |thread| {
-            let (header, _guard) = self.state.begin_walk(thread, |state_machine| {
-                let header = SnapshotHeader::of(state_machine);
+            self.await_own_purge(thread);
+            let id = self.scope.store();
+            let (header, _guard) = self.state.begin_store_walk(thread, id, |state_machine| {
                 let store = self.store_in(state_machine)?;
-                let (head, (index, term)) = (store.head(), header.applied);
+                let (head, (index, term)) = (store.head(), state_machine.applied());
                 // The index of the log would reveal how much other tenants write.
                 let index = store.tenant().map_or(index, |_| store.revision().get());
                 Some(SnapshotHeader {
                     applied: (index, term),
-                    time: header.time,
+                    time: state_machine.time(),
                     head,
                 })
             });
@@ -51,6 +52,17 @@ impl Reader {
             };
             write(header, source);
         });
+    }
+
+    /// With overlapping snapshots, a tenant could otherwise keep its history beyond its limit.
+    fn await_own_purge(&self, thread: &mut Unlocked) {
+        let is_purged = |it: &StateMachine| self.store_in(it).is_none_or(Store::is_purged);
+        while self.is_limited() && !is_purged(&self.state.read(thread)) {
+            if self.inbox.lock().closed {
+                return;
+            }
+            std::thread::sleep(PURGE_POLL_INTERVAL);
+        }
     }
 }
 

@@ -28,6 +28,8 @@ pub enum Purged {
     Part,
     /// What is left is being read, and cannot be purged now.
     Blocked,
+    /// The same, but only in the stores of tenants.
+    BlockedInTenants,
 }
 
 impl Tenants {
@@ -204,8 +206,8 @@ impl Store {
         }
     }
 
-    /// The same for a walk, which may have begun before the store was deleted. Nothing is purged
-    /// during a walk, so that store is still complete.
+    /// The same for a walk, which may have begun before the store was deleted. A store is not
+    /// purged during its walk, so it is still complete.
     pub fn get_walked(&self, id: StoreId) -> Option<&Self> {
         if planted!(WalksNeighbour)
             && let Some((_, next)) = self.stores(id).next()
@@ -289,8 +291,9 @@ impl Store {
         let mut has_more = !is_blocked && self.purge_own(max);
         let tenants = &mut self.tenants;
         let is_free = |id: &&StoreId| {
-            let store = tenants.stores.get(id);
-            store.is_none_or(|(store, _)| !is_read(**id, store))
+            let store = tenants.stores.get(id).map(|(store, _)| store);
+            let store = store.or_else(|| tenants.deleted.get(id));
+            store.is_none_or(|store| !is_read(**id, store))
         };
         let due = tenants.unpurged.iter().filter(is_free).take(PURGED_STORES);
         let due = Vec::from_iter(due.copied());
@@ -306,10 +309,11 @@ impl Store {
             tenants.unpurged.remove(&id);
             tenants.deleted.remove(&id);
         }
-        match (has_more, is_blocked || !tenants.unpurged.is_empty()) {
-            (true, _) => Purged::Part,
-            (false, true) => Purged::Blocked,
-            (false, false) => Purged::All,
+        match (has_more, is_blocked, tenants.unpurged.is_empty()) {
+            (true, ..) => Purged::Part,
+            (false, true, _) => Purged::Blocked,
+            (false, false, false) => Purged::BlockedInTenants,
+            (false, false, true) => Purged::All,
         }
     }
 

@@ -498,7 +498,18 @@ fn a_read_in_one_store_does_not_block_the_purge_of_others() {
         [0, 1, 2].map(|id| cluster.store(id).is_purged()),
         [false, false, true]
     );
-    assert_eq!(cluster.default.purge_unless(10, |_, _| false), Purged::All);
+    for is_deleted in [false, true] {
+        if is_deleted {
+            cluster.change(Change::Delete { id: 1 }).unwrap();
+        }
+        let purged = cluster.default.purge_unless(10, |id, _| id.0 == 1);
+        assert_eq!(purged, Purged::BlockedInTenants);
+        assert!(cluster.default.get_walked(StoreId(1)).is_some());
+    }
+    assert_eq!(
+        cluster.default.purge_unless(1_000, |_, _| false),
+        Purged::All
+    );
 }
 
 #[test]
