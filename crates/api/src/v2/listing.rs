@@ -91,7 +91,7 @@ impl Listing {
         values: &dyn Values,
     ) -> Result<(), ValueError> {
         let (mut walk, mut skipped_bytes) = (self.lister.resume(store), 0);
-        while !self.done && out.len() + skipped_bytes < PIECE_BYTES {
+        while !self.done && out.len() + skipped_bytes + walk.examined() < PIECE_BYTES {
             match walk.step() {
                 Step::Open { path, found } => self.nodes.open(out, &path, found, values)?,
                 Step::Skip(bytes) => skipped_bytes += bytes,

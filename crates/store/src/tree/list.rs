@@ -22,6 +22,8 @@ use super::view::{DirImage, FileOrDir, View};
 
 /// Entries to skip one by one before the map is searched again.
 const NEAR: usize = 4;
+/// A search takes about as long as passing this many keys.
+const KEYS_PER_SEARCH: usize = 32;
 
 /// A walk below one path at one revision, which must not be compacted meanwhile.
 #[derive(Clone, Debug)]
@@ -89,6 +91,7 @@ impl Lister {
             view,
             keys: Near::default(),
             dirs: Near::default(),
+            examined: 0,
         }
     }
 }
@@ -110,9 +113,15 @@ pub struct Walk<'l, 'a> {
     view: View<'a>,
     keys: Near<'a, KeyVersion>,
     dirs: Near<'a, DirVersion>,
+    examined: usize,
 }
 
 impl<'a> Walk<'_, 'a> {
+    /// The work so far that no step shows, in deleted keys that were passed.
+    pub fn examined(&self) -> usize {
+        self.examined
+    }
+
     /// The next step.
     pub fn step(&mut self) -> Step<'a> {
         // The child that the last step opened is closed at once, or entered. A file is entered,
@@ -178,6 +187,7 @@ impl<'a> Walk<'_, 'a> {
             .min((path::MAX_BYTES + 1).saturating_sub(prefix.len()));
         let earlier = (1..end).filter(|&at| name[at] < b'/' && name[..at] > last[..]);
         let mut implied = earlier.map(|at| &name[..at]).filter_map(|name| {
+            self.examined += KEYS_PER_SEARCH;
             let (_, first) = self.view.keys_below(&[&prefix[..], name].concat()).next()?;
             Some((name, first))
         });
@@ -205,17 +215,18 @@ impl<'a> Walk<'_, 'a> {
         prefix: &[u8],
     ) -> Option<(&'a Key, Option<&'a KeyVersion>, Option<&'a DirVersion>)> {
         let (at, store) = (self.lister.at, self.store);
-        let file = self.keys.first(&store.keys, from, prefix, at);
-        let dir = self.dirs.first(&store.dirs, from, prefix, at);
-        // Keys and directory entries are in separate maps. Take the lower of the two results.
-        match (file, dir) {
-            (Some((key, file)), Some((path, dir))) if key == path => {
-                Some((key, Some(file), Some(dir)))
+        self.keys.seek(&store.keys, from);
+        self.dirs.seek(&store.dirs, from);
+        // Keys and directory entries are in separate maps. Both advance together: a search of one
+        // alone would pass its deleted entries again for each child in the other.
+        loop {
+            let next = [self.keys.peek(prefix), self.dirs.peek(prefix)];
+            let key = next.into_iter().flatten().min()?;
+            let (file, dir) = (self.keys.live(key, at), self.dirs.live(key, at));
+            if file.is_some() || dir.is_some() {
+                return Some((key, file, dir));
             }
-            (Some((key, file)), Some((path, _))) if key < path => Some((key, Some(file), None)),
-            (_, Some((path, dir))) => Some((path, None, Some(dir))),
-            (Some((key, file)), None) => Some((key, Some(file), None)),
-            (None, None) => None,
+            self.examined += 1;
         }
     }
 }
@@ -246,15 +257,8 @@ impl<V> Default for Near<'_, V> {
 }
 
 impl<'a, V: Versioned> Near<'a, V> {
-    /// The first live entry at or after `from` that begins with `prefix`.
-    fn first(
-        &mut self,
-        map: &'a KeyMap<Chain<V>>,
-        from: &[u8],
-        prefix: &[u8],
-        at: Revision,
-    ) -> Option<(&'a Key, &'a V)> {
-        assert!(from.starts_with(prefix), "others are not returned");
+    /// Moves to the first entry at or after `from`, or past deleted ones after it.
+    fn seek(&mut self, map: &'a KeyMap<Chain<V>>, from: &[u8]) {
         // The iterator only moves forward. If the target is behind it or too far ahead, search
         // again.
         let is_ahead = self.from.as_ref().is_some_and(|last| from >= &last[..]);
@@ -266,17 +270,22 @@ impl<'a, V: Versioned> Near<'a, V> {
             self.range = map.range((Included(from), Unbounded)).peekable();
         }
         self.from = Some(from.to_vec());
-        loop {
-            let (key, chain) = *self
-                .range
-                .peek()
-                .filter(|(key, _)| key.starts_with(prefix))?;
-            if let Some(version) = chain.live_at(at) {
-                return Some((key, version));
-            }
-            // Skip an entry that did not exist at the walk's revision.
+    }
+
+    /// The next key, if it begins with `prefix`.
+    fn peek(&mut self, prefix: &[u8]) -> Option<&'a Key> {
+        let (key, _) = self.range.peek()?;
+        key.starts_with(prefix).then_some(*key)
+    }
+
+    /// The version of the next entry, if that has this key. Skips it if it did not exist `at`.
+    fn live(&mut self, key: &Key, at: Revision) -> Option<&'a V> {
+        let (_, chain) = *self.range.peek().filter(|(next, _)| *next == key)?;
+        let version = chain.live_at(at);
+        if version.is_none() {
             self.range.next();
         }
+        version
     }
 }
 

@@ -143,6 +143,26 @@ fn nodes_expire_in_order_of_deadline_and_path() {
 }
 
 #[test]
+fn a_listing_passes_each_deleted_key_once() {
+    let mut store = Store::default();
+    (0..100).for_each(|number| assert!(mkdir(&mut store, &format!("/d/{number}"))));
+    (0..1_000).for_each(|number| put(&mut store, &format!("/d/z{number}")));
+    let range = KeyRange::from_parts("/d/z".into(), "/d0".into());
+    let prev_kv = false;
+    apply_at(
+        &mut store,
+        0,
+        Operation::DeleteRange(DeleteRange { range, prev_kv }),
+    );
+    let mut lister = Lister::new(b"/d", store.revision(), true);
+    let (mut walk, mut steps) = (lister.resume(&store), 0);
+    while !matches!(walk.step(), Step::End) {
+        steps += 1;
+    }
+    assert_eq!((steps, walk.examined()), (200, 1_000));
+}
+
+#[test]
 fn expire_is_bounded_but_never_splits_a_directory() {
     let mut store = Store::default();
     for number in 0..1500 {

@@ -121,11 +121,20 @@ impl<'a> View<'a> {
             return Ok(found);
         }
         // From the top, because the error names the first element that is wrong.
+        let mut found: Option<&Key> = None;
         for ancestor in path::ancestors(path) {
-            match self.get(ancestor) {
-                Some(FileOrDir::File(_)) => return Err(Refusal::NotDirectory(Key::from(ancestor))),
-                Some(FileOrDir::Dir(_)) => {}
-                None => return Err(Refusal::NotFound(Key::from(ancestor))),
+            if self.file(ancestor).is_some() {
+                return Err(Refusal::NotDirectory(Key::from(ancestor)));
+            }
+            // The key that an earlier search has found saves passing the same deleted ones again.
+            let rest = found.and_then(|key| key.strip_prefix(ancestor));
+            if !rest.is_some_and(|it| it.starts_with(b"/")) && self.entry(ancestor).is_none() {
+                let first = self.keys_below(ancestor).next();
+                found = Some(
+                    first
+                        .ok_or_else(|| Refusal::NotFound(Key::from(ancestor)))?
+                        .0,
+                );
             }
         }
         Err(Refusal::NotFound(Key::from(path)))
@@ -139,7 +148,7 @@ impl<'a> View<'a> {
         let at = self.at;
         let [start, end] = bounds_below(path);
         let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
-        let chains = self.store.keys.range(range);
+        let chains = self.store.keys.range_at(range, at);
         chains.filter_map(move |(key, chain)| Some((key, chain.live_at(at)?)))
     }
 
@@ -151,7 +160,7 @@ impl<'a> View<'a> {
         let at = self.at;
         let [start, end] = bounds_below(path);
         let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
-        let chains = self.store.dirs.range(range);
+        let chains = self.store.dirs.range_at(range, at);
         chains.filter_map(move |(key, chain)| Some((key, chain.live_at(at)?)))
     }
 
