@@ -8,7 +8,7 @@ use cbor4ii::core::error::DecodeError;
 use cbor4ii::core::utils::SliceReader;
 use serde_json::Value;
 
-use crate::error::{Error, descend};
+use crate::error::{Depth, Error};
 use crate::protobuf::{number, text_or_base64};
 
 /// Marks bytes that JSON has as base64. Source: RFC 8949, 3.4.5.2.
@@ -17,14 +17,14 @@ const BASE64_TAG: u64 = 22;
 /// Decodes the item that follows the magic bytes.
 pub(crate) fn decode(bytes: &[u8]) -> Result<Value, Error> {
     match Cbor::decode(&mut SliceReader::new(bytes)) {
-        Ok(item) => convert(item, 0),
+        Ok(item) => Depth::top(|depth| convert(item, depth)),
         Err(DecodeError::DepthOverflow { .. }) => Err(Error::TooDeep),
         Err(DecodeError::Eof { .. }) => Err(Error::damaged("CBOR", "it ends too early")),
         Err(_) => Err(Error::damaged("CBOR", "an item is invalid")),
     }
 }
 
-fn convert(item: Cbor, depth: usize) -> Result<Value, Error> {
+fn convert(item: Cbor, depth: Depth<'_>) -> Result<Value, Error> {
     Ok(match item {
         Cbor::Null => Value::Null,
         Cbor::Bool(value) => value.into(),
@@ -35,15 +35,15 @@ fn convert(item: Cbor, depth: usize) -> Result<Value, Error> {
         Cbor::Bytes(bytes) => text_or_base64(&bytes),
         Cbor::Tag(tag, item) => match *item {
             Cbor::Bytes(bytes) if tag == BASE64_TAG => STANDARD.encode(bytes).into(),
-            item => convert(item, descend(depth)?)?,
+            item => convert(item, depth.descend()?)?,
         },
         Cbor::Array(items) => {
-            let depth = descend(depth)?;
+            let depth = depth.descend()?;
             let items = items.into_iter().map(|item| convert(item, depth));
             items.collect::<Result<_, _>>()?
         }
         Cbor::Map(entries) => {
-            let depth = descend(depth)?;
+            let depth = depth.descend()?;
             let entry = |(key, value)| match convert(key, depth)? {
                 Value::String(key) => Ok((key, convert(value, depth)?)),
                 _ => Err(Error::damaged("CBOR", "a key is not text")),

@@ -1,5 +1,9 @@
 //! Why a value cannot be shown, and the limits.
 
+use std::cell::Cell;
+
+/// Maximum number of objects and lists in a value. Each can take 600 bytes, from 4 stored ones.
+const MAX_CONTAINERS: usize = 1 << 17;
 /// Maximum size of a value, in bytes. Kubernetes writes at most 1.5 MiB by default.
 pub(crate) const MAX_VALUE_BYTES: usize = 4 << 20;
 /// Maximum number of nested objects and lists. JSON's parser has the same limit.
@@ -29,7 +33,7 @@ pub enum Error {
     /// It has more than 127 levels.
     #[error("nested more than {MAX_DEPTH} levels deep")]
     TooDeep,
-    /// It has more than 4 MiB, or its text would have more than 32 MiB.
+    /// It has more than 4 MiB or 131,072 objects and lists, or its text would have more than 32 MiB.
     #[error("too large to decode")]
     TooLarge,
 }
@@ -41,9 +45,47 @@ impl Error {
     }
 }
 
-/// Returns the depth of the children of an object or list.
-pub(crate) fn descend(depth: usize) -> Result<usize, Error> {
-    (depth < MAX_DEPTH)
-        .then_some(depth + 1)
-        .ok_or(Error::TooDeep)
+/// The level within a value, and how many more objects and lists the whole value may have.
+#[derive(Clone, Copy)]
+pub(crate) struct Depth<'a> {
+    pub(crate) level: usize,
+    left: &'a Cell<usize>,
+}
+
+impl Depth<'_> {
+    /// Runs `decode` for one value.
+    pub(crate) fn top<T>(decode: impl FnOnce(Depth<'_>) -> T) -> T {
+        let left = &Cell::new(MAX_CONTAINERS);
+        decode(Depth { level: 0, left })
+    }
+
+    /// Counts an object or list, and returns the depth of its children.
+    pub(crate) fn descend(self) -> Result<Self, Error> {
+        self.count(1)?;
+        let level = self.level + 1;
+        (level <= MAX_DEPTH)
+            .then_some(Self { level, ..self })
+            .ok_or(Error::TooDeep)
+    }
+
+    /// Counts the objects and lists of a JSON text, before it is parsed.
+    pub(crate) fn count_json(self, text: &[u8]) -> Result<(), Error> {
+        let (mut is_string, mut is_escaped, mut containers) = (false, false, 0);
+        for byte in text {
+            match byte {
+                _ if is_escaped => is_escaped = false,
+                b'\\' => is_escaped = true,
+                b'"' => is_string = !is_string,
+                b'{' | b'[' if !is_string => containers += 1,
+                _ => {}
+            }
+        }
+        self.count(containers)
+    }
+
+    fn count(self, containers: usize) -> Result<(), Error> {
+        let left = self.left.get().checked_sub(containers);
+        self.left.set(left.ok_or(Error::TooLarge)?);
+        Ok(())
+    }
 }

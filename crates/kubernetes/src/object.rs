@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use crate::difference::{self, Change};
-use crate::error::{Error, MAX_VALUE_BYTES};
+use crate::error::{Depth, Error, MAX_VALUE_BYTES};
 use crate::{cbor, protobuf, yaml};
 
 const PROTOBUF: &[u8] = b"k8s\0";
@@ -81,6 +81,7 @@ fn has_kind(map: &Map<String, Value>) -> bool {
 }
 
 fn json(value: &[u8]) -> Result<Value, Error> {
+    Depth::top(|depth| depth.count_json(value))?;
     // serde_json has no error code for its limit.
     serde_json::from_slice(value).map_err(|error| match error.to_string() {
         reason if reason.starts_with("recursion limit") => Error::TooDeep,

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use chrono::{DateTime, SecondsFormat};
 use serde_json::{Map, Value, json};
 
-use crate::error::{Error, descend};
+use crate::error::{Depth, Error, MAX_DEPTH};
 use crate::schema::{self, Field, Shape};
 use crate::wire::{self, Content, damaged};
 
@@ -18,7 +18,7 @@ pub(crate) fn decode(envelope: &[u8]) -> Result<Map<String, Value>, Error> {
         return Err(damaged("it has no kind"));
     }
     let name = schema::message_name(&api_version, &kind);
-    let mut object = message(&name, bytes_of(&envelope, 2), 0)?;
+    let mut object = Depth::top(|depth| message(&name, bytes_of(&envelope, 2), depth))?;
     object.insert("apiVersion".into(), api_version.into());
     object.insert("kind".into(), kind.into());
     Ok(object)
@@ -36,8 +36,8 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-fn message(name: &str, bytes: &[u8], depth: usize) -> Result<Map<String, Value>, Error> {
-    let (known, depth) = (schema::fields(name), descend(depth)?);
+fn message(name: &str, bytes: &[u8], depth: Depth<'_>) -> Result<Map<String, Value>, Error> {
+    let (known, depth) = (schema::fields(name), depth.descend()?);
     let mut object = Map::new();
     for (number, content) in wire::fields(bytes)? {
         let field = known.iter().find(|field| field.number == number);
@@ -61,13 +61,13 @@ fn add(
     object: &mut Map<String, Value>,
     field: &Field,
     content: Content<'_>,
-    depth: usize,
+    depth: Depth<'_>,
 ) -> Result<bool, Error> {
     if field.shape == Shape::Map {
-        return add_entry(object, field, content, descend(depth)?);
+        return add_entry(object, field, content, depth.descend()?);
     }
     let depth = match field.shape {
-        Shape::List => descend(depth)?,
+        Shape::List => depth.descend()?,
         _ => depth,
     };
     match value(field.type_name, content, depth)? {
@@ -92,7 +92,7 @@ fn add_entry(
     object: &mut Map<String, Value>,
     field: &Field,
     content: Content<'_>,
-    depth: usize,
+    depth: Depth<'_>,
 ) -> Result<bool, Error> {
     let Content::Bytes(entry) = content else {
         return Ok(false);
@@ -122,7 +122,7 @@ fn is_empty(value: &Value) -> bool {
 }
 
 /// Returns `None` if the content is not of this type.
-fn value(type_name: &str, content: Content<'_>, depth: usize) -> Result<Option<Value>, Error> {
+fn value(type_name: &str, content: Content<'_>, depth: Depth<'_>) -> Result<Option<Value>, Error> {
     Ok(Some(match (type_name, content) {
         ("string", Content::Bytes(bytes)) => text(bytes).into(),
         ("bytes", Content::Bytes(bytes)) => STANDARD.encode(bytes).into(),
@@ -151,7 +151,7 @@ pub(crate) fn number(value: f64) -> Value {
 
 /// Converts the types that have their own form in JSON. Returns `None`, and leaves `object`
 /// unchanged, for all others.
-fn special(type_name: &str, object: &mut Map<String, Value>, depth: usize) -> Option<Value> {
+fn special(type_name: &str, object: &mut Map<String, Value>, depth: Depth<'_>) -> Option<Value> {
     let mut first_of = |names: [&str; 2]| names.into_iter().find_map(|name| object.remove(name));
     match type_name.rsplit('.').next()? {
         "Quantity" => object.remove("string"),
@@ -168,8 +168,9 @@ fn special(type_name: &str, object: &mut Map<String, Value>, depth: usize) -> Op
         "MicroTime" => time(object, SecondsFormat::Micros),
         "FieldsV1" | "JSON" | "RawExtension" => {
             let json = STANDARD.decode(object.get("Raw")?.as_str()?).ok()?;
+            depth.count_json(&json).ok()?;
             let value = serde_json::from_slice(&json).ok()?;
-            fits(&value, depth).then_some(value)
+            fits(&value, depth.level).then_some(value)
         }
         _ => None,
     }
@@ -181,17 +182,18 @@ fn time(object: &Map<String, Value>, format: SecondsFormat) -> Option<Value> {
     Some(time.to_rfc3339_opts(format, true).into())
 }
 
-/// Whether a value at this depth stays within the limit.
-fn fits(value: &Value, depth: usize) -> bool {
-    match (value, descend(depth)) {
-        (Value::Array(list), Ok(depth)) => list.iter().all(|child| fits(child, depth)),
-        (Value::Object(map), Ok(depth)) => map.values().all(|child| fits(child, depth)),
-        _ => !value.is_array() && !value.is_object(),
+/// Whether a value at this level stays within the limit.
+fn fits(value: &Value, level: usize) -> bool {
+    let child_fits = |child| fits(child, level + 1);
+    match value {
+        Value::Array(list) => level < MAX_DEPTH && list.iter().all(child_fits),
+        Value::Object(map) => level < MAX_DEPTH && map.values().all(child_fits),
+        _ => true,
     }
 }
 
 /// Guesses what a field without a schema is: text, else a message, else bytes.
-fn unknown(content: Content<'_>, depth: usize) -> Value {
+fn unknown(content: Content<'_>, depth: Depth<'_>) -> Value {
     match content {
         Content::Varint(value) => value.cast_signed().into(),
         Content::Fixed64(bits) => format!("{bits:#018x}").into(),
@@ -199,7 +201,7 @@ fn unknown(content: Content<'_>, depth: usize) -> Value {
         Content::Bytes(bytes) => match str::from_utf8(bytes) {
             Ok(text) if !text.contains(char::is_control) => text.into(),
             // It may be in a list, which is one more level.
-            _ => match message("", bytes, depth + 1) {
+            _ => match depth.descend().and_then(|depth| message("", bytes, depth)) {
                 Ok(object) => object.into(),
                 Err(_) => text_or_base64(bytes),
             },

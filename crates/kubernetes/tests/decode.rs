@@ -172,6 +172,16 @@ fn values_and_texts_far_beyond_the_limits_are_refused() {
     let large = protobuf("v1", "ConfigMap", &field(9, vec![0; 40 << 20]));
     assert_eq!(yaml(&large), Err(Error::TooLarge));
 
+    let with_items = |item: &str| {
+        let items = item.repeat(300_000);
+        format!(r#"{{"apiVersion":"v1","kind":"W","a":[{items}0]}}"#)
+    };
+    let error = |value: &[u8]| decode(value).unwrap().err();
+    assert_eq!(error(with_items("{},").as_bytes()), Some(Error::TooLarge));
+    assert_eq!(error(with_items(r#""\"{","#).as_bytes()), None);
+    let subsets = protobuf("v1", "Endpoints", &field(2, []).repeat(1_000_000));
+    assert_eq!(error(&subsets), Some(Error::TooLarge));
+
     let indented = (0..120).fold(json!(vec![0; 1_000_000]), |inner, _| json!({"a": inner}));
     let text = object("W", indented).yaml(1, View::default());
     assert_eq!(text, Err(Error::TooLarge));
