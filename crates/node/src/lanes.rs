@@ -17,14 +17,24 @@ use quorate_store::StoreId;
 
 /// Weight of a lane's writes in flight: 128 commands, 512 KiB, or 2,048 deleted keys.
 pub(crate) const WINDOW: u64 = 128;
-/// Weight of the waiting writes of one lane: 8,192 commands, or 32 MiB.
+/// Weight of the waiting writes of one lane: 8,192 commands, or 32 MiB. Here, only their length
+/// counts, so that a burst of locks waits, and is not refused.
 const MAX_LANE_WEIGHT: u64 = 64 * WINDOW;
 /// Weight of the waiting writes of all lanes. Beyond it, each lane has room for one more window.
 const MAX_WEIGHT: u64 = 8 * MAX_LANE_WEIGHT;
 
+/// What a write counts.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Weight {
+    in_flight: u64,
+    waiting: u64,
+}
+
 /// The weight of a command of this length, which deletes or examines this many keys.
-pub(crate) fn weight(bytes: usize, keys: u64) -> u64 {
-    1 + bytes as u64 / 4_096 + (keys / 16).min(WINDOW)
+pub(crate) fn weight(bytes: usize, keys: u64) -> Weight {
+    let waiting = 1 + bytes as u64 / 4_096;
+    let in_flight = waiting + (keys / 16).min(WINDOW);
+    Weight { in_flight, waiting }
 }
 
 /// Identifies a lane.
@@ -55,7 +65,7 @@ pub(crate) struct Lanes<T> {
 
 struct Lane<T> {
     in_flight: u64,
-    waiting: VecDeque<(u64, T)>,
+    waiting: VecDeque<(Weight, T)>,
     waiting_weight: u64,
     is_ready: bool,
 }
@@ -72,14 +82,14 @@ impl<T> Default for Lanes<T> {
 
 impl<T> Lane<T> {
     /// LANES-1
-    fn fits(&self, weight: u64, is_crowded: bool) -> bool {
-        self.in_flight == 0 || !is_crowded && self.in_flight + weight <= WINDOW
+    fn fits(&self, weight: Weight, is_crowded: bool) -> bool {
+        self.in_flight == 0 || !is_crowded && self.in_flight + weight.in_flight <= WINDOW
     }
 }
 
 impl<T> Lanes<T> {
     /// `is_crowded`: half of the member's queue is used.
-    pub(crate) fn decide(&self, id: LaneId, weight: u64, is_crowded: bool) -> Decision {
+    pub(crate) fn decide(&self, id: LaneId, weight: Weight, is_crowded: bool) -> Decision {
         let Some(lane) = self.lanes.get(&id) else {
             return Decision::Propose;
         };
@@ -89,7 +99,7 @@ impl<T> Lanes<T> {
         };
         if lane.waiting.is_empty() && lane.fits(weight, is_crowded) {
             Decision::Propose
-        } else if lane.waiting_weight + weight <= max_weight {
+        } else if lane.waiting_weight + weight.waiting <= max_weight {
             Decision::Wait
         } else {
             Decision::Refuse
@@ -97,26 +107,26 @@ impl<T> Lanes<T> {
     }
 
     /// Counts a write as in flight. [`Self::end`] must follow.
-    pub(crate) fn begin(&mut self, id: LaneId, weight: u64) {
+    pub(crate) fn begin(&mut self, id: LaneId, weight: Weight) {
         let lane = self.lanes.entry(id).or_insert(Lane {
             in_flight: 0,
             waiting: VecDeque::new(),
             waiting_weight: 0,
             is_ready: false,
         });
-        lane.in_flight += weight;
+        lane.in_flight += weight.in_flight;
     }
 
-    pub(crate) fn push(&mut self, id: LaneId, weight: u64, write: T) {
+    pub(crate) fn push(&mut self, id: LaneId, weight: Weight, write: T) {
         let lane = self.lanes.get_mut(&id).expect("`decide` has found it");
         lane.waiting.push_back((weight, write));
-        lane.waiting_weight += weight;
-        self.waiting_weight += weight;
+        lane.waiting_weight += weight.waiting;
+        self.waiting_weight += weight.waiting;
     }
 
-    pub(crate) fn end(&mut self, id: LaneId, weight: u64) {
+    pub(crate) fn end(&mut self, id: LaneId, weight: Weight) {
         let lane = self.lanes.get_mut(&id).expect("it has a write in flight");
-        lane.in_flight -= weight;
+        lane.in_flight -= weight.in_flight;
         if lane.waiting.is_empty() && lane.in_flight == 0 {
             self.lanes.remove(&id);
         } else if !lane.waiting.is_empty() && !std::mem::replace(&mut lane.is_ready, true) {
@@ -130,7 +140,7 @@ impl<T> Lanes<T> {
     }
 
     /// Takes a write that fits now, and calls [`Self::begin`] for it. The lanes take turns.
-    pub(crate) fn next(&mut self, is_crowded: bool) -> Option<(LaneId, u64, T)> {
+    pub(crate) fn next(&mut self, is_crowded: bool) -> Option<(LaneId, Weight, T)> {
         loop {
             let id = self.ready.pop_front()?;
             let lane = self.lanes.get_mut(&id).expect("it has waiting writes");
@@ -140,9 +150,9 @@ impl<T> Lanes<T> {
                 continue;
             }
             let (_, write) = lane.waiting.pop_front()?;
-            lane.in_flight += weight;
-            lane.waiting_weight -= weight;
-            self.waiting_weight -= weight;
+            lane.in_flight += weight.in_flight;
+            lane.waiting_weight -= weight.waiting;
+            self.waiting_weight -= weight.waiting;
             if !lane.waiting.is_empty() {
                 lane.is_ready = true;
                 self.ready.push_back(id);
@@ -170,7 +180,7 @@ mod tests {
     }
 
     /// Offers `count` writes, and returns how many are proposed and how many wait.
-    fn flood(lanes: &mut Lanes<u64>, id: LaneId, weight: u64, count: u64) -> (u64, u64) {
+    fn flood(lanes: &mut Lanes<u64>, id: LaneId, weight: Weight, count: u64) -> (u64, u64) {
         let (mut proposed, mut waiting) = (0, 0);
         for number in 0..count {
             match lanes.decide(id, weight, false) {
@@ -194,7 +204,7 @@ mod tests {
             (100, 0, (128, 8_192)),
             (60 << 10, 0, (8, 512)),
             (1 << 20, 0, (1, 31)),
-            (100, 10_000, (1, 63)),
+            (100, 10_000, (1, 8_192)),
         ] {
             let (mut lanes, weight) = (Lanes::default(), weight(bytes, keys));
             assert_eq!(flood(&mut lanes, id(1), weight, 100_000), expected);
@@ -203,7 +213,7 @@ mod tests {
                 is_upkeep: true,
                 ..id(1)
             };
-            assert_eq!(lanes.decide(upkeep, 1, true), Decision::Propose);
+            assert_eq!(lanes.decide(upkeep, weight, true), Decision::Propose);
             assert_eq!(lanes.next(false), None);
         }
     }
@@ -214,12 +224,15 @@ mod tests {
             let mut lanes = Lanes::default();
             let mut in_flight = VecDeque::new();
             for store in [1, 2] {
-                assert_eq!(flood(&mut lanes, id(store), 2, 1_000), (64, 936));
+                assert_eq!(
+                    flood(&mut lanes, id(store), weight(4_096, 0), 1_000),
+                    (64, 936)
+                );
                 in_flight.extend([id(store); 64]);
             }
             let mut next_numbers = [0, 64, 64];
             while let Some(ended) = in_flight.pop_front() {
-                lanes.end(ended, 2);
+                lanes.end(ended, weight(4_096, 0));
                 while let Some((lane, _, number)) = lanes.next(is_crowded) {
                     assert_eq!(number, next_numbers[lane.store.0 as usize]);
                     next_numbers[lane.store.0 as usize] += 1;
@@ -238,7 +251,8 @@ mod tests {
         let mut lanes = Lanes::default();
         for store in 0..100 {
             let waiting = if store < 8 { MAX_LANE_WEIGHT } else { WINDOW };
-            assert_eq!(flood(&mut lanes, id(store), 1, 10_000), (WINDOW, waiting));
+            let admitted = flood(&mut lanes, id(store), weight(0, 0), 10_000);
+            assert_eq!(admitted, (WINDOW, waiting));
         }
     }
 }

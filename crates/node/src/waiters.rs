@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use super::trace::WriteTimes;
 use crate::error::{TIMED_OUT, Unavailable};
-use crate::lanes::{LaneId, Lanes};
+use crate::lanes::{LaneId, Lanes, Weight};
 
 /// The times are present if requests are traced.
 pub(super) type ProposalResult = Result<(Outcome, Option<Arc<WriteTimes>>), Unavailable>;
@@ -31,7 +31,7 @@ struct Slot {
     sender: Option<oneshot::Sender<ProposalResult>>,
     bytes: usize,
     /// The lane of a tenant's write, and its weight there.
-    lane: Option<(LaneId, u64)>,
+    lane: Option<(LaneId, Weight)>,
     deadline: Instant,
 }
 
@@ -78,7 +78,7 @@ impl Waiters {
         &mut self,
         sender: oneshot::Sender<ProposalResult>,
         bytes: usize,
-        lane: Option<(LaneId, u64)>,
+        lane: Option<(LaneId, Weight)>,
         deadline: Instant,
     ) {
         self.slots.push_back(Slot {
