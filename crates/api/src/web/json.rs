@@ -37,6 +37,8 @@ pub(crate) fn string(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'"');
 }
 
+const HEX: &[u8; 16] = b"0123456789abcdef";
+
 /// Bytes that are never escaped, whatever follows them.
 const IS_LITERAL: [bool; 256] = {
     let mut literal = [true; 256];
@@ -75,7 +77,10 @@ fn escaped(out: &mut Vec<u8>, text: &[u8]) {
             b'\n' => out.extend_from_slice(b"\\n"),
             b'\r' => out.extend_from_slice(b"\\r"),
             b'\t' => out.extend_from_slice(b"\\t"),
-            _ => out.extend_from_slice(format!("\\u{code:04x}").as_bytes()),
+            _ => {
+                let [a, b, c, d] = [12, 8, 4, 0].map(|shift| HEX[(code >> shift) as usize & 0xf]);
+                out.extend_from_slice(&[b'\\', b'u', a, b, c, d]);
+            }
         }
         at += len;
         literal_start = at;
