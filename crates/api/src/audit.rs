@@ -4,8 +4,8 @@
 //!
 //! AUDIT-1: an event has one line of bounded length, with user, address and outcome, also if the
 //!     client disconnects before the outcome is known. It never has a value or a password.
-//! AUDIT-2: only refusals are rate-limited ([`mod@limiter`]), and the number of omitted ones is
-//! logged.
+//! AUDIT-2: only refusals and the events of a tenant's clients are rate-limited ([`mod@limiter`]),
+//!     and the number of omitted ones is logged.
 
 mod limiter;
 mod source;
@@ -162,7 +162,9 @@ impl AuditEntry {
         if !self.is_security_event {
             return;
         }
+        let is_limited = self.tenant.is_some() && !self.is_operator;
         match outcome {
+            _ if is_limited && !self.admit() => {}
             Outcome::Done => self.write(format_args!("ok"), true),
             Outcome::ComparisonFailed => {
                 self.write(format_args!("ok: the comparison failed"), true)
@@ -171,7 +173,7 @@ impl AuditEntry {
                 self.write(format_args!("unknown: {reason}"), false);
             }
             Outcome::Refused(reason) | Outcome::Unknown(reason) => {
-                if self.admit_refusal() {
+                if is_limited || self.admit() {
                     self.write(format_args!("refused: {reason}"), false);
                 }
             }
@@ -222,8 +224,8 @@ impl AuditEntry {
         }
     }
 
-    /// Whether a refusal is logged (AUDIT-2).
-    fn admit_refusal(&self) -> bool {
+    /// Whether an event that is rate-limited is logged (AUDIT-2).
+    fn admit(&self) -> bool {
         let key = (self.address.map(|from| from.ip()), self.source, self.call);
         let decision = limiter().admit(key, Instant::now());
         if decision == Decision::OmitFirst
@@ -232,7 +234,7 @@ impl AuditEntry {
             runtime.spawn(async {
                 tokio::time::sleep(WINDOW).await;
                 let count = limiter().take_omitted();
-                tracing::warn!(count, "too many refused requests: some were not logged");
+                tracing::warn!(count, "too many security events: some were not logged");
             });
         }
         decision == Decision::Log
