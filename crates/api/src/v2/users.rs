@@ -301,7 +301,8 @@ async fn change(node: &Node, requester: &Requester, write: Write) -> Result<auth
         Err(quorate_store::Refusal::Auth(_)) => {
             Err(V2Error(401, "Insufficient credentials".to_owned()))
         }
-        other => unreachable!("a change of users is answered by {other:?}"),
+        Err(refusal) => Err(V2Error(400, refusal.to_string())),
+        Ok(other) => unreachable!("a change of users is answered by {other:?}"),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Limits the size of a tenant's users and roles.
 
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 
 use crate::auth::tree::{Patterns, Write};
@@ -13,8 +14,14 @@ const ITEM_BYTES: usize = 64;
 /// Refuses a change after which users and roles would exceed [`MAX_AUTH_BYTES`]. A role counts
 /// again for each of its users, whose rights are computed anew when it changes.
 pub(super) fn check(auth: &Auth, change: &Change) -> Result<(), Refusal> {
-    let role =
-        |name: &String| ITEM_BYTES + name.len() + auth.roles().get(name).map_or(0, role_bytes);
+    // Logins are frequent.
+    if matches!(change, Change::Login(_)) {
+        return Ok(());
+    }
+    // Once for each role: a request may name the same one a thousand times.
+    let sizes = auth.roles().iter().map(|(name, it)| (name, role_bytes(it)));
+    let sizes = BTreeMap::from_iter(sizes);
+    let role = |name: &String| ITEM_BYTES + name.len() + sizes.get(name).unwrap_or(&0);
     let copies = |role: &String| {
         let users = auth.users().values();
         1 + users.filter(|user| user.roles.contains(role)).count()
