@@ -113,7 +113,7 @@ pub(crate) fn fuzz(pick: u8, piece: u8, text: &[u8]) {
                 None => ended = true,
             },
             Ok(Next::Value(value)) => {
-                if let Ok(message) = decode::message(&value, method.input()) {
+                if let Ok(message) = decode::message(&value, method.input(), usize::MAX) {
                     DynamicMessage::decode(method.input(), &*message.encode_to_vec())
                         .expect("a message");
                 }

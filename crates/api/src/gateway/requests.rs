@@ -12,6 +12,7 @@ use prost_reflect::MessageDescriptor;
 use quorate_net::body::{ArrivingBytes, BodyError, MAX_ANONYMOUS_BYTES, OverBudget, next_frame};
 use quorate_node::auth::Caller;
 use quorate_proto::method::Method;
+use tokio::task::spawn_blocking;
 use tonic::Status;
 
 use super::decode;
@@ -22,6 +23,10 @@ use crate::grpc::{Api, framed};
 /// Maximum length of a request's JSON, as a multiple of the maximum message size. Base64 alone adds
 /// a third.
 const JSON_FACTOR: usize = 4;
+/// A tenant's longer messages are decoded on another thread, one at a time.
+const MAX_INLINE_BYTES: usize = 32 << 10;
+/// Fields and items in a tenant's message. Each takes about 100 bytes while it is decoded.
+const MAX_TENANT_VALUES: usize = 100_000;
 
 /// The messages in the body of a request.
 pub(super) struct Requests {
@@ -66,7 +71,7 @@ impl Requests {
             .await?;
         let message = loop {
             // An empty body is the empty message.
-            match self.next()? {
+            match self.next().await? {
                 Next::Value(message) => break message,
                 Next::End => break framed(&()),
                 Next::More => {}
@@ -93,7 +98,7 @@ impl Requests {
     pub(super) fn into_stream(self) -> impl Stream<Item = Result<Bytes, Status>> + Send {
         stream::try_unfold(self, |mut requests| async move {
             loop {
-                let next = requests.next()?;
+                let next = requests.next().await?;
                 requests.arriving.shrink(requests.reader.len());
                 match next {
                     Next::Value(message) => return Ok(Some((message, requests))),
@@ -113,15 +118,33 @@ impl Requests {
     }
 
     /// Returns the next message, framed for gRPC, if it has arrived.
-    fn next(&mut self) -> Result<Next, Status> {
+    async fn next(&mut self) -> Result<Next, Status> {
         let next = self.reader.next(self.has_ended);
-        match next.map_err(Status::invalid_argument)? {
-            Next::Value(text) => {
-                let message = decode::message(&text, self.input.clone())?;
-                Ok(Next::Value(framed(&message)))
-            }
-            other => Ok(other),
+        let text = match next.map_err(Status::invalid_argument)? {
+            Next::Value(text) => text,
+            other => return Ok(other),
+        };
+        let (is_limited, input) = (self.api.account.is_some(), self.input.clone());
+        let is_long = text.len() > MAX_INLINE_BYTES;
+        let max_values = if is_limited {
+            MAX_TENANT_VALUES
+        } else {
+            usize::MAX
+        };
+        let decode = move || decode::message(&text, input, max_values).map(|it| framed(&it));
+        if !(is_limited && is_long) {
+            return decode().map(Next::Value);
         }
+        // The thread owns the guard, because it continues if the client disconnects.
+        let (own, failed) = (self.api.own.clone(), |_| {
+            Status::internal("decoding has failed")
+        });
+        let guard = own.decoding.clone().lock_owned().await;
+        let decoded = spawn_blocking(move || {
+            let _held = (own, guard);
+            decode()
+        });
+        decoded.await.map_err(failed)?.map(Next::Value)
     }
 
     /// Adds a frame of the body, or records that the body has ended.

@@ -31,6 +31,8 @@ pub(crate) struct Own {
     pub(super) unread_events: Arc<AtomicUsize>,
     pub(super) snapshots: Share,
     pub(crate) decoder: Decoder,
+    /// Held while the gateway decodes a long message of a tenant.
+    pub(crate) decoding: Arc<tokio::sync::Mutex<()>>,
     /// The last revision of the batch that the Mirror service proposed last.
     pub(crate) mirror_proposed: watch::Sender<Revision>,
 }
@@ -44,6 +46,7 @@ impl Own {
             unread_events: Arc::default(),
             snapshots: Share::new(MAX_SNAPSHOTS),
             decoder: Decoder::default(),
+            decoding: Arc::default(),
             mirror_proposed: watch::Sender::default(),
         }
     }

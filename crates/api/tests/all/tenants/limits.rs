@@ -275,6 +275,12 @@ fn the_work_of_reading_txns_and_the_size_of_users_are_limited() {
         }
         assert_eq!(roles, 17);
         assert_refused(a.call("Auth/RoleAdd", role(99)).await, "users and roles");
+        let v2 = json!({"role": "r", "permissions": {"kv": {"read": ["/".repeat(60_000)]}}});
+        let refused = a.http("PUT", "/v2/auth/roles/r", &v2.to_string()).await;
+        assert!(
+            refused.0 == 400 && refused.2.contains("users and roles"),
+            "{refused:?}"
+        );
         a.ok("Auth/RoleDelete", json!({"role": role(0)["name"]}))
             .await;
         a.ok("Auth/RoleAdd", role(99)).await;
@@ -318,6 +324,21 @@ fn a_write_is_refused_if_its_ranges_or_leases_could_take_long_in_any_state() {
         };
         a.ok("KV/Txn", puts(1)).await;
         assert_refused(a.call("KV/Txn", puts(120)).await, "or leases");
+        member.stop().await;
+    });
+}
+
+#[test]
+fn the_gateway_decodes_long_messages_but_not_too_many_items() {
+    block_on(async {
+        let member = start().await;
+        let [a, ..] = connect(&member).await;
+        let put = json!({"key": base64("k"), "value": "eHh4".repeat(100_000)});
+        assert_eq!(a.http("POST", "/v3/kv/put", &put.to_string()).await.0, 200);
+        assert_eq!(a.get().await.unwrap().len(), 300_000);
+        let txn = format!(r#"{{"compare":[{}{{}}]}}"#, "{},".repeat(1_000_000));
+        let refused = a.http("POST", "/v3/kv/txn", &txn).await;
+        assert!(refused.2.contains("too many fields"), "{refused:?}");
         member.stop().await;
     });
 }
