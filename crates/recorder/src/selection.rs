@@ -30,6 +30,7 @@ pub(crate) struct Selection {
     /// Without a final slash.
     pub(crate) root: String,
     pub(crate) keys: BTreeSet<Bytes>,
+    /// Sorted, and none begins with another.
     prefixes: Vec<Bytes>,
     pub(crate) namespace: Option<String>,
 }
@@ -52,10 +53,12 @@ impl Selection {
         if let Some(key) = request.keys.iter().find(|key| !is_valid(key)) {
             return Err(InvalidSelection::NotAnObject(key.clone(), root));
         }
-        let (prefixes, keys) = match request.is_prefix {
+        let (mut prefixes, keys) = match request.is_prefix {
             true => (request.keys.clone(), BTreeSet::new()),
             false => (Vec::new(), request.keys.iter().cloned().collect()),
         };
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|prefix, earlier| prefix.starts_with(earlier));
         Ok(Self {
             root,
             keys,
@@ -77,7 +80,8 @@ impl Selection {
                 } else {
                     object.namespace
                 };
-                let has_prefix = self.prefixes.iter().any(|prefix| key.starts_with(prefix));
+                let before = &self.prefixes[..self.prefixes.partition_point(|it| it[..] <= *key)];
+                let has_prefix = before.last().is_some_and(|prefix| key.starts_with(prefix));
                 let is_selected = match self.namespace.as_deref() {
                     Some(name) => {
                         namespace == Some(name) && (has_prefix || self.prefixes.is_empty())
@@ -173,4 +177,25 @@ fn is_namespace(key: ObjectKey<'_>) -> bool {
 
 fn is_definition(key: ObjectKey<'_>) -> bool {
     DEFINITIONS.split_once('/') == key.group.map(|group| (group, key.resource))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_of_many_prefixes_selects_a_key() {
+        let names = (0..100_000).map(|number| format!("x{number}/"));
+        let names = names.chain(["b/c", "b", "b/a", "d/e"].map(String::from));
+        let request = RecoverRequest {
+            keys: Vec::from_iter(names.map(|name| format!("/registry/pods/{name}").into())),
+            is_prefix: true,
+            ..RecoverRequest::default()
+        };
+        let selection = Selection::new(&request).unwrap();
+        let keys = ["a/a", "b/a", "b/z", "d/e", "d/f", "x77/a", "x/a"];
+        let selected =
+            keys.map(|key| selection.contains(format!("/registry/pods/{key}").as_bytes()));
+        assert_eq!(selected, [false, true, true, true, false, true, false]);
+    }
 }
