@@ -41,6 +41,11 @@ impl Api {
         requester: &Requester,
         message: Bytes,
     ) -> Result<Bytes, Status> {
+        use InspectMethod::{History, Names, Undo, Usage, Writes};
+        let _permit = match method {
+            Names | Usage | Writes | History | Undo => Some(self.own.collecting.acquire().await),
+            _ => None,
+        };
         Ok(match method {
             InspectMethod::Names => self.names(requester, decode(message)?).await?,
             InspectMethod::Usage => self.usage(requester, decode(message)?).await?,

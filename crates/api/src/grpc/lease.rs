@@ -150,6 +150,7 @@ impl Api {
 
     async fn leases(&self, requester: &Requester) -> Result<LeaseLeasesResponse, Status> {
         self.refuse_in_mirror().await?;
+        let _permit = self.own.collecting.acquire().await;
         let leases = self.node.leases().leases_by_end();
         let permitted = self.permit_leases(requester, &leases, Rights::may_read_lease);
         permitted.await.map_err(|(_, status)| status)?;

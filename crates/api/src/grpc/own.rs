@@ -21,6 +21,10 @@ use crate::tenant::{Share, is_tenant};
 const MAX_SNAPSHOTS: usize = 16;
 /// How many of them one tenant may have.
 const MAX_TENANT_SNAPSHOTS: usize = 2;
+/// Maximum number of calls that collect their response in several steps, and how many of them one
+/// tenant may have. Each can hold some 10 MB.
+const MAX_COLLECTING: usize = 16;
+const MAX_TENANT_COLLECTING: usize = 2;
 
 /// The part of the API that belongs to one store.
 pub(crate) struct Own {
@@ -30,6 +34,7 @@ pub(crate) struct Own {
     /// Bytes of events that the clients of a tenant have not read.
     pub(super) unread_events: Arc<AtomicUsize>,
     pub(super) snapshots: Share,
+    pub(crate) collecting: Share,
     pub(crate) decoder: Decoder,
     /// Held while the gateway decodes a long message of a tenant.
     pub(crate) decoding: Arc<tokio::sync::Mutex<()>>,
@@ -45,6 +50,7 @@ impl Own {
             recent_events: EventCache::new(is_tenant(node)),
             unread_events: Arc::default(),
             snapshots: Share::new(MAX_SNAPSHOTS),
+            collecting: Share::new(MAX_COLLECTING),
             decoder: Decoder::default(),
             decoding: Arc::default(),
             mirror_proposed: watch::Sender::default(),
@@ -67,6 +73,7 @@ impl Tenants {
         }
         let own = Arc::new(Own {
             snapshots: default.snapshots.for_tenant(MAX_TENANT_SNAPSHOTS),
+            collecting: default.collecting.for_tenant(MAX_TENANT_COLLECTING),
             decoder: default.decoder.for_tenant(),
             ..Own::new(node)
         });
