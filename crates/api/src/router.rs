@@ -253,7 +253,10 @@ impl Handler for Router {
     ) -> impl Future<Output = CallResponse> + Send + use<> {
         let header = |name: &str| request.get(name.as_bytes());
         let api = &self.target().grpc;
-        let open = api.account.as_ref().map(|it| it.begin_request(false));
+        let open = api
+            .account
+            .as_ref()
+            .map(|it| it.begin_request(false, message.len()));
         // A refused message is freed at once.
         let admitted = open.transpose().map(|open| {
             open.iter().for_each(|open| open.charge(message.len()));

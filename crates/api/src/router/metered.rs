@@ -13,6 +13,7 @@ use axum_core::body::Body;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use quorate_net::body::OverBudget;
 use quorate_net::{CONNECTION, CallResponse, OpenConnection};
 use quorate_node::{Account, OpenRequest, Rate, RateLimiter, Unavailable};
 use quorate_proto::method::{Method, StreamMethod};
@@ -73,7 +74,11 @@ pub(super) async fn serve<F: Future<Output = Response<Body>>>(
         Format::V2 | Format::Text => None,
     };
     let is_keep_alive = method == Some(Method::Stream(StreamMethod::LeaseKeepAlive));
-    let open = match account.begin_request(is_keep_alive) {
+    let headers = request.headers().iter();
+    let head_bytes = headers.map(|(name, value)| name.as_str().len() + value.len());
+    let target = request.uri().path_and_query();
+    let head_bytes = head_bytes.sum::<usize>() + target.map_or(0, |it| it.as_str().len());
+    let open = match account.begin_request(is_keep_alive, head_bytes) {
         Ok(open) => Arc::new(open),
         Err(refusal) => {
             drop(request);
@@ -82,10 +87,12 @@ pub(super) async fn serve<F: Future<Output = Response<Body>>>(
     };
     open.wait().await;
     // The messages of a keep-alive stream have a limit of their own (USAGE-2).
-    let request = match is_keep_alive {
-        true => request,
-        false => request.map(|body| Metered::wrap(body, open.clone(), Charge::Count)),
+    let charge = match method {
+        Some(Method::Stream(StreamMethod::LeaseKeepAlive)) => Charge::Nothing,
+        Some(Method::Stream(StreamMethod::Watch)) => Charge::Count,
+        _ => Charge::Keep,
     };
+    let request = request.map(|body| Metered::wrap(body, open.clone(), charge));
     let charge = match is_keep_alive {
         true => Charge::Nothing,
         false => Charge::slow(account),
@@ -116,6 +123,8 @@ pub(super) fn finish_call(
 enum Charge {
     Nothing,
     Count,
+    /// They are counted, and may stay in memory until the request ends.
+    Keep,
     Slow(RateLimiter),
 }
 
@@ -157,6 +166,10 @@ impl HttpBody for Metered {
             match &mut this.charge {
                 Charge::Nothing => {}
                 Charge::Count => this.open.charge(data.len()),
+                Charge::Keep => {
+                    this.open.charge(data.len());
+                    this.open.keep(data.len()).map_err(|_| OverBudget)?;
+                }
                 Charge::Slow(limiter) => limiter.charge(data.len()),
             }
         }

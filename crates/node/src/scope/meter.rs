@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -115,18 +116,25 @@ impl Account {
         })
     }
 
-    /// Admits a request of this task's connection. It begins after [`OpenRequest::wait`].
+    /// Admits a request of this task's connection, of which `bytes` have arrived. It begins after
+    /// [`OpenRequest::wait`].
     ///
     /// # Errors
     /// [`Unavailable::Exceeded`]; [`Unavailable::TooManyRequests`] if too many are open.
-    pub fn begin_request(&self, is_keep_alive: bool) -> Result<OpenRequest, Unavailable> {
+    pub fn begin_request(
+        &self,
+        is_keep_alive: bool,
+        bytes: usize,
+    ) -> Result<OpenRequest, Unavailable> {
         let meter = self.meter()?;
         let delay = meter.with(|usage| usage.begin_request(is_keep_alive))?;
-        Ok(OpenRequest {
+        let open = OpenRequest {
             meter,
             delay,
             is_keep_alive,
-        })
+            kept_bytes: AtomicU64::new(0),
+        };
+        open.keep(bytes).map(|()| open)
     }
 
     /// Fails if the connection has identified a user, but the tenant has too many of those.
@@ -151,9 +159,20 @@ pub struct OpenRequest {
     meter: Arc<Meter>,
     delay: Option<Duration>,
     is_keep_alive: bool,
+    kept_bytes: AtomicU64,
 }
 
 impl OpenRequest {
+    /// Counts more bytes of the request as memory of the tenant, until the request ends.
+    ///
+    /// # Errors
+    /// [`Unavailable::TooManyRequests`].
+    pub fn keep(&self, bytes: usize) -> Result<(), Unavailable> {
+        self.meter.usage.lock().keep(bytes as u64)?;
+        self.kept_bytes.fetch_add(bytes as u64, Relaxed);
+        Ok(())
+    }
+
     /// Waits until the tenant's rates allow the request: at most two seconds.
     pub async fn wait(&self) {
         if let Some(delay) = self.delay {
@@ -170,7 +189,9 @@ impl OpenRequest {
 
 impl Drop for OpenRequest {
     fn drop(&mut self) {
-        self.meter.usage.lock().end_request(self.is_keep_alive);
+        let mut usage = self.meter.usage.lock();
+        usage.end_request(self.is_keep_alive);
+        usage.release(*self.kept_bytes.get_mut());
     }
 }
 
@@ -238,7 +259,7 @@ mod tests {
         let _first = open(0).unwrap();
         for address in 1..=10_000 {
             assert!(open(0).is_err());
-            open(address).unwrap().begin_request(false).unwrap();
+            open(address).unwrap().begin_request(false, 0).unwrap();
         }
         assert!(meters.by_address.len() < 2 * MAX_UNUSED_METERS);
         let Load {

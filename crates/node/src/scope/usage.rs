@@ -20,6 +20,8 @@ use crate::error::Unavailable;
 
 /// Number of requests that may be open in addition to one for each permitted watch.
 const MAX_OPEN_REQUESTS: u64 = 10_000;
+/// Bytes of the requests that are open. One that waits, such as a campaign, keeps its message.
+const MAX_OPEN_BYTES: u64 = 128 << 20;
 /// The burst is this part of a second's rate: the time for which others may wait for it.
 const BURSTS_PER_SECOND: u64 = 100;
 /// The smallest bursts, unless the rate is even lower.
@@ -90,6 +92,7 @@ pub(super) struct Usage {
     connections: u64,
     /// Other requests, and keep-alive streams.
     open_requests: [u64; 2],
+    open_bytes: u64,
     total: Counts,
     /// `total` at the start of the previous minute of the clock, and of this one.
     minute_starts: [Counts; 2],
@@ -191,6 +194,20 @@ impl Usage {
 
     pub(super) fn end_request(&mut self, is_keep_alive: bool) {
         self.open_requests[usize::from(is_keep_alive)] -= 1;
+    }
+
+    /// Counts bytes that an open request keeps. [`Self::release`] must follow.
+    pub(super) fn keep(&mut self, bytes: u64) -> Result<(), Unavailable> {
+        if self.open_bytes + bytes > MAX_OPEN_BYTES {
+            self.total.refused += 1;
+            return Err(Unavailable::TooManyRequests);
+        }
+        self.open_bytes += bytes;
+        Ok(())
+    }
+
+    pub(super) fn release(&mut self, bytes: u64) {
+        self.open_bytes -= bytes;
     }
 
     /// Admits a command of this length while a disk is full (USAGE-4).

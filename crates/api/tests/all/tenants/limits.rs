@@ -344,6 +344,33 @@ fn the_gateway_decodes_long_messages_but_not_too_many_items() {
 }
 
 #[test]
+fn requests_that_wait_keep_a_limited_number_of_bytes() {
+    block_on(async {
+        let member = start().await;
+        set(&member, Limit::BytesPerSecond, 0).await;
+        let [a, b, _] = connect(&member).await;
+
+        let store = member.node.reader().view(|it| it.find_by_id(0xa)).await;
+        let node = member
+            .node
+            .for_tenant(store.unwrap(), Access::Client)
+            .unwrap();
+        let account = node.scope().connect(false).unwrap();
+        let open = (0..1_000).filter_map(|_| account.begin_request(false, 1 << 20).ok());
+        let mut open = Vec::from_iter(open);
+        assert_eq!(open.len(), 128);
+        assert_eq!(a.http("GET", "/v2/keys/k", "").await.0, 429);
+        assert_refused(a.put("1").await, "too many requests");
+        b.put("1").await.unwrap();
+        open.pop();
+        assert_refused(a.put(&"x".repeat(1_400_000)).await, "too many requests");
+        a.put("1").await.unwrap();
+        drop((open, account));
+        member.stop().await;
+    });
+}
+
+#[test]
 fn only_a_metrics_port_names_tenants() {
     block_on(async {
         let member = start().await;
