@@ -27,10 +27,16 @@ use crate::tls::{ProvedSecret, Secured, Stream, split};
 
 /// Time for the open requests of a connection that is drained.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// A group is busy after this much work at once, and while it uses over half of a thread.
-const BUSY_AFTER: Duration = Duration::from_millis(1);
+/// A group is busy while it uses over this part of a thread. So fewer groups cannot fill one
+/// without taking turns.
+const SHARES: u32 = 8;
+/// How far it may be ahead of that part: by 1 ms of work at once.
+const BUSY_AFTER: Duration = Duration::from_millis(7);
 /// Longest time for which a group counts as busy after its last work.
 const MAX_BUSY_TIME: Duration = Duration::from_millis(20);
+/// After a slice that needed more CPU time, a busy group rests for as long. A write of another
+/// connection needs the thread several times, and would wait for one such slice each time.
+const LONG_SLICE: Duration = Duration::from_millis(10);
 
 tokio::task_local! {
     /// The connection that this task serves.
@@ -55,18 +61,28 @@ pub struct ConnectionGroup {
     work: Mutex<RecentWork>,
 }
 
-/// When the recent work of a group would be complete, if it had half of a thread.
+/// The recent work of a group.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct RecentWork(Option<Instant>);
+pub(crate) struct RecentWork {
+    /// When it would be complete, if the group had its part of a thread.
+    end: Option<Instant>,
+    /// Until then, its connections are not polled.
+    pub(crate) rest_end: Option<Instant>,
+}
 
 impl RecentWork {
-    pub(crate) fn add(&mut self, began: Instant, duration: Duration) {
-        let end = self.0.map_or(began, |end| end.max(began)) + 2 * duration;
-        self.0 = Some(end.min(began + duration + MAX_BUSY_TIME));
+    /// Adds a slice. `cpu_time` is zero if it was not measured.
+    pub(crate) fn add(&mut self, began: Instant, duration: Duration, cpu_time: Duration) {
+        let end = self.end.map_or(began, |end| end.max(began)) + SHARES * duration;
+        self.end = Some(end.min(began + duration + MAX_BUSY_TIME));
+        if cpu_time > LONG_SLICE {
+            let rest_end = began + duration + cpu_time;
+            (self.end, self.rest_end) = (Some(rest_end + MAX_BUSY_TIME), Some(rest_end));
+        }
     }
 
     pub(crate) fn is_busy(&self, now: Instant) -> bool {
-        self.0.is_some_and(|end| end > now + BUSY_AFTER)
+        self.end.is_some_and(|end| end > now + BUSY_AFTER)
     }
 }
 
@@ -351,14 +367,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_is_busy_beyond_half_of_a_thread_and_not_for_long_afterwards() {
+    fn a_group_is_busy_beyond_its_part_of_a_thread_and_not_for_long_afterwards() {
         let (start, period) = (Instant::now(), Duration::from_millis(1));
-        for (percent, expected) in [(50, false), (60, true), (100, true)] {
+        for (percent, expected) in [(12, false), (13, true), (100, true)] {
             let mut work = RecentWork::default();
-            (0..100_000).for_each(|it| work.add(start + it * period, period * percent / 100));
+            let slice = period * percent / 100;
+            (0..100_000).for_each(|it| work.add(start + it * period, slice, slice));
+            assert_eq!(work.rest_end, None);
             let end = start + 100_000 * period;
             assert_eq!(work.is_busy(end), expected, "{percent} %");
             assert!(!work.is_busy(end + MAX_BUSY_TIME));
         }
+    }
+
+    #[test]
+    fn a_group_rests_after_a_long_slice_unless_it_has_only_waited() {
+        let (start, slice, mut work) = (Instant::now(), 100 * LONG_SLICE, RecentWork::default());
+        work.add(start, slice, LONG_SLICE);
+        assert_eq!(work.rest_end, None);
+        work.add(start, slice, slice);
+        assert_eq!(work.rest_end, Some(start + 2 * slice));
+        assert!(work.is_busy(start + 2 * slice));
     }
 }

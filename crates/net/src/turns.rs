@@ -3,7 +3,8 @@
 //! tenant count as one for the others (GROUP-1).
 //!
 //! A group also takes turns for all its other work, once it keeps a thread busy. That is measured,
-//! so it holds for requests whose cost no limit foresees. An idle thread is never denied to it.
+//! so it holds for requests whose cost no limit foresees. Unless a single call takes long, it may
+//! use all of an idle thread.
 //! Everybody can connect without a group. So once a thread has served one, those connections count
 //! as one more.
 //!
@@ -15,12 +16,14 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Poll, ready};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use quorate_os::thread_cpu_time;
 use tokio::sync::oneshot;
 use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
+use tokio::time::{Sleep, sleep_until};
 
 use crate::open::RecentWork;
 use crate::{CONNECTION, ConnectionGroup, OpenConnection};
@@ -122,32 +125,53 @@ pub(crate) async fn in_slices(open: &OpenConnection, mut serving: Pin<&mut impl 
             SLICE_END.set(None);
         }
     }
-    let mut turn = None;
+    let mut wait = Wait::default();
     let sliced = poll_fn(|context| {
         let group = open.group().clone();
         let Some(work) = group.as_ref().map(|it| *it.work()).or(UNGROUPED.get()) else {
             return serving.as_mut().poll(context);
         };
         let began = Instant::now();
-        if turn.is_none() && work.is_busy(began) {
-            turn = request_turn();
-        }
-        if let Some(waiting) = &mut turn {
-            let _ = ready!(Pin::new(waiting).poll(context));
-            turn = None;
-        }
-        let _end = EndSlice;
+        ready!(wait.poll(work, began, context));
+        let (_end, cpu_before) = (EndSlice, work.is_busy(began).then(thread_cpu_time));
         SLICE_END.set(Some(began + SLICE));
         let polled = serving.as_mut().poll(context);
+        let cpu_time = cpu_before.map_or(Duration::ZERO, |before| thread_cpu_time() - before);
         let mut ungrouped = UNGROUPED.get().unwrap_or_default();
         match group {
-            Some(group) => group.work().add(began, began.elapsed()),
-            None => ungrouped.add(began, began.elapsed()),
+            Some(group) => group.work().add(began, began.elapsed(), cpu_time),
+            None => ungrouped.add(began, began.elapsed(), cpu_time),
         }
         UNGROUPED.set(Some(ungrouped));
         polled
     });
     sliced.await;
+}
+
+/// What a connection waits for before its next slice.
+#[derive(Default)]
+struct Wait {
+    rest: Option<Pin<Box<Sleep>>>,
+    turn: Option<oneshot::Receiver<()>>,
+}
+
+impl Wait {
+    fn poll(&mut self, work: RecentWork, now: Instant, context: &mut Context<'_>) -> Poll<()> {
+        if let Some(end) = work.rest_end.filter(|end| *end > now) {
+            let rest = self.rest.insert(Box::pin(sleep_until(end.into())));
+            self.turn = None;
+            ready!(rest.as_mut().poll(context));
+        }
+        self.rest = None;
+        if self.turn.is_none() && work.is_busy(now) {
+            self.turn = request_turn();
+        }
+        if let Some(turn) = &mut self.turn {
+            let _ = ready!(Pin::new(turn).poll(context));
+            self.turn = None;
+        }
+        Poll::Ready(())
+    }
 }
 
 /// Spawns a task that may outlive this task's connection, but has its client and its turns.

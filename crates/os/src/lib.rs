@@ -20,4 +20,4 @@ mod tests;
 pub use linux::*;
 #[cfg(not(target_os = "linux"))]
 pub use portable::*;
-pub use shared::Usage;
+pub use shared::{Usage, thread_cpu_time};
