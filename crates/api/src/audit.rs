@@ -227,7 +227,10 @@ impl AuditEntry {
     /// Whether an event that is rate-limited is logged (AUDIT-2).
     fn admit(&self) -> bool {
         let key = (self.address.map(|from| from.ip()), self.source, self.call);
-        let decision = limiter().admit(key, Instant::now());
+        let decision = match self.tenant.as_ref().filter(|_| !self.is_operator) {
+            Some(tenant) => limiter().admit_of_tenant(tenant, Instant::now()),
+            None => limiter().admit(key, Instant::now()),
+        };
         if decision == Decision::OmitFirst
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::source::Source;
@@ -14,6 +15,8 @@ pub(super) const WINDOW: Duration = Duration::from_secs(10);
 /// Maximum number of lines in a window with the same key, and with any key.
 const MAX_LINES_PER_KEY: usize = 10;
 const MAX_LINES: usize = 200;
+/// The same for the events of one tenant's clients, which count against no other limit.
+const MAX_TENANT_LINES: usize = 100;
 
 /// The client's address, its API and its call.
 pub(super) type Key = (Option<IpAddr>, Source, &'static str);
@@ -31,6 +34,7 @@ pub(super) struct Limiter {
     /// Lines in this window. Has at most [`MAX_LINES`] keys.
     lines: BTreeMap<Key, usize>,
     total_lines: usize,
+    tenant_lines: BTreeMap<Arc<str>, usize>,
     omitted: u64,
 }
 
@@ -40,15 +44,31 @@ impl Limiter {
             window_start: None,
             lines: BTreeMap::new(),
             total_lines: 0,
+            tenant_lines: BTreeMap::new(),
             omitted: 0,
         }
     }
 
-    pub(super) fn admit(&mut self, key: Key, now: Instant) -> Decision {
+    fn advance(&mut self, now: Instant) {
         if self.window_start.is_none_or(|start| now >= start + WINDOW) {
             (self.window_start, self.total_lines) = (Some(now), 0);
             self.lines.clear();
+            self.tenant_lines.clear();
         }
+    }
+
+    pub(super) fn admit_of_tenant(&mut self, name: &Arc<str>, now: Instant) -> Decision {
+        self.advance(now);
+        let lines = self.tenant_lines.entry(name.clone()).or_default();
+        *lines += 1;
+        match *lines <= MAX_TENANT_LINES {
+            true => Decision::Log,
+            false => self.omit(),
+        }
+    }
+
+    pub(super) fn admit(&mut self, key: Key, now: Instant) -> Decision {
+        self.advance(now);
         if self.total_lines < MAX_LINES {
             let lines = self.lines.entry(key).or_default();
             if *lines < MAX_LINES_PER_KEY {
@@ -57,6 +77,10 @@ impl Limiter {
                 return Decision::Log;
             }
         }
+        self.omit()
+    }
+
+    fn omit(&mut self) -> Decision {
         self.omitted += 1;
         match self.omitted {
             1 => Decision::OmitFirst,
@@ -73,6 +97,22 @@ impl Limiter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn audit_2_a_flood_of_one_tenant_hides_no_event_of_another() {
+        let (mut limiter, now) = (Limiter::new(), Instant::now());
+        for name in ["a", "b", "c"].map(Arc::from) {
+            let decisions = (0..10_000).map(|_| limiter.admit_of_tenant(&name, now));
+            assert_eq!(
+                decisions.filter(|it| *it == Decision::Log).count(),
+                MAX_TENANT_LINES
+            );
+        }
+        assert_eq!(
+            limiter.admit((None, Source::Grpc, "UserAdd"), now),
+            Decision::Log
+        );
+    }
 
     #[test]
     fn audit_2_refusals_are_limited_for_each_client_and_in_total() {
