@@ -81,7 +81,8 @@ pub enum BackupError {
     NotCovered(RecoveryTarget),
     /// No tenant had this name at the requested moment.
     #[error(
-        "the backup has no tenant {0} at that moment: check the name, or choose another moment"
+        "the backup has no tenant {0} at that moment: check the name, or choose another moment. \
+         A new tenant takes a few seconds to be uploaded"
     )]
     NoTenant(String),
     /// The moment is in a gap of the log, and this tenant cannot be rolled back to it.
