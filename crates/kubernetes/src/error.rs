@@ -33,7 +33,7 @@ pub enum Error {
     /// It has more than 127 levels.
     #[error("nested more than {MAX_DEPTH} levels deep")]
     TooDeep,
-    /// It has more than 4 MiB or 131,072 objects and lists, or its text would have more than 32 MiB.
+    /// It has over 4 MiB or 131,072 objects and lists, or its text would have over 32 MiB.
     #[error("too large to decode")]
     TooLarge,
 }

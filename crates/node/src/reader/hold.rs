@@ -27,7 +27,7 @@ impl Reader {
         write: impl FnOnce(SnapshotHeader, SnapshotSource<'_>) + Send + 'static,
     ) {
         spawn_blocking(move |thread| {
-            self.await_own_purge(thread);
+            await_own_purge(&self, thread);
             let id = self.scope.store();
             let (header, _guard) = self.state.begin_store_walk(thread, id, |state_machine| {
                 let store = self.store_in(state_machine)?;
@@ -53,16 +53,16 @@ impl Reader {
             write(header, source);
         });
     }
+}
 
-    /// With overlapping snapshots, a tenant could otherwise keep its history beyond its limit.
-    fn await_own_purge(&self, thread: &mut Unlocked) {
-        let is_purged = |it: &StateMachine| self.store_in(it).is_none_or(Store::is_purged);
-        while self.is_limited() && !is_purged(&self.state.read(thread)) {
-            if self.inbox.lock().closed {
-                return;
-            }
-            std::thread::sleep(PURGE_POLL_INTERVAL);
+/// With overlapping snapshots, a tenant could otherwise keep its history beyond its limit.
+fn await_own_purge(reader: &Reader, thread: &mut Unlocked) {
+    let is_purged = |it: &StateMachine| reader.store_in(it).is_none_or(Store::is_purged);
+    while reader.is_limited() && !is_purged(&reader.state.read(thread)) {
+        if reader.inbox.lock().closed {
+            return;
         }
+        std::thread::sleep(PURGE_POLL_INTERVAL);
     }
 }
 
