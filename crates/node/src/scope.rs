@@ -15,8 +15,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use quorate_store::tenant::{Limit, Status, Tenant};
 use quorate_store::{AlarmKind, Revision, Store, StoreId};
 use quorate_stream::{Hubs, Mark};
-use tokio::sync::Semaphore;
 use tokio::sync::watch::Sender;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::auth::{Identities, client_address};
 use crate::error::Unavailable;
@@ -25,6 +25,9 @@ use long_reads::LongReads;
 pub use meter::{Account, OpenRequest, RateLimiter};
 use meter::{AnonymousMeters, Meter};
 pub use usage::{Counts, Load, Rate};
+
+/// Rows of a tenant's sorted ranges that are being sent. Each takes 16 bytes meanwhile.
+const MAX_SORTED_ROWS: u32 = 4 << 20;
 
 /// One store, as requests see it.
 pub struct Scope {
@@ -46,6 +49,7 @@ pub struct Scope {
     pub(crate) long_reads: LongReads,
     /// One permit: the clients of a tenant scan on one blocking thread at a time.
     pub(crate) scans: Arc<Semaphore>,
+    sorted_rows: Arc<Semaphore>,
     meter: Arc<Meter>,
     anonymous_meters: Mutex<AnonymousMeters>,
 }
@@ -74,6 +78,7 @@ impl Scope {
             published: Mutex::new(Mark::of(store)),
             long_reads: LongReads::default(),
             scans: Arc::new(Semaphore::new(1)),
+            sorted_rows: Arc::new(Semaphore::new(MAX_SORTED_ROWS as usize)),
             meter: Meter::new(),
             anonymous_meters: Mutex::default(),
         };
@@ -134,6 +139,13 @@ impl Scope {
     /// Admits a write of this length while a disk is full (USAGE-4).
     pub(crate) fn use_reserve(&self, bytes: usize) -> Result<(), Unavailable> {
         self.meter.with(|usage| usage.use_reserve(bytes as u64))
+    }
+
+    /// Waits until the tenant may keep the order of this many more rows.
+    pub(crate) async fn keep_sorted(&self, rows: u64) -> OwnedSemaphorePermit {
+        let rows = rows.min(MAX_SORTED_ROWS.into()) as u32;
+        let permit = self.sorted_rows.clone().acquire_many_owned(rows).await;
+        permit.expect("it is never closed")
     }
 
     fn watches(&self) -> u64 {

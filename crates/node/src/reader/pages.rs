@@ -14,6 +14,7 @@ use quorate_store::command::{Range, SortTarget};
 use quorate_store::{
     Key, KeyRange, KeyVersion, ReadError, Refusal, Revision, Row, Store, ValueError, Values,
 };
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::access::Reader;
 use super::encoder::RangeEncoder;
@@ -46,6 +47,8 @@ pub struct Pages<E> {
     summary: RangeSummary,
     rest: Rest,
     remaining_rows: u64,
+    /// A tenant's permits for the keys of [`Rest::Sorted`].
+    sorted_rows: Option<OwnedSemaphorePermit>,
 }
 
 /// Source of the next rows.
@@ -69,11 +72,15 @@ impl<E: RangeEncoder> Pages<E> {
             summary: RangeSummary::default(),
             rest: Rest::InOrder(range.range.clone()),
             remaining_rows: 0,
+            sorted_rows: None,
         };
         pages.summary.latest = latest;
         pages.measure().await?;
         let is_in_order = range.sort.target == SortTarget::Key && !range.sort.descending;
         if !is_in_order && !range.count_only {
+            if reader.is_limited() {
+                pages.sorted_rows = Some(reader.scope.keep_sorted(pages.remaining_rows).await);
+            }
             // The limit now selects other rows, but as many.
             let (pinned, summary) = (pages.pinned.clone(), &mut pages.summary);
             let (keys, bytes) = sorted::keys(pinned, range.clone(), encoder, summary.count).await?;

@@ -48,7 +48,10 @@ pub(super) async fn keys(
             ranked.truncate(limit);
         }
         let bytes = ranked.iter().map(|row| row.bytes as usize).sum();
-        Ok((ranked.into_iter().map(|row| row.key).collect(), bytes))
+        // This reuses the allocation, which had room for the whole range.
+        let mut keys = Vec::from_iter(ranked.into_iter().map(|row| row.key));
+        keys.shrink_to_fit();
+        Ok((keys, bytes))
     });
     sorting.await
 }
