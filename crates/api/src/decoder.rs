@@ -4,16 +4,17 @@
 //!
 //! DECODER-1: one call is decoded at a time, on a blocking thread, and a bounded number waits. A
 //!     decoded object can take a hundred times the memory of its value. A call gets its [`Permit`]
-//!     before it copies values out of the store. A tenant has only a share of the permits.
+//!     before it copies values out of the store. Each tenant has permits of its own.
+//! DECODER-2: a call that is no longer polled, because its client does not read, delays no other
+//!     store's calls.
 
 use std::sync::Arc;
 
 use quorate_kubernetes::{Change, Error, Object, View, decode};
 use quorate_proto::inspect::{DecodeRequest, DecodeResponse, FieldDifference};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
+use tokio::task::JoinSet;
 use tonic::Status;
-
-use crate::tenant::{Share, SharePermit};
 
 /// Maximum number of calls that run or wait.
 pub(crate) const MAX_CALLS: usize = 16;
@@ -25,23 +26,23 @@ const MAX_TEXT_BYTES: usize = 1 << 20;
 /// The queue of a member's calls of `Decode`, `Changes` and `Recover`.
 #[derive(Clone)]
 pub(crate) struct Decoder {
-    calls: Share,
-    recoveries: Share,
+    calls: Arc<Semaphore>,
+    recoveries: Arc<Semaphore>,
     running: Arc<Mutex<()>>,
 }
 
 /// Lets one call use the decoder's thread.
 pub(crate) struct Permit<'a> {
     running: &'a Arc<Mutex<()>>,
-    _call: SharePermit,
-    _recovery: Option<SharePermit>,
+    _call: SemaphorePermit<'a>,
+    _recovery: Option<SemaphorePermit<'a>>,
 }
 
 impl Default for Decoder {
     fn default() -> Self {
         Self {
-            calls: Share::new(MAX_CALLS),
-            recoveries: Share::new(MAX_RECOVERIES),
+            calls: Arc::new(Semaphore::new(MAX_CALLS)),
+            recoveries: Arc::new(Semaphore::new(MAX_RECOVERIES)),
             running: Arc::default(),
         }
     }
@@ -51,8 +52,8 @@ impl Decoder {
     /// The same queue for a tenant.
     pub(crate) fn for_tenant(&self) -> Self {
         Self {
-            calls: self.calls.for_tenant(MAX_CALLS / 4),
-            recoveries: self.recoveries.for_tenant(MAX_RECOVERIES / 2),
+            calls: Arc::new(Semaphore::new(MAX_CALLS / 4)),
+            recoveries: Arc::new(Semaphore::new(MAX_RECOVERIES / 2)),
             running: self.running.clone(),
         }
     }
@@ -68,18 +69,18 @@ impl Decoder {
         let call = self.calls.try_acquire();
         Ok(Permit {
             running: &self.running,
-            _call: call.ok_or_else(|| Status::resource_exhausted(reason))?,
+            _call: call.map_err(|_| Status::resource_exhausted(reason))?,
             _recovery: None,
         })
     }
 
     /// Waits until a recovery may begin. Until then, it does not count as a call.
     pub(crate) async fn admit_recovery(&self) -> Permit<'_> {
-        let recovery = self.recoveries.acquire().await;
+        let recovery = self.recoveries.acquire().await.expect("it is never closed");
         Permit {
             running: &self.running,
             _recovery: Some(recovery),
-            _call: self.calls.acquire().await,
+            _call: self.calls.acquire().await.expect("it is never closed"),
         }
     }
 }
@@ -90,13 +91,19 @@ impl Permit<'_> {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        // The thread owns the guard, because it continues if the client disconnects.
-        let guard = self.running.clone().lock_owned().await;
-        let decoded = tokio::task::spawn_blocking(move || {
-            let _guard = guard;
-            work()
+        // DECODER-2: the lock passes to the next waiter even if that is never polled. So a task
+        // waits for it, which is aborted with this call.
+        let (running, mut task) = (self.running.clone(), JoinSet::new());
+        task.spawn(async move {
+            // The thread owns the guard, because it continues if the client disconnects.
+            let guard = running.lock_owned().await;
+            let decoded = tokio::task::spawn_blocking(move || {
+                let _guard = guard;
+                work()
+            });
+            decoded.await
         });
-        let decoded = decoded.await;
+        let decoded = task.join_next().await.expect("it was spawned").flatten();
         decoded.map_err(|error| Status::internal(format!("decoding has failed: {error}")))
     }
 }
@@ -194,5 +201,24 @@ mod tests {
                 MAX_CALLS - MAX_RECOVERIES
             );
         }
+    }
+
+    #[tokio::test]
+    async fn decoder_2_calls_that_are_not_polled_delay_no_other_store() {
+        let default = Decoder::default();
+        let tenants = Vec::from_iter((0..100).map(|_| default.for_tenant()));
+        let running = default.running.lock().await;
+        let mut paused = Vec::new();
+        for tenant in &tenants {
+            let mut call = Box::pin(async { tenant.admit_recovery().await.run(|| ()).await });
+            let polled =
+                tokio::task::unconstrained(futures_util::future::poll_immediate(&mut call));
+            assert!(polled.await.is_none());
+            paused.push(call);
+        }
+        drop(running);
+        let other = async { default.admit_recovery().await.run(|| ()).await };
+        let ended = tokio::time::timeout(std::time::Duration::from_secs(60), other).await;
+        ended.unwrap().unwrap();
     }
 }

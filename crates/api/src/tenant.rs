@@ -144,18 +144,4 @@ impl Share {
         let acquire = |permits: &Arc<Semaphore>| permits.clone().try_acquire_owned().ok();
         Some([acquire(&self.own)?, acquire(&self.member)?])
     }
-
-    /// Waits for one permit. Only calls within their share wait for those of the member.
-    pub(crate) async fn acquire(&self) -> SharePermit {
-        let own = self.own.clone().acquire_owned().await;
-        let member = self.member.clone().acquire_owned().await;
-        [own, member].map(|permit| permit.expect("it is never closed"))
-    }
-}
-
-#[cfg(test)]
-impl Share {
-    pub(crate) fn available_permits(&self) -> usize {
-        self.member.available_permits()
-    }
 }

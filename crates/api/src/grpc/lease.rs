@@ -150,7 +150,11 @@ impl Api {
 
     async fn leases(&self, requester: &Requester) -> Result<LeaseLeasesResponse, Status> {
         self.refuse_in_mirror().await?;
-        let _permit = self.own.collecting.acquire().await;
+        // The list is kept while the permissions are checked.
+        let _permit = match self.account.is_some() && self.node.logins().identities().is_enabled() {
+            true => Some(self.own.collecting.acquire().await),
+            false => None,
+        };
         let leases = self.node.leases().leases_by_end();
         let permitted = self.permit_leases(requester, &leases, Rights::may_read_lease);
         permitted.await.map_err(|(_, status)| status)?;

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use quorate_node::Node;
 use quorate_store::{Revision, StoreId};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use super::event::EventCache;
 use super::hash::HashCache;
@@ -21,8 +21,8 @@ use crate::tenant::{Share, is_tenant};
 const MAX_SNAPSHOTS: usize = 16;
 /// How many of them one tenant may have.
 const MAX_TENANT_SNAPSHOTS: usize = 2;
-/// Maximum number of calls that collect their response in several steps, and how many of them one
-/// tenant may have. Each can hold some 10 MB.
+/// Maximum number of calls that collect their response in several steps, in the default store and
+/// in a tenant. Each can hold some 10 MB. Stores share no permits: a client can pause such a call.
 const MAX_COLLECTING: usize = 16;
 const MAX_TENANT_COLLECTING: usize = 2;
 
@@ -34,7 +34,7 @@ pub(crate) struct Own {
     /// Bytes of events that the clients of a tenant have not read.
     pub(super) unread_events: Arc<AtomicUsize>,
     pub(super) snapshots: Share,
-    pub(crate) collecting: Share,
+    pub(crate) collecting: Semaphore,
     pub(crate) decoder: Decoder,
     /// Held while the gateway decodes a long message of a tenant.
     pub(crate) decoding: Arc<tokio::sync::Mutex<()>>,
@@ -50,7 +50,7 @@ impl Own {
             recent_events: EventCache::new(is_tenant(node)),
             unread_events: Arc::default(),
             snapshots: Share::new(MAX_SNAPSHOTS),
-            collecting: Share::new(MAX_COLLECTING),
+            collecting: Semaphore::new(MAX_COLLECTING),
             decoder: Decoder::default(),
             decoding: Arc::default(),
             mirror_proposed: watch::Sender::default(),
@@ -73,7 +73,7 @@ impl Tenants {
         }
         let own = Arc::new(Own {
             snapshots: default.snapshots.for_tenant(MAX_TENANT_SNAPSHOTS),
-            collecting: default.collecting.for_tenant(MAX_TENANT_COLLECTING),
+            collecting: Semaphore::new(MAX_TENANT_COLLECTING),
             decoder: default.decoder.for_tenant(),
             ..Own::new(node)
         });
