@@ -43,12 +43,17 @@ pub(crate) fn keys(store: &Store, operation: &Operation) -> u64 {
             let lease = store.leases().get(id);
             lease.map_or(0, |lease| lease.keys.len() as u64)
         }
-        Operation::Tree(request) if matches!(request.op, tree::Op::Delete { .. }) => {
-            let path = request.path.as_bytes();
-            let key = KeyRange::point(Bytes::copy_from_slice(path));
-            match store.scan(&key, store.revision()).next() {
-                Some(_) => 1,
-                None => keys_in(store, &auth::tree::below(path)),
+        Operation::Tree(tree::Request {
+            path,
+            op: tree::Op::Delete { recursive, .. },
+            ..
+        }) => {
+            let key = KeyRange::point(Bytes::copy_from_slice(path.as_bytes()));
+            let is_file = store.scan(&key, store.revision()).next().is_some();
+            // v3 can write keys below a file, and a recursive deletion includes them.
+            match is_file && !recursive {
+                true => 1,
+                false => keys_in(store, &auth::tree::below(path.as_bytes())),
             }
         }
         Operation::Auth(Change::Login(_)) => 0,

@@ -4,9 +4,9 @@ use futures_util::future::join_all;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use quorate_embedded::{Member, block_on};
 use quorate_node::{Access, Unavailable};
-use quorate_store::command::{Blob, Put};
+use quorate_store::command::{Blob, DeleteRange, Put};
 use quorate_store::tenant::{Change, Limit};
-use quorate_store::{Operation, Requester};
+use quorate_store::{KeyRange, Operation, Requester, tree};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -228,6 +228,57 @@ fn a_flood_of_writes_waits_in_its_lane_and_another_tenant_overtakes_it() {
         assert!(nodes[0].reader().revision().get() < 4_000);
         for (number, write) in (2..).zip(writes) {
             assert_eq!(write.await.unwrap().revision.get(), number);
+        }
+        member.stop().await;
+    });
+}
+
+#[test]
+fn few_deletions_of_ranges_are_in_flight_whatever_their_api() {
+    block_on(async {
+        let member = start().await;
+        let [a, ..] = connect(&member).await;
+        a.ok("KV/Put", json!({"key": base64("/f")})).await;
+        let store = member.node.reader().view(|it| it.find_by_id(0xa)).await;
+        let node = (member.node.for_tenant(store.unwrap(), Access::Client)).unwrap();
+        let v2 = |path: &'static str, recursive| {
+            let (path, dir) = (tree::Path::parse(path.into()).unwrap(), false);
+            let op = tree::Op::Delete { dir, recursive };
+            Operation::Tree(tree::Request { path, op })
+        };
+        let v3 = |end: &'static str| {
+            let (range, prev_kv) = (KeyRange::from_parts("a".into(), end.into()), false);
+            Operation::DeleteRange(DeleteRange { range, prev_kv })
+        };
+        let cases = [
+            (v3(""), 128),
+            (v3("b"), 4),
+            (v2("/d", false), 4),
+            (v2("/f", true), 4),
+        ];
+        for (operation, in_flight) in cases {
+            let delete = |_| {
+                node.proposer()
+                    .propose(&Requester::Anonymous, operation.clone())
+            };
+            let mut writes = Vec::from_iter((0..1_000).map(delete).map(Box::pin));
+            // The driver runs on this thread, and so takes no turn meanwhile.
+            writes.retain_mut(|write| write.as_mut().now_or_never().is_none());
+            assert_eq!(member.node.proposer().waiting().requests, in_flight);
+            assert!(join_all(writes).await.iter().all(Result::is_ok));
+        }
+        member.stop().await;
+    });
+}
+
+#[test]
+fn calls_that_collect_their_response_wait_for_each_other() {
+    block_on(async {
+        let member = start().await;
+        for client in connect(&member).await {
+            client.put("1").await.unwrap();
+            let calls = (0..400).map(|_| client.ok("Inspect/Names", json!({})));
+            assert!(run_all(calls).await.iter().all(|it| it["names"].is_array()));
         }
         member.stop().await;
     });
