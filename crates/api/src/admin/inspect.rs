@@ -43,7 +43,11 @@ impl Api {
     ) -> Result<Bytes, Status> {
         use InspectMethod::{History, Names, Undo, Usage, Writes};
         let _permit = match method {
-            Names | Usage | Writes | History | Undo => Some(self.own.collecting.acquire().await),
+            Names | Usage | Writes | History | Undo => {
+                // A refusal waits for the leader, and would keep the permit meanwhile.
+                self.permit(requester, |_, _| true).await?;
+                Some(self.own.collecting.acquire().await)
+            }
             _ => None,
         };
         Ok(match method {

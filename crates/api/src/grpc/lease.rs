@@ -150,6 +150,8 @@ impl Api {
 
     async fn leases(&self, requester: &Requester) -> Result<LeaseLeasesResponse, Status> {
         self.refuse_in_mirror().await?;
+        // Sorting takes the member's lock, so only a user may cause it.
+        self.permit(requester, |_, _| true).await?;
         // The list is kept while the permissions are checked.
         let _permit = match self.account.is_some() && self.node.logins().identities().is_enabled() {
             true => Some(self.own.collecting.acquire().await),
