@@ -162,20 +162,20 @@ impl AuditEntry {
         if !self.is_security_event {
             return;
         }
-        let is_limited = self.tenant.is_some() && !self.is_operator;
+        let is_refused = match outcome {
+            Outcome::Done | Outcome::ComparisonFailed => false,
+            Outcome::Unknown(_) => !self.is_authenticated,
+            Outcome::Refused(_) => true,
+        };
         match outcome {
-            _ if is_limited && !self.admit() => {}
+            _ if !self.admit(is_refused) => {}
             Outcome::Done => self.write(format_args!("ok"), true),
             Outcome::ComparisonFailed => {
                 self.write(format_args!("ok: the comparison failed"), true)
             }
-            Outcome::Unknown(reason) if self.is_authenticated => {
-                self.write(format_args!("unknown: {reason}"), false);
-            }
             Outcome::Refused(reason) | Outcome::Unknown(reason) => {
-                if is_limited || self.admit() {
-                    self.write(format_args!("refused: {reason}"), false);
-                }
+                let result = if is_refused { "refused" } else { "unknown" };
+                self.write(format_args!("{result}: {reason}"), false);
             }
         }
     }
@@ -224,12 +224,13 @@ impl AuditEntry {
         }
     }
 
-    /// Whether an event that is rate-limited is logged (AUDIT-2).
-    fn admit(&self) -> bool {
+    /// Whether the event is logged (AUDIT-2).
+    fn admit(&self, is_refused: bool) -> bool {
         let key = (self.address.map(|from| from.ip()), self.source, self.call);
         let decision = match self.tenant.as_ref().filter(|_| !self.is_operator) {
-            Some(tenant) => limiter().admit_of_tenant(tenant, Instant::now()),
-            None => limiter().admit(key, Instant::now()),
+            Some(tenant) => limiter().admit_of_tenant(tenant, is_refused, Instant::now()),
+            None if is_refused => limiter().admit(key, Instant::now()),
+            None => Decision::Log,
         };
         if decision == Decision::OmitFirst
             && let Ok(runtime) = tokio::runtime::Handle::try_current()

@@ -15,7 +15,8 @@ pub(super) const WINDOW: Duration = Duration::from_secs(10);
 /// Maximum number of lines in a window with the same key, and with any key.
 const MAX_LINES_PER_KEY: usize = 10;
 const MAX_LINES: usize = 200;
-/// The same for the events of one tenant's clients, which count against no other limit.
+/// The same for the events of one tenant's clients, which count against no other limit. Its
+/// refusals are counted separately, because any stranger can cause them.
 const MAX_TENANT_LINES: usize = 100;
 
 /// The client's address, its API and its call.
@@ -34,7 +35,8 @@ pub(super) struct Limiter {
     /// Lines in this window. Has at most [`MAX_LINES`] keys.
     lines: BTreeMap<Key, usize>,
     total_lines: usize,
-    tenant_lines: BTreeMap<Arc<str>, usize>,
+    /// By the tenant's name, and whether they are refusals.
+    tenant_lines: BTreeMap<(Arc<str>, bool), usize>,
     omitted: u64,
 }
 
@@ -57,9 +59,17 @@ impl Limiter {
         }
     }
 
-    pub(super) fn admit_of_tenant(&mut self, name: &Arc<str>, now: Instant) -> Decision {
+    pub(super) fn admit_of_tenant(
+        &mut self,
+        name: &Arc<str>,
+        is_refused: bool,
+        now: Instant,
+    ) -> Decision {
         self.advance(now);
-        let lines = self.tenant_lines.entry(name.clone()).or_default();
+        let lines = self
+            .tenant_lines
+            .entry((name.clone(), is_refused))
+            .or_default();
         *lines += 1;
         match *lines <= MAX_TENANT_LINES {
             true => Decision::Log,
@@ -99,10 +109,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn audit_2_a_flood_of_one_tenant_hides_no_event_of_another() {
+    fn audit_2_a_flood_hides_no_event_of_another_tenant_and_refusals_hide_no_change() {
         let (mut limiter, now) = (Limiter::new(), Instant::now());
-        for name in ["a", "b", "c"].map(Arc::from) {
-            let decisions = (0..10_000).map(|_| limiter.admit_of_tenant(&name, now));
+        for (name, is_refused) in [("a", true), ("a", false), ("b", true)] {
+            let name = Arc::from(name);
+            let decisions = (0..10_000).map(|_| limiter.admit_of_tenant(&name, is_refused, now));
             assert_eq!(
                 decisions.filter(|it| *it == Decision::Log).count(),
                 MAX_TENANT_LINES
