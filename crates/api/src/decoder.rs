@@ -91,21 +91,29 @@ impl Permit<'_> {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        // DECODER-2: the lock passes to the next waiter even if that is never polled. So a task
-        // waits for it, which is aborted with this call.
-        let (running, mut task) = (self.running.clone(), JoinSet::new());
-        task.spawn(async move {
-            // The thread owns the guard, because it continues if the client disconnects.
-            let guard = running.lock_owned().await;
-            let decoded = tokio::task::spawn_blocking(move || {
-                let _guard = guard;
-                work()
-            });
-            decoded.await
-        });
-        let decoded = task.join_next().await.expect("it was spawned").flatten();
-        decoded.map_err(|error| Status::internal(format!("decoding has failed: {error}")))
+        run_in_turn(self.running.clone(), work).await
     }
+}
+
+/// Runs `work` on a blocking thread, while it holds the lock `turn`.
+pub(crate) async fn run_in_turn<T: Send + 'static>(
+    turn: Arc<Mutex<()>>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Status> {
+    // DECODER-2: the lock passes to the next waiter even if that is never polled. So a task waits
+    // for it, which is aborted with this call.
+    let mut task = JoinSet::new();
+    task.spawn(async move {
+        // The thread owns the guard, because it continues if the client disconnects.
+        let guard = turn.lock_owned().await;
+        let decoded = tokio::task::spawn_blocking(move || {
+            let _guard = guard;
+            work()
+        });
+        decoded.await
+    });
+    let decoded = task.join_next().await.expect("it was spawned").flatten();
+    decoded.map_err(|error| Status::internal(format!("decoding has failed: {error}")))
 }
 
 fn respond(request: &DecodeRequest) -> DecodeResponse {

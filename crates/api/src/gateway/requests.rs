@@ -12,11 +12,11 @@ use prost_reflect::MessageDescriptor;
 use quorate_net::body::{ArrivingBytes, BodyError, MAX_ANONYMOUS_BYTES, OverBudget, next_frame};
 use quorate_node::auth::Caller;
 use quorate_proto::method::Method;
-use tokio::task::spawn_blocking;
 use tonic::Status;
 
 use super::decode;
 use super::scan::{Next, Reader};
+use crate::decoder::run_in_turn;
 use crate::grpc::limits::check_received;
 use crate::grpc::{Api, framed};
 
@@ -135,16 +135,13 @@ impl Requests {
         if !(is_limited && is_long) {
             return decode().map(Next::Value);
         }
-        // The thread owns the guard, because it continues if the client disconnects.
-        let (own, failed) = (self.api.own.clone(), |_| {
-            Status::internal("decoding has failed")
-        });
-        let guard = own.decoding.clone().lock_owned().await;
-        let decoded = spawn_blocking(move || {
-            let _held = (own, guard);
+        // The thread keeps `own`, or a client that reconnects would get a new lock.
+        let own = self.api.own.clone();
+        let decoded = run_in_turn(own.decoding.clone(), move || {
+            let _own = own;
             decode()
         });
-        decoded.await.map_err(failed)?.map(Next::Value)
+        decoded.await?.map(Next::Value)
     }
 
     /// Adds a frame of the body, or records that the body has ended.
