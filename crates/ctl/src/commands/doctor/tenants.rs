@@ -30,7 +30,7 @@ fn problem(tenant: &Tenant) -> Option<(String, String)> {
             "is an unfinished copy",
             format!(
                 "finish the migration or restore. If its command was killed, repeat it, or run \
-                 `quoratectl tenant delete {name}`"
+                 `quoratectl tenant delete {name}`: for a move, only after --abort has succeeded"
             ),
         ),
         Status::Suspended => (
