@@ -246,7 +246,7 @@ fn doctor_works_without_a_quorum() {
             2,
             "{output:?}"
         );
-        output.text.contains("there is no leader")
+        output.text.contains("there is no leader") && output.text.contains("were not checked")
     });
 }
 

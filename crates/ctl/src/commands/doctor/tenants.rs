@@ -1,6 +1,7 @@
 //! Finds tenants that are stopped, nearly full, or left over.
 
 use quorate_client::client::Client;
+use quorate_client::failure::Failure;
 use quorate_proto::inspect::tenant::Status;
 use quorate_proto::inspect::{Tenant, TenantsRequest};
 use quorate_store::tenant::Limit;
@@ -9,8 +10,15 @@ use super::checks::{Finding, MIN_FREE_QUOTA, finding};
 
 /// Finds nothing in an etcd, or if the client is not the operator.
 pub(super) async fn check(client: &Client) -> Vec<Finding> {
-    let response = client.read(TenantsRequest::default()).await;
-    let tenants = response.map(|it| it.tenants).unwrap_or_default();
+    let tenants = match client.request(TenantsRequest::default(), true).await {
+        Ok(response) => response.tenants,
+        Err(error) if error.is_temporary() => {
+            let problem = format!("they were not checked: {}", Failure::from(error).text);
+            let action = "solve the other problems, or raise --command-timeout, and run this again";
+            return vec![finding("tenants", problem, action)];
+        }
+        Err(_) => Vec::new(),
+    };
     Vec::from_iter(tenants.iter().filter_map(|tenant| {
         let (problem, action) = problem(tenant)?;
         let problem = format!("{} {problem}", tenant.name);
