@@ -329,10 +329,15 @@ impl<V: Lifetime> KeyMap<V> {
         }
     }
 
-    /// Drops the last group, and returns how many keys it had at most.
-    pub(crate) fn pop_group(&mut self) -> Option<usize> {
-        let last = self.groups.entries.len().checked_sub(1)?;
-        Some(self.groups.remove(last).blocks.entries.len() * MAX_ENTRIES)
+    /// Drops the last block, and returns its length. The map can only be dropped afterwards.
+    pub(crate) fn pop_block(&mut self) -> Option<usize> {
+        loop {
+            let (_, group) = self.groups.entries.last_mut()?;
+            match group.blocks.entries.pop() {
+                Some((_, block)) => return Some(block.keys.entries.len()),
+                None => self.groups.entries.pop(),
+            };
+        }
     }
 
     /// Counts the keys within `bounds` that existed at `revision`. Stops after about `max_steps`

@@ -332,8 +332,8 @@ impl Store {
                 })
                 .or_else(|| self.deadlines.pop_first().map(|_| 1))
                 .or_else(|| self.paused_deadlines.pop_first().map(|_| 1))
-                .or_else(|| self.keys.pop_group())
-                .or_else(|| self.dirs.pop_group());
+                .or_else(|| self.keys.pop_block())
+                .or_else(|| self.dirs.pop_block());
             match items {
                 Some(items) => freed += items,
                 None => return false,

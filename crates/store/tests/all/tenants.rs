@@ -478,7 +478,8 @@ fn a_deleted_store_completes_its_walk_and_is_then_freed_in_steps() {
     assert_eq!(load(&walked).unwrap().digest(), digest);
 
     let steps = std::iter::repeat_with(|| cluster.default.purge(500)).take_while(|more| *more);
-    assert!(steps.count() > 40);
+    // The history in pieces of 1,024 changes, and then the keys.
+    assert!(steps.count() > 39 + 40_000 / (500 + 128));
     assert!(cluster.default.get_walked(StoreId(1)).is_none());
     assert!(cluster.default.bytes_by_segment().is_empty());
 }
