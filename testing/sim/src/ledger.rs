@@ -17,8 +17,8 @@ use quorate_log::EntryAt;
 use quorate_member::{Committed, Purged, StateMachine};
 use quorate_store::command::{Operation, RequestId, TENANT_FORMAT};
 use quorate_store::{
-    BytesError, ClusterTime, Command, KeyVersion, MemberInfo, Outcome, Store, StoreId, Value,
-    ValueAt, Values, key_row, key_versions,
+    AlarmBy, BytesError, ClusterTime, Command, KeyVersion, MemberInfo, Outcome, Store, StoreId,
+    Value, ValueAt, Values, key_row, key_versions,
 };
 
 use crate::compare::{check_revision, check_state, is_paused, rows};
@@ -168,11 +168,15 @@ impl Ledger {
             outcome, expected,
             "P3, LEDGER-2, TENANT-1: entry {index} for {store:?}: {operation:?}"
         );
+        let is_for_tenants = match operation {
+            Operation::Tenant(_) => true,
+            Operation::Alarm {
+                by: AlarmBy::Quota, ..
+            } => self.model.last_store != StoreId::DEFAULT,
+            _ => store != StoreId::DEFAULT,
+        };
         assert!(
-            entry.data[0] < TENANT_FORMAT
-                || store != StoreId::DEFAULT
-                || self.model.last_store != StoreId::DEFAULT
-                || matches!(operation, Operation::Tenant(_)),
+            entry.data[0] < TENANT_FORMAT || is_for_tenants,
             "TENANT-4: the format of entry {index}"
         );
         let new = NewCommand {

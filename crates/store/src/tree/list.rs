@@ -214,6 +214,7 @@ impl<'a> Walk<'_, 'a> {
         from: &[u8],
         prefix: &[u8],
     ) -> Option<(&'a Key, Option<&'a KeyVersion>, Option<&'a DirVersion>)> {
+        assert!(from.starts_with(prefix));
         let (at, store) = (self.lister.at, self.store);
         self.keys.seek(&store.keys, from);
         self.dirs.seek(&store.dirs, from);
