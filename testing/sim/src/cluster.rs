@@ -113,6 +113,8 @@ pub struct TenantStats {
     pub deleted_in_transfer: u64,
     /// Reads of a tenant while one of the commands was paused.
     pub paused_reads: u64,
+    /// Snapshots of a tenant whose revision was compacted, or whose store was deleted, meanwhile.
+    pub outdated_snapshots: u64,
     /// Compactions that a member proposed because of the limit on the history.
     pub automatic_compactions: u64,
     /// Writes that were refused for the quota of their tenant.

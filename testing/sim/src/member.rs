@@ -5,6 +5,7 @@ mod apply;
 mod faults;
 mod files;
 mod open;
+mod snapshot;
 mod tasks;
 mod transfer;
 
@@ -26,6 +27,7 @@ use crate::disk::SimDisk;
 use crate::rng::Rng;
 use files::SimFiles;
 pub(crate) use open::{ALONE, Bootstrap, ForceRequest, RecoveredState, first_member};
+use snapshot::Snapshot;
 use tasks::{Copying, Reclaiming, Saving};
 use transfer::Incoming;
 
@@ -115,6 +117,8 @@ pub(crate) struct SimMember {
     rng: Rng,
     checkpoint: Option<Saving>,
     reclaim: Option<Reclaiming>,
+    /// That of a tenant, for a client.
+    snapshot: Option<Snapshot>,
     /// The checkpoint of a received snapshot.
     saving: Option<Saving>,
     pub(crate) incoming: Incoming,
@@ -385,6 +389,7 @@ impl SimMember {
                 out.push(MemberEvent::Installed(state_machine.applied().0));
                 self.state_machine = state_machine;
                 self.sending.clear();
+                self.snapshot = None;
                 self.has_diverged = false;
             }
             Effect::DropState => self.incoming = Incoming::None,

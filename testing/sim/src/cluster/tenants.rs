@@ -66,8 +66,25 @@ impl Cluster {
             11 => self.check_tenant(id, store),
             12 if self.rng.one_in(3) => self.change_users(id, store),
             13 if self.rng.one_in(16) => self.act_as_operator(id, store),
+            14 if self.rng.one_in(4) => self.take_snapshot(id, Some(store)),
             _ => {}
         }
+    }
+
+    /// Ends the member's snapshot, and may begin the next one.
+    fn take_snapshot(&mut self, id: u64, next: Option<StoreId>) {
+        let has_faults = self.now_ms < self.plan.faults_ms && self.plan.calm > 0;
+        let node = self.node(id);
+        let is_sound = !node.may_diverge() && !node.is_corrupt;
+        let Some(member) = node.member.as_mut() else {
+            return;
+        };
+        let is_sound = is_sound && !member.is_quarantined();
+        let is_outdated = member.end_snapshot(is_sound);
+        if let Some(store) = next.filter(|_| is_sound && has_faults) {
+            member.begin_snapshot(store);
+        }
+        self.stats.tenants.outdated_snapshots += u64::from(is_outdated);
     }
 
     /// Mostly a store that exists, and sometimes one whose clients do not know of its deletion.
@@ -139,8 +156,12 @@ impl Cluster {
         }
     }
 
-    /// Resumes the tenants before the final checks, because their leases must then expire.
+    /// Resumes the tenants and ends their snapshots before the final checks, because their leases
+    /// must then expire, and their stores be purged.
     pub(super) fn resume_tenants(&mut self) {
+        for id in Vec::from_iter(self.nodes.keys().copied()) {
+            self.take_snapshot(id, None);
+        }
         if let Some(leader) = self.leader() {
             self.set_all(leader, Status::Active);
         }

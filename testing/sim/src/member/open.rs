@@ -187,6 +187,7 @@ impl SimMember {
             rng: Rng::new(!plan.seed ^ identity.incarnation),
             checkpoint: None,
             reclaim: None,
+            snapshot: None,
             saving: None,
             incoming: Incoming::None,
             sending: BTreeMap::new(),

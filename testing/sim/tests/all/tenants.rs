@@ -19,6 +19,7 @@ fn each_tenant_equals_a_model_that_sees_only_its_requests() {
         run.tenants.deleted_in_transfer
     });
     check("paused commands", |run| run.tenants.paused_reads);
+    check("outdated snapshots", |run| run.tenants.outdated_snapshots);
     check("full histories", |run| run.tenants.automatic_compactions);
     check("full quotas", |run| run.tenants.over_quota);
     check("a full cluster", |run| run.tenants.stopped_by_cluster);
