@@ -292,3 +292,21 @@ impl Scopes {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn sorted_ranges_wait_for_rows_and_a_longer_one_runs_alone() {
+        let scope = Scope::new(StoreId(1), &Store::default(), Identities::for_test());
+        let keep = |rows: u32| scope.keep_sorted(rows.into()).now_or_never();
+        let permits = Vec::from_iter((0..400).filter_map(|_| keep(MAX_SORTED_ROWS / 4)));
+        assert_eq!(permits.len(), 4);
+        drop(permits);
+        let longer = keep(100 * MAX_SORTED_ROWS);
+        assert!(longer.is_some() && keep(1).is_none());
+    }
+}

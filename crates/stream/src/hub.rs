@@ -402,6 +402,17 @@ mod tests {
     }
 
     #[test]
+    fn a_long_key_counts_as_many_visits() {
+        let (hub, inbox) = hub_with_inbox();
+        let _ranges = Vec::from_iter((0..99).map(|id| inbox.register(&range("k", "l"), id)));
+        let key = "k".repeat(100 * KEY_BYTES_PER_VISIT);
+        let changes = Vec::from_iter((2..32).map(|revision| change(&key, revision)));
+        let mut rest = changes.iter();
+        hub.publish(&mut rest);
+        assert_eq!(rest.len(), 28);
+    }
+
+    #[test]
     fn the_position_of_a_watcher_is_the_first_event_that_it_has_not_read() {
         let (hub, inbox) = hub_with_inbox();
         let registration = inbox.register(&range("k", "l"), 5);

@@ -275,3 +275,36 @@ fn a_tenant_cannot_occupy_the_snapshots_or_the_password_checks_of_a_member() {
         member.stop().await;
     });
 }
+
+#[test]
+fn a_snapshot_waits_until_an_earlier_one_no_longer_keeps_compacted_versions() {
+    block_on(async {
+        let member = start().await;
+        let [a, other] = [(); 2].map(|()| Client::connect(&member, "a.etcd.test"));
+        let (a, other) = (a.await, other.await);
+        // More than all buffers hold, so it lasts until it is read.
+        for _ in 0..12 {
+            a.put(&"x".repeat(1_000_000)).await.unwrap();
+        }
+        let mut first = other.open("Maintenance/Snapshot", json!({})).await;
+        first.next().await.unwrap();
+        let revision = a.put("short").await.unwrap()["header"]["revision"].take();
+        a.ok("KV/Compact", json!({"revision": revision})).await;
+        let store = member.node.reader().view(|it| it.find_by_id(0xa)).await;
+        let is_purged = |it: &quorate_store::Store| it.get(store.unwrap()).unwrap().is_purged();
+        let second = async {
+            let mut second = a.open("Maintenance/Snapshot", json!({})).await;
+            second.next().await.unwrap();
+            assert!(member.node.reader().view(is_purged).await);
+        };
+        let finish_first = async {
+            for _ in 0..100 {
+                a.get().await.unwrap();
+            }
+            assert!(!member.node.reader().view(is_purged).await);
+            while first.next().await.is_ok() {}
+        };
+        tokio::join!(second, finish_first);
+        member.stop().await;
+    });
+}
