@@ -9,7 +9,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::future::ready;
 use std::io;
 use std::sync::Arc;
@@ -74,6 +74,9 @@ pub struct Client {
     /// Index of the current endpoint.
     current: Cell<usize>,
     connection: RefCell<Option<Connection>>,
+    /// The instance of `--tenant`, from the first connection on. So a command that connects again
+    /// does not continue in a later tenant of that name, or in a restored one.
+    pub tenant_instance: OnceCell<u64>,
 }
 
 /// A connection that adds the user's token to each request.
@@ -179,6 +182,7 @@ impl Client {
             tls_by_default,
             current: Cell::new(0),
             connection: RefCell::new(None),
+            tenant_instance: OnceCell::new(),
         })
     }
 
@@ -210,6 +214,7 @@ impl Client {
             tls_by_default: self.tls_by_default,
             current: self.current.clone(),
             connection: RefCell::new(Some(connection)),
+            tenant_instance: self.tenant_instance.clone(),
         })
     }
 
@@ -480,17 +485,21 @@ impl Client {
     }
 
     async fn log_in(&self, channel: Channel) -> Result<Token, Status> {
-        let tenant = self.settings.tenant.as_deref().map(str::parse).transpose();
-        let tenant = tenant.map_err(|_| Status::invalid_argument("--tenant is not ASCII"))?;
-        let token = self.token(channel.clone()).await?;
+        let (token, tenant) = (self.token(channel.clone()).await?, None);
+        let mut login = Token { token, tenant };
+        let Some(name) = &self.settings.tenant else {
+            return Ok(login);
+        };
         // An etcd or an older member would ignore the header, and serve its only store.
-        if let Some(name) = self.settings.tenant.clone() {
-            let (token, tenant) = (token.clone(), None);
-            let connection = InterceptedService::new(channel, Token { token, tenant });
-            let mut inspect = InspectClient::new(connection);
-            inspect.tenants(TenantsRequest { name }).await?;
-        }
-        Ok(Token { token, tenant })
+        let mut inspect = InspectClient::new(InterceptedService::new(channel, login.clone()));
+        let found = inspect
+            .tenants(TenantsRequest { name: name.clone() })
+            .await?;
+        let current = found.get_ref().tenants.first().map_or(0, |it| it.instance);
+        let header = format!("{name}/{:x}", self.tenant_instance.get_or_init(|| current));
+        let invalid = |_| Status::invalid_argument("--tenant is not ASCII");
+        login.tenant = Some(header.parse().map_err(invalid)?);
+        Ok(login)
     }
 
     async fn token(&self, channel: Channel) -> Result<Option<MetadataValue<Ascii>>, Status> {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::LocalBoxStream;
 use quorate_proto::etcdserverpb::{LeaseKeepAliveResponse, WatchResponse};
+use quorate_proto::inspect::Tenant;
 use quorate_proto::mirrorpb::{Lease, V2Write, Write};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::Auth;
@@ -83,11 +84,11 @@ pub trait Cluster {
     /// If a certificate file can no longer be read.
     fn duplicate(&self) -> Result<Box<dyn Cluster>, String>;
 
-    /// The same for the operator in this tenant, or in the default store.
+    /// The same for the operator in this instance of a tenant, or in the default store.
     ///
     /// # Errors
     /// As [`Self::duplicate`].
-    fn for_tenant(&self, name: Option<&str>) -> Result<Box<dyn Cluster>, String>;
+    fn for_tenant(&self, tenant: Option<&Tenant>) -> Result<Box<dyn Cluster>, String>;
 
     /// The client URLs of the members.
     fn endpoints(&self) -> &[String];

@@ -16,7 +16,7 @@ use futures_util::future::LocalBoxFuture;
 use quorate_client::client::Client;
 use quorate_client::settings::Settings;
 use quorate_etcd_files::bolt::Database;
-use quorate_proto::inspect::TenantsRequest;
+use quorate_proto::inspect::{Tenant, TenantsRequest};
 
 use crate::command::Migrate;
 use crate::env::{Env, race};
@@ -57,8 +57,8 @@ pub async fn restore(
     let mut shutdown = pin!(shutdown);
     let snapshot = match data {
         Data::File(database) => snapshot::open(database),
-        Data::Tenant(name) => {
-            let source = client.for_tenant(Some(&name))?;
+        Data::Tenant(tenant) => {
+            let source = client.for_tenant(Some(&tenant))?;
             let interrupted = (&mut shutdown).map(|()| Err(Stop::fail("interrupted")));
             race(source.snapshot(&|| {}), interrupted).await
         }
@@ -73,8 +73,8 @@ pub async fn restore(
 pub enum Data {
     /// A snapshot.
     File(Database<File>),
-    /// The current state of the tenant with this name.
-    Tenant(String),
+    /// The current state of this tenant.
+    Tenant(Tenant),
 }
 
 struct Process {

@@ -122,7 +122,8 @@ impl Move<'_> {
         self.suspended_at.set(None);
         Stop::Fail(format!(
             "tenant {} has moved to a third cluster: delete any copy at --to, and pass that \
-             cluster as --from",
+             cluster as --from. If the copy that it moved to was deleted, save its data with \
+             `quoratectl tenant clone`",
             self.name
         ))
     }
@@ -185,7 +186,7 @@ impl Move<'_> {
             }
             Some(copy) => Some((copy.id, copy.status())),
             None if has_moved => return Err(self.moved_elsewhere()),
-            None => self.new.create(tenant).await.map(|()| None)?,
+            None => self.new.create(tenant).await.map(|_| None)?,
         };
         let in_the_way = || {
             Stop::Fail(format!(
@@ -200,6 +201,8 @@ impl Move<'_> {
         }
         let status = self.pair.target.status().await?;
         let is_usable = match status.is_mirror {
+            // The name was given to another tenant before this process first reached it.
+            _ if status.header.is_some_and(|it| it.cluster_id != tenant.id) => false,
             true => status.source == tenant.id,
             false => has_moved || self.pair.target.revision() == 1,
         };
@@ -213,7 +216,7 @@ impl Move<'_> {
         // Also connects again, which must not prolong the pause.
         let status = target.status().await?;
         let copy = self.new.find(self.name).await?;
-        let copy = copy.ok_or_else(|| Stop::retry("the copy was deleted"))?;
+        let copy = copy.ok_or_else(|| Stop::fail("the copy was deleted"))?;
         if !has_v2_nodes {
             follow::approach(source, target).await?;
         }
@@ -245,7 +248,12 @@ impl Move<'_> {
             target.copy_leases(source, true).await?;
         }
         self.copy_users().await?;
-        self.finish(tenant).await
+        let instance = copy.instance;
+        self.finish(&Tenant {
+            instance,
+            ..tenant.clone()
+        })
+        .await
     }
 
     /// Copies the last changes of the source, and returns its revision.
@@ -293,7 +301,8 @@ impl Move<'_> {
             .has_v2_nodes)
     }
 
-    /// Lets the target serve. The source has moved, and both are equal (MOVE-1).
+    /// Lets the target serve. The source has moved, and both are equal (MOVE-1). `tenant` has the
+    /// settings of the source, and the instance of the target.
     async fn finish(&self, tenant: &Tenant) -> Result<(), Stop> {
         let (source, target, _) = self.pair.parts();
         let status = target.status().await?;

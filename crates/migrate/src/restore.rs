@@ -7,6 +7,7 @@
 //! tenant. So a killed run leaves nothing for long, and of two runs at once, the earlier one fails.
 //!
 //! RESTORE-1: clients see either the previous state of a tenant or the complete restored one.
+//! RESTORE-2: a run fills, activates and deletes only the instance of a tenant that it has created.
 //!
 //! Source: docs/decisions/020-tenants.md.
 
@@ -76,8 +77,8 @@ pub(crate) async fn run(
             bump_revision,
         } => (tenant, tenant.clone(), *bump_revision),
     };
-    let target = Target::new(Client(cluster.for_tenant(Some(&filled.name))?), env);
-    tenants.create(&filled).await.map_err(Stop::into_text)?;
+    let filled = tenants.create(&filled).await.map_err(Stop::into_text)?;
+    let target = Target::new(Client(cluster.for_tenant(Some(&filled))?), env);
     env.watchdog.step();
     let (is_temporary, may_serve) = (filled.id != tenant.id, Cell::new(false));
     let work = async {
@@ -107,18 +108,22 @@ pub(crate) async fn run(
     };
     // A client may already have written to a new tenant.
     let delete = env.retry(async || tenants.delete(&filled).await);
-    let is_deleted = (is_temporary || !may_serve.get())
-        && env.timeout(RELEASE_TIMEOUT, delete).await == Some(Ok(()));
+    let deleted = match is_temporary || !may_serve.get() {
+        true => env.timeout(RELEASE_TIMEOUT, delete).await,
+        false => None,
+    };
     let name = &tenant.name;
-    Err(match (is_deleted, may_serve.get(), is_temporary) {
-        (true, ..) => format!("{reason}. Nothing was changed"),
-        (false, true, _) => format!(
+    Err(match deleted {
+        Some(Ok(())) => format!("{reason}. Nothing was changed"),
+        _ if may_serve.get() => format!(
             "{reason}. It may have succeeded nevertheless: see `quoratectl tenant show {name}`"
         ),
-        (false, false, true) => format!(
+        _ if is_temporary => format!(
             "{reason}. This command has not changed tenant {name}. Did a second restore begin?"
         ),
-        (false, false, false) => format!("{reason}. Delete tenant {name}, which is incomplete"),
+        Some(Err(refusal)) if refusal == reason => reason,
+        Some(Err(refusal)) => format!("{reason}. Nothing was deleted: {refusal}"),
+        None => format!("{reason}. If tenant {name} is suspended, it is incomplete: delete it"),
     })
 }
 

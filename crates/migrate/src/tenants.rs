@@ -8,8 +8,8 @@ use crate::client::Client;
 use crate::host::Cluster;
 use crate::stop::Stop;
 
-/// A connection to the default store. Each change names the tenant's id, so it never affects a
-/// later tenant of the same name.
+/// A connection to the default store. Each change names the tenant's id and instance, so it never
+/// affects a later tenant of the same name, or one that was restored meanwhile.
 pub(crate) struct Tenants(Client);
 
 impl Tenants {
@@ -36,9 +36,13 @@ impl Tenants {
     }
 
     /// Creates a tenant like this one. It is suspended, so that no client sees it incomplete.
-    pub(crate) async fn create(&self, tenant: &Tenant) -> Result<(), Stop> {
+    pub(crate) async fn create(&self, tenant: &Tenant) -> Result<Tenant, Stop> {
         let request = with_settings(Action::Create, tenant, Status::Suspended);
-        self.send(request).await
+        let instance = self.0.request(request, false).await?.instance;
+        Ok(Tenant {
+            instance,
+            ..tenant.clone()
+        })
     }
 
     /// Serves the tenant, with these settings.
@@ -82,6 +86,7 @@ fn request(action: Action, tenant: &Tenant) -> ChangeTenantRequest {
         action: action.into(),
         name: tenant.name.clone(),
         id: tenant.id,
+        expected_instance: tenant.instance,
         ..ChangeTenantRequest::default()
     }
 }

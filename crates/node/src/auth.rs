@@ -47,6 +47,8 @@ pub struct Identities {
     takes_certificates: bool,
     /// The id of the tenant whose users these are; 0 for the default store.
     pub(crate) tenant: u64,
+    /// Its [`Tenant::instance`](quorate_store::tenant::Tenant::instance).
+    pub(crate) instance: u64,
 }
 
 pub(crate) enum Tokens {
@@ -106,6 +108,7 @@ impl Identities {
             tokens,
             takes_certificates: config.client_cert_auth,
             tenant: 0,
+            instance: 0,
         })
     }
 
@@ -118,11 +121,12 @@ impl Identities {
             tokens: Tokens::None,
             takes_certificates: false,
             tenant: 0,
+            instance: 0,
         }
     }
 
     /// The same settings for the users of a tenant. No token is valid for both.
-    pub(crate) fn for_tenant(&self, tenant: u64) -> Self {
+    pub(crate) fn for_tenant(&self, tenant: u64, instance: u64) -> Self {
         let tokens = match &self.tokens {
             Tokens::None | Tokens::Operator(_) => Tokens::None,
             Tokens::Simple(tokens) => Tokens::Simple(tokens.for_tenant()),
@@ -135,6 +139,7 @@ impl Identities {
             tokens,
             takes_certificates: self.takes_certificates,
             tenant,
+            instance,
         }
     }
 
@@ -143,7 +148,7 @@ impl Identities {
         Self {
             enabled: AtomicBool::new(true),
             tokens: Tokens::Operator(OnceLock::new()),
-            ..self.for_tenant(self.tenant)
+            ..self.for_tenant(self.tenant, self.instance)
         }
     }
 
@@ -233,7 +238,7 @@ impl Identities {
             Tokens::Simple(tokens) => tokens
                 .user(token)
                 .filter(|(name, revision)| auth.is_logged_in(name, *revision)),
-            Tokens::Jwt(jwt) => jwt.user(token, self.tenant),
+            Tokens::Jwt(jwt) => jwt.user(token, (self.tenant, self.instance)),
         };
         found.map(|(name, revision)| Requester::User { name, revision })
     }

@@ -143,9 +143,8 @@ impl Logins {
         let token = match &self.identities.tokens {
             Tokens::None | Tokens::Operator(_) => return Err(failed),
             Tokens::Jwt(jwt) => {
-                return jwt
-                    .make(&name, revision, self.identities.tenant)
-                    .ok_or(failed);
+                let tenant = (self.identities.tenant, self.identities.instance);
+                return jwt.make(&name, revision, tenant).ok_or(failed);
             }
             Tokens::Simple(_) => auth::random_token(),
         };

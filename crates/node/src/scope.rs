@@ -284,7 +284,11 @@ impl Scopes {
         });
         for (id, store) in default.stores(StoreId::DEFAULT) {
             if let Some(tenant) = store.tenant() {
-                let identities = || self.default.identities.for_tenant(tenant.id);
+                let identities = || {
+                    self.default
+                        .identities
+                        .for_tenant(tenant.id, tenant.instance)
+                };
                 scopes
                     .entry(id)
                     .or_insert_with(|| Scope::new(id, store, identities()));

@@ -62,8 +62,8 @@ pub struct Tenant {
     pub id: u64,
     /// A DNS label in lower case, unique in the cluster.
     pub name: String,
-    /// A random number that tells the copies of a tenant in several clusters apart. After a move,
-    /// it is that of the only copy that may serve.
+    /// A random number that tells the copies of a tenant apart: those in several clusters, and
+    /// those before and after a restore. After a move, it is that of the only copy that may serve.
     pub instance: u64,
     /// Whether its host name gives access although it has no users.
     pub is_open: bool,
@@ -116,9 +116,9 @@ pub enum Change {
     /// Gives a tenant the store of another one, which ceases to exist. The store continues at a
     /// revision above those of both, and all earlier revisions are compacted.
     Replace {
-        /// The tenant that keeps its identity and settings, and loses its data.
+        /// The tenant that keeps its id, name and settings, and loses its data.
         id: u64,
-        /// The tenant that has the new data.
+        /// The tenant that has the new data, and the new [`Tenant::instance`].
         source: u64,
     },
 }
@@ -194,6 +194,12 @@ impl Tenant {
             status: Status::Active,
             limits: Limits::default(),
         }
+    }
+
+    /// Whether a command that began with this [`Self::instance`] may continue; 0 means any. A move
+    /// continues to read its source, whose instance is then that of the target.
+    pub fn has_instance(&self, instance: u64) -> bool {
+        [0, self.instance].contains(&instance) || self.status == Status::Moved
     }
 
     pub(crate) fn check(&self) -> Result<(), Refusal> {

@@ -1,4 +1,5 @@
 //! Serves the calls of the operator in a tenant: those with the header `quorate-tenant: NAME`.
+//! With `NAME/INSTANCE`, in hexadecimal, a call reaches no later tenant of that name.
 //!
 //! OPERATOR-1: only root of the default store reaches a tenant this way. Nobody else learns from
 //!     the response whether the tenant exists.
@@ -16,7 +17,7 @@ use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use hyper::body::Frame;
 use quorate_net::tls::ClientCertificate;
-use quorate_node::Access;
+use quorate_node::{Access, Unavailable};
 use quorate_proto::method::Method;
 use quorate_store::auth::{ROOT, Refusal};
 use quorate_store::{Requester, Store};
@@ -124,16 +125,17 @@ impl Api {
         Ok(Some((api, operator)))
     }
 
-    async fn operator_api(&self, name: &str) -> Result<Self, Status> {
+    async fn operator_api(&self, header: &str) -> Result<Self, Status> {
+        let (name, instance) = header.split_once('/').unwrap_or((header, "0"));
+        let instance = u64::from_str_radix(instance, 16).map_err(|_| {
+            Status::invalid_argument("the header quorate-tenant is not NAME or NAME/INSTANCE")
+        })?;
         // Always: through another member, the name may have been given to a new store just now.
         self.linearize().await?;
-        let store = self.view(|store| store.find_by_name(name)).await;
-        match store.and_then(|store| self.node.for_tenant(store, Access::Operator)) {
-            Some(node) => Ok(self.for_tenant(node, Selection::Operator, false)),
-            None => Err(Status::not_found(format!(
-                "tenant {name:.63} not found: list the tenants with `quoratectl tenant list`"
-            ))),
-        }
+        let (store, _) = self.find_tenant(name, instance).await?;
+        let node = self.node.for_tenant(store, Access::Operator);
+        let node = node.ok_or_else(|| status::unavailable(Unavailable::TenantClosed))?;
+        Ok(self.for_tenant(node, Selection::Operator, false))
     }
 
     /// Waits until `operator` is no longer root. A token that expires meanwhile does not end a

@@ -9,6 +9,7 @@ use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchCreateRequest, WatchResponse,
 };
+use quorate_proto::inspect::Tenant;
 
 use super::snapshot::{download, request_error};
 use crate::host::{Cluster, Snapshot, Watch};
@@ -72,15 +73,17 @@ impl Cluster for Client {
     }
 
     fn duplicate(&self) -> Result<Box<dyn Cluster>, String> {
-        self.for_tenant(self.settings.tenant.as_deref())
+        let mut client = Client::new(self.settings.clone()).map_err(|failure| failure.text)?;
+        client.tenant_instance = self.tenant_instance.clone();
+        Ok(Box::new(client))
     }
 
-    fn for_tenant(&self, name: Option<&str>) -> Result<Box<dyn Cluster>, String> {
+    fn for_tenant(&self, tenant: Option<&Tenant>) -> Result<Box<dyn Cluster>, String> {
         let mut settings = self.settings.clone();
-        settings.tenant = name.map(str::to_owned);
-        Ok(Box::new(
-            Client::new(settings).map_err(|failure| failure.text)?,
-        ))
+        settings.tenant = tenant.map(|it| it.name.clone());
+        let mut client = Client::new(settings).map_err(|failure| failure.text)?;
+        client.tenant_instance = tenant.map_or(0, |it| it.instance).into();
+        Ok(Box::new(client))
     }
 
     fn endpoints(&self) -> &[String] {

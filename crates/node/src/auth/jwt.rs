@@ -1,7 +1,8 @@
 //! JSON Web Tokens, compatible with etcd's. Any holder of the private key may create them.
 //!
 //! The claims are `username`, `revision` (the auth revision of the login) and `exp`. A token for
-//! a tenant also has `tenant`, its id in hexadecimal, and is valid only there.
+//! a tenant also has `tenant`: `ID/INSTANCE` in hexadecimal. So it is valid only there, and only
+//! until a restore or a move, after which the auth revision begins again.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -70,11 +71,12 @@ impl Jwt {
         })
     }
 
-    /// A token for an authenticated user; `None` without a private key.
-    pub(crate) fn make(&self, name: &str, revision: u64, tenant: u64) -> Option<Arc<str>> {
+    /// A token for an authenticated user; `None` without a private key. `tenant` is an id and an
+    /// instance, or zeros for the default store.
+    pub(crate) fn make(&self, name: &str, revision: u64, tenant: (u64, u64)) -> Option<Arc<str>> {
         let end = get_current_timestamp() + self.ttl.as_secs();
         let mut claims = json!({ "username": name, "revision": revision, "exp": end });
-        if tenant != 0 {
+        if tenant.0 != 0 {
             claims["tenant"] = tenant_claim(tenant);
         }
         let token = encode(&self.header, &claims, self.private.as_ref()?);
@@ -82,7 +84,7 @@ impl Jwt {
     }
 
     /// The user of a token, and the auth revision of the login.
-    pub(super) fn user(&self, token: &str, tenant: u64) -> Option<(Arc<str>, u64)> {
+    pub(super) fn user(&self, token: &str, tenant: (u64, u64)) -> Option<(Arc<str>, u64)> {
         let claims: Value = decode(token, &self.public, &self.rules).ok()?.claims;
         if claims["tenant"] != tenant_claim(tenant) {
             return None;
@@ -93,8 +95,8 @@ impl Jwt {
 }
 
 /// A claim that is missing reads as null.
-fn tenant_claim(tenant: u64) -> Value {
-    Value::from((tenant != 0).then(|| format!("{tenant:x}")))
+fn tenant_claim((id, instance): (u64, u64)) -> Value {
+    Value::from((id != 0).then(|| format!("{id:x}/{instance:x}")))
 }
 
 fn is_secret(method: Algorithm) -> bool {
@@ -185,27 +187,28 @@ qfhZ/dvLRewBkUVx0VC7LD3icc1Eewh02w==
         };
         let es = Algorithm::ES256;
         let maker = Jwt::load(&keys(es, None, Some(private.clone()), 60)).unwrap();
-        let token = maker.make("al", 7, 0).unwrap();
+        let token = maker.make("al", 7, (0, 0)).unwrap();
         let taker = Jwt::load(&keys(es, Some(public.clone()), None, 60)).unwrap();
         for jwt in [&maker, &taker] {
-            assert_eq!(jwt.user(&token, 0), Some(("al".into(), 7)));
-            assert_eq!(jwt.user(&token[1..], 0), None);
+            assert_eq!(jwt.user(&token, (0, 0)), Some(("al".into(), 7)));
+            assert_eq!(jwt.user(&token[1..], (0, 0)), None);
         }
-        assert_eq!(taker.make("al", 7, 0), None, "it can only verify");
+        assert_eq!(taker.make("al", 7, (0, 0)), None, "it can only verify");
         let older = file("older", SEC_1);
         let older = Jwt::load(&keys(es, None, Some(older), 60)).unwrap();
-        let token = older.make("al", 9, 0).unwrap();
-        assert_eq!(older.user(&token, 0), Some(("al".into(), 9)));
+        let token = older.make("al", 9, (0, 0)).unwrap();
+        assert_eq!(older.user(&token, (0, 0)), Some(("al".into(), 9)));
         let secret = file("secret", "long enough to be one");
         let other = Jwt::load(&keys(Algorithm::HS256, None, Some(secret), 60)).unwrap();
-        assert_eq!(other.user(&token, 0), None);
-        let own = other.make("al", 8, 0).unwrap();
-        assert_eq!(other.user(&own, 0), Some(("al".into(), 8)));
-        assert_eq!(maker.user(&own, 0), None);
-        let of_tenant = other.make("al", 8, 5).unwrap();
+        assert_eq!(other.user(&token, (0, 0)), None);
+        let own = other.make("al", 8, (0, 0)).unwrap();
+        assert_eq!(other.user(&own, (0, 0)), Some(("al".into(), 8)));
+        assert_eq!(maker.user(&own, (0, 0)), None);
+        let of_tenant = other.make("al", 8, (5, 0)).unwrap();
         let is_valid = |token, tenant| other.user(token, tenant).is_some();
-        assert!(is_valid(&of_tenant, 5) && !is_valid(&of_tenant, 6));
-        assert!(!is_valid(&of_tenant, 0) && !is_valid(&own, 5));
+        assert!(is_valid(&of_tenant, (5, 0)) && !is_valid(&of_tenant, (6, 0)));
+        assert!(!is_valid(&of_tenant, (0, 0)) && !is_valid(&own, (5, 0)));
+        assert!(!is_valid(&of_tenant, (5, 1)));
         let wrong = Jwt::load(&keys(
             es,
             Some(public),

@@ -176,7 +176,8 @@ impl Tenants {
         if id == source || !is_running || revision > Revision::MAX_LOADED.get() {
             return Err(Refusal::UnusableSource);
         }
-        let (tenant, (mut store, _)) = (self.delete(old_id), self.remove(new_id));
+        let (mut tenant, (mut store, copy)) = (self.delete(old_id), self.remove(new_id));
+        tenant.instance = copy.instance;
         (store.tenant, store.revision) = (Some(tenant), Revision::new(revision));
         store.compacted = store.revision.to_wire();
         self.insert(new_id, store)

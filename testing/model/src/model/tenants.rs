@@ -98,7 +98,9 @@ impl Model {
                 let old = self.tenants.remove(&old).expect("it was found");
                 let new = self.get_mut(new).expect("it was found");
                 new.revision = old.revision.max(new.revision) + SKIPPED_REVISIONS;
-                (new.tenant, new.compacted) = (old.tenant, new.revision as i64);
+                let instance = new.tenant.as_ref().expect("it is a tenant's").instance;
+                new.tenant = old.tenant.map(|tenant| Tenant { instance, ..tenant });
+                new.compacted = new.revision as i64;
             }
         }
         Ok(())

@@ -321,7 +321,10 @@ impl Cluster for Connection {
         Ok(Box::new(self.clone()))
     }
 
-    fn for_tenant(&self, _: Option<&str>) -> Result<Box<dyn Cluster>, String> {
+    fn for_tenant(
+        &self,
+        _: Option<&quorate_proto::inspect::Tenant>,
+    ) -> Result<Box<dyn Cluster>, String> {
         self.duplicate()
     }
 

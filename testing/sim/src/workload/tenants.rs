@@ -22,7 +22,7 @@ pub(crate) fn tenant_change(rng: &mut Rng, model: &Model) -> Change {
     let (name, any_id) = (*rng.pick(&NAMES), 1 + rng.below(IDS));
     if tenants.is_empty() || rng.below(NAMES.len() as u64 + 2) > tenants.len() as u64 {
         let mut tenant = Tenant::new(any_id, name);
-        tenant.is_open = rng.one_in(2);
+        (tenant.instance, tenant.is_open) = (model.last_store.0 + 1, rng.one_in(2));
         tenant.limits.set(limits(rng));
         return Change::Create(tenant);
     }

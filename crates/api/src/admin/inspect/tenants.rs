@@ -20,7 +20,7 @@ impl Api {
         self.linearize().await?;
         let (mut next, count) = match request.name.as_str() {
             "" => (StoreId::DEFAULT, usize::MAX),
-            name => (self.find_tenant(name).await?.0, 1),
+            name => (self.find_tenant(name, 0).await?.0, 1),
         };
         let mut tenants = Vec::new();
         while tenants.len() < count {
@@ -49,17 +49,27 @@ impl Api {
         })
     }
 
-    /// The store and the id of a tenant.
-    async fn find_tenant(&self, name: &str) -> Result<(StoreId, u64), Status> {
+    /// The store and the id of a tenant. It must have this instance, unless that is 0.
+    pub(crate) async fn find_tenant(
+        &self,
+        name: &str,
+        instance: u64,
+    ) -> Result<(StoreId, u64), Status> {
         let found = self.view(|default| {
             let store = default.find_by_name(name)?;
-            Some((store, default.get(store)?.tenant()?.id))
+            let tenant = default.get(store)?.tenant()?;
+            Some((store, tenant.id, tenant.has_instance(instance)))
         });
-        found.await.ok_or_else(|| {
-            Status::not_found(format!(
+        match found.await {
+            Some((store, id, true)) => Ok((store, id)),
+            Some((.., false)) => Err(Status::failed_precondition(format!(
+                "tenant {name} was restored, or deleted and created again, since this command \
+                 began: check it with `quoratectl tenant show {name}`"
+            ))),
+            None => Err(Status::not_found(format!(
                 "tenant {name:.63} not found: list the tenants with `quoratectl tenant list`"
-            ))
-        })
+            ))),
+        }
     }
 
     /// A host that a member advertises selects the default store, so no tenant may depend on it.
@@ -104,19 +114,23 @@ impl Api {
             (Action::Create, id) => id,
             (Action::Set | Action::Move | Action::Delete | Action::Replace, expected) => {
                 self.linearize().await?;
-                let (_, id) = self.find_tenant(&request.name).await?;
+                let (_, id) = self
+                    .find_tenant(&request.name, request.expected_instance)
+                    .await?;
                 if ![0, id].contains(&expected) {
                     return Err(status::tenant(&tenant::Refusal::NotFound(expected)));
                 }
                 id
             }
         };
+        let mut instance = 0;
         let change = match action {
             Action::Create => {
                 self.check_operator_is_protected().await?;
                 self.check_name_is_no_member(&request.name).await?;
                 let mut tenant = Tenant::new(id, request.name);
-                tenant.instance = u64::from_le_bytes(random());
+                instance = u64::from_le_bytes(random()).max(1);
+                tenant.instance = instance;
                 tenant.is_open = is_open.unwrap_or(tenant.is_open);
                 tenant.status = status.unwrap_or(tenant.status);
                 tenant.limits.set(limits);
@@ -142,7 +156,11 @@ impl Api {
             .propose(requester, 0, Operation::Tenant(change))
             .await?;
         let header = Some(header);
-        Ok(ChangeTenantResponse { header, id })
+        Ok(ChangeTenantResponse {
+            header,
+            id,
+            instance,
+        })
     }
 }
 

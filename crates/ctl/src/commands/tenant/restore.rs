@@ -70,7 +70,7 @@ impl Restore {
         let name = &self.name;
         let current = find(context, name).await?;
         current.iter().try_for_each(check_is_served)?;
-        let (data, recorded) = self.origin.open(name).await?;
+        let (data, recorded) = self.origin.open(name, current.as_ref()).await?;
         let before = current.clone();
         let destination = match (current, recorded) {
             (Some(current), Some(recorded)) if current.id != recorded.id => {
@@ -153,8 +153,18 @@ impl CloneTenant {
             )));
         }
         let current = find(context, &name).await?;
-        let (data, recorded) = origin.open(&name).await?;
-        let settings = current.or(recorded).ok_or_else(|| not_found(&name))?;
+        let (data, recorded) = origin.open(&name, current.as_ref()).await?;
+        let settings = match (current, recorded) {
+            // The current one may be open, although the earlier one was not.
+            (Some(current), Some(recorded)) if current.id != recorded.id => {
+                let id = recorded.id;
+                note(format_args!(
+                    "copying an earlier tenant {name}, with the id {id:x}"
+                ));
+                recorded
+            }
+            (current, recorded) => current.or(recorded).ok_or_else(|| not_found(&name))?,
+        };
         let id = fastrand::u64(1..);
         let destination = Destination::New {
             tenant: Tenant {
@@ -173,13 +183,18 @@ impl CloneTenant {
 
 impl Origin {
     /// Returns the data of the tenant `name`. A backup also has its id and settings.
-    async fn open(&self, name: &str) -> Result<(Data, Option<Tenant>), Failure> {
+    async fn open(
+        &self,
+        name: &str,
+        current: Option<&Tenant>,
+    ) -> Result<(Data, Option<Tenant>), Failure> {
         if let Some(file) = &self.from_snapshot {
             let database = quorate_etcd_files::open(file, HashCheck::IfPresent);
             return Ok((Data::File(database.map_err(failed)?), None));
         }
         let Some(location) = self.backup.location() else {
-            return Ok((Data::Tenant(name.to_owned()), None));
+            let current = current.ok_or_else(|| not_found(name))?;
+            return Ok((Data::Tenant(current.clone()), None));
         };
         let at = self.at;
         // Most likely a wrong zone, which would restore the state after the accident.

@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 
-use quorate_testkit::{Member, Process, base64, int, program, run, wait_until};
+use quorate_testkit::{Member, Process, Signal, base64, int, program, run, wait_until};
 use serde_json::{Value, json};
 
 use super::{Client, assert_fails, ctl, path, start, wait_for_backup};
@@ -230,4 +230,19 @@ fn no_moment_of_a_moved_tenant_is_restored_in_the_old_cluster() {
     let restore = format!("tenant restore a --from-backup {}", path(&new, "backup"));
     assert_fails(ctl(&old, &restore), "still exists at the end of the backup");
     ctl(&old, &format!("{restore} --force")).success();
+}
+
+#[test]
+fn a_migration_does_not_continue_in_a_later_tenant_of_the_same_name() {
+    let [old, new] = [&[][..], &["a"]].map(|tenants| start(tenants, &[]));
+    old.put("secret", "1");
+    let mut follower = Process::spawn(&mut migrate([&old, &new], "--prefix=s --to-tenant=a"));
+    follower.wait_for_log("the copy is complete");
+    follower.signal(Signal::STOP);
+    ctl(&new, "tenant delete a --force").success();
+    ctl(&new, "tenant create a --open").success();
+    old.put("secret", "2");
+    follower.signal(Signal::CONT);
+    follower.wait().failure();
+    assert_eq!(Client(&new, "a").put("k", "own"), 2);
 }

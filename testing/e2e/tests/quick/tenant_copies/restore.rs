@@ -1,7 +1,7 @@
 //! `quoratectl tenant restore` and `clone`.
 
-use quorate_testkit::{Member, int, wait_until};
-use serde_json::json;
+use quorate_testkit::{Member, Process, Signal, int, program, request, wait_for, wait_until};
+use serde_json::{Value, json};
 
 use super::{Client, assert_fails, ctl, now, path, start, wait_for_backup};
 
@@ -124,7 +124,7 @@ fn a_tenant_returns_to_any_moment_of_the_backup_also_after_its_deletion() {
     assert!(a.revision() > last);
 
     ctl(&member, "tenant delete a --force").success();
-    ctl(&member, "tenant create a --open").success();
+    ctl(&member, "tenant create a --open --max-keys=88").success();
     assert_fails(
         restore(&format!("--at={time}")),
         "belonged to another tenant",
@@ -135,6 +135,8 @@ fn a_tenant_returns_to_any_moment_of_the_backup_also_after_its_deletion() {
     )
     .success();
     assert_eq!(Client(&member, "old").get("k").as_deref(), Some("second"));
+    let shown = ctl(&member, "tenant show old").success();
+    assert!(shown.split_whitespace().any(|it| it == "77"), "{shown}");
 }
 
 #[test]
@@ -203,7 +205,7 @@ fn of_two_restores_at_once_one_wins_completely() {
             "--from-snapshot",
             file,
         ];
-        quorate_testkit::Process::spawn(quorate_testkit::program("quoratectl").args(words))
+        Process::spawn(program("quoratectl").args(words))
     };
     let outputs = files
         .map(|file| restore(&file))
@@ -216,4 +218,75 @@ fn of_two_restores_at_once_one_wins_completely() {
         "{outputs:?}"
     );
     assert_eq!(names(&member), ["a", "x", "y"]);
+}
+
+#[test]
+fn a_restore_ends_all_logins() {
+    let directory = tempfile::tempdir().unwrap();
+    let secret = directory.path().join("secret");
+    std::fs::write(&secret, "known to all members").unwrap();
+    let tokens = format!(
+        "--auth-token=jwt,sign-method=HS256,priv-key={}",
+        secret.display()
+    );
+    let member = start(&["a"], &[&tokens, "--bcrypt-cost=4"]);
+    let file = path(&member, "a.db");
+    for line in [
+        "put k v",
+        "user add root:pw",
+        "user grant-role root root",
+        "auth enable",
+    ] {
+        ctl(&member, &format!("--tenant a {line}")).success();
+    }
+    ctl(&member, &format!("--tenant a snapshot save {file}")).success();
+    let log_in = || {
+        let login = json!({"name": "root", "password": "pw"});
+        Client(&member, "a").call("auth/authenticate", &login)["token"].take()
+    };
+    let status = |token: &Value| {
+        let headers = [
+            ("Host", "a.tenants.test"),
+            ("Authorization", token.as_str().unwrap()),
+        ];
+        let body = br#"{"key":"aw=="}"#;
+        request(member.client.number, "POST", "/v3/kv/put", &headers, body)
+            .unwrap()
+            .status
+    };
+    let earlier = log_in();
+    assert_eq!(status(&earlier), 200);
+    ctl(&member, &format!("tenant restore a --from-snapshot {file}")).success();
+    assert_eq!((status(&earlier), status(&log_in())), (401, 200));
+}
+
+/// RESTORE-2
+#[test]
+fn a_paused_clone_neither_fills_nor_deletes_a_later_tenant_of_the_same_name_and_id() {
+    let member = start(&["a"], &[]);
+    for number in 0..40 {
+        Client(&member, "a").put(&number.to_string(), &"v".repeat(100_000));
+    }
+    let words = ["--endpoints", &member.url(), "tenant", "clone", "a", "copy"];
+    let find = || {
+        let tenants = member.call("inspect/tenants", json!({}));
+        tenants["tenants"].get(1).cloned()
+    };
+    let (mut clone, copy) = wait_for("a clone that is paused in its copy", || {
+        let clone = Process::spawn(program("quoratectl").args(words));
+        // Without pauses, because the copy takes only a moment.
+        let has_begun = |it: &Value| it["is_mirror"] == true || it["status"] == "ACTIVE";
+        (0..100_000)
+            .find_map(|_| find().filter(has_begun))
+            .expect("it is created");
+        clone.signal(Signal::STOP);
+        let copy = find().expect("it exists");
+        ctl(&member, "tenant delete copy --force").success();
+        (copy["is_mirror"] == true).then_some((clone, copy))
+    });
+    let later = json!({"name": "copy", "id": copy["id"], "openness": "OPEN"});
+    member.call("inspect/tenant/change", later);
+    clone.signal(Signal::CONT);
+    assert_fails(clone.wait(), "since this command began");
+    assert_eq!(Client(&member, "copy").put("k", "own"), 2);
 }

@@ -142,6 +142,14 @@ impl Site {
         let store: &Store = &self.data.store;
         Ok(match request {
             Request::Tenants(_) => Box::new(self.tenants()?),
+            Request::MirrorStatus(request) => {
+                let header = header.unwrap_or_default();
+                Box::new(quorate_proto::convert::mirror::status(
+                    store,
+                    header,
+                    request.with_leases,
+                ))
+            }
             Request::ChangeTenant(request) => Box::new(self.change(&request, now)?),
             Request::Range(range) if (1..store.compacted()).contains(&range.revision) => {
                 return Err(permanent(COMPACTED));
@@ -190,6 +198,11 @@ impl Site {
         request: &ChangeTenantRequest,
         now: u64,
     ) -> Result<ChangeTenantResponse, RequestError> {
+        let is_expected = |it: &Tenant| it.has_instance(request.expected_instance);
+        assert!(
+            self.tenant().is_none_or(is_expected),
+            "{request:?} is for another copy"
+        );
         let status = STATUSES.iter().find(|(_, it)| *it == request.status());
         let status = status.map(|(status, _)| *status);
         let change = match request.action() {
