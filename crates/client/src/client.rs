@@ -9,7 +9,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, RefCell};
 use std::future::ready;
 use std::io;
 use std::sync::Arc;
@@ -74,9 +74,8 @@ pub struct Client {
     /// Index of the current endpoint.
     current: Cell<usize>,
     connection: RefCell<Option<Connection>>,
-    /// The instance of `--tenant`, from the first connection on. So a command that connects again
-    /// does not continue in a later tenant of that name, or in a restored one.
-    pub tenant_instance: OnceCell<u64>,
+    /// See [`Self::bind_tenant`].
+    tenant_instance: Cell<Option<u64>>,
 }
 
 /// A connection that adds the user's token to each request.
@@ -182,7 +181,7 @@ impl Client {
             tls_by_default,
             current: Cell::new(0),
             connection: RefCell::new(None),
-            tenant_instance: OnceCell::new(),
+            tenant_instance: Cell::new(None),
         })
     }
 
@@ -216,6 +215,13 @@ impl Client {
             connection: RefCell::new(Some(connection)),
             tenant_instance: self.tenant_instance.clone(),
         })
+    }
+
+    /// Makes later connections reach only this instance of `--tenant`; 0 means the one that the
+    /// next connection finds. So a copy does not continue in a later tenant of that name, or in a
+    /// restored one. The holder of a lock must not be bound: it would not see its key disappear.
+    pub fn bind_tenant(&self, instance: u64) {
+        self.tenant_instance.set(Some(instance));
     }
 
     /// Describes the files of `--cacert` and `--cert`.
@@ -496,7 +502,10 @@ impl Client {
             .tenants(TenantsRequest { name: name.clone() })
             .await?;
         let current = found.get_ref().tenants.first().map_or(0, |it| it.instance);
-        let header = format!("{name}/{:x}", self.tenant_instance.get_or_init(|| current));
+        if self.tenant_instance.get() == Some(0) {
+            self.bind_tenant(current);
+        }
+        let header = format!("{name}/{:x}", self.tenant_instance.get().unwrap_or(0));
         let invalid = |_| Status::invalid_argument("--tenant is not ASCII");
         login.tenant = Some(header.parse().map_err(invalid)?);
         Ok(login)

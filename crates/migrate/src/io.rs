@@ -146,7 +146,9 @@ impl Host for Process {
                 self.settings[side as usize].replace(settings.clone());
                 Client::new(settings)
             });
-            Ok(Box::new(client.map_err(|failure| failure.text)?) as Box<dyn Cluster>)
+            let client = client.map_err(|failure| failure.text)?;
+            client.bind_tenant(0);
+            Ok(Box::new(client) as Box<dyn Cluster>)
         })
     }
 }

@@ -87,6 +87,7 @@ impl MakeMirror {
     pub(super) async fn run(self, Context { client, print }: &Context) -> Result<(), Failure> {
         let (key, range_end) = open_range(bytes(&self.prefix), true);
         let rev = self.rev;
+        client.bind_tenant(0);
         let mut mirror = self.mirror(&client.settings).await?;
         let start_revision = match rev {
             ..=1 => mirror.copy(client, &key, &range_end).await? + 1,

@@ -73,16 +73,15 @@ impl Cluster for Client {
     }
 
     fn duplicate(&self) -> Result<Box<dyn Cluster>, String> {
-        let mut client = Client::new(self.settings.clone()).map_err(|failure| failure.text)?;
-        client.tenant_instance = self.tenant_instance.clone();
-        Ok(Box::new(client))
+        let client = Client::new(self.settings.clone());
+        Ok(Box::new(client.map_err(|failure| failure.text)?))
     }
 
     fn for_tenant(&self, tenant: Option<&Tenant>) -> Result<Box<dyn Cluster>, String> {
         let mut settings = self.settings.clone();
         settings.tenant = tenant.map(|it| it.name.clone());
-        let mut client = Client::new(settings).map_err(|failure| failure.text)?;
-        client.tenant_instance = tenant.map_or(0, |it| it.instance).into();
+        let client = Client::new(settings).map_err(|failure| failure.text)?;
+        client.bind_tenant(tenant.map_or(0, |it| it.instance));
         Ok(Box::new(client))
     }
 

@@ -290,3 +290,16 @@ fn a_paused_clone_neither_fills_nor_deletes_a_later_tenant_of_the_same_name_and_
     assert_fails(clone.wait(), "since this command began");
     assert_eq!(Client(&member, "copy").put("k", "own"), 2);
 }
+
+#[test]
+fn the_holder_of_a_lock_notices_a_restore_without_waiting_for_its_ttl() {
+    let member = start(&["a"], &[]);
+    let (url, file) = (member.url(), path(&member, "a.db"));
+    Client(&member, "a").put("k", "v");
+    ctl(&member, &format!("--tenant a snapshot save {file}")).success();
+    let words = ["--endpoints", &url, "--tenant=a", "lock", "--ttl=3600", "l"];
+    let mut holder = Process::spawn(program("quoratectl").args(words));
+    holder.wait_for_log("l/");
+    ctl(&member, &format!("tenant restore a --from-snapshot {file}")).success();
+    holder.wait().failure();
+}
