@@ -100,8 +100,9 @@ impl Restore {
                 }
                 // Its clients may also have seen revisions that the backup lacks.
                 let bump_revision = last.revision - tenant.revision + REVISION_BUMP.cast_signed();
+                // As for one that exists, the settings do not go back in time.
                 Destination::New {
-                    tenant,
+                    tenant: last,
                     bump_revision,
                 }
             }

@@ -117,11 +117,14 @@ fn a_tenant_returns_to_any_moment_of_the_backup_also_after_its_deletion() {
     assert!(ctl(&member, "tenant show a").success().contains("77"));
 
     let last = a.put("k", "later");
+    ctl(&member, "tenant set a --max-keys=78").success();
     ctl(&member, "tenant delete a --force").success();
     wait_for_backup(&member);
     assert_fails(restore("--at=2999-01-01T00:00:00Z"), "is in the future");
     restore(&format!("--at={first}")).success();
     assert!(a.revision() > last);
+    let shown = ctl(&member, "tenant show a").success();
+    assert!(shown.split_whitespace().any(|it| it == "78"), "{shown}");
 
     ctl(&member, "tenant delete a --force").success();
     ctl(&member, "tenant create a --open --max-keys=88").success();
