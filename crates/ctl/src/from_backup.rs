@@ -13,6 +13,7 @@ use quorate_backup::{
 use quorate_backup_io::{Location, ScratchDisk};
 use quorate_client::failure::Failure;
 use quorate_member::DiskValues;
+use quorate_net::tls::certificate_tenant;
 use quorate_proto::inspect::Gap;
 use quorate_proto::time::rfc3339;
 use quorate_recorder::{Moment, Source};
@@ -99,7 +100,17 @@ pub(crate) async fn read<T: Send + 'static>(
     location: BackupLocation,
     work: impl FnOnce(&Backup) -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
-    read_store(context.client.settings.tenant.clone(), location, work).await
+    let settings = &context.client.settings;
+    // Otherwise `recover` would write the keys of the default store into that tenant.
+    if settings.tenant.is_none()
+        && let Some(id) = settings.cert.as_deref().and_then(certificate_tenant)
+    {
+        return Err(Failure::arguments(format!(
+            "--cert selects the tenant {id:x}, but only --tenant selects one in a backup: use it, \
+             with the operator's certificate"
+        )));
+    }
+    read_store(settings.tenant.clone(), location, work).await
 }
 
 /// The same for any tenant. Uses a thread, because the backup has a runtime of its own.

@@ -37,7 +37,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
 pub use certificate::{ClientCertificate, InvalidTenantUri};
-pub use client::{client_certificates, client_config};
+pub use client::{certificate_tenant, client_certificates, client_config};
 pub use error::TlsError;
 pub use files::CertificateFile;
 pub use handshake::MAX_HANDSHAKES;

@@ -9,7 +9,13 @@ use rustls::sign::SingleCertAndKey;
 
 use super::files::{self, FlagFile};
 use super::verify::{Rules, ServerVerifier};
-use super::{CertificateFile, TlsError};
+use super::{CertificateFile, ClientCertificate, TlsError};
+
+/// The id of the tenant that the file of `--cert` selects, if it is readable and selects one.
+pub fn certificate_tenant(cert: &Path) -> Option<u64> {
+    let chain = files::certificates(&FlagFile::new("cert".to_owned(), cert)).ok()?;
+    ClientCertificate::of(chain.first()?).tenant.ok()?
+}
 
 /// Creates a configuration for gRPC from the files that `--cacert`, `--cert` and `--key` name.
 ///

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use quorate_testkit::{Member, Output, cluster, wait_until};
+use quorate_testkit::{Member, Output, Port, cluster, program, run, wait_until};
 
 const LONG_VALUE: &str = "long enough to stay in the log";
 
@@ -193,4 +193,51 @@ fn keys_and_leases_of_tenants_survive_their_leader() {
             ["", "1"]
         );
     }
+}
+
+#[test]
+fn a_certificate_is_written_only_if_it_reaches_its_tenant() {
+    let [mut member] = Member::group();
+    let (port, directory) = (Port::reserve(), tempfile::tempdir().unwrap());
+    let url = port.url().replace("http", "https");
+    let run_in = |name: &str, line: &str| {
+        let mut command = program(name);
+        run(command.current_dir(&directory).args(line.split(' ')))
+    };
+    run_in("quorate", "util certificates pki m=127.0.0.1").success();
+    let pki = directory.path().join("pki").display().to_string();
+    let flags = [
+        format!("--listen-client-urls={},{url}", member.url()),
+        format!("--advertise-client-urls={url}"),
+        format!("--cert-file={pki}/m/etc/quorate/member.crt"),
+        format!("--key-file={pki}/m/etc/quorate/member.key"),
+        format!("--trusted-ca-file={pki}/ca.crt"),
+    ];
+    let flags = flags.each_ref().map(String::as_str);
+    let issue = format!(
+        "--endpoints={} tenant certificate a --ca-cert=pki/ca.crt",
+        member.url()
+    );
+    let issue = format!("{issue} --dial-timeout=60s");
+    member.start(&flags[..4]);
+    member.wait_ready();
+    ctl(&member, "tenant create a").success();
+    let text = run_in("quoratectl", &issue).failure();
+    assert!(text.contains("ignores the certificate"), "{text}");
+    assert!(!directory.path().join("a.key").exists());
+
+    member.kill();
+    member.start(&flags);
+    member.wait_ready();
+    let text = run_in("quoratectl", &issue).success();
+    assert!(
+        text.contains("--etcd-keyfile") && !text.contains("not tested"),
+        "{text}"
+    );
+    let text = run_in(
+        "quoratectl",
+        "--cert=a.crt --key=a.key get k --from-backup=b",
+    )
+    .failure();
+    assert!(text.contains("only --tenant selects one"), "{text}");
 }

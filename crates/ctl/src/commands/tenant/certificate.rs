@@ -1,9 +1,13 @@
 //! `tenant certificate`.
 
+use std::fs;
 use std::path::{self, Path, PathBuf};
 
+use futures_util::future::try_join_all;
+use quorate_client::client::Client;
 use quorate_client::failure::Failure;
 use quorate_client::note;
+use quorate_client::settings::Settings;
 use quorate_net::tls::{Authority, Holder};
 use quorate_proto::etcdserverpb::MemberListRequest;
 use quorate_proto::inspect::Tenant;
@@ -55,6 +59,20 @@ impl Certificate {
         authority
             .issue((&cert, &key), &self.common_name, holder)
             .map_err(failed)?;
+        let settings = Settings {
+            user: String::new(),
+            auth_jwt_token: String::new(),
+            tenant: None,
+            cacert: Some(server_ca.unwrap_or(ca_cert).clone()),
+            cert: Some(cert.clone()),
+            key: Some(key.clone()),
+            ..context.client.settings.clone()
+        };
+        let checks = urls.iter().map(|url| check(&settings, url, tenant));
+        if let Err(failure) = try_join_all(checks).await {
+            fs::remove_file(cert).and(fs::remove_file(key))?;
+            return Err(failure);
+        }
         note!(
             "Wrote {} and {}. The flags of kube-apiserver:",
             cert.display(),
@@ -69,4 +87,25 @@ impl Certificate {
             absolute(&key)?
         ))
     }
+}
+
+/// Fails if the certificate in `settings` reaches another store. A member that asks for no
+/// certificate serves the default one, which all API servers would then share.
+async fn check(settings: &Settings, url: &str, tenant: &Tenant) -> Result<(), Failure> {
+    let client = Client::new(Settings {
+        endpoints: vec![url.to_owned()],
+        command_timeout: settings.dial_timeout,
+        ..settings.clone()
+    })?;
+    match client.read(MemberListRequest::default()).await {
+        Ok(response) if response.header.is_some_and(|it| it.cluster_id == tenant.id) => {}
+        Ok(_) => {
+            return Err(Failure::error(format!(
+                "{url} ignores the certificate, and would serve the default store: start the \
+                 members with --trusted-ca-file and --client-cert-auth. No files were written"
+            )));
+        }
+        Err(failure) => note!("the certificate was not tested at {url}: {}", failure.text),
+    }
+    Ok(())
 }
