@@ -108,8 +108,8 @@ pub struct Member {
     /// Segments that hold a value that no member can read.
     unreadable: BTreeSet<u32>,
     is_purged: bool,
-    /// The last purge has left only versions that tenants read. They could do so all the time.
-    is_blocked_in_tenants: bool,
+    /// Tenants could block it all the time, so a reclaim does not wait for that, nor for garbage.
+    last_purge: Purged,
     /// There is more to purge since the last purge began.
     has_compacted: bool,
     /// Changes made since the last purge.
@@ -147,7 +147,7 @@ impl Member {
             is_reclaiming: false,
             unreadable: BTreeSet::new(),
             is_purged: false,
-            is_blocked_in_tenants: false,
+            last_purge: Purged::Part,
             has_compacted: false,
             changes: 0,
             install: Install::None,
@@ -303,8 +303,10 @@ impl Member {
             Done::Purge(purged) => {
                 // Another compaction may have been applied since the purge ran.
                 self.is_purged = purged == Purged::All && !self.has_compacted;
-                self.is_blocked_in_tenants = purged == Purged::BlockedInTenants;
-                if self.is_purged && self.is_low_on_space {
+                // Garbage refers to no segment, and lasts for many steps.
+                let before = std::mem::replace(&mut self.last_purge, purged);
+                let is_new_garbage = purged == Purged::Garbage && before != purged;
+                if (self.is_purged || is_new_garbage) && self.is_low_on_space {
                     // The purged versions may have been the last ones in some segments.
                     self.free_early();
                 }
@@ -411,7 +413,8 @@ impl Member {
     fn maybe_reclaim(&mut self, conditions: Conditions, out: &mut Vec<Effect>) {
         let is_busy = self.is_checkpointing || self.forced_checkpoints > 0 || self.is_reclaiming;
         // Until the purge has finished, compacted values still count as live.
-        if is_busy || !(self.is_purged || self.is_blocked_in_tenants) {
+        let is_resting = matches!(self.last_purge, Purged::BlockedInTenants | Purged::Garbage);
+        if is_busy || !(self.is_purged || is_resting) {
             return;
         }
         // Segments are freed only after two more checkpoints, so reclaiming must free enough space.

@@ -111,7 +111,9 @@ pub(crate) struct Tenants {
     digest: u64,
     /// Stores that were deleted or replaced. A walk may still read them, so a purge frees them.
     deleted: BTreeMap<StoreId, Store>,
-    /// Stores that have compacted versions, or are deleted.
+    /// Deleted stores that no walk needs. They are partly freed, so nothing may read them.
+    garbage: Vec<Store>,
+    /// Stores that have compacted versions, or are in `deleted`.
     unpurged: BTreeSet<StoreId>,
     /// Stores that have values which are not in the log yet.
     unsynced: BTreeSet<StoreId>,

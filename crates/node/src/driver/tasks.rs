@@ -88,7 +88,8 @@ impl Tasks {
             Task::Purge(max) => {
                 let purged = reader.purge(unlocked, max);
                 context.inbox.done(Done::Purge(purged));
-                // A reader that blocks the purge wakes the driver when it ends.
+                // A reader that blocks the purge wakes the driver when it ends. Garbage is freed in
+                // the turns that happen anyway.
                 if matches!(purged, Purged::All | Purged::Part) {
                     context.inbox.wake();
                 }

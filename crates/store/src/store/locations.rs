@@ -22,9 +22,7 @@ impl Store {
     /// length or checksum of `to` differs.
     pub fn moved(&mut self, store: StoreId, key: &[u8], revision: Revision, to: ValueAt) {
         if store != StoreId::DEFAULT {
-            // A deleted store whose purge has begun counts no segments.
-            let store = self.tenants.get_mut(store);
-            if let Some(store) = store.filter(|store| !store.segment_bytes.is_empty()) {
+            if let Some(store) = self.tenants.get_mut(store) {
                 store.moved(StoreId::DEFAULT, key, revision, to);
             }
             return;

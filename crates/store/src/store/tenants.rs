@@ -18,6 +18,8 @@ const REPLACED_REVISIONS: u64 = 1_000;
 
 /// Stores that one call of [`Store::purge_unless`] purges at most.
 const PURGED_STORES: usize = 16;
+/// Items of a deleted store that are freed in about the time in which one change is purged.
+const FREED_PER_CHANGE: usize = 8;
 
 /// The progress of a purge.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -30,6 +32,9 @@ pub enum Purged {
     Blocked,
     /// The same, but only in the stores of tenants.
     BlockedInTenants,
+    /// Only the memory of deleted stores is left. That is not urgent: freeing it without pauses
+    /// would take a whole core.
+    Garbage,
 }
 
 impl Tenants {
@@ -94,6 +99,21 @@ impl Tenants {
     pub(super) fn get_mut(&mut self, id: StoreId) -> Option<&mut Store> {
         let store = self.stores.get_mut(&id).map(|(store, _)| store);
         store.or_else(|| self.deleted.get_mut(&id))
+    }
+
+    /// Frees about `max` items of the garbage. Dropping a million keys at once would delay all
+    /// commands.
+    fn free(&mut self, max: usize) {
+        let mut freed = 0;
+        while freed < max
+            && let Some(store) = self.garbage.last_mut()
+        {
+            let items = store.free_piece();
+            freed += items.unwrap_or(0).max(1);
+            if items.is_none() {
+                self.garbage.pop();
+            }
+        }
     }
 
     /// The store of a tenant that has not moved (TENANT-3).
@@ -275,11 +295,11 @@ impl Store {
     }
 
     /// Removes up to `max` compacted changes, and versions that can no longer be read, from each of
-    /// a few stores. Frees as much of a deleted store.
+    /// a few stores. Also frees a part of the deleted stores.
     ///
     /// Not part of the replicated state: reads return the same. Returns whether more is left.
     pub fn purge(&mut self, max: usize) -> bool {
-        self.purge_unless(max, |_, _| false) == Purged::Part
+        self.purge_unless(max, |_, _| false) != Purged::All
     }
 
     /// As [`Self::purge`], but skips the stores for which `is_read` returns true.
@@ -300,46 +320,36 @@ impl Store {
         let due = Vec::from_iter(due.copied());
         has_more |= due.len() == PURGED_STORES;
         for id in due {
-            let is_unfinished = match tenants.stores.get_mut(&id) {
-                Some((store, _)) => store.purge_own(max),
-                None => tenants.deleted.get_mut(&id).is_some_and(|it| it.free(max)),
-            };
-            if is_unfinished {
-                return Purged::Part;
+            tenants.garbage.extend(tenants.deleted.remove(&id));
+            let store = tenants.stores.get_mut(&id);
+            if store.is_some_and(|(store, _)| store.purge_own(max)) {
+                has_more = true;
+                break;
             }
             tenants.unpurged.remove(&id);
-            tenants.deleted.remove(&id);
         }
+        tenants.free(max.saturating_mul(FREED_PER_CHANGE));
         match (has_more, is_blocked, tenants.unpurged.is_empty()) {
             (true, ..) => Purged::Part,
             (false, true, _) => Purged::Blocked,
             (false, false, false) => Purged::BlockedInTenants,
-            (false, false, true) => Purged::All,
+            (false, false, true) if tenants.garbage.is_empty() => Purged::All,
+            (false, false, true) => Purged::Garbage,
         }
     }
 
-    /// Frees about `max` items of a deleted store, which is invalid afterwards. Returns whether
-    /// more are left. Dropping a million keys at once would delay all commands.
-    fn free(&mut self, max: usize) -> bool {
-        self.segment_bytes.clear();
-        self.unsynced.clear();
-        let mut freed = 0;
-        while freed < max {
-            let items = (self.history.pop_piece())
-                .or_else(|| {
-                    self.leases
-                        .pop_first()
-                        .map(|(_, lease)| 1 + lease.keys.len())
-                })
-                .or_else(|| self.deadlines.pop_first().map(|_| 1))
-                .or_else(|| self.paused_deadlines.pop_first().map(|_| 1))
-                .or_else(|| self.keys.pop_block())
-                .or_else(|| self.dirs.pop_block());
-            match items {
-                Some(items) => freed += items,
-                None => return false,
-            }
-        }
-        true
+    /// Frees a part of a deleted store, which is invalid afterwards. Returns the number of its
+    /// items; `None` if nothing large is left.
+    fn free_piece(&mut self) -> Option<usize> {
+        (self.history.pop_piece())
+            .or_else(|| {
+                self.leases
+                    .pop_first()
+                    .map(|(_, lease)| 1 + lease.keys.len())
+            })
+            .or_else(|| self.deadlines.pop_first().map(|_| 1))
+            .or_else(|| self.paused_deadlines.pop_first().map(|_| 1))
+            .or_else(|| self.keys.pop_block())
+            .or_else(|| self.dirs.pop_block())
     }
 }

@@ -477,11 +477,18 @@ fn a_deleted_store_completes_its_walk_and_is_then_freed_in_steps() {
     while cluster.default.walk(&mut cursor, 500, &mut take) {}
     assert_eq!(load(&walked).unwrap().digest(), digest);
 
-    let steps = std::iter::repeat_with(|| cluster.default.purge(500)).take_while(|more| *more);
-    // The history in pieces of 1,024 changes, and then the keys.
-    assert!(steps.count() > 39 + 40_000 / (500 + 128));
+    assert_eq!(
+        cluster.default.purge_unless(10, |_, _| false),
+        Purged::Garbage
+    );
+    // Nothing finds a store that is partly freed.
     assert!(cluster.default.get_walked(StoreId(1)).is_none());
     assert!(cluster.default.bytes_by_segment().is_empty());
+    cluster.apply(2, &put("a"));
+    cluster.apply(2, &Operation::Compact { revision: 2 });
+    assert!(cluster.default.purge(10) && cluster.store(2).is_purged());
+    let steps = std::iter::repeat_with(|| cluster.default.purge(10)).take_while(|more| *more);
+    assert!(steps.count() > 40_000 / (80 + 128));
 }
 
 #[test]
