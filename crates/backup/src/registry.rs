@@ -15,10 +15,12 @@
 //!     has made [`REVISION_BUMP`] writes that it did not upload.
 
 use quorate_planted::planted;
+use quorate_store::command::TENANT_FORMAT;
 
-use crate::catalog::Point;
+use crate::catalog::{LogChunk, Point};
 use crate::error::BackupError;
 use crate::generation::{Generation, REGISTRY};
+use crate::log::LogEntries;
 use crate::object::{Request, Response, name};
 use crate::owner;
 use crate::repository::Repository;
@@ -188,18 +190,45 @@ impl Repository {
         self.register_as(next, cluster_id, revision)
     }
 
-    /// The last restorable moment that the cluster has uploaded, if any.
+    /// The last restorable moment that the cluster has uploaded, if any, and whether tenants may
+    /// have changed between the entry at `index` and then. Its revision does not show that.
     ///
     /// # Errors
     /// [`BackupError::OtherCluster`] if it is not the last cluster of this location. Those of the
     /// store.
-    pub fn end_of_cluster(&self, cluster_id: u64) -> Result<Option<Point>, BackupError> {
+    pub fn end_of_cluster(
+        &self,
+        cluster_id: u64,
+        index: u64,
+    ) -> Result<Option<(Point, bool)>, BackupError> {
         let (registrations, next) = self.registrations()?;
         if !self.is_last_cluster(&registrations, cluster_id)? {
             return Err(BackupError::OtherCluster);
         }
-        let tail = self.generation(Generation(next.0 - 1)).tail()?;
-        Ok(tail.periods().pop().map(|(_, end)| end))
+        let last = self.generation(Generation(next.0 - 1));
+        let Some((_, end)) = last.tail()?.periods().pop() else {
+            return Ok(None);
+        };
+        let has_changed = end.index > index && last.may_change_tenants(index, end.index)?;
+        Ok(Some((end, has_changed)))
+    }
+
+    /// Whether the log after `index` has a command of tenants, or a gap before `end`.
+    fn may_change_tenants(&self, index: u64, end: u64) -> Result<bool, BackupError> {
+        let chunks = self.catalog()?.log_after(index);
+        if chunks.last().is_none_or(|last| last.end.index < end) {
+            return Ok(true);
+        }
+        let contents = self.get_all(chunks.iter().map(LogChunk::name));
+        for (chunk, content) in chunks.iter().zip(contents) {
+            let entries = (chunk.first..).zip(LogEntries::decode(chunk, content?)?.entries);
+            let mut later = entries.filter(|(at, _)| *at > index);
+            // A command begins with its format (TENANT-4).
+            if later.any(|(_, (_, command))| command.first() >= Some(&TENANT_FORMAT)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// True also for a location that no cluster has used.

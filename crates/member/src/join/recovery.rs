@@ -44,6 +44,12 @@ pub enum RecoveryRefusal {
     )]
     NewerBackup(u64),
     #[error(
+        "the backup has log entries that this member lacks, which may be writes of tenants. To \
+         keep them, stop this server, move its data directory away, and restore the backup. To \
+         give them up, add --ignore-backup"
+    )]
+    LongerBackup,
+    #[error(
         "the backup belongs to another cluster, which may have succeeded this member's. To keep \
          its writes, stop this server, move its data directory away, and restore the backup. To \
          give them up, add --ignore-backup"
@@ -57,18 +63,21 @@ pub enum RecoveryRefusal {
 }
 
 /// JOIN-8. Compares the last log index and the revision of this member with those of its cluster's
-/// backup. Entries that changed no key are no reason to restore.
+/// backup. Entries that changed no key are no reason to restore, but the revisions are those of the
+/// default store. So the caller checks whether the backup's further entries concern tenants.
 ///
 /// # Errors
-/// [`RecoveryRefusal::NewerBackup`].
+/// [`RecoveryRefusal::NewerBackup`], [`RecoveryRefusal::LongerBackup`].
 pub fn check_backup(
     (own_index, own): (u64, u64),
     (backup_index, backup): (u64, u64),
+    may_change_tenants: bool,
 ) -> Result<(), RecoveryRefusal> {
     // The member's log may have entries that it has not applied yet.
-    match backup_index > own_index && backup > own {
-        true => Err(RecoveryRefusal::NewerBackup(backup)),
-        false => Ok(()),
+    match backup_index > own_index {
+        true if backup > own => Err(RecoveryRefusal::NewerBackup(backup)),
+        true if may_change_tenants => Err(RecoveryRefusal::LongerBackup),
+        _ => Ok(()),
     }
 }
 

@@ -89,7 +89,10 @@ async fn compare_with_backup(config: &Config, node: &Node) -> Result<(), Recover
     let (config, own_id) = (config.clone(), node.cluster_id());
     let end = blocking(move || {
         let cluster_id = old_cluster(&config).unwrap_or(own_id);
-        backup.location.open()?.end_of_cluster(cluster_id)
+        backup
+            .location
+            .open()?
+            .end_of_cluster(cluster_id, log_end.1)
     });
     let end = match tokio::time::timeout(BACKUP_TIMEOUT, end).await {
         Ok(Ok(end)) => end,
@@ -98,7 +101,9 @@ async fn compare_with_backup(config: &Config, node: &Node) -> Result<(), Recover
         Err(timeout) => return Err(RecoveryRefusal::UnreadableBackup(timeout.to_string())),
     };
     let own = (log_end.1, node.reader().revision().get());
-    end.map_or(Ok(()), |end| check_backup(own, (end.index, end.revision)))
+    end.map_or(Ok(()), |(end, may_change_tenants)| {
+        check_backup(own, (end.index, end.revision), may_change_tenants)
+    })
 }
 
 /// Fails if the command has withdrawn its request.

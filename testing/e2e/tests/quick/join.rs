@@ -279,6 +279,29 @@ fn a_recovery_is_refused_beside_a_newer_backup_unless_it_is_ignored() {
     assert!(refusal.contains("backup belongs to another"), "{refusal}");
 }
 
+/// JOIN-8.
+#[test]
+fn a_recovery_is_refused_if_the_backup_has_newer_writes_of_a_tenant() {
+    let location = tempfile::tempdir().unwrap();
+    let path = location.path().display();
+    let mut servers = form::<3>(&["--election-timeout=500", &format!("--backup-to={path}")]);
+    servers[0].ctl(&["tenant", "create", "a"]).success();
+    assert!(servers[0].get("key").is_some());
+    servers[0].stop();
+    wait_until("a write", || {
+        servers[1].ctl(&["--tenant=a", "put", "key", "newer"]).code == Some(0)
+    });
+    let read = ["--tenant=a", "get", "key", &format!("--from-backup={path}")];
+    wait_until("its backup", || {
+        servers[1].ctl(&read).text.contains("newer")
+    });
+    servers[1..].iter_mut().for_each(wipe);
+    servers[0].restart();
+    servers[0].process().wait_for_log("no leader yet");
+    let refusal = recover(&servers[0]).failure();
+    assert!(refusal.contains("writes of tenants"), "{refusal}");
+}
+
 /// The other members may be back by then.
 #[test]
 fn a_recovery_that_a_crash_has_interrupted_does_not_act_at_the_next_start() {
