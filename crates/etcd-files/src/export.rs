@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quorate_log::{Config as JournalConfig, DirectoryId, Disk, DiskError};
+use quorate_log::{Config as JournalConfig, Corrupt, DirectoryId, Disk, DiskError};
 use quorate_member::{Committed, OpenError, Opened};
 use quorate_store::{StoreId, Values};
 
@@ -43,6 +43,8 @@ pub struct Exported {
     pub bytes: u64,
     /// The names of the tenants that the exported store has. They are not in the file.
     pub tenants: Vec<String>,
+    /// Damage in the log. The file lacks all writes from there on.
+    pub damage: Option<Corrupt>,
 }
 
 /// Writes a snapshot of the data directory `disk`, whose id is `directory`, to the new file `path`.
@@ -60,10 +62,15 @@ pub fn export<D: Disk>(
     let config = JournalConfig::default();
     let mut opened = Opened::read(ReadOnly(disk), directory, config, 0, &values, &mut |_| {})?;
     apply_rest(&mut opened, &values)?;
+    let damage = opened.quarantine.and(opened.rejected.pop());
     let (state_machine, default) = (&opened.state_machine, opened.state_machine.store());
     let find = |name: &str| {
         let store = default.find_by_name(name).and_then(|id| default.get(id));
-        store.ok_or_else(|| ExportError::NoTenant(name.to_owned()))
+        store.ok_or_else(|| match damage.clone() {
+            // It may have been created after the damage.
+            Some(damage) => OpenError::Corrupt(damage).into(),
+            None => ExportError::NoTenant(name.to_owned()),
+        })
     };
     let store = tenant.map_or(Ok(default), find)?;
     let header = SnapshotHeader {
@@ -85,6 +92,7 @@ pub fn export<D: Disk>(
         tenants: tenants.map(|tenant| tenant.name.clone()).collect(),
         revision,
         bytes: writer.bytes(),
+        damage,
     })
 }
 

@@ -202,6 +202,14 @@ fn export(data_dir: &Path, tenant: Option<&str>, file: &Path) -> Done {
             exported.tenants.join(" ")
         ));
     }
+    if let Some(damage) = exported.damage {
+        let (file, revision) = (file.display(), exported.revision);
+        return Err(format!(
+            "the log is damaged ({damage}), so {file} has revision {revision}, and may lack later \
+             writes: export another member, or restore a backup, unless this is all that is left"
+        )
+        .into());
+    }
     print(format!(
         "{} holds revision {} in {} bytes",
         file.display(),

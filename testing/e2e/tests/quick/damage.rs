@@ -8,7 +8,7 @@ use std::fs::File;
 use anyhow::{Context, Result, bail, ensure};
 use fastrand::Rng;
 use quorate_testkit::damage::{BATCH_HEAD, Batch, batches, copy_data, flip};
-use quorate_testkit::{Member, Output, http, program, run, seed, server, single, size};
+use quorate_testkit::{Member, Output, cluster, http, program, run, seed, server, single, size};
 
 const SEGMENT: &str = "0000000001.segment";
 /// Number of keys, each written in its own batch.
@@ -29,6 +29,27 @@ fn a_flipped_bit_in_a_synced_batch_is_refused() -> Result<()> {
         is_refused(&damaged, Some(batch.offset))?;
     }
     Ok(())
+}
+
+/// A member of a larger cluster can open such a log, because the others repair it.
+#[test]
+fn an_export_of_a_damaged_log_saves_what_it_can_and_fails() -> Result<()> {
+    let [mut member, _second, _third] = cluster(&[]);
+    (0..KEYS).for_each(|number| _ = member.put("key", &number.to_string()));
+    member.stop();
+    let batches = batches(&member.data_dir().join(SEGMENT))?;
+    let at = batches[batches.len() - KEYS / 2].offset + BATCH_HEAD;
+    let damaged = copy(&member, |segment| flip(segment, at, 0))?;
+    let export = |flags: &[&str]| {
+        let mut command = program("quorate");
+        let paths = [damaged.data_dir(), damaged.path("exported")];
+        run(command.args(["util", "export"]).args(paths).args(flags)).failure()
+    };
+    names(&export(&["--tenant=later"]), None)?;
+    let text = export(&[]);
+    ensure!(text.contains("may lack later writes"), "{text}");
+    ensure!(damaged.path("exported").exists());
+    names(&text, None)
 }
 
 #[test]
