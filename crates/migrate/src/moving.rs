@@ -121,9 +121,9 @@ impl Move<'_> {
         // There is nothing left to resume.
         self.suspended_at.set(None);
         Stop::Fail(format!(
-            "tenant {} has moved to a third cluster: delete any copy at --to, and pass that \
-             cluster as --from. If the copy that it moved to was deleted, save its data with \
-             `quoratectl tenant clone`",
+            "tenant {} has moved to a third cluster: delete any unfinished copy at --to, and \
+             pass that cluster as --from. If the copy that it moved to was deleted, save its data \
+             with `quoratectl tenant clone`",
             self.name
         ))
     }
@@ -182,7 +182,16 @@ impl Move<'_> {
                 return Err(Stop::fail(reason));
             }
             Some(copy) if has_moved && copy.instance != tenant.instance => {
-                return Err(self.moved_elsewhere());
+                let elsewhere = self.moved_elsewhere();
+                return Err(
+                    match (copy.id, copy.status()) == (tenant.id, Status::Active) {
+                        true => Stop::Fail(format!(
+                            "tenant {name} has moved already. --to serves it, but was restored since, \
+                         or has it from a third cluster"
+                        )),
+                        false => elsewhere,
+                    },
+                );
             }
             Some(copy) => Some((copy.id, copy.status())),
             None if has_moved => return Err(self.moved_elsewhere()),

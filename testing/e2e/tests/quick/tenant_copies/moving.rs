@@ -119,6 +119,12 @@ fn a_tenant_moves_under_load_and_its_watch_resumes() {
     ctl(&old, "tenant delete a").success();
     run(&mut migrate([&new, &old], "--from-tenant=a --cut-over")).success();
     assert_eq!(source.put("k", "back"), last + 1);
+
+    let file = path(&old, "a.db");
+    ctl(&old, &format!("--tenant a snapshot save {file}")).success();
+    ctl(&old, &format!("tenant restore a --from-snapshot {file}")).success();
+    let repeated = run(&mut migrate([&new, &old], "--from-tenant=a --cut-over"));
+    assert_fails(repeated, "has moved already");
 }
 
 #[test]
