@@ -15,8 +15,8 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use quorate_proto::inspect::Tenant;
 use quorate_proto::inspect::tenant::Status;
+use quorate_proto::inspect::{Tenant, TenantLimit};
 use quorate_store::Revision;
 use quorate_store::tenant::Limit;
 
@@ -77,7 +77,17 @@ pub(crate) async fn run(
             bump_revision,
         } => (tenant, tenant.clone(), *bump_revision),
     };
-    let filled = tenants.create(&filled).await.map_err(Stop::into_text)?;
+    let mut empty = filled.clone();
+    // Nobody can raise the quota of a deleted tenant. It applies again from the activation on.
+    let is_lifted =
+        |it: &&mut TenantLimit| bump_revision > 0 && it.name == Limit::QuotaBytes.name();
+    empty
+        .limits
+        .iter_mut()
+        .filter(is_lifted)
+        .for_each(|it| it.value = 0);
+    let instance = tenants.create(&empty).await.map_err(Stop::into_text)?;
+    let filled = Tenant { instance, ..filled };
     let target = Target::new(Client(cluster.for_tenant(Some(&filled))?), env);
     env.watchdog.step();
     let (is_temporary, may_serve) = (filled.id != tenant.id, Cell::new(false));
@@ -177,9 +187,7 @@ async fn retry<T>(target: &Target, step: impl AsyncFn() -> Result<T, Stop>) -> R
     let step = async || {
         target.status().await?;
         step().await.map_err(|stop| match stop {
-            Stop::Retry(text) if text.contains("database space exceeded") => Stop::Fail(format!(
-                "{text}: raise --quota-bytes of the tenant, or free the disks of the cluster"
-            )),
+            Stop::Retry(text) if text.contains("database space exceeded") => Stop::Fail(text),
             stop => stop,
         })
     };

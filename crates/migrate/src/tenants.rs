@@ -36,13 +36,10 @@ impl Tenants {
     }
 
     /// Creates a tenant like this one. It is suspended, so that no client sees it incomplete.
-    pub(crate) async fn create(&self, tenant: &Tenant) -> Result<Tenant, Stop> {
+    /// Returns its instance.
+    pub(crate) async fn create(&self, tenant: &Tenant) -> Result<u64, Stop> {
         let request = with_settings(Action::Create, tenant, Status::Suspended);
-        let instance = self.0.request(request, false).await?.instance;
-        Ok(Tenant {
-            instance,
-            ..tenant.clone()
-        })
+        Ok(self.0.request(request, false).await?.instance)
     }
 
     /// Serves the tenant, with these settings.

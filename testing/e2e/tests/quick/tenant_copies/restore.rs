@@ -117,7 +117,7 @@ fn a_tenant_returns_to_any_moment_of_the_backup_also_after_its_deletion() {
     assert!(ctl(&member, "tenant show a").success().contains("77"));
 
     let last = a.put("k", "later");
-    ctl(&member, "tenant set a --max-keys=78").success();
+    ctl(&member, "tenant set a --max-keys=78 --quota-bytes=1").success();
     ctl(&member, "tenant delete a --force").success();
     wait_for_backup(&member);
     assert_fails(restore("--at=2999-01-01T00:00:00Z"), "is in the future");
@@ -125,6 +125,11 @@ fn a_tenant_returns_to_any_moment_of_the_backup_also_after_its_deletion() {
     assert!(a.revision() > last);
     let shown = ctl(&member, "tenant show a").success();
     assert!(shown.split_whitespace().any(|it| it == "78"), "{shown}");
+    assert!(
+        a.try_put("k", "full")
+            .unwrap_err()
+            .contains("space exceeded")
+    );
 
     ctl(&member, "tenant delete a --force").success();
     ctl(&member, "tenant create a --open --max-keys=88").success();
@@ -157,7 +162,7 @@ fn a_failed_restore_changes_nothing_and_the_next_one_deletes_leftovers() {
     let revision = a.put("k", "kept");
     let restore = || ctl(&member, &format!("tenant restore a --from-snapshot {file}"));
     for (limits, error) in [
-        ("--quota-bytes=300000", "raise --quota-bytes"),
+        ("--quota-bytes=300000", "the --quota-bytes of the tenant"),
         ("--quota-bytes=0 --max-keys=4", "raise --max-keys to 5"),
     ] {
         ctl(&member, &format!("tenant set a {limits}")).success();
