@@ -128,7 +128,9 @@ fn compared_setting(config: &Config, cluster_id: u64) -> Option<&PeerUrls> {
 
 /// Whether nothing was ever written by clients.
 fn is_unused(store: &Store) -> bool {
-    store.revision() == Store::default().revision() && store.auth().users().is_empty()
+    store.revision() == Store::default().revision()
+        && store.auth().users().is_empty()
+        && !store.has_had_tenants()
 }
 
 /// Whether one of these members has a peer URL of `own`.
