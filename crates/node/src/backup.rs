@@ -69,9 +69,22 @@ impl Backups {
     pub fn verify_backup(&self, location: &Location) -> Result<Verified, BackupError> {
         location.check_key()?;
         let mut journal = ScratchDisk::journal()?;
-        let verified = quorate_backup::verify(&location.open()?.newest()?, &mut journal)?;
+        let uploaded = self
+            .progress
+            .lock()
+            .status(self.started.elapsed(), wall_clock())
+            .end
+            .index;
+        let mut verified = quorate_backup::verify(&location.open()?.newest()?, &mut journal)?;
         if !verified.problems.is_empty() {
             self.notify(Input::Damaged);
+        }
+        // By index, because a revision does not show the writes of tenants.
+        let last = verified.catalog.last_index();
+        if verified.problems.is_empty() && last < uploaded {
+            verified.problems.push(format!(
+                "the backup ends with log entry {last}, but this member has uploaded {uploaded}"
+            ));
         }
         Ok(verified)
     }
