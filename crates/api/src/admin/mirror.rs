@@ -7,7 +7,7 @@ use quorate_proto::convert::mirror as convert;
 use quorate_proto::method::MirrorMethod;
 use quorate_proto::mirrorpb::StatusRequest;
 use quorate_store::mirror::{Batch, Change, Refusal};
-use quorate_store::{Operation, Revision};
+use quorate_store::{Operation, Revision, Store};
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -44,6 +44,17 @@ impl Api {
         let change = change.and_then(|change| change.check().map(|()| change));
         let change = change.map_err(|refusal| status::refused(refusal.into()))?;
         let requester = self.requester(caller).await?;
+        let would_stop_tenants = |store: &Store| {
+            store.tenant_count() > 0
+                && store.revision() == Revision::FIRST
+                && store.mirror().is_none()
+        };
+        if method == MirrorMethod::Begin && self.view(would_stop_tenants).await {
+            return Err(Status::failed_precondition(
+                "this cluster has tenants, and no member would be ready during a copy into its \
+                 default store: create a tenant, and use --to-tenant",
+            ));
+        }
         if let Change::Write(batch) = &change {
             self.await_turn(batch).await;
         }
