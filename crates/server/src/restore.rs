@@ -14,6 +14,7 @@ use quorate_member::handshake::restored_cluster_id;
 use quorate_member::{DiskValues, Opened, begin_restored, write_rows};
 use quorate_node::disk::FsDisk;
 use quorate_node::{Plan, data_dir, random};
+use quorate_proto::time::rfc3339;
 use quorate_store::{Cursor, Head, Store, TenantHeads};
 
 use crate::bootstrap;
@@ -253,10 +254,10 @@ fn write_checkpoint(
     plan: &Plan,
     journal: &mut Journal<FsDisk>,
 ) -> Result<Vec<String>, RestoreError> {
-    if head.is_incomplete() {
-        return Err(
-            "`quorate migrate` had not copied all keys at that moment: restore a later one".into(),
-        );
+    let is_incomplete = head.is_incomplete();
+    let reason = "`quorate migrate` had not copied all keys";
+    if is_incomplete && tenants.heads.is_empty() {
+        return Err(format!("{reason} at that moment: restore a later one").into());
     }
     restore_tenants(options, state_machine.store(), &mut tenants, &mut notes)?;
     let versions = Cursor::of_versions(&head).with_tenants(tenants);
@@ -265,10 +266,14 @@ fn write_checkpoint(
         removed: Vec::new(),
         size: None,
         alarms: Vec::new(),
-        mirror: None,
+        mirror: head.mirror.filter(|_| is_incomplete),
         ..head
     };
-    options.apply(&mut head, &mut notes)?;
+    // The tenants need their restore. A mirror must keep the revision of its source.
+    match is_incomplete {
+        true => notes.push(format!("{reason} into the default store: finish that")),
+        false => options.apply(&mut head, &mut notes)?,
+    }
     let writer = begin_restored(journal, state_machine.time())?;
     write_rows(writer, &head, state_machine.store(), versions)?;
     Ok(notes)
@@ -314,10 +319,17 @@ fn restore_tenants(
 fn explain(error: &BackupError, catalog: &Catalog) -> String {
     match error {
         BackupError::Corrupt(name, _) => match catalog.before(name) {
-            Some(end) => format!(
-                "{error}. To restore the writes before it, use --at={}",
-                end.revision
-            ),
+            Some(end) => {
+                // The search for a time also reads the chunk after it.
+                let mut earlier = catalog.log.iter().rev().map(|chunk| chunk.end);
+                let time = earlier.find(|it| it.index < end.index).unwrap_or(end).time;
+                format!(
+                    "{error}. To restore the writes before it, use --at={}. If the cluster has \
+                     tenants, that may lose most of their writes: use --at={} or a little less",
+                    end.revision,
+                    rfc3339(time.0)
+                )
+            }
             None => error.to_string(),
         },
         BackupError::NoHistory(_) => format!("{error}\n{}", periods(catalog)),

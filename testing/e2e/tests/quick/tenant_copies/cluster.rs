@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use quorate_testkit::{Member, Output, program, run, wait_until};
+use quorate_proto::mirrorpb::BeginRequest;
+use quorate_proto::mirrorpb::mirror_client::MirrorClient;
+use quorate_testkit::{Member, Output, grpc, program, run, wait_until};
 use quorate_tools::workspace::walk;
 
 use super::{Client, DOMAIN, assert_fails, ctl, now, path, start, wait_for_backup};
@@ -182,4 +184,87 @@ fn commands_read_the_selected_tenant_from_a_backup() {
         read("--tenant a get k --rev=99"),
         "does not contain revision 99",
     );
+}
+
+#[test]
+fn a_server_with_tenants_is_not_taken_for_unused() {
+    let mut member = start(&["a"], &[]);
+    Client(&member, "a").put("k", "v");
+    member.kill();
+    let own = format!("m0={}", member.peer.url());
+    let three = format!("--initial-cluster={own},b=http://127.0.0.1:2,c=http://127.0.0.1:3");
+    member.start(&[DOMAIN, &three]);
+    member.wait_ready();
+    assert_eq!(Client(&member, "a").get("k").as_deref(), Some("v"));
+}
+
+#[test]
+fn lost_and_damaged_chunks_with_only_writes_of_tenants_are_handled() {
+    let mut member = start(&["a"], &[]);
+    let read = format!("--tenant a get k --from-backup {}", path(&member, "backup"));
+    let upload = || {
+        let value = now();
+        Client(&member, "a").put("k", &value);
+        wait_until("its upload", || ctl(&member, &read).text.contains(&value));
+    };
+    let last_chunk = || {
+        walk(&member.path("backup/log"))
+            .unwrap()
+            .into_iter()
+            .max()
+            .unwrap()
+    };
+    // The leader also looks for lost objects, and may be first.
+    wait_until("a failed verification", || {
+        upload();
+        let (chunk, moved) = (last_chunk(), member.path("moved"));
+        fs::rename(&chunk, &moved).unwrap();
+        let text = ctl(&member, "backup verify").text;
+        fs::rename(moved, chunk).unwrap();
+        text.contains("this member has uploaded")
+    });
+
+    (0..3).for_each(|_| upload());
+    let chunk = last_chunk();
+    member.kill();
+    fs::write(chunk, "damaged").unwrap();
+    let error = try_restore(&member, "").1.failure();
+    let advice = error
+        .split(' ')
+        .rfind(|it| it.starts_with("--at="))
+        .unwrap();
+    assert!(Client(&restore(&member, advice), "a").get("k").is_some());
+}
+
+#[test]
+fn an_unfinished_copy_into_the_default_store_does_not_stop_the_restore_of_tenants() {
+    let member = start(&["early"], &[]);
+    let begin = || {
+        grpc::runtime().unwrap().block_on(async {
+            let mut client = MirrorClient::new(grpc::channel(member.client.number).unwrap());
+            let (source, complete_at, attempt) = (7, 100, 0);
+            client
+                .begin(BeginRequest {
+                    source,
+                    complete_at,
+                    attempt,
+                })
+                .await
+        })
+    };
+    assert!(begin().unwrap_err().message().contains("use --to-tenant"));
+    ctl(&member, "tenant delete early").success();
+    begin().unwrap();
+    ctl(&member, "tenant create a --open").success();
+    let revision = Client(&member, "a").put("k", LONG);
+    let read = format!("--tenant a get k --from-backup {}", path(&member, "backup"));
+    wait_until("its upload", || ctl(&member, &read).text.contains(LONG));
+
+    let (mut restored, output) = try_restore(&member, "--bump-revision=1000 --mark-compacted");
+    assert!(output.success().contains("into the default store"));
+    restored.start(&[DOMAIN]);
+    let a = Client(&restored, "a");
+    wait_until("a write", || a.try_put("other", "").is_ok());
+    assert!(a.get("k").as_deref() == Some(LONG) && a.revision() > revision + 1_000);
+    ctl(&restored, "put k v --command-timeout=1s").failure();
 }
