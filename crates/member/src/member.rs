@@ -336,12 +336,21 @@ impl Member {
         if self.is_low_on_space && !was_low_on_space {
             self.free_early();
         }
-        let changes = std::mem::take(&mut self.changes);
+        // A busy member has so many turns that garbage would still take a large part of a core.
+        let awaits_tick =
+            self.last_purge == Purged::Garbage && !self.has_compacted && !self.has_ticked;
+        let changes = if awaits_tick {
+            0
+        } else {
+            std::mem::take(&mut self.changes)
+        };
         // Nothing is purged while a checkpoint reads the state.
-        if !self.is_purged && !self.is_checkpointing {
+        if !self.is_purged && !self.is_checkpointing && !awaits_tick {
             // Purge faster than changes are added, or history would grow under a steady load.
             let max_changes = self.sizes.purge_changes.max(2 * changes);
-            self.has_compacted = false;
+            if std::mem::take(&mut self.has_compacted) && self.last_purge == Purged::Garbage {
+                self.last_purge = Purged::Part;
+            }
             out.push(Effect::Start(Task::Purge(max_changes)));
         }
         let has_ticked = std::mem::take(&mut self.has_ticked);

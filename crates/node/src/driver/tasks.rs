@@ -88,8 +88,8 @@ impl Tasks {
             Task::Purge(max) => {
                 let purged = reader.purge(unlocked, max);
                 context.inbox.done(Done::Purge(purged));
-                // A reader that blocks the purge wakes the driver when it ends. Garbage is freed in
-                // the turns that happen anyway.
+                // A reader that blocks the purge wakes the driver when it ends. Garbage is freed at
+                // ticks.
                 if matches!(purged, Purged::All | Purged::Part) {
                     context.inbox.wake();
                 }
