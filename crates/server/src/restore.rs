@@ -243,7 +243,7 @@ fn write(
 
 /// Returns the warnings for the operator.
 fn write_checkpoint(
-    options: Options,
+    mut options: Options,
     Restored {
         state_machine,
         head,
@@ -270,10 +270,11 @@ fn write_checkpoint(
         ..head
     };
     // The tenants need their restore. A mirror must keep the revision of its source.
-    match is_incomplete {
-        true => notes.push(format!("{reason} into the default store: finish that")),
-        false => options.apply(&mut head, &mut notes)?,
+    if is_incomplete {
+        notes.push(format!("{reason} into the default store: finish that"));
+        (options.bump_revision, options.mark_compacted) = (0, false);
     }
+    options.apply(&mut head, &mut notes)?;
     let writer = begin_restored(journal, state_machine.time())?;
     write_rows(writer, &head, state_machine.store(), versions)?;
     Ok(notes)
