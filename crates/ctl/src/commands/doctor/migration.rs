@@ -13,12 +13,12 @@ const MAX_IDS: usize = 20;
 pub(super) async fn check(client: &Client) -> Vec<Finding> {
     let request = client.read(StatusRequest { with_leases: true });
     match timeout(client.settings.dial_timeout, request).await {
-        Ok(Ok(status)) => findings(&status),
+        Ok(Ok(status)) => findings(&status, client.settings.tenant.as_deref()),
         Ok(Err(_)) | Err(_) => Vec::new(),
     }
 }
 
-fn findings(status: &StatusResponse) -> Vec<Finding> {
+fn findings(status: &StatusResponse, tenant: Option<&str>) -> Vec<Finding> {
     let finding = |problem: String, action: &str| finding("migration", problem, action);
     if status.is_frozen {
         let problem = "this cluster refuses writes, because its clients are returning to etcd";
@@ -33,8 +33,11 @@ fn findings(status: &StatusResponse) -> Vec<Finding> {
         let action = "run `quorate migrate` until it is complete; clients must use etcd meanwhile";
         return Vec::from_iter((copied < needed).then(|| finding(problem, action)));
     }
-    let action = "their holders may still renew them in etcd: when no client uses etcd any more, \
-                  run `quorate migrate --to URLS --confirm-switch`";
+    let to_tenant = tenant.map_or(String::new(), |name| format!(" --to-tenant {name}"));
+    let action = &format!(
+        "their holders may still renew them in etcd: when no client uses etcd any more, run \
+         `quorate migrate --to URLS{to_tenant} --confirm-switch`"
+    );
     let (leases, ttls) = (status.paused_leases.len(), status.paused_ttls);
     let ids = status
         .paused_leases
@@ -64,7 +67,7 @@ mod tests {
             paused_leases: (1..=2_000).collect(),
             ..StatusResponse::default()
         };
-        let problem = &findings(&status)[0].problem;
+        let problem = &findings(&status, None)[0].problem;
         assert!(problem.starts_with("2000 leases "), "{problem}");
         assert!(problem.ends_with("0014, and 1980 more"), "{problem}");
     }
