@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use quorate_planted::planted;
+use quorate_proto::inspect::tenant::Status;
 use quorate_proto::mirrorpb::FreezeRequest;
 
 use crate::command::Migrate;
@@ -13,6 +14,7 @@ use crate::pair::Pair;
 use crate::source::Source;
 use crate::stop::Stop;
 use crate::target::Target;
+use crate::tenants::Tenants;
 use crate::{alarm, v2};
 
 /// Time to reach the target, which may be down.
@@ -96,7 +98,8 @@ pub(crate) async fn after_failure(
         ),
         TargetState::Fenced | TargetState::Unknown => format!(
             "{reason}. etcd still refuses writes, because the new cluster may accept them: when \
-             it responds, run {repeat}. Or stop the new cluster for good, and run {abort}"
+             it responds, run {repeat}. Or {} for good, and run {abort}",
+            stop_target(command)
         ),
     }
 }
@@ -127,13 +130,45 @@ async fn cluster_id(source: &Source) -> Result<u64, Stop> {
     })
 }
 
+/// [`fence`] in a cluster that may have tenants. Such a cluster cannot be stopped, so the operator
+/// suspends the tenant instead.
+async fn fence_for_abort(pair: Pair<'_>) -> Result<TargetState, Stop> {
+    let (source, target, command) = pair.parts();
+    let tenants = || Tenants::of(&*target.client).map_err(Stop::Fail);
+    if let Some(name) = &command.to_tenant
+        && (tenants()?.find(name).await?).is_some_and(|it| it.status() == Status::Suspended)
+    {
+        (source.env).note(format_args!(
+            "tenant {name} must stay suspended, or be deleted"
+        ));
+        return Ok(TargetState::Fenced);
+    }
+    let state = fence(source, target).await?;
+    // The copy may be in another tenant, or have lost its source in a restore.
+    if state == TargetState::Unknown
+        && is_stopped(source, command).await?
+        && !tenants()?.list().await?.is_empty()
+    {
+        return Err(Stop::fail(
+            "this store is no copy of that etcd: name the copy with --to-tenant. If it was \
+             restored since, also suspend it",
+        ));
+    }
+    Ok(state)
+}
+
+/// How the operator keeps clients from writing to the target.
+fn stop_target(command: &Migrate) -> &'static str {
+    (command.to_tenant.as_ref()).map_or("stop the new cluster", |_| "suspend the tenant")
+}
+
 /// `--abort`: makes the target refuse writes if it responds, and then releases etcd.
 pub(crate) async fn abort(pair: Pair<'_>) -> Result<(), String> {
     let (source, target, command) = pair.parts();
     let env = &source.env;
     // An etcd that does not respond must not look like a target that does not.
     env.retry(async || cluster_id(source).await).await?;
-    let fencing = env.retry(async || fence(source, target).await);
+    let fencing = env.retry(async || fence_for_abort(pair).await);
     let state = source.env.timeout(RELEASE_TIMEOUT, fencing).await;
     let state = state.unwrap_or(Ok(TargetState::Unknown)).map_err(|reason| {
         format!(
@@ -149,10 +184,11 @@ pub(crate) async fn abort(pair: Pair<'_>) -> Result<(), String> {
             env.retry(async || freeze_unused(target, command).await)
                 .await?;
         }
-        TargetState::Unknown => source.env.note(
+        TargetState::Unknown => source.env.note(format_args!(
             "warning: could not make the cluster at --to refuse writes: if the cut-over has ended, \
-             stop the new cluster, so that no client writes to both",
-        ),
+             {}, so that no client writes to both",
+            stop_target(command)
+        )),
     }
     let release = async || {
         allow_writes(source, command).await?;
@@ -176,8 +212,9 @@ async fn freeze_unused(target: &Target, command: &Migrate) -> Result<(), Stop> {
     }
     Err(Stop::Fail(format!(
         "the new cluster has writes after revision {copied_to} that etcd may lack: return with \
-         {}. To discard them, stop the new cluster and repeat --abort",
-        command.with_flags("--back --cut-over")
+         {}. To discard them, {} and repeat --abort",
+        command.with_flags("--back --cut-over"),
+        stop_target(command)
     )))
 }
 

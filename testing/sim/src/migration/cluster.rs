@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quorate_migrate::{Request, RequestError, Response};
 use quorate_proto::convert::mirror as convert;
 use quorate_proto::etcdserverpb::{self as pb, ResponseHeader};
+use quorate_proto::inspect::TenantsResponse;
 use quorate_proto::inspect::{NamesRequest, NamesResponse};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::command::Range;
@@ -141,6 +142,7 @@ impl NewCluster {
         let change = match request {
             Request::MirrorStatus(request) => return Ok(self.status(request.with_leases)),
             Request::HashKv(request) => return Ok(Box::new(self.hash(request.revision)?)),
+            Request::Tenants(_) => return Ok(Box::new(TenantsResponse::default())),
             Request::Names(request) => return Ok(Box::new(self.names(&request))),
             Request::Compact(pb::CompactionRequest { revision, .. }) => {
                 self.apply(Operation::Compact { revision }, now)

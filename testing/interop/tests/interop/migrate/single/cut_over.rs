@@ -154,6 +154,27 @@ fn abort_never_leaves_both_clusters_writable() {
 }
 
 #[test]
+fn abort_releases_etcd_only_for_the_right_tenant_or_a_suspended_one() {
+    let pair = Pair::start(&[], &[]);
+    let ctl = |line: &str| pair.new.ctl(&Vec::from_iter(line.split(' '))).success();
+    ctl("tenant create a");
+    ctl("tenant create b");
+    pair.migrate("--to-tenant=a --cut-over").success();
+    ctl("--tenant=a put k new");
+    for (flags, error) in [
+        ("--abort", "no copy of that etcd"),
+        ("--abort --to-tenant=b", "no copy of that etcd"),
+        ("--abort --to-tenant=a", "suspend the tenant and repeat"),
+    ] {
+        assert_contains(&pair.migrate(flags).failure(), error);
+    }
+    assert!(!is_writable(&pair.old));
+    ctl("tenant set a --suspended");
+    pair.migrate("--abort --to-tenant=a").success();
+    assert!(is_writable(&pair.old));
+}
+
+#[test]
 fn a_repeated_cut_over_reports_deleted_v2_keys() {
     let pair = Pair::start(&["--enable-v2"], &[]);
     pair.old.put("/d/v3", "1");
