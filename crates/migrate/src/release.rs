@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use quorate_planted::planted;
-use quorate_proto::inspect::tenant::Status;
 use quorate_proto::mirrorpb::FreezeRequest;
 
 use crate::command::Migrate;
@@ -130,36 +129,24 @@ async fn cluster_id(source: &Source) -> Result<u64, Stop> {
     })
 }
 
-/// [`fence`] in a cluster that may have tenants. Such a cluster cannot be stopped, so the operator
-/// suspends the tenant instead.
+/// [`fence`], but fails if the copy may be another tenant, or have lost its source in a restore.
 async fn fence_for_abort(pair: Pair<'_>) -> Result<TargetState, Stop> {
     let (source, target, command) = pair.parts();
-    let tenants = || Tenants::of(&*target.client).map_err(Stop::Fail);
-    if let Some(name) = &command.to_tenant
-        && (tenants()?.find(name).await?).is_some_and(|it| it.status() == Status::Suspended)
-    {
-        (source.env).note(format_args!(
-            "tenant {name} must stay suspended, or be deleted"
-        ));
-        return Ok(TargetState::Fenced);
-    }
     let state = fence(source, target).await?;
-    // The copy may be in another tenant, or have lost its source in a restore.
-    if state == TargetState::Unknown
-        && is_stopped(source, command).await?
-        && !tenants()?.list().await?.is_empty()
-    {
-        return Err(Stop::fail(
-            "this store is no copy of that etcd: name the copy with --to-tenant. If it was \
-             restored since, also suspend it",
-        ));
+    if state == TargetState::Unknown && is_stopped(source, command).await? {
+        let tenants = Tenants::of(&*target.client).map_err(Stop::Fail)?;
+        if !tenants.list().await?.is_empty() {
+            let reason = "this store is no copy of that etcd, or was restored since: check \
+                          --to-tenant";
+            return Err(Stop::fail(reason));
+        }
     }
     Ok(state)
 }
 
-/// How the operator keeps clients from writing to the target.
+/// How the operator keeps clients from writing to the target. A suspension is undone too easily.
 fn stop_target(command: &Migrate) -> &'static str {
-    (command.to_tenant.as_ref()).map_or("stop the new cluster", |_| "suspend the tenant")
+    (command.to_tenant.as_ref()).map_or("stop the new cluster", |_| "delete the tenant")
 }
 
 /// `--abort`: makes the target refuse writes if it responds, and then releases etcd.
@@ -171,9 +158,13 @@ pub(crate) async fn abort(pair: Pair<'_>) -> Result<(), String> {
     let fencing = env.retry(async || fence_for_abort(pair).await);
     let state = source.env.timeout(RELEASE_TIMEOUT, fencing).await;
     let state = state.unwrap_or(Ok(TargetState::Unknown)).map_err(|reason| {
+        let remedy = match command.to_tenant {
+            Some(_) => "delete the tenant, and then pass a --to at which no server listens",
+            None => "stop it",
+        };
         format!(
             "{reason}. The cluster at --to may accept writes, so nothing was changed: correct its \
-             URL and login, or stop it"
+             URL and login, or {remedy}"
         )
     })?;
     match state {

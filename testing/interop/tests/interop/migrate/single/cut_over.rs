@@ -154,24 +154,30 @@ fn abort_never_leaves_both_clusters_writable() {
 }
 
 #[test]
-fn abort_releases_etcd_only_for_the_right_tenant_or_a_suspended_one() {
+fn abort_releases_etcd_only_for_the_right_tenant() {
     let pair = Pair::start(&[], &[]);
     let ctl = |line: &str| pair.new.ctl(&Vec::from_iter(line.split(' '))).success();
     ctl("tenant create a");
     ctl("tenant create b");
+    ctl("tenant set b --suspended");
     pair.migrate("--to-tenant=a --cut-over").success();
     ctl("--tenant=a put k new");
     for (flags, error) in [
         ("--abort", "no copy of that etcd"),
         ("--abort --to-tenant=b", "no copy of that etcd"),
-        ("--abort --to-tenant=a", "suspend the tenant and repeat"),
+        ("--abort --to-tenant=a", "delete the tenant and repeat"),
+        ("--abort --to-tenant=c", "no server listens"),
     ] {
         assert_contains(&pair.migrate(flags).failure(), error);
     }
     assert!(!is_writable(&pair.old));
-    ctl("tenant set a --suspended");
-    pair.migrate("--abort --to-tenant=a").success();
-    assert!(is_writable(&pair.old));
+
+    let unused = Pair::start(&[], &[]);
+    unused.new.ctl(&["tenant", "create", "a"]).success();
+    unused.migrate("--to-tenant=a --cut-over").success();
+    unused.migrate("--to-tenant=a --abort").success();
+    unused.new.ctl(&["--tenant=a", "put", "k", "v"]).failure();
+    assert!(is_writable(&unused.old));
 }
 
 #[test]
