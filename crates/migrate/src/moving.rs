@@ -183,15 +183,13 @@ impl Move<'_> {
             }
             Some(copy) if has_moved && copy.instance != tenant.instance => {
                 let elsewhere = self.moved_elsewhere();
-                return Err(
-                    match (copy.id, copy.status()) == (tenant.id, Status::Active) {
-                        true => Stop::Fail(format!(
-                            "tenant {name} has moved already. --to serves it, but was restored since, \
-                         or has it from a third cluster"
-                        )),
-                        false => elsewhere,
-                    },
-                );
+                if (copy.id, copy.status()) != (tenant.id, Status::Active) {
+                    return Err(elsewhere);
+                }
+                return Err(Stop::Fail(format!(
+                    "tenant {name} has moved already. --to serves it, but has restored it since, \
+                     or has it from a third cluster"
+                )));
             }
             Some(copy) => Some((copy.id, copy.status())),
             None if has_moved => return Err(self.moved_elsewhere()),

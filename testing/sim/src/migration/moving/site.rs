@@ -1,6 +1,7 @@
 //! One of the two clusters of a move.
 
 use quorate_migrate::{Request, RequestError, Response, Snapshot};
+use quorate_proto::convert::mirror as convert;
 use quorate_proto::etcdserverpb::{self as pb, ResponseHeader, WatchResponse};
 use quorate_proto::inspect::change_tenant_request::Action;
 use quorate_proto::inspect::{self, ChangeTenantRequest, ChangeTenantResponse, TenantsResponse};
@@ -134,21 +135,17 @@ impl Site {
     }
 
     pub(super) fn respond(&mut self, request: Request, now: u64) -> Result<Response, RequestError> {
-        let header = Some(ResponseHeader {
+        let own = ResponseHeader {
             cluster_id: ID,
             revision: self.data.revision(),
             ..ResponseHeader::default()
-        });
+        };
+        let header = Some(own);
         let store: &Store = &self.data.store;
         Ok(match request {
             Request::Tenants(_) => Box::new(self.tenants()?),
             Request::MirrorStatus(request) => {
-                let header = header.unwrap_or_default();
-                Box::new(quorate_proto::convert::mirror::status(
-                    store,
-                    header,
-                    request.with_leases,
-                ))
+                Box::new(convert::status(store, own, request.with_leases))
             }
             Request::ChangeTenant(request) => Box::new(self.change(&request, now)?),
             Request::Range(range) if (1..store.compacted()).contains(&range.revision) => {
