@@ -7,7 +7,7 @@ use quorate_sim::{Trace, migration};
 // MIGRATE-1, MIGRATE-2, MIGRATE-3, MIGRATE-4, MIGRATE-5, COPY-1, BACK-1, BACK-2, WINDOW-1.
 #[test]
 fn migrations_keep_their_invariants_on_each_rare_path() {
-    let runs = (0..100).map(|seed| migration::run(seed, Trace::Silent));
+    let runs = (0..200).map(|seed| migration::run(seed, Trace::Silent));
     let events = BTreeSet::from_iter(runs.flat_map(|(_, events)| events.into_keys()));
     let missing = [
         "cut-over",
