@@ -24,7 +24,7 @@ use crate::client::Client;
 use crate::env::race;
 use crate::pair::Pair;
 use crate::progress::Progress;
-use crate::release::RELEASE_TIMEOUT;
+use crate::release::{RELEASE_TIMEOUT, check_not_moved};
 use crate::source::{COMPACTED, Source};
 use crate::stop::Stop;
 use crate::target::{Target, has_v2_copy};
@@ -41,7 +41,10 @@ pub(crate) async fn run(pair: Pair<'_>, shutdown: impl Future<Output = ()>) -> R
     let (env, mut shutdown) = (&source.env, pin!(shutdown));
     let renewer = Client(source.client.duplicate()?);
     let work = async {
-        let check = env.retry(async || check_pair(source, target).await);
+        let check = env.retry(async || {
+            check_not_moved(target, pair.command).await?;
+            check_pair(source, target).await
+        });
         let was_switched = env.supervise(command, &mut shutdown, check).await?;
         let copy = env.retry(async || advance(pair).await);
         let result = match command.cut_over {

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use quorate_planted::planted;
+use quorate_proto::inspect::tenant::Status;
 use quorate_proto::mirrorpb::FreezeRequest;
 
 use crate::command::Migrate;
@@ -129,9 +130,25 @@ async fn cluster_id(source: &Source) -> Result<u64, Stop> {
     })
 }
 
+/// Fails if `--to-tenant` has moved on. What is left of it still looks like the copy of etcd.
+pub(crate) async fn check_not_moved(target: &Target, command: &Migrate) -> Result<(), Stop> {
+    let Some(name) = &command.to_tenant else {
+        return Ok(());
+    };
+    let tenants = Tenants::of(&*target.client).map_err(Stop::Fail)?;
+    match tenants.find(name).await?.map(|tenant| tenant.status()) {
+        Some(Status::Moved) => Err(Stop::Fail(format!(
+            "tenant {name} has moved to another cluster, which accepts writes even if it is \
+             deleted here: return with a snapshot from there, and delete it there"
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// [`fence`], but fails if the copy may be another tenant, or have lost its source in a restore.
 async fn fence_for_abort(pair: Pair<'_>) -> Result<TargetState, Stop> {
     let (source, target, command) = pair.parts();
+    check_not_moved(target, command).await?;
     let state = fence(source, target).await?;
     if state == TargetState::Unknown && is_stopped(source, command).await? {
         let tenants = Tenants::of(&*target.client).map_err(Stop::Fail)?;
@@ -159,7 +176,8 @@ pub(crate) async fn abort(pair: Pair<'_>) -> Result<(), String> {
     let state = source.env.timeout(RELEASE_TIMEOUT, fencing).await;
     let state = state.unwrap_or(Ok(TargetState::Unknown)).map_err(|reason| {
         let remedy = match command.to_tenant {
-            Some(_) => "delete the tenant, and then pass a --to at which no server listens",
+            Some(_) => "give up the tenant's data: delete it wherever it is served, and then pass \
+                 a --to at which no server listens",
             None => "stop it",
         };
         format!(

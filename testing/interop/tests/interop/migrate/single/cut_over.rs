@@ -170,6 +170,11 @@ fn abort_releases_etcd_only_for_the_right_tenant() {
     ] {
         assert_contains(&pair.migrate(flags).failure(), error);
     }
+    let mark = json!({"action": "MOVE", "name": "a", "instance": 7});
+    pair.new.call("inspect/tenant/change", mark);
+    for flags in ["--abort --to-tenant=a", "--back --to-tenant=a"] {
+        assert_contains(&pair.migrate(flags).failure(), "moved to another cluster");
+    }
     assert!(!is_writable(&pair.old));
 
     let unused = Pair::start(&[], &[]);
