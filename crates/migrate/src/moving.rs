@@ -297,15 +297,17 @@ impl Move<'_> {
         Ok(())
     }
 
+    /// Also fails if a return to etcd has frozen the source, which changes no revision.
+    /// [`Self::finish`] calls this after the mark, which refuses later freezes.
     async fn has_v2_nodes(&self) -> Result<bool, Stop> {
         let request = mirrorpb::StatusRequest::default();
-        Ok(self
-            .pair
-            .source
-            .client
-            .request(request, true)
-            .await?
-            .has_v2_nodes)
+        let status = self.pair.source.client.request(request, true).await?;
+        match status.is_mirror {
+            true => Err(Stop::fail(
+                "the tenant's clients are returning to etcd, so its copy at --to must not serve",
+            )),
+            false => Ok(status.has_v2_nodes),
+        }
     }
 
     /// Lets the target serve. The source has moved, and both are equal (MOVE-1). `tenant` has the
