@@ -108,7 +108,7 @@ pub struct Member {
     /// Segments that hold a value that no member can read.
     unreadable: BTreeSet<u32>,
     is_purged: bool,
-    /// Tenants could block it all the time, so a reclaim does not wait for that, nor for garbage.
+    /// The result of the last purge. A reclaim does not wait for reads of tenants or for garbage.
     last_purge: Purged,
     /// There is more to purge since the last purge began.
     has_compacted: bool,
@@ -336,7 +336,7 @@ impl Member {
         if self.is_low_on_space && !was_low_on_space {
             self.free_early();
         }
-        // A busy member has so many turns that garbage would still take a large part of a core.
+        // Free deleted stores only at ticks: a step in each turn uses too much CPU under load.
         let awaits_tick =
             self.last_purge == Purged::Garbage && !self.has_compacted && !self.has_ticked;
         let changes = if awaits_tick {

@@ -16,7 +16,7 @@ pub(super) const WINDOW: Duration = Duration::from_secs(10);
 const MAX_LINES_PER_KEY: usize = 10;
 const MAX_LINES: usize = 200;
 /// The same for the events of one tenant's clients, which count against no other limit. Its
-/// refusals are counted separately, because any stranger can cause them.
+/// refusals are counted separately, because unauthenticated clients can cause them.
 const MAX_TENANT_LINES: usize = 100;
 
 /// The client's address, its API and its call.

@@ -123,8 +123,8 @@ fn a_tenant_returns_to_any_moment_of_the_backup_also_after_its_deletion() {
     assert_fails(restore("--at=2999-01-01T00:00:00Z"), "is in the future");
     restore(&format!("--at={first}")).success();
     assert!(a.revision() > last);
-    let shown = ctl(&member, "tenant show a").success();
-    assert!(shown.split_whitespace().any(|it| it == "78"), "{shown}");
+    let text = ctl(&member, "tenant show a").success();
+    assert!(text.split_whitespace().any(|it| it == "78"), "{text}");
     assert!(
         a.try_put("k", "full")
             .unwrap_err()
@@ -143,8 +143,8 @@ fn a_tenant_returns_to_any_moment_of_the_backup_also_after_its_deletion() {
     )
     .success();
     assert_eq!(Client(&member, "old").get("k").as_deref(), Some("second"));
-    let shown = ctl(&member, "tenant show old").success();
-    assert!(shown.split_whitespace().any(|it| it == "77"), "{shown}");
+    let text = ctl(&member, "tenant show old").success();
+    assert!(text.split_whitespace().any(|it| it == "77"), "{text}");
 }
 
 #[test]
