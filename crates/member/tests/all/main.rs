@@ -7,4 +7,5 @@ mod handshake;
 mod join;
 mod leader;
 mod mirror;
+mod purge;
 mod slices;

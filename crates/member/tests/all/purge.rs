@@ -1,0 +1,56 @@
+//! When a member purges.
+
+use quorate_log::{Config, Identity, MemoryDisk};
+use quorate_member::{
+    Conditions, DiskValues, Done, Effect, Input, Member, Now, Opened, Purged, Sizes, Task,
+    write_genesis,
+};
+
+use crate::common::{genesis, settings};
+
+fn member() -> Member {
+    let (disk, segment_bytes) = (MemoryDisk::default(), 4_096);
+    let config = Config { segment_bytes };
+    let identity = Identity::create(&disk, config, [7; 16], 1, 1).unwrap();
+    let members = genesis(3).store().members().clone().into_values();
+    write_genesis(disk.clone(), identity.directory, members).unwrap();
+    let values = DiskValues(disk.clone());
+    let opened = Opened::read(disk, identity.directory, config, 0, &values, &mut |_| {});
+    let mut opened = opened.unwrap();
+    let sizes = Sizes {
+        segment_bytes,
+        checkpoint_growth: 0,
+        reclaim_bytes: 0,
+        purge_changes: 100,
+    };
+    let schedule = opened.schedule(1 << 20);
+    Member::new(opened.boot(settings()), sizes, schedule).unwrap()
+}
+
+/// Runs 100 turns in which each purge has this result. Returns the number of purges.
+fn count_purges(member: &mut Member, result: Purged) -> usize {
+    let is_purge = |effect: &Effect| matches!(effect, Effect::Start(Task::Purge(_)));
+    let turn = |_: &usize| {
+        let mut effects = Vec::new();
+        let scheduled = member.schedule(Now::default(), Conditions::default(), &mut effects);
+        scheduled.unwrap();
+        let purges = effects.iter().any(is_purge);
+        if purges {
+            member.done(Done::Purge(result), &mut effects).unwrap();
+        }
+        purges
+    };
+    (0..100).filter(turn).count()
+}
+
+#[test]
+fn history_is_purged_in_each_turn_but_a_deleted_tenant_is_freed_only_at_ticks() {
+    let mut member = member();
+    assert_eq!(count_purges(&mut member, Purged::Part), 100);
+    assert_eq!(count_purges(&mut member, Purged::Garbage), 1);
+    for (result, purges) in [(Purged::Garbage, 1), (Purged::All, 1), (Purged::All, 0)] {
+        let ticked = member.step(Now::default(), Input::Tick, &mut Vec::new());
+        ticked.unwrap();
+        assert_eq!(count_purges(&mut member, result), purges);
+    }
+}
