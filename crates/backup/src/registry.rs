@@ -190,8 +190,9 @@ impl Repository {
         self.register_as(next, cluster_id, revision)
     }
 
-    /// The last restorable moment that the cluster has uploaded, if any, and whether tenants may
-    /// have changed between the entry at `index` and then. Its revision does not show that.
+    /// The last restorable moment that the cluster has uploaded, if any, and whether any store may
+    /// have changed since the entry at `index`, when the default store was at `revision`. For the
+    /// stores of tenants, this downloads the log in between.
     ///
     /// # Errors
     /// [`BackupError::OtherCluster`] if it is not the last cluster of this location. Those of the
@@ -199,7 +200,7 @@ impl Repository {
     pub fn end_of_cluster(
         &self,
         cluster_id: u64,
-        index: u64,
+        (index, revision): (u64, u64),
     ) -> Result<Option<(Point, bool)>, BackupError> {
         let (registrations, next) = self.registrations()?;
         if !self.is_last_cluster(&registrations, cluster_id)? {
@@ -209,7 +210,8 @@ impl Repository {
         let Some((_, end)) = last.tail()?.periods().pop() else {
             return Ok(None);
         };
-        let has_changed = end.index > index && last.may_change_tenants(index, end.index)?;
+        let has_changed = end.index > index
+            && (end.revision > revision || last.may_change_tenants(index, end.index)?);
         Ok(Some((end, has_changed)))
     }
 

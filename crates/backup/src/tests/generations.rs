@@ -1,3 +1,5 @@
+use quorate_store::tenant::{Change, Tenant};
+
 use super::*;
 use crate::lookup::{Lookup, Placement};
 
@@ -86,4 +88,41 @@ fn founders_restore_the_surveyed_index_despite_gaps_and_later_uploads() {
     assert_eq!(restore(index).unwrap().head.revision.get(), 30);
     let in_gap = restore(index + 1);
     assert!(matches!(in_gap, Err(BackupError::IndexNotCovered(_))));
+}
+
+/// JOIN-8
+#[test]
+fn a_recovery_finds_a_command_of_tenants_in_any_chunk_after_its_own_log() {
+    let mut source = Source::filled();
+    let (before, revision) = (source.now().index, source.now().revision);
+    let may_have_changed = |source: &Source, own| {
+        let end = source.repository.end_of_cluster(7, own);
+        end.map(|end| end.expect("it has a copy").1)
+    };
+    let tick = |source: &mut Source| {
+        for _ in 0..300 {
+            source.apply(&Operation::Tick, 300);
+            source.upload();
+        }
+    };
+    tick(&mut source);
+    assert!(!may_have_changed(&source, (before, revision)).unwrap());
+    let create = Operation::Tenant(Change::Create(Tenant::new(1, "a")));
+    source.apply(&create, 300);
+    let created = source.now().index;
+    tick(&mut source);
+    assert!(may_have_changed(&source, (before, revision)).unwrap());
+    assert!(may_have_changed(&source, (created - 1, revision)).unwrap());
+    assert!(!may_have_changed(&source, (created, revision)).unwrap());
+
+    // A later revision suffices, so no chunk is read.
+    let chunk = source.catalog().log_after(created)[100].name();
+    source.truncate(&chunk);
+    assert!(may_have_changed(&source, (created, revision)).is_err());
+    assert!(may_have_changed(&source, (created, revision - 1)).unwrap());
+
+    // A gap can hide any command.
+    source.store.0.borrow_mut().remove(&chunk);
+    source.copy(0).finish(&|| {}).unwrap();
+    assert!(may_have_changed(&source, (created, revision)).unwrap());
 }

@@ -87,12 +87,10 @@ async fn compare_with_backup(config: &Config, node: &Node) -> Result<(), Recover
         return Ok(());
     };
     let (config, own_id) = (config.clone(), node.cluster_id());
+    let own = (log_end.1, node.reader().revision().get());
     let end = blocking(move || {
         let cluster_id = old_cluster(&config).unwrap_or(own_id);
-        backup
-            .location
-            .open()?
-            .end_of_cluster(cluster_id, log_end.1)
+        backup.location.open()?.end_of_cluster(cluster_id, own)
     });
     let end = match tokio::time::timeout(BACKUP_TIMEOUT, end).await {
         Ok(Ok(end)) => end,
@@ -100,7 +98,6 @@ async fn compare_with_backup(config: &Config, node: &Node) -> Result<(), Recover
         Ok(Err(error)) => return Err(RecoveryRefusal::UnreadableBackup(error.to_string())),
         Err(timeout) => return Err(RecoveryRefusal::UnreadableBackup(timeout.to_string())),
     };
-    let own = (log_end.1, node.reader().revision().get());
     end.map_or(Ok(()), |(end, may_change_tenants)| {
         check_backup(own, (end.index, end.revision), may_change_tenants)
     })
