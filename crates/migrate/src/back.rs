@@ -24,7 +24,7 @@ use crate::client::Client;
 use crate::env::race;
 use crate::pair::Pair;
 use crate::progress::Progress;
-use crate::release::{RELEASE_TIMEOUT, check_not_moved};
+use crate::release::RELEASE_TIMEOUT;
 use crate::source::{COMPACTED, Source};
 use crate::stop::Stop;
 use crate::target::{Target, has_v2_copy};
@@ -41,10 +41,7 @@ pub(crate) async fn run(pair: Pair<'_>, shutdown: impl Future<Output = ()>) -> R
     let (env, mut shutdown) = (&source.env, pin!(shutdown));
     let renewer = Client(source.client.duplicate()?);
     let work = async {
-        let check = env.retry(async || {
-            check_not_moved(target, pair.command).await?;
-            check_pair(source, target).await
-        });
+        let check = env.retry(async || check_pair(source, target).await);
         let was_switched = env.supervise(command, &mut shutdown, check).await?;
         let copy = env.retry(async || advance(pair).await);
         let result = match command.cut_over {
@@ -120,8 +117,11 @@ async fn cancel(pair: Pair<'_>, may_have_returned: bool) -> String {
         Ok(status.ended_at > 0)
     };
     let [back, cut_over] = ["--back", "--back --cut-over"].map(|flags| command.with_flags(flags));
-    let is_writable = source.env.retry_for(RELEASE_TIMEOUT, unfreeze).await;
-    if !is_writable.unwrap_or(!may_have_returned) {
+    let is_writable = match target.has_moved() {
+        true => None,
+        false => source.env.retry_for(RELEASE_TIMEOUT, unfreeze).await,
+    };
+    if !is_writable.unwrap_or(!may_have_returned || target.has_moved()) {
         return format!("the new cluster may refuse writes: when it responds, run {cut_over}");
     }
     let raise = async || alarm::raise(source).await;
@@ -131,7 +131,9 @@ async fn cancel(pair: Pair<'_>, may_have_returned: bool) -> String {
              {back} when both clusters respond"
         );
     }
-    if is_writable.is_none() {
+    if target.has_moved() {
+        return "etcd refuses writes, and is no longer kept up to date".to_owned();
+    } else if is_writable.is_none() {
         return format!(
             "etcd refuses writes, because the new cluster may accept them: when it responds, run \
              {cut_over}. If it is lost, run {}",

@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use quorate_planted::planted;
-use quorate_proto::inspect::tenant::Status;
 use quorate_proto::mirrorpb::FreezeRequest;
 
 use crate::command::Migrate;
@@ -63,7 +62,7 @@ pub(crate) async fn after_failure(
     reason: String,
 ) -> String {
     let (source, target, command) = pair.parts();
-    if planted!(FailedCutOverKeepsEtcdStopped) {
+    if target.has_moved() || planted!(FailedCutOverKeepsEtcdStopped) {
         return reason;
     }
     // The current members may be the ones that do not respond.
@@ -79,8 +78,12 @@ pub(crate) async fn after_failure(
             None => return format!("{reason}. If etcd refuses writes, run {repeat} or {abort}"),
         },
     };
-    let state = env.retry_for(FENCE_TIMEOUT, async || fence(source, target).await);
-    let state = state.await.unwrap_or(TargetState::Unknown);
+    let fencing = async || fence(target, cluster_id(source).await?).await;
+    let state = env.retry_for(FENCE_TIMEOUT, fencing).await;
+    if target.has_moved() {
+        return reason;
+    }
+    let state = state.unwrap_or(TargetState::Unknown);
     let has_sent_end = target.has_sent_end();
     if may_release(stopped_by, has_sent_end, state) {
         let release = async || allow_writes(source, command).await;
@@ -104,10 +107,10 @@ pub(crate) async fn after_failure(
     }
 }
 
-/// Makes a mirror of `source` refuse every `End` that was sent so far.
-async fn fence(source: &Source, target: &Target) -> Result<TargetState, Stop> {
+/// Makes a mirror of the cluster with the id `source` refuse every `End` that was sent so far.
+async fn fence(target: &Target, source: u64) -> Result<TargetState, Stop> {
     let status = target.status().await?;
-    if status.source != cluster_id(source).await? {
+    if status.source != source {
         return Ok(TargetState::Unknown);
     }
     if !status.is_mirror {
@@ -130,35 +133,26 @@ async fn cluster_id(source: &Source) -> Result<u64, Stop> {
     })
 }
 
-/// Fails if `--to-tenant` has moved on. What is left of it still looks like the copy of etcd.
-pub(crate) async fn check_not_moved(target: &Target, command: &Migrate) -> Result<(), Stop> {
-    let Some(name) = &command.to_tenant else {
-        return Ok(());
-    };
-    let tenants = Tenants::of(&*target.client).map_err(Stop::Fail)?;
-    match tenants.find(name).await?.map(|tenant| tenant.status()) {
-        Some(Status::Moved) => Err(Stop::Fail(format!(
-            "tenant {name} has moved to another cluster, which accepts writes even if it is \
-             deleted here: return with a snapshot from there, and delete it there"
-        ))),
-        _ => Ok(()),
-    }
-}
-
-/// [`fence`], but fails if the copy may be another tenant, or have lost its source in a restore.
-async fn fence_for_abort(pair: Pair<'_>) -> Result<TargetState, Stop> {
+/// [`fence`], but only a target that does not respond counts as down. Fails if the copy may be
+/// another tenant, or have lost its source in a restore.
+async fn fence_for_abort(pair: Pair<'_>, source_id: u64) -> Result<TargetState, String> {
     let (source, target, command) = pair.parts();
-    check_not_moved(target, command).await?;
-    let state = fence(source, target).await?;
-    if state == TargetState::Unknown && is_stopped(source, command).await? {
-        let tenants = Tenants::of(&*target.client).map_err(Stop::Fail)?;
-        if !tenants.list().await?.is_empty() {
-            let reason = "this store is no copy of that etcd, or was restored since: check \
-                          --to-tenant";
-            return Err(Stop::fail(reason));
-        }
+    let env = &source.env;
+    let fencing = env.retry(async || fence(target, source_id).await);
+    match env.timeout(RELEASE_TIMEOUT, fencing).await.transpose()? {
+        Some(TargetState::Unknown) => {}
+        state => return Ok(state.unwrap_or(TargetState::Unknown)),
     }
-    Ok(state)
+    let tenants = Tenants::of(&*target.client)?;
+    let may_have_copy =
+        async || Ok(is_stopped(source, command).await? && !tenants.list().await?.is_empty());
+    match env.retry_for(RELEASE_TIMEOUT, may_have_copy).await {
+        Some(false) => Ok(TargetState::Unknown),
+        Some(true) => Err(
+            "this store is no copy of that etcd, or was restored since: check --to-tenant".into(),
+        ),
+        None => Err("this store is no copy of that etcd, and a tenant may be one".into()),
+    }
 }
 
 /// How the operator keeps clients from writing to the target. A suspension is undone too easily.
@@ -171,13 +165,16 @@ pub(crate) async fn abort(pair: Pair<'_>) -> Result<(), String> {
     let (source, target, command) = pair.parts();
     let env = &source.env;
     // An etcd that does not respond must not look like a target that does not.
-    env.retry(async || cluster_id(source).await).await?;
-    let fencing = env.retry(async || fence_for_abort(pair).await);
-    let state = source.env.timeout(RELEASE_TIMEOUT, fencing).await;
-    let state = state.unwrap_or(Ok(TargetState::Unknown)).map_err(|reason| {
+    let source_id = env.retry(async || cluster_id(source).await).await?;
+    let state = fence_for_abort(pair, source_id).await.map_err(|reason| {
+        if target.has_moved() {
+            return format!("{reason}. Nothing was changed");
+        }
         let remedy = match command.to_tenant {
-            Some(_) => "give up the tenant's data: delete it wherever it is served, and then pass \
-                 a --to at which no server listens",
+            Some(_) => {
+                "give up the tenant's data: delete it wherever it is served, and then pass \
+                 a --to at which no server listens"
+            }
             None => "stop it",
         };
         format!(
@@ -219,9 +216,11 @@ async fn freeze_unused(target: &Target, command: &Migrate) -> Result<(), Stop> {
         }
         target.end_attempt(&frozen).await?;
     }
+    let hint =
+        (command.to_tenant.as_ref()).map_or("", |_| " with a --to at which no server listens");
     Err(Stop::Fail(format!(
         "the new cluster has writes after revision {copied_to} that etcd may lack: return with \
-         {}. To discard them, {} and repeat --abort",
+         {}. To discard them, {} and repeat --abort{hint}",
         command.with_flags("--back --cut-over"),
         stop_target(command)
     )))

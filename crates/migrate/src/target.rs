@@ -33,6 +33,7 @@ pub(crate) struct Target {
     /// The attempt that this process has begun last.
     attempt: Cell<u64>,
     has_sent_end: Cell<bool>,
+    has_moved: Cell<bool>,
     pub(crate) window: Cell<Window>,
     pub(crate) env: Env,
 }
@@ -45,6 +46,7 @@ impl Target {
             compacted: Cell::new(-1),
             attempt: Cell::new(0),
             has_sent_end: Cell::new(false),
+            has_moved: Cell::new(false),
             window: Cell::new(Window::new(env.limits.in_flight_bytes)),
             env: env.clone(),
         }
@@ -53,6 +55,11 @@ impl Target {
     /// Whether this process has sent a request that may have let clients write.
     pub(crate) fn has_sent_end(&self) -> bool {
         self.has_sent_end.get()
+    }
+
+    /// Whether a response has shown that the tenant has moved on. That request has failed.
+    pub(crate) fn has_moved(&self) -> bool {
+        self.has_moved.get()
     }
 
     /// Whether this process has called [`Self::begin_attempt`], which also completes a return.
@@ -249,6 +256,14 @@ impl Target {
             }
             error
         })?;
+        // What is left of the tenant still looks like the copy, but its clients write elsewhere.
+        if response.has_moved {
+            self.has_moved.set(true);
+            return Err(Stop::fail(
+                "the tenant at --to has moved to another cluster, which accepts writes even if it \
+                 is deleted here. To return to etcd, restore a snapshot from that cluster",
+            ));
+        }
         let header = response.header.unwrap_or_default();
         self.revision.set(header.revision);
         Ok(response)

@@ -5,6 +5,7 @@ use quorate_store::command::Blob;
 use quorate_store::mirror::{
     Batch, Change, Refusal, V2Batch, V2Node, V2Tree, V2Write, Write as KeyWrite,
 };
+use quorate_store::tenant::Status;
 use quorate_store::tree::Path;
 use quorate_store::{Auth, LeaseTime, Revision, Store};
 
@@ -34,6 +35,7 @@ pub fn status(store: &Store, header: ResponseHeader, with_leases: bool) -> Statu
         has_users: mirror.is_some_and(|mirror| mirror.has_users),
         is_v2: mirror.is_some_and(|mirror| mirror.is_v2),
         has_v2_nodes: store.has_v2_nodes(),
+        has_moved: store.tenant().is_some_and(|it| it.status == Status::Moved),
         compacted: store.compacted(),
         leases: Vec::from_iter(leases().map(|lease| Lease {
             id: lease.id,

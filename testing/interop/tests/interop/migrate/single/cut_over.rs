@@ -170,10 +170,13 @@ fn abort_releases_etcd_only_for_the_right_tenant() {
     ] {
         assert_contains(&pair.migrate(flags).failure(), error);
     }
+    let mut back = pair.spawn("--back --to-tenant=a", "were equal");
     let mark = json!({"action": "MOVE", "name": "a", "instance": 7});
     pair.new.call("inspect/tenant/change", mark);
-    for flags in ["--abort --to-tenant=a", "--back --to-tenant=a"] {
-        assert_contains(&pair.migrate(flags).failure(), "moved to another cluster");
+    assert_contains(&back.wait().failure(), "moved to another cluster");
+    for action in ["--abort", "--back", "--cut-over"] {
+        let output = pair.migrate(&format!("{action} --to-tenant=a"));
+        assert_contains(&output.failure(), "moved to another cluster");
     }
     assert!(!is_writable(&pair.old));
 
