@@ -15,6 +15,8 @@
 //! MOVE-1: the target serves only after the source has moved to it. The mark names one copy, so a
 //!     cut-over to any other cluster fails.
 //! MOVE-2: it then has all keys, leases and users that the source has.
+//! MOVE-3: a tenant that has let its clients return to etcd does not move. The store refuses the
+//!     mark then, and refuses the return after the mark.
 //!
 //! Source: docs/decisions/020-tenants.md.
 
@@ -173,8 +175,7 @@ impl Move<'_> {
     async fn prepare_target(&self, tenant: &Tenant) -> Result<Option<StatusResponse>, Stop> {
         let (name, has_moved) = (self.name, tenant.status() == Status::Moved);
         if tenant.is_mirror {
-            let reason = format!("tenant {name} is still being copied to --from: finish that");
-            return Err(Stop::Fail(reason));
+            return Err(Stop::Fail(Refusal::IsMirror.to_string()));
         }
         let copy = match self.new.find(name).await? {
             Some(copy) if (copy.instance, copy.status) == (tenant.instance, tenant.status) => {
@@ -297,17 +298,10 @@ impl Move<'_> {
         Ok(())
     }
 
-    /// Also fails if a return to etcd has frozen the source, which changes no revision.
-    /// [`Self::finish`] calls this after the mark, which refuses later freezes.
     async fn has_v2_nodes(&self) -> Result<bool, Stop> {
         let request = mirrorpb::StatusRequest::default();
         let status = self.pair.source.client.request(request, true).await?;
-        match status.is_mirror {
-            true => Err(Stop::fail(
-                "the tenant's clients are returning to etcd, so its copy at --to must not serve",
-            )),
-            false => Ok(status.has_v2_nodes),
-        }
+        Ok(status.has_v2_nodes)
     }
 
     /// Lets the target serve. The source has moved, and both are equal (MOVE-1). `tenant` has the

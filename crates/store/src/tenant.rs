@@ -157,6 +157,12 @@ pub enum Refusal {
          migrate --cut-over`. If that cluster is lost, use `quoratectl tenant clone`"
     )]
     UnfinishedMove,
+    /// A mirror cannot move, because its source may accept writes.
+    #[error(
+        "the tenant cannot move while it is being copied to this cluster, or after `quorate \
+         migrate` has returned its clients to etcd: finish that migration first, or move from etcd"
+    )]
+    IsMirror,
     /// The command would return or examine more than [`MAX_READ_BYTES`].
     #[error("the write returns or examines more than 32 MiB of values: split it")]
     ReadsTooMuch,

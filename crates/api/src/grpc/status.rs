@@ -130,7 +130,9 @@ pub(crate) fn tenant(refusal: &tenant::Refusal) -> Status {
         R::NotFound(_) => Code::NotFound,
         R::NameExists(_) | R::IdExists(_) => Code::AlreadyExists,
         R::Invalid | R::KeyTooLong => Code::InvalidArgument,
-        R::Moved(_) | R::UnusableSource | R::UnfinishedMove => Code::FailedPrecondition,
+        R::Moved(_) | R::UnusableSource | R::UnfinishedMove | R::IsMirror => {
+            Code::FailedPrecondition
+        }
         R::Closed => return unavailable(Unavailable::TenantClosed),
         R::OperatorOnly => Code::PermissionDenied,
         R::ReadsTooMuch | R::TooMany | R::TooManyUsers | R::TooManyAlarms | R::Exceeded(..) => {

@@ -157,7 +157,12 @@ impl Tenants {
                 });
             }
             Change::Move { id, instance } => {
-                self.update(self.find_unmoved(id)?.0, |store| {
+                let (store_id, store) = self.find_unmoved(id)?;
+                // A return to etcd changes no revision, so the move could not notice it (MOVE-3).
+                if store.mirror().is_some() {
+                    return Err(Refusal::IsMirror);
+                }
+                self.update(store_id, |store| {
                     let tenant = store.tenant.as_mut().expect("it is a tenant's store");
                     (tenant.status, tenant.instance) = (Status::Moved, instance);
                     store.restart_leases();

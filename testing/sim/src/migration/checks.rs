@@ -40,7 +40,7 @@ impl Before {
         Self {
             was_following: world.new.is_following(),
             was_frozen: world.new.is_frozen(),
-            progress: (world.new.revision(), world.new.store.is_incomplete()),
+            progress: (world.new.revision(), world.new.store().is_incomplete()),
         }
     }
 }
@@ -85,7 +85,7 @@ fn cut_over(world: &mut World) {
     );
     let mut leases = etcd.v3.leases.keys();
     assert!(
-        leases.all(|id| new.store.leases().contains_key(id)),
+        leases.all(|id| new.store().leases().contains_key(id)),
         "MIGRATE-4: a lease is lost"
     );
     let (original, copy) = (etcd.listing(), new.listing());
@@ -105,7 +105,7 @@ fn returned(world: &mut World) {
     );
     assert_equal(world, revision, "MIGRATE-4");
     for (id, _) in new
-        .store
+        .store()
         .leases()
         .iter()
         .filter(|(_, lease)| !lease.keys.is_empty())

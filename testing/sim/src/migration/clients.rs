@@ -113,7 +113,7 @@ impl Clients {
             self.write_v3(world, Side::Source);
         }
         // Before the migration has begun, no client knows the new cluster.
-        if world.plan.writes_to_new && world.new.store.last_mirror().is_some() {
+        if world.plan.writes_to_new && world.new.store().last_mirror().is_some() {
             self.write_v3(world, Side::Target);
         }
     }
@@ -186,7 +186,7 @@ impl Clients {
         let side = self.workers[index].side;
         let is_free = match side {
             Side::Source => !world.etcd.v3.files.contains_key(LOCK.as_bytes()),
-            Side::Target => world.new.store.live_version(LOCK.as_bytes()).is_none(),
+            Side::Target => world.new.store().live_version(LOCK.as_bytes()).is_none(),
         };
         if !is_free || world.rng.one_in(2) {
             return;

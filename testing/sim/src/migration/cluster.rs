@@ -14,7 +14,8 @@ use quorate_store::command::Range;
 use quorate_store::mirror::Change;
 use quorate_store::tree::View;
 use quorate_store::{
-    BytesError, KeyKind, LogPosition, Operation, Refusal, Reply, Store, ValueAt, Values,
+    BytesError, Command, KeyKind, LogPosition, Operation, Refusal, Reply, Requester, Store,
+    StoreId, ValueAt, Values, tenant,
 };
 use serde_json::json;
 
@@ -26,7 +27,9 @@ use crate::compare::everything;
 /// The new cluster.
 #[derive(Default)]
 pub(super) struct NewCluster {
-    pub(super) store: Store,
+    default: Store,
+    /// The store that requests reach.
+    store_id: StoreId,
     pub(super) history: History,
     /// It has acknowledged a write of a key since the last cut-over.
     pub(super) has_client_writes: bool,
@@ -46,60 +49,91 @@ impl Values for NoLog {
 }
 
 impl NewCluster {
+    pub(super) fn store(&self) -> &Store {
+        self.default
+            .get(self.store_id)
+            .expect("it is never deleted")
+    }
+
+    /// Later requests reach the tenant of `change`.
+    pub(super) fn change_tenant(
+        &mut self,
+        change: tenant::Change,
+        now: u64,
+    ) -> Result<(), Refusal> {
+        let id = change.id();
+        self.execute(command(Operation::Tenant(change), now))?;
+        self.store_id = self.default.find_by_id(id).expect("it is never deleted");
+        Ok(())
+    }
+
+    fn execute(&mut self, command: Command) -> Result<Reply, Refusal> {
+        let position = LogPosition {
+            segment: 0,
+            offset: 0,
+        };
+        let outcome = self.default.apply(command, position, &NoLog);
+        outcome.expect("no value is in a log").result
+    }
+
     pub(super) fn revision(&self) -> i64 {
-        self.store.revision().to_wire()
+        self.store().revision().to_wire()
     }
 
     /// Whether a cut-over has let clients write.
     pub(super) fn is_writable(&self) -> bool {
-        self.store.last_mirror().is_some() && self.store.mirror().is_none()
+        self.store().last_mirror().is_some() && self.store().mirror().is_none()
     }
 
     pub(super) fn is_frozen(&self) -> bool {
-        self.store.mirror().is_some_and(|mirror| mirror.is_frozen)
+        self.store().mirror().is_some_and(|mirror| mirror.is_frozen)
     }
 
     /// Whether it is a mirror that is neither ended nor frozen.
     pub(super) fn is_following(&self) -> bool {
-        self.store.mirror().is_some() && !self.is_frozen()
+        self.store().mirror().is_some() && !self.is_frozen()
     }
 
     pub(super) fn apply(&mut self, operation: Operation, now: u64) -> Result<Reply, Refusal> {
         let (before, is_mirror) = (
-            self.store.revision(),
+            self.store().revision(),
             matches!(operation, Operation::Mirror(_)),
         );
         let lease = match operation {
             Operation::LeaseGrant { id, .. } | Operation::LeaseRenew { id } => id,
             _ => 0,
         };
-        let position = LogPosition {
-            segment: 0,
-            offset: 0,
-        };
-        let outcome = self.store.apply(command(operation, now), position, &NoLog);
-        let result = outcome.expect("no value is in a log").result;
+        let mut command = command(operation, now);
+        command.store = self.store_id;
+        if is_mirror && self.store_id != StoreId::DEFAULT {
+            // A member proposes the operator's commands for a tenant as its own.
+            command.requester = Requester::Member;
+        }
+        let result = self.execute(command);
         if let Ok(Reply::LeaseGranted { ttl_s, .. } | Reply::LeaseRenewed { ttl_s }) = result {
             let end = now + ttl_s.cast_unsigned() * 1_000;
             self.promises.insert(lease, end);
             self.lease_ends.insert(lease, end);
         }
-        if self.store.mirror().is_some() {
+        if self.store().mirror().is_some() {
             // The leader restarts all TTLs when the mirror ends.
             self.lease_ends.clear();
         }
-        self.has_client_writes |= !is_mirror && self.store.revision() > before;
+        self.has_client_writes |= !is_mirror && self.store().revision() > before;
         self.record_history(before.next());
         result
     }
 
     fn record_history(&mut self, from: quorate_store::Revision) {
-        for change in self
-            .store
+        let store = self
+            .default
+            .get(self.store_id)
+            .expect("it is never deleted");
+        for change in store
             .changes(from)
             .filter(|change| change.kind == KeyKind::Key)
         {
-            let version = self.store.version_written_at(&change.key, change.revision);
+            let version = store.version_written_at(&change.key, change.revision);
             let kv = match version.filter(|version| version.count > 0) {
                 Some(version) => {
                     key_value(&Store::key_value(&change.key, version, &NoLog).expect("inline"))
@@ -113,7 +147,7 @@ impl NewCluster {
     /// Ends the leases and v2 TTLs that are due, and not paused.
     pub(super) fn expire(&mut self, now: u64) {
         let running = self
-            .store
+            .store()
             .running_leases()
             .filter(|lease| !lease.is_paused());
         for lease in Vec::from_iter(running) {
@@ -123,7 +157,7 @@ impl NewCluster {
                 revoked.expect("the lease exists");
             }
         }
-        if self.is_writable() && self.store.next_deadline().is_some_and(|at| at.0 <= now) {
+        if self.is_writable() && self.store().next_deadline().is_some_and(|at| at.0 <= now) {
             self.apply(Operation::Expire, now).expect("it is writable");
         }
     }
@@ -131,7 +165,7 @@ impl NewCluster {
     /// The keys that a client reads; `None` if it is refused.
     pub(super) fn read_all(&self) -> Option<Vec<KeyValue>> {
         let reply = self
-            .store
+            .store()
             .range_reply(&Range::all(everything()), &NoLog)
             .ok()?;
         Some(reply.kvs.iter().map(key_value).collect())
@@ -167,7 +201,7 @@ impl NewCluster {
 
     fn status(&self, with_leases: bool) -> Response {
         Box::new(convert::status(
-            &self.store,
+            self.store(),
             ResponseHeader::default(),
             with_leases,
         ))
@@ -176,7 +210,7 @@ impl NewCluster {
     /// Refuses to read an incomplete copy.
     pub(super) fn check_complete(&self) -> Result<(), RequestError> {
         let refusal = self
-            .store
+            .store()
             .incomplete_until()
             .map(quorate_store::mirror::Refusal::Incomplete);
         refusal.map_or(Ok(()), |refusal| Err(error(refusal.into())))
@@ -184,7 +218,7 @@ impl NewCluster {
 
     pub(super) fn hash(&self, revision: i64) -> Result<pb::HashKvResponse, RequestError> {
         self.check_complete()?;
-        let compacted = self.store.compacted();
+        let compacted = self.store().compacted();
         let revision = match revision {
             0 => self.revision(),
             _ if revision > self.revision() => return Err(permanent(FUTURE)),
@@ -200,7 +234,7 @@ impl NewCluster {
     }
 
     fn names(&self, request: &NamesRequest) -> NamesResponse {
-        let rows = self.store.scan(&everything(), self.store.revision());
+        let rows = self.store().scan(&everything(), self.store().revision());
         let names = rows.map(|row| Bytes::copy_from_slice(row.key));
         let mut names = names.filter(|name| *name >= request.from);
         NamesResponse {
@@ -214,20 +248,20 @@ impl NewCluster {
     pub(super) fn http(&self, request: &http::Request<String>, now: u64) -> http::Response<Bytes> {
         match request.uri().path() {
             "/v2/machines" => respond(200, &json!([])),
-            _ if self.store.is_incomplete() => respond(503, &json!({})),
+            _ if self.store().is_incomplete() => respond(503, &json!({})),
             _ => self.listing().get(request.uri(), now),
         }
     }
 
     pub(super) fn listing(&self) -> Listing {
-        let revision = self.store.revision();
-        let rows = self.store.scan(&everything(), revision);
+        let revision = self.store().revision();
+        let rows = self.store().scan(&everything(), revision);
         let files = rows.filter(|row| row.key.starts_with(b"/")).map(|row| {
             let kv = Store::key_value(row.key, row.version, &NoLog).expect("inline");
             let expires_at = row.version.expiry.deadline().map(|deadline| deadline.at.0);
             (row.key, Some(kv.value), kv.create, kv.modified, expires_at)
         });
-        let dirs = View::new(&self.store, revision)
+        let dirs = View::new(self.store(), revision)
             .entries_below(b"")
             .map(|(path, dir)| {
                 let expires_at = dir.deadline.as_ref().map(|deadline| deadline.at.0);

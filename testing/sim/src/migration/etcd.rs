@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{self as pb, ResponseHeader};
 use quorate_store::command::RequestId;
 use quorate_store::{
-    ClusterTime, Command, Operation, Refusal, Reply, Requester, StoreId, UnixMs, mirror,
+    ClusterTime, Command, Operation, Refusal, Reply, Requester, StoreId, UnixMs, mirror, tenant,
 };
 use serde_json::json;
 
@@ -346,6 +346,9 @@ pub(super) fn error(refusal: Refusal) -> RequestError {
             is_temporary: matches!(refusal, Incomplete(_) | LeaseMissing(_) | OtherRevision(_)),
             text: refusal.to_string(),
         },
-        refusal => permanent(&refusal.to_string()),
+        refusal => RequestError {
+            is_temporary: refusal == tenant::Refusal::Closed.into(),
+            text: refusal.to_string(),
+        },
     }
 }

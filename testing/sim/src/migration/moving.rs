@@ -2,7 +2,8 @@
 //!
 //! An operator follows, cuts over and aborts, and kills these commands. Clients write to each
 //! cluster that serves the tenant. Requests fail without a response, and may take effect later.
-//! Sometimes a cut-over to a third cluster marks the source first.
+//! Sometimes a cut-over to a third cluster marks the source first, a return to etcd freezes it, or
+//! the operator tries to activate the unfinished copy.
 
 mod site;
 
@@ -21,6 +22,7 @@ use quorate_migrate::{
     migrate,
 };
 use quorate_proto::etcdserverpb::{LeaseKeepAliveResponse, WatchResponse};
+use quorate_proto::inspect::change_tenant_request::Action;
 use quorate_store::tenant::Status;
 
 use super::network::ResponseSlot;
@@ -81,6 +83,7 @@ pub fn run(seed: u64, trace: Trace) -> (Tally, BTreeMap<&'static str, u64>) {
         }
     }
     world.0.borrow_mut().has_faults = false;
+    world.0.borrow_mut().cancel_return();
     // With the smallest batches, a copy never catches up with a write in each step.
     world.0.borrow_mut().writes_one_in = 100;
     let result = world.execute("--cut-over", COMMAND_TIMEOUT_MS);
@@ -114,15 +117,35 @@ impl World {
             let is_late = Rc::strong_count(&slot) == 1;
             slot.replace(Some(self.respond(side, request, is_late)));
         }
-        let is_suspended = self.sites[0].status() == Some(Status::Suspended);
-        if self.has_faults && is_suspended && self.rng.one_in(400) {
-            self.count("move to a third cluster");
-            self.sites[0].move_to_third_cluster(self.now);
+        if self.has_faults {
+            self.interfere();
         }
         for site in &mut self.sites {
             if site.status() == Some(Status::Active) && self.rng.one_in(self.writes_one_in) {
                 site.write(&mut self.rng, self.now);
             }
+        }
+    }
+
+    /// Executes the commands of another operator.
+    fn interfere(&mut self) {
+        let [old, new] = &mut self.sites;
+        let is_suspended = old.status() == Some(Status::Suspended);
+        match self.rng.below(400) {
+            0 if is_suspended && old.move_to_third_cluster(self.now) => {
+                self.count("move to a third cluster");
+            }
+            1 | 2 if is_suspended => assert!(old.freeze(self.now)),
+            3 if old.status() == Some(Status::Moved) => assert!(!old.freeze(self.now), "MOVE-3"),
+            4 if new.data.is_following() => assert!(new.activate(self.now).is_err(), "MOVE-1"),
+            5..8 => self.cancel_return(),
+            _ => {}
+        }
+    }
+
+    fn cancel_return(&mut self) {
+        if self.sites[0].data.is_frozen() {
+            self.sites[0].unfreeze(self.now);
         }
     }
 
@@ -140,9 +163,15 @@ impl World {
         if side == Side::Source && matches!(request, Request::HashKv(_)) {
             self.compared = self.sites[0].data.revision();
         }
+        let is_mark = matches!(&request, Request::ChangeTenant(it) if it.action() == Action::Move);
+        if is_mark && self.sites[0].data.is_frozen() {
+            self.count("mark during a return");
+        }
         let before = self.sites.each_ref().map(Site::status);
         let result = self.sites[side as usize].respond(request, now);
         let [old, new] = self.sites.each_ref().map(Site::status);
+        let is_frozen = self.sites[0].data.is_frozen();
+        assert!(!is_frozen || old != Some(Status::Moved), "MOVE-3");
         if new == Some(Status::Active) && before[1] != new {
             assert_eq!(old, Some(Status::Moved), "MOVE-1");
             assert!(!self.sites[0].is_in_third_cluster(), "MOVE-1");

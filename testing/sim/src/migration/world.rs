@@ -129,7 +129,7 @@ impl World {
             ),
             Side::Target => (
                 &self.new.history,
-                self.new.store.compacted(),
+                self.new.store().compacted(),
                 self.new.revision(),
             ),
         }

@@ -36,7 +36,7 @@ fn migrations_keep_their_invariants_on_each_rare_path() {
     assert_eq!(Vec::from_iter(missing), [""; 0], "no seed reaches these");
 }
 
-// MOVE-1, MOVE-2.
+// MOVE-1, MOVE-2, MOVE-3.
 #[test]
 fn moves_of_tenants_keep_their_invariants_on_each_rare_path() {
     let runs = (0..1_000).map(|seed| migration::run_move(seed, Trace::Silent));
@@ -44,6 +44,7 @@ fn moves_of_tenants_keep_their_invariants_on_each_rare_path() {
     let expected = [
         "late mark",
         "late resumption",
+        "mark during a return",
         "move to a third cluster",
         "refused abort",
         "resumption",

@@ -5,9 +5,10 @@ use quorate_proto::convert::mirror as convert;
 use quorate_proto::etcdserverpb::{self as pb, ResponseHeader, WatchResponse};
 use quorate_proto::inspect::change_tenant_request::Action;
 use quorate_proto::inspect::{self, ChangeTenantRequest, ChangeTenantResponse, TenantsResponse};
+use quorate_proto::mirrorpb::{BeginRequest, EndRequest, FreezeRequest};
 use quorate_store::command::{DeleteRange, Put};
 use quorate_store::tenant::{Change, Status, Tenant};
-use quorate_store::{KeyRange, Operation, Store, auth};
+use quorate_store::{KeyRange, Operation, Refusal, auth};
 
 use crate::migration::cluster::NewCluster;
 use crate::migration::etcd::{COMPACTED, error, permanent};
@@ -15,6 +16,7 @@ use crate::rng::Rng;
 
 pub(super) const NAME: &str = "a";
 const ID: u64 = 7;
+const ETCD_ID: u64 = 8;
 const TARGET_INSTANCE: u64 = 2;
 const THIRD_INSTANCE: u64 = 3;
 
@@ -24,35 +26,61 @@ const STATUSES: [(Status, inspect::tenant::Status); 3] = [
     (Status::Moved, inspect::tenant::Status::Moved),
 ];
 
-/// The tenant's data is kept apart from its settings, because [`NewCluster`] records its history.
+/// A cluster that has at most one tenant.
 #[derive(Default)]
 pub(super) struct Site {
-    default: NewCluster,
     pub(super) data: NewCluster,
 }
 
 impl Site {
+    /// The tenant was migrated from an empty etcd, so it can return there.
     pub(super) fn with_tenant() -> Self {
-        let mut site = Self::default();
-        let create = Operation::Tenant(Change::Create(Tenant::new(ID, NAME)));
-        site.default.apply(create, 0).expect("it is the first");
+        let mut data = NewCluster::default();
+        let create = Change::Create(Tenant::new(ID, NAME));
+        data.change_tenant(create, 0).expect("it is the first");
+        let begin = Request::Begin(BeginRequest {
+            source: ETCD_ID,
+            complete_at: 1,
+            attempt: 0,
+        });
+        data.respond(begin, 0).expect("it is empty");
+        let mut site = Self { data };
+        site.unfreeze(0);
         site
     }
 
+    /// The first step of `--abort`, or of a return to etcd. Returns whether it is accepted.
+    pub(super) fn freeze(&mut self, now: u64) -> bool {
+        let request = Request::Freeze(FreezeRequest {});
+        self.data.respond(request, now).is_ok()
+    }
+
+    pub(super) fn unfreeze(&mut self, now: u64) {
+        let request = Request::End(EndRequest {
+            revision: self.data.revision(),
+            ..EndRequest::default()
+        });
+        self.data.respond(request, now).expect("it is a mirror");
+    }
+
+    /// `quoratectl tenant set --suspended=false`.
+    pub(super) fn activate(&mut self, now: u64) -> Result<(), Refusal> {
+        self.data.change_tenant(set(Some(Status::Active)), now)
+    }
+
     fn tenant(&self) -> Option<&Tenant> {
-        let default = &self.default.store;
-        default.get(default.find_by_id(ID)?)?.tenant()
+        self.data.store().tenant()
     }
 
     pub(super) fn status(&self) -> Option<Status> {
         Some(self.tenant()?.status)
     }
 
-    /// The mark of a cut-over to another cluster.
-    pub(super) fn move_to_third_cluster(&mut self, now: u64) {
+    /// The mark of a cut-over to another cluster. Returns whether it is accepted.
+    pub(super) fn move_to_third_cluster(&mut self, now: u64) -> bool {
         let (id, instance) = (ID, THIRD_INSTANCE);
-        let change = Operation::Tenant(Change::Move { id, instance });
-        self.default.apply(change, now).expect("it has not moved");
+        let change = Change::Move { id, instance };
+        self.data.change_tenant(change, now).is_ok()
     }
 
     pub(super) fn is_in_third_cluster(&self) -> bool {
@@ -94,7 +122,7 @@ impl Site {
     /// MOVE-2.
     pub(super) fn assert_serves_all_of(&self, source: &Self) {
         let content = |Self { data, .. }: &Self| {
-            let (compacted, store) = (source.data.store.compacted(), &data.store);
+            let (compacted, store) = (source.data.store().compacted(), data.store());
             let leases = store
                 .lease_times()
                 .map(|it| (it.id, it.ttl_s, it.is_paused()));
@@ -112,7 +140,7 @@ impl Site {
     }
 
     pub(super) fn snapshot(&self) -> Snapshot {
-        let store = &self.data.store;
+        let store = self.data.store();
         Snapshot {
             auth: store.auth().clone(),
             ..(self.data.history).snapshot((store.compacted(), self.data.revision()), true, 7)
@@ -121,7 +149,7 @@ impl Site {
 
     /// The response to a watch that is at the revision `next`.
     pub(super) fn events(&self, next: &mut i64) -> Option<WatchResponse> {
-        let (compacted, last) = (self.data.store.compacted(), self.data.revision());
+        let (compacted, last) = (self.data.store().compacted(), self.data.revision());
         let mut response = WatchResponse::default();
         if *next < compacted {
             (response.canceled, response.compact_revision) = (true, compacted);
@@ -141,7 +169,7 @@ impl Site {
             ..ResponseHeader::default()
         };
         let header = Some(own);
-        let store: &Store = &self.data.store;
+        let store = self.data.store();
         Ok(match request {
             Request::Tenants(_) => Box::new(self.tenants()?),
             Request::MirrorStatus(request) => {
@@ -181,6 +209,7 @@ impl Site {
             id: ID,
             name: NAME.to_owned(),
             instance,
+            is_mirror: self.data.store().mirror().is_some(),
             status: STATUSES[status as usize].1.into(),
             ..Default::default()
         };
@@ -208,21 +237,23 @@ impl Site {
                 instance: TARGET_INSTANCE,
                 ..Tenant::new(request.id, NAME)
             }),
-            Action::Set => Change::Set {
-                id: request.id,
-                is_open: None,
-                status,
-                limits: Vec::new(),
-            },
+            Action::Set => set(status),
             Action::Move => Change::Move {
                 id: request.id,
                 instance: request.instance,
             },
             Action::Delete | Action::Replace => panic!("a move sends {request:?}"),
         };
-        self.default
-            .apply(Operation::Tenant(change), now)
-            .map_err(error)?;
+        self.data.change_tenant(change, now).map_err(error)?;
         Ok(ChangeTenantResponse::default())
+    }
+}
+
+fn set(status: Option<Status>) -> Change {
+    Change::Set {
+        id: ID,
+        is_open: None,
+        status,
+        limits: Vec::new(),
     }
 }
