@@ -22,8 +22,9 @@ const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
 /// Succeeds if `revision` is the latest one of the source, and the target has the same versions up
 /// to it.
 pub(crate) async fn run(source: &Source, target: &Target, revision: i64) -> Result<(), Stop> {
-    // 0 is the latest revision. Its number does not work if it is also the compacted one.
-    let is_compacted = source.compacted(revision).await? == revision;
+    // 0 is the latest revision. Its number does not work if it is also the compacted one. A
+    // compaction at the first revision cannot be detected.
+    let is_compacted = source.compacted(revision).await?.max(1) == revision;
     let request = |revision| HashKvRequest { revision };
     let old = source.client.request(request(0), true);
     let new = request(if is_compacted { 0 } else { revision });
