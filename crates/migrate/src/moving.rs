@@ -93,15 +93,19 @@ pub(crate) async fn run(
     }
 }
 
-/// Turns the refusal of a change into a retry if an earlier or another cut-over has marked the
-/// source meanwhile.
-fn unless_moved(tenant: &Tenant, result: Result<(), Stop>) -> Result<(), Stop> {
+/// Turns this refusal of a change into a retry: a late request or another cut-over has changed the
+/// tenant since it was read.
+fn retry_on<T>(refusal: Refusal, result: Result<T, Stop>) -> Result<(), Stop> {
     match result {
-        Err(Stop::Fail(text)) if text == Refusal::Moved(tenant.name.clone()).to_string() => {
-            Err(Stop::retry("a cut-over has marked the tenant as moved"))
+        Err(Stop::Fail(text)) if text == refusal.to_string() => {
+            Err(Stop::retry("another request has changed the tenant"))
         }
-        result => result,
+        result => result.map(drop),
     }
+}
+
+fn unless_moved(tenant: &Tenant, result: Result<(), Stop>) -> Result<(), Stop> {
+    retry_on(Refusal::Moved(tenant.name.clone()), result)
 }
 
 impl Move<'_> {
@@ -194,7 +198,10 @@ impl Move<'_> {
             }
             Some(copy) => Some((copy.id, copy.status())),
             None if has_moved => return Err(self.moved_elsewhere()),
-            None => self.new.create(tenant).await.map(|_| None)?,
+            None => {
+                let exists = Refusal::NameExists(name.to_owned());
+                retry_on(exists, self.new.create(tenant).await).map(|()| None)?
+            }
         };
         let in_the_way = || {
             Stop::Fail(format!(
