@@ -206,6 +206,7 @@ fn describe(store: &Store, load: Load) -> Option<inspect::Tenant> {
         leases: store.leases().len() as u64,
         is_auth_enabled: store.auth().is_enabled(),
         is_full: store.is_raised(AlarmKind::NoSpace),
+        is_corrupt: store.is_raised(AlarmKind::Corrupt),
         is_mirror: store.mirror().is_some(),
         load: Some(inspect::TenantLoad {
             connections: load.connections,

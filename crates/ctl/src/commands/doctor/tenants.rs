@@ -47,6 +47,13 @@ fn problem(tenant: &Tenant) -> Option<(String, String)> {
                 "unless it is being moved, run `quoratectl tenant set {name} --suspended=false`"
             ),
         ),
+        _ if tenant.is_corrupt => (
+            "has the alarm CORRUPT from one of its clients, so writes are refused",
+            format!(
+                "unless `quorate migrate` has copied it elsewhere, run `quoratectl --tenant {name} \
+                 alarm disarm`"
+            ),
+        ),
         _ if tenant.is_full => (
             "has the alarm NOSPACE, so writes that need space are refused",
             raise(name, Limit::QuotaBytes),
