@@ -139,8 +139,8 @@ fn check_is_served(tenant: &Tenant) -> Result<(), Failure> {
 
 fn has_moved(name: &str) -> Failure {
     failed(format!(
-        "tenant {name} has moved to another cluster: restore it there, or use `quoratectl tenant \
-         clone`"
+        "tenant {name} has moved to another cluster: restore it there, from that cluster's backup. \
+         For its data from before the move, use `quoratectl tenant clone`"
     ))
 }
 
