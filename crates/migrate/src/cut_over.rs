@@ -125,7 +125,14 @@ async fn stop_writes(pair: Pair<'_>, stopped_by: &Cell<Option<StoppedBy>>) -> Re
     // From here on, no `End` of an earlier attempt or process can take effect.
     target.begin_attempt(&status, status.complete_at).await?;
     if stopped_by.get().is_none() {
-        stopped_by.set(Some(match release::is_stopped(source, command).await? {
+        let is_stopped = release::is_stopped(source, command).await?;
+        if is_stopped && status.attempt == 0 {
+            source.env.note(
+                "warning: a cut-over to another cluster or tenant has stopped etcd. If clients \
+                 have switched there, this copy lacks their writes",
+            );
+        }
+        stopped_by.set(Some(match is_stopped {
             true => StoppedBy::EarlierProcess,
             false => StoppedBy::ThisProcess,
         }));

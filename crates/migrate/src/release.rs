@@ -1,7 +1,8 @@
 //! Lets etcd accept writes again, after a failed cut-over or with `--abort`.
 //!
-//! CUTOVER-2: a failed cut-over releases etcd only if the target refuses writes, and no request in
-//!     flight can change that. Otherwise its error names the commands to run.
+//! CUTOVER-2: a failed cut-over releases etcd only if it has stopped etcd itself, the target
+//!     refuses writes, and no request in flight can change that. Otherwise its error names the
+//!     commands to run.
 
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum StoppedBy {
     ThisProcess,
-    /// It may have sent the request that ends the mirror.
+    /// It may have ended the mirror, or that of another cluster or tenant.
     EarlierProcess,
 }
 
@@ -37,16 +38,20 @@ enum TargetState {
     Writable,
     /// It refuses writes because of `--back` or `--abort`.
     Frozen,
+    /// No cut-over from this etcd has begun there, or it was restored since.
+    Unrelated,
+    /// It does not respond.
     Unknown,
 }
 
 /// CUTOVER-2.
 fn may_release(stopped_by: StoppedBy, has_sent_end: bool, target: TargetState) -> bool {
-    match target {
+    let refuses_writes = match target {
         TargetState::Fenced => true,
         TargetState::Writable | TargetState::Frozen => false,
-        TargetState::Unknown => stopped_by == StoppedBy::ThisProcess && !has_sent_end,
-    }
+        TargetState::Unrelated | TargetState::Unknown => !has_sent_end,
+    };
+    refuses_writes && stopped_by == StoppedBy::ThisProcess
 }
 
 /// Whether a cut-over has made etcd refuse writes of either API.
@@ -99,7 +104,16 @@ pub(crate) async fn after_failure(
             "{reason}. The new cluster accepts writes, so etcd still refuses them: run {repeat} \
              before clients switch"
         ),
-        TargetState::Fenced | TargetState::Unknown => format!(
+        TargetState::Fenced => format!(
+            "{reason}. etcd still refuses writes, because an earlier cut-over has stopped it: run \
+             {repeat}. Or, unless that has ended in another cluster or tenant, run {abort}"
+        ),
+        TargetState::Unrelated => format!(
+            "{reason}. etcd still refuses writes, because its clients may have switched to another \
+             cluster or tenant, or to this one before a restore: check --to and --to-tenant. If \
+             they have not, run {abort}"
+        ),
+        TargetState::Unknown => format!(
             "{reason}. etcd still refuses writes, because the new cluster may accept them: when \
              it responds, run {repeat}. Or {} for good, and run {abort}",
             stop_target(command)
@@ -110,8 +124,8 @@ pub(crate) async fn after_failure(
 /// Makes a mirror of the cluster with the id `source` refuse every `End` that was sent so far.
 async fn fence(target: &Target, source: u64) -> Result<TargetState, Stop> {
     let status = target.status().await?;
-    if status.source != source {
-        return Ok(TargetState::Unknown);
+    if status.source != source || status.attempt == 0 && status.ended_at == 0 {
+        return Ok(TargetState::Unrelated);
     }
     if !status.is_mirror {
         return Ok(TargetState::Writable);
@@ -140,19 +154,24 @@ async fn fence_for_abort(pair: Pair<'_>, source_id: u64) -> Result<TargetState, 
     let env = &source.env;
     let fencing = env.retry(async || fence(target, source_id).await);
     match env.timeout(RELEASE_TIMEOUT, fencing).await.transpose()? {
-        Some(TargetState::Unknown) => {}
+        Some(TargetState::Unrelated) => {}
         state => return Ok(state.unwrap_or(TargetState::Unknown)),
     }
     let tenants = Tenants::of(&*target.client)?;
-    let may_have_copy =
-        async || Ok(is_stopped(source, command).await? && !tenants.list().await?.is_empty());
-    match env.retry_for(RELEASE_TIMEOUT, may_have_copy).await {
-        Some(false) => Ok(TargetState::Unknown),
-        Some(true) => Err(
-            "this store is no copy of that etcd, or was restored since: check --to-tenant".into(),
-        ),
-        None => Err("this store is no copy of that etcd, and a tenant may be one".into()),
+    let check = async || {
+        let is_stopped = is_stopped(source, command).await?;
+        Ok((is_stopped, is_stopped && !tenants.list().await?.is_empty()))
+    };
+    let reason = "no cut-over from that etcd has begun in this store, or it was restored since";
+    match env.retry_for(RELEASE_TIMEOUT, check).await {
+        Some((_, true)) | None => return Err(format!("{reason}: check --to-tenant")),
+        Some((true, false)) => env.note(format_args!(
+            "warning: {reason}. If one has ended elsewhere, stop that cluster, so that no client \
+             writes to both"
+        )),
+        Some((false, false)) => {}
     }
+    Ok(TargetState::Unrelated)
 }
 
 /// How the operator keeps clients from writing to the target. A suspension is undone too easily.
@@ -183,7 +202,7 @@ pub(crate) async fn abort(pair: Pair<'_>) -> Result<(), String> {
         )
     })?;
     match state {
-        TargetState::Fenced => {}
+        TargetState::Fenced | TargetState::Unrelated => {}
         TargetState::Writable if planted!(AbortLeavesTargetWritable) => {}
         // After an interrupted return, a frozen cluster may have writes that etcd lacks.
         TargetState::Writable | TargetState::Frozen => {
@@ -245,7 +264,8 @@ mod tests {
     // CUTOVER-2.
     #[test]
     fn etcd_is_released_only_if_no_end_can_take_effect() {
-        assert!(may_release(EarlierProcess, true, Fenced));
+        assert!(may_release(ThisProcess, true, Fenced));
+        assert!(!may_release(EarlierProcess, false, Fenced));
         assert!(may_release(ThisProcess, false, Unknown));
         assert!(!may_release(ThisProcess, true, Unknown));
         assert!(!may_release(EarlierProcess, false, Unknown));

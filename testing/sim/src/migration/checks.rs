@@ -199,7 +199,9 @@ pub(super) fn failed_cut_over(world: &mut World, error: &str) {
             "CUTOVER-2: {error}"
         );
     } else if world.command.has_sent_alarm && world.etcd.has_alarm && world.new.is_following() {
-        let is_excused = world.command.has_network_fault && error.contains("--abort");
+        let is_repeat = error.contains("an earlier cut-over has stopped it");
+        let is_excused =
+            (world.command.has_network_fault || is_repeat) && error.contains("--abort");
         assert!(is_excused, "CUTOVER-2: etcd stays read-only: {error}");
     }
 }

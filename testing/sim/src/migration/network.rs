@@ -124,6 +124,11 @@ impl Network {
     pub(super) fn start(&mut self, action: Action, timeout_ms: u64) -> u64 {
         let world = &mut self.world;
         world.log(format_args!("{action:?} starts"));
+        // A lost target is the usual reason for an abort.
+        if action == Action::Abort && world.has_faults && world.rng.one_in(6) {
+            self.reachable_at[Side::Target as usize] = world.now + 20_000;
+            world.tally.add(Fault::Partition, 1);
+        }
         world.command = Observations {
             action,
             has_network_fault: self.reachable_at.iter().any(|at| *at > world.now),

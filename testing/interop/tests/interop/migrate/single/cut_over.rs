@@ -100,11 +100,16 @@ fn back_stops_after_a_foreign_write_at_the_same_revision() {
 #[test]
 fn a_cut_over_without_progress_releases_etcd() {
     let pair = beyond_the_quota();
-    set_alarm(&pair.old, "ACTIVATE", "CORRUPT");
     let error = pair.migrate("--cut-over --stall-timeout=5").failure();
     assert_contains(&error, "no progress for 5 s");
     assert_contains(&error, "etcd accepts writes again");
     assert!(is_writable(&pair.old) && !is_writable(&pair.new));
+
+    // CUTOVER-2: this may be the alarm of a cut-over to another cluster.
+    set_alarm(&pair.old, "ACTIVATE", "CORRUPT");
+    let error = pair.migrate("--cut-over --stall-timeout=5").failure();
+    assert_contains(&error, "an earlier cut-over has stopped it");
+    assert!(!is_writable(&pair.old));
 }
 
 // CUTOVER-2.
@@ -160,16 +165,25 @@ fn abort_releases_etcd_only_for_the_right_tenant() {
     ctl("tenant create a");
     ctl("tenant create b");
     ctl("tenant set b --suspended");
+    ctl("tenant create rehearsal");
+    put_leased(&pair.old, "lock", 1, 600);
+    pair.copy("--to-tenant=rehearsal");
     pair.migrate("--to-tenant=a --cut-over").success();
     ctl("--tenant=a put k new");
     for (flags, error) in [
-        ("--abort", "no copy of that etcd"),
-        ("--abort --to-tenant=b", "no copy of that etcd"),
+        ("--cut-over", "check --to and --to-tenant"),
+        ("--abort", "check --to-tenant"),
+        ("--abort --to-tenant=b", "check --to-tenant"),
+        ("--abort --to-tenant=rehearsal", "check --to-tenant"),
         ("--abort --to-tenant=a", "delete the tenant and repeat"),
         ("--abort --to-tenant=c", "no server listens"),
     ] {
         assert_contains(&pair.migrate(flags).failure(), error);
     }
+    ctl("tenant set rehearsal --max-keys=1");
+    pair.migrate("--cut-over --to-tenant=rehearsal").failure();
+    assert!(!is_writable(&pair.old));
+
     let mut back = pair.spawn("--back --to-tenant=a", "were equal");
     let mark = json!({"action": "MOVE", "name": "a", "instance": 7});
     pair.new.call("inspect/tenant/change", mark);
