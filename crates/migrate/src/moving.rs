@@ -14,7 +14,7 @@
 //!
 //! MOVE-1: the target serves only after the source has moved to it. The mark names one copy, so a
 //!     cut-over to any other cluster fails.
-//! MOVE-2: it then has all keys, leases and users that the source has.
+//! MOVE-2: it then has all keys, leases, users and settings that the source has.
 //! MOVE-3: a tenant that has let its clients return to etcd does not move. The store refuses the
 //!     mark then, and refuses the return after the mark.
 //!
@@ -140,20 +140,41 @@ impl Move<'_> {
         self.old.find(name).await?.ok_or_else(missing)
     }
 
+    async fn target_tenant(&self) -> Result<Tenant, Stop> {
+        let copy = self.new.find(self.name).await?;
+        copy.ok_or_else(|| Stop::fail("the copy was deleted"))
+    }
+
+    /// A move lets all leases expire, also those that clients may still renew in etcd (MIRROR-3).
+    async fn check_switch_is_confirmed(&self) -> Result<(), Stop> {
+        let request = mirrorpb::StatusRequest { with_leases: true };
+        let status = self.pair.source.client.request(request, true).await?;
+        match (status.paused_leases.len(), status.paused_ttls) {
+            (0, 0) => Ok(()),
+            (leases, ttls) => Err(Stop::Fail(format!(
+                "tenant {} has {leases} leases and {ttls} v2 TTLs that clients may still renew in \
+                 etcd: first finish the migration from there with --confirm-switch",
+                self.name
+            ))),
+        }
+    }
+
     /// Copies what is missing, and follows the source or cuts over.
     async fn advance(&self, copy_again: bool) -> Result<(), Stop> {
         let (source, target, command) = self.pair.parts();
         let tenant = self.source_tenant().await?;
         let has_moved = tenant.status() == Status::Moved;
         self.is_suspended.set(tenant.status() == Status::Suspended);
-        let Some(status) = self.prepare_target(&tenant).await? else {
-            return self.report_end();
-        };
-        if has_moved && !command.cut_over {
+        let status = self.prepare_target(&tenant).await?;
+        if has_moved && !status.is_mirror {
+            return self.serve().await;
+        } else if has_moved && !command.cut_over {
             return self.resume().await.map(drop);
-        } else if has_moved && (!status.is_mirror || status.is_v2) {
+        } else if has_moved && status.is_v2 {
             // It was compared before its v2 nodes were written, which have taken revisions.
-            return self.finish(&tenant).await;
+            return self.finish(&status).await;
+        } else if command.cut_over && !has_moved {
+            self.check_switch_is_confirmed().await?;
         }
         let latest = source.latest().await?;
         if target.revision() > latest.revision {
@@ -175,8 +196,8 @@ impl Move<'_> {
         }
     }
 
-    /// Creates the target if necessary, and returns its status; `None` if the move is done.
-    async fn prepare_target(&self, tenant: &Tenant) -> Result<Option<StatusResponse>, Stop> {
+    /// Creates the target if necessary, and returns its status.
+    async fn prepare_target(&self, tenant: &Tenant) -> Result<StatusResponse, Stop> {
         let (name, has_moved) = (self.name, tenant.status() == Status::Moved);
         if tenant.is_mirror {
             return Err(Stop::Fail(Refusal::IsMirror.to_string()));
@@ -210,7 +231,7 @@ impl Move<'_> {
             ))
         };
         match copy {
-            Some(copy) if copy == (tenant.id, Status::Active) && has_moved => return Ok(None),
+            Some(copy) if copy == (tenant.id, Status::Active) && has_moved => {}
             Some(copy) if copy != (tenant.id, Status::Suspended) => return Err(in_the_way()),
             Some(_) | None => {}
         }
@@ -221,7 +242,7 @@ impl Move<'_> {
             true => status.source == tenant.id,
             false => has_moved || self.pair.target.revision() == 1,
         };
-        is_usable.then_some(Some(status)).ok_or_else(in_the_way)
+        is_usable.then_some(status).ok_or_else(in_the_way)
     }
 
     async fn cut_over(&self, tenant: &Tenant, has_v2_nodes: bool) -> Result<(), Stop> {
@@ -230,8 +251,7 @@ impl Move<'_> {
         self.copy_users().await?;
         // Also connects again, which must not prolong the pause.
         let status = target.status().await?;
-        let copy = self.new.find(self.name).await?;
-        let copy = copy.ok_or_else(|| Stop::fail("the copy was deleted"))?;
+        let copy = self.target_tenant().await?;
         if !has_v2_nodes {
             follow::approach(source, target).await?;
         }
@@ -263,12 +283,7 @@ impl Move<'_> {
             target.copy_leases(source, true).await?;
         }
         self.copy_users().await?;
-        let instance = copy.instance;
-        self.finish(&Tenant {
-            instance,
-            ..tenant.clone()
-        })
-        .await
+        self.finish(&target.status().await?).await
     }
 
     /// Copies the last changes of the source, and returns its revision.
@@ -311,25 +326,37 @@ impl Move<'_> {
         Ok(status.has_v2_nodes)
     }
 
-    /// Lets the target serve. The source has moved, and both are equal (MOVE-1). `tenant` has the
-    /// settings of the source, and the instance of the target.
-    async fn finish(&self, tenant: &Tenant) -> Result<(), Stop> {
+    /// Ends the mirror with this status. The source has moved, and both are equal (MOVE-1).
+    async fn finish(&self, status: &StatusResponse) -> Result<(), Stop> {
         let (source, target, _) = self.pair.parts();
-        let status = target.status().await?;
         if status.is_mirror {
+            // MOVE-2. Since the mark, it has its final settings, and the instance of the target.
+            let tenant = self.source_tenant().await?;
             if self.has_v2_nodes().await? {
                 target.copy_v2_nodes(&source.snapshot().await?).await?;
             }
-            target.end_attempt(&status).await?;
+            self.new.copy_settings(&tenant).await?;
+            target.end_attempt(status).await?;
         }
-        // No client can renew a lease at the source any more, so the copies need no pause.
-        target.send(ResumeExpiryRequest {}, true).await?;
-        self.new.activate(tenant).await?;
-        self.report_end()
+        self.serve().await
     }
 
-    fn report_end(&self) -> Result<(), Stop> {
-        let (env, name) = (&self.pair.source.env, self.name);
+    /// Activates the target if this process has ended its mirror. Otherwise it may have served
+    /// already, and have been suspended on purpose.
+    async fn serve(&self) -> Result<(), Stop> {
+        let (env, name, target) = (&self.pair.source.env, self.name, self.pair.target);
+        let copy = self.target_tenant().await?;
+        // No client can renew a lease at the source any more, so the copies need no pause.
+        target.send(ResumeExpiryRequest {}, true).await?;
+        if copy.status() != Status::Active {
+            if !target.has_sent_end() {
+                return Err(Stop::Fail(format!(
+                    "tenant {name} has moved, and is suspended at --to. To serve it there, run \
+                     `quoratectl tenant set {name} --suspended=false`"
+                )));
+            }
+            self.new.set_status(&copy, Status::Active).await?;
+        }
         if let Some(began) = self.suspended_at.get() {
             let pause_ms = (env.host.now() - began).as_millis();
             env.note(format_args!("no cluster has served it for {pause_ms} ms"));

@@ -42,6 +42,12 @@ impl Tenants {
         Ok(self.0.request(request, false).await?.instance)
     }
 
+    /// Gives the tenant these limits and this openness.
+    pub(crate) async fn copy_settings(&self, tenant: &Tenant) -> Result<(), Stop> {
+        self.send(with_settings(Action::Set, tenant, Status::Unchanged))
+            .await
+    }
+
     /// Serves the tenant, with these settings.
     pub(crate) async fn activate(&self, tenant: &Tenant) -> Result<(), Stop> {
         self.send(with_settings(Action::Set, tenant, Status::Active))

@@ -86,21 +86,31 @@ pub fn run(seed: u64, trace: Trace) -> (Tally, BTreeMap<&'static str, u64>) {
     world.0.borrow_mut().cancel_return();
     // With the smallest batches, a copy never catches up with a write in each step.
     world.0.borrow_mut().writes_one_in = 100;
-    let result = world.execute("--cut-over", COMMAND_TIMEOUT_MS);
-    let result = result.expect("a cut-over without faults does not end");
+    let cut_over = || {
+        let result = world.execute("--cut-over", COMMAND_TIMEOUT_MS);
+        let result = result.expect("a cut-over without faults does not end");
+        world.0.borrow_mut().finish_requests();
+        result
+    };
+    let is_suspended = |result: &Result<(), String>| {
+        result
+            .as_ref()
+            .is_err_and(|it| it.contains("--suspended=false"))
+    };
+    let result = cut_over();
+    if world.0.borrow().sites[0].is_in_third_cluster() {
+        assert!(result.is_err_and(|it| it.contains("third cluster")));
+    } else {
+        if is_suspended(&result) {
+            world.0.borrow_mut().activate_by_hand();
+        } else {
+            assert_eq!(result, Ok(()), "a cut-over without faults fails");
+        }
+        world.0.borrow_mut().check_exit("--cut-over", &Ok(()));
+        world.0.borrow_mut().sites[1].suspend(0);
+        assert!(is_suspended(&cut_over()), "a repeat ends a suspension");
+    }
     let world = &mut *world.0.borrow_mut();
-    match world.sites[0].is_in_third_cluster() {
-        true => assert!(
-            result
-                .as_ref()
-                .is_err_and(|it| it.contains("third cluster"))
-        ),
-        false => assert_eq!(result, Ok(()), "a cut-over without faults fails"),
-    }
-    while !world.in_flight.is_empty() {
-        world.step();
-    }
-    world.check_exit("--cut-over", &result);
     world.tally.ms = world.now;
     (world.tally, std::mem::take(&mut world.events))
 }
@@ -127,6 +137,22 @@ impl World {
         }
     }
 
+    fn finish_requests(&mut self) {
+        while !self.in_flight.is_empty() {
+            self.step();
+        }
+    }
+
+    /// Follows the advice after a command was killed between the end of the mirror and the
+    /// activation.
+    fn activate_by_hand(&mut self) {
+        if self.sites[1].status() == Some(Status::Suspended) {
+            self.count("activation by hand");
+            assert_eq!(self.sites[1].activate(self.now), Ok(()));
+            self.sites[1].assert_serves_all_of(&self.sites[0]);
+        }
+    }
+
     /// Executes the commands of another operator.
     fn interfere(&mut self) {
         let [old, new] = &mut self.sites;
@@ -139,6 +165,7 @@ impl World {
             3 if old.status() == Some(Status::Moved) => assert!(!old.freeze(self.now), "MOVE-3"),
             4 if new.data.is_following() => assert!(new.activate(self.now).is_err(), "MOVE-1"),
             5..8 => self.cancel_return(),
+            8..12 => old.toggle_openness(self.now),
             _ => {}
         }
     }

@@ -42,6 +42,7 @@ fn moves_of_tenants_keep_their_invariants_on_each_rare_path() {
     let runs = (0..1_000).map(|seed| migration::run_move(seed, Trace::Silent));
     let events = BTreeSet::from_iter(runs.flat_map(|(_, events)| events.into_keys()));
     let expected = [
+        "activation by hand",
         "late mark",
         "late resumption",
         "mark during a return",

@@ -157,6 +157,20 @@ fn a_move_keeps_v2_nodes_and_users_and_lets_leases_expire() {
     );
 }
 
+// MIRROR-3
+#[test]
+fn a_tenant_moves_only_when_its_copied_leases_can_expire() {
+    let (old, new) = (start(&["a"], &[]), start(&[], &[]));
+    old.call("lease/grant", json!({"ID": 7, "TTL": 600}));
+    old.call("kv/put", json!({"key": base64("lock"), "lease": 7}));
+    let migrate = |members, flags| run(&mut migrate(members, flags));
+    migrate([&old, &old], "--prefix=l --to-tenant=a --cut-over").success();
+    let early = migrate([&old, &new], "--from-tenant=a --cut-over");
+    assert_fails(early, "--confirm-switch");
+    migrate([&old, &old], "--to-tenant=a --confirm-switch").success();
+    migrate([&old, &new], "--from-tenant=a --cut-over").success();
+}
+
 #[test]
 fn an_abort_lets_the_source_serve_again() {
     let (old, new) = (start(&["a"], &[]), start(&["a"], &[]));

@@ -3,7 +3,7 @@
 use quorate_migrate::{Request, RequestError, Response, Snapshot};
 use quorate_proto::convert::mirror as convert;
 use quorate_proto::etcdserverpb::{self as pb, ResponseHeader, WatchResponse};
-use quorate_proto::inspect::change_tenant_request::Action;
+use quorate_proto::inspect::change_tenant_request::{Action, Openness};
 use quorate_proto::inspect::{self, ChangeTenantRequest, ChangeTenantResponse, TenantsResponse};
 use quorate_proto::mirrorpb::{BeginRequest, EndRequest, FreezeRequest};
 use quorate_store::command::{DeleteRange, Put};
@@ -65,7 +65,21 @@ impl Site {
 
     /// `quoratectl tenant set --suspended=false`.
     pub(super) fn activate(&mut self, now: u64) -> Result<(), Refusal> {
-        self.data.change_tenant(set(Some(Status::Active)), now)
+        self.data
+            .change_tenant(set(Some(Status::Active), None), now)
+    }
+
+    pub(super) fn suspend(&mut self, now: u64) {
+        let suspended = self
+            .data
+            .change_tenant(set(Some(Status::Suspended), None), now);
+        suspended.expect("it has not moved");
+    }
+
+    /// It is refused after the mark.
+    pub(super) fn toggle_openness(&mut self, now: u64) {
+        let is_open = self.tenant().map(|it| !it.is_open);
+        let _ = self.data.change_tenant(set(None, is_open), now);
     }
 
     fn tenant(&self) -> Option<&Tenant> {
@@ -132,6 +146,7 @@ impl Site {
                     data.history.versions(compacted, data.revision()),
                 ),
                 Vec::from_iter(leases),
+                store.tenant().map(|it| it.is_open),
                 Vec::from_iter(store.auth().roles().keys().cloned()),
             )
         };
@@ -203,12 +218,16 @@ impl Site {
     fn tenants(&self) -> Result<TenantsResponse, RequestError> {
         let missing = || permanent(&format!("tenant {NAME} not found"));
         let Tenant {
-            status, instance, ..
+            status,
+            instance,
+            is_open,
+            ..
         } = *self.tenant().ok_or_else(missing)?;
         let tenant = inspect::Tenant {
             id: ID,
             name: NAME.to_owned(),
             instance,
+            is_open,
             is_mirror: self.data.store().mirror().is_some(),
             status: STATUSES[status as usize].1.into(),
             ..Default::default()
@@ -231,13 +250,15 @@ impl Site {
         );
         let status = STATUSES.iter().find(|(_, it)| *it == request.status());
         let status = status.map(|(status, _)| *status);
+        let openness = Some(request.openness()).filter(|it| *it != Openness::Unchanged);
+        let is_open = openness.map(|it| it == Openness::Open);
         let change = match request.action() {
             Action::Create => Change::Create(Tenant {
                 status: status.expect("a copy is suspended"),
                 instance: TARGET_INSTANCE,
                 ..Tenant::new(request.id, NAME)
             }),
-            Action::Set => set(status),
+            Action::Set => set(status, is_open),
             Action::Move => Change::Move {
                 id: request.id,
                 instance: request.instance,
@@ -249,10 +270,10 @@ impl Site {
     }
 }
 
-fn set(status: Option<Status>) -> Change {
+fn set(status: Option<Status>, is_open: Option<bool>) -> Change {
     Change::Set {
         id: ID,
-        is_open: None,
+        is_open,
         status,
         limits: Vec::new(),
     }
