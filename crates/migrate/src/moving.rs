@@ -333,6 +333,7 @@ impl Move<'_> {
             // MOVE-2. Since the mark, it has its final settings, and the instance of the target.
             let tenant = self.source_tenant().await?;
             if self.has_v2_nodes().await? {
+                self.new.lift_quota(&tenant).await?;
                 target.copy_v2_nodes(&source.snapshot().await?).await?;
             }
             self.new.copy_settings(&tenant).await?;

@@ -15,8 +15,8 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use quorate_proto::inspect::Tenant;
 use quorate_proto::inspect::tenant::Status;
-use quorate_proto::inspect::{Tenant, TenantLimit};
 use quorate_store::Revision;
 use quorate_store::tenant::Limit;
 
@@ -77,22 +77,21 @@ pub(crate) async fn run(
             bump_revision,
         } => (tenant, tenant.clone(), *bump_revision),
     };
-    let mut empty = filled.clone();
-    // Nobody can raise the quota of a deleted tenant. It applies again from the activation on.
-    let is_lifted =
-        |it: &&mut TenantLimit| bump_revision > 0 && it.name == Limit::QuotaBytes.name();
-    empty
-        .limits
-        .iter_mut()
-        .filter(is_lifted)
-        .for_each(|it| it.value = 0);
-    let instance = tenants.create(&empty).await.map_err(Stop::into_text)?;
+    let instance = tenants.create(&filled).await.map_err(Stop::into_text)?;
     let filled = Tenant { instance, ..filled };
     let target = Target::new(Client(cluster.for_tenant(Some(&filled))?), env);
     env.watchdog.step();
     let (is_temporary, may_serve) = (filled.id != tenant.id, Cell::new(false));
     let work = async {
-        let revision = fill(&target, snapshot, bump_revision).await?;
+        let lift_quota = async || env.retry(async || tenants.lift_quota(&filled).await).await;
+        // Nobody can raise the quota of a tenant that was deleted or has moved.
+        if !is_temporary {
+            lift_quota().await?;
+        }
+        let copy = async || copy_and_compare(&target, snapshot).await;
+        let revision = retry(&target, copy).await?;
+        lift_quota().await?;
+        complete(&target, snapshot, bump_revision).await?;
         // A new tenant has no data to lose, and no limit that could be raised first.
         if is_temporary {
             let check = async || check_replacement(&tenants, tenant, &filled).await;
@@ -162,9 +161,8 @@ async fn delete_leftovers(env: &Env, tenants: &Tenants, tenant: &Tenant) -> Resu
     Ok(())
 }
 
-/// Copies and compares the snapshot, and ends the mirror. Returns the revision of the snapshot.
-async fn fill(target: &Target, snapshot: &Snapshot, bump_revision: i64) -> Result<i64, String> {
-    let revision = retry(target, async || copy_and_compare(target, snapshot).await).await?;
+/// Adds the v2 nodes to the copy of the snapshot's keys, and ends the mirror.
+async fn complete(target: &Target, snapshot: &Snapshot, bump_revision: i64) -> Result<(), String> {
     retry(target, async || target.copy_v2_nodes(snapshot).await).await?;
     if bump_revision > 0 {
         let bumped = target.revision().saturating_add(bump_revision);
@@ -179,7 +177,7 @@ async fn fill(target: &Target, snapshot: &Snapshot, bump_revision: i64) -> Resul
         status if status.is_mirror => target.end_attempt(&status).await,
         _ => Ok(()),
     };
-    retry(target, end).await.map(|()| revision)
+    retry(target, end).await
 }
 
 /// Repeats a step from the target's current revision. Waiting does not help against a full quota.

@@ -175,7 +175,8 @@ impl Target {
     }
 
     /// Adds the v2 directories and TTLs of a snapshot whose keys were copied. Each takes a new
-    /// revision, and all earlier ones are compacted.
+    /// revision, and all earlier ones are compacted. Keys with a TTL count twice against the quota
+    /// until their first copy is purged.
     pub(crate) async fn copy_v2_nodes(&self, snapshot: &Snapshot) -> Result<(), Stop> {
         let mut nodes = (snapshot.read_v2)()?.into_iter().peekable();
         while nodes.peek().is_some() {

@@ -2,7 +2,8 @@
 
 use quorate_proto::inspect::change_tenant_request::{Action, Openness};
 use quorate_proto::inspect::tenant::Status;
-use quorate_proto::inspect::{ChangeTenantRequest, Tenant, TenantsRequest};
+use quorate_proto::inspect::{ChangeTenantRequest, Tenant, TenantLimit, TenantsRequest};
+use quorate_store::tenant::Limit;
 
 use crate::client::Client;
 use crate::host::Cluster;
@@ -46,6 +47,14 @@ impl Tenants {
     pub(crate) async fn copy_settings(&self, tenant: &Tenant) -> Result<(), Stop> {
         self.send(with_settings(Action::Set, tenant, Status::Unchanged))
             .await
+    }
+
+    /// Lets a copy exceed its quota until it gets its settings again.
+    pub(crate) async fn lift_quota(&self, tenant: &Tenant) -> Result<(), Stop> {
+        let mut request = request(Action::Set, tenant);
+        let name = Limit::QuotaBytes.name().to_owned();
+        request.limits = vec![TenantLimit { name, value: 0 }];
+        self.send(request).await
     }
 
     /// Serves the tenant, with these settings.

@@ -157,6 +157,27 @@ fn a_move_keeps_v2_nodes_and_users_and_lets_leases_expire() {
     );
 }
 
+#[test]
+fn a_nearly_full_tenant_with_v2_ttls_is_restored_cloned_and_moved() {
+    let (old, new) = (start(&["a"], &[]), start(&[], &[]));
+    ctl(&old, "tenant set a --quota-bytes=300000").success();
+    let form = format!("ttl=600&value={}", "x".repeat(10_000));
+    for key in 0..24 {
+        Client(&old, "a").v2("PUT", &format!("/dir/{key}"), &form);
+    }
+    let file = path(&old, "a.db");
+    ctl(&old, &format!("--tenant a snapshot save {file}")).success();
+    ctl(&old, &format!("tenant restore a --from-snapshot {file}")).success();
+    ctl(&old, "tenant clone a b").success();
+    run(&mut migrate([&old, &new], "--from-tenant=a --cut-over")).success();
+    for client in [Client(&old, "b"), Client(&new, "a")] {
+        assert!(client.v2("GET", "/dir/23", "")["node"]["ttl"].is_u64());
+        client.put("small", "fits");
+        let refusal = client.try_put("large", &"x".repeat(100_000)).unwrap_err();
+        assert!(refusal.contains("space exceeded"), "{refusal}");
+    }
+}
+
 // MIRROR-3
 #[test]
 fn a_tenant_moves_only_when_its_copied_leases_can_expire() {
