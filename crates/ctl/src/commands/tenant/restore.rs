@@ -85,16 +85,11 @@ impl Restore {
                 temporary_id: fastrand::u64(1..),
             },
             (None, Some(tenant)) => {
-                let last = match self.origin.state_at_deletion(&tenant).await {
-                    Ok(last) => last,
-                    Err(_) if self.force => tenant.clone(),
-                    Err(reason) => {
-                        return Err(failed(format!(
-                            "{reason}, so it may have moved, or have later writes. Repeat this \
-                             when the backup has caught up, or add --force"
-                        )));
-                    }
-                };
+                let (last, doubt) = self.origin.last_state(&tenant).await;
+                if let Some(doubt) = doubt.filter(|_| !self.force) {
+                    return Err(failed(doubt));
+                }
+                let last = last.unwrap_or_else(|| closed(tenant.clone()));
                 if last.status() == Status::Moved {
                     return Err(has_moved(name));
                 }
@@ -162,9 +157,10 @@ impl CloneTenant {
                 note(format_args!(
                     "copying an earlier tenant {name}, with the id {id:x}"
                 ));
-                recorded
+                closed(recorded)
             }
-            (current, recorded) => current.or(recorded).ok_or_else(|| not_found(&name))?,
+            (Some(current), _) => current,
+            (None, recorded) => closed(recorded.ok_or_else(|| not_found(&name))?),
         };
         let id = fastrand::u64(1..);
         let destination = Destination::New {
@@ -210,8 +206,9 @@ impl Origin {
         Ok((Data::File(Database::open(file).map_err(failed)?), tenant))
     }
 
-    /// The last state of a deleted tenant, or why the backup cannot tell.
-    async fn state_at_deletion(&self, recorded: &Tenant) -> Result<Tenant, String> {
+    /// The last state of a tenant, if it can be read. Also returns an error unless the backup shows
+    /// that the tenant has ended in that state.
+    async fn last_state(&self, recorded: &Tenant) -> (Option<Tenant>, Option<String>) {
         let read = |backup: &Backup| {
             backup.restore(None, |restored, store, _| {
                 let (end, index) = (backup.end(), restored.state_machine.applied().0);
@@ -224,17 +221,34 @@ impl Origin {
         let (name, location) = (&recorded.name, self.backup.location());
         let location = location.expect("only a backup records a tenant");
         match from_backup::read_store(Some(name.clone()), location, read).await {
-            Ok((Some(last), _)) if last.id == recorded.id && last.status() == Status::Moved => {
-                Ok(last)
+            Ok((Some(last), end)) if last.id == recorded.id => {
+                let doubt = end.filter(|_| last.status() != Status::Moved).map(|end| {
+                    format!(
+                        "tenant {name} still exists at the end of the backup, {}, so it may have \
+                         moved, or have later writes. Repeat this when the backup has caught up, \
+                         or add --force",
+                        rfc3339(end.0)
+                    )
+                });
+                (Some(last), doubt)
             }
-            Ok((Some(last), None)) if last.id == recorded.id => Ok(last),
-            Ok((Some(last), Some(end))) if last.id == recorded.id => Err(format!(
-                "tenant {name} still exists at the end of the backup, {}",
-                rfc3339(end.0)
-            )),
-            _ => Err(format!("the last state of tenant {name} cannot be read")),
+            _ => {
+                let doubt = format!(
+                    "the last state of tenant {name} cannot be read, so it may have moved. If no \
+                     other cluster serves it, add --force"
+                );
+                (None, Some(doubt))
+            }
         }
     }
+}
+
+/// For settings from the past: the tenant may have been closed since.
+fn closed(mut tenant: Tenant) -> Tenant {
+    if std::mem::take(&mut tenant.is_open) {
+        note("it was open at that moment: to open it again, use `quoratectl tenant set --open`");
+    }
+    tenant
 }
 
 /// Writes a moment of a tenant to a file in `$TMPDIR` that has no name.

@@ -142,9 +142,28 @@ fn a_tenant_returns_to_any_moment_of_the_backup_also_after_its_deletion() {
         &format!("tenant clone a old --from-backup {backup} --at={time}"),
     )
     .success();
-    assert_eq!(Client(&member, "old").get("k").as_deref(), Some("second"));
     let text = ctl(&member, "tenant show old").success();
     assert!(text.split_whitespace().any(|it| it == "77"), "{text}");
+    assert!(Client(&member, "old").try_put("k", "anonymous").is_err());
+    ctl(&member, "tenant set old --open").success();
+    assert_eq!(Client(&member, "old").get("k").as_deref(), Some("second"));
+}
+
+#[test]
+fn a_tenant_from_the_backup_of_another_cluster_has_its_last_settings() {
+    let (lost, new) = (start(&["a"], &[]), start(&[], &[]));
+    let open = Client(&lost, "a").put("k", "secret");
+    Client(&lost, "a").put("k", "later");
+    ctl(&lost, "tenant set a --open=false --max-keys=77").success();
+    wait_for_backup(&lost);
+    let backup = path(&lost, "backup");
+    let restore = format!("tenant restore a --from-backup {backup} --at={open}");
+    assert_fails(ctl(&new, &restore), "add --force");
+    ctl(&new, &format!("{restore} --force")).success();
+    let text = ctl(&new, "tenant show a").success();
+    assert!(text.split_whitespace().any(|it| it == "77"), "{text}");
+    assert!(Client(&new, "a").try_put("k", "anonymous").is_err());
+    assert!(ctl(&new, "--tenant=a get k").success().contains("secret"));
 }
 
 #[test]
