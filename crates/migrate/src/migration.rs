@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use futures_util::future::LocalBoxFuture;
+use quorate_proto::inspect::tenant::Status;
 use quorate_proto::mirrorpb::{ResumeExpiryRequest, StatusResponse};
 use quorate_store::mirror::Refusal;
 use quorate_store::tenant::Limit;
@@ -160,7 +161,7 @@ async fn advance(
         copy::run(pair, &latest, status.is_mirror).await?;
     }
     if let Some(name) = &command.to_tenant {
-        check_tenant_limits(target, name).await?;
+        check_tenant(target, name, command.cut_over).await?;
     }
     match (command.cut_over, &command.prefix) {
         (true, None) => cut_over::run(pair, stopped_by).await,
@@ -200,10 +201,16 @@ async fn advance_v2(pair: Pair<'_>, stopped_by: &Cell<Option<StoppedBy>>) -> Res
     }
 }
 
-/// Only the quota stops a copy, but clients could add no keys or leases beyond these limits.
-async fn check_tenant_limits(target: &Target, name: &str) -> Result<(), Stop> {
+/// Checks that clients could write to the tenant. Of its limits, only the quota stops a copy.
+async fn check_tenant(target: &Target, name: &str, is_cut_over: bool) -> Result<(), Stop> {
     let tenants = Tenants::of(&*target.client.0).map_err(Stop::Fail)?;
     let tenant = tenants.find(name).await?.unwrap_or_default();
+    if is_cut_over && tenant.status() == Status::Suspended {
+        return Err(Stop::Fail(format!(
+            "tenant {name} is suspended, so clients cannot switch to it: run `quoratectl tenant \
+             set {name} --suspended=false`, and repeat this command"
+        )));
+    }
     for (limit, used) in [(Limit::Keys, tenant.keys), (Limit::Leases, tenant.leases)] {
         let (flag, mut limits) = (limit.name(), tenant.limits.iter());
         if limits.any(|it| it.name == flag && (1..=used).contains(&it.value)) {

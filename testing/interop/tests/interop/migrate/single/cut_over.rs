@@ -168,6 +168,8 @@ fn abort_releases_etcd_only_for_the_right_tenant() {
     ctl("tenant create rehearsal");
     put_leased(&pair.old, "lock", 1, 600);
     pair.copy("--to-tenant=rehearsal");
+    let suspended = pair.migrate("--to-tenant=b --cut-over");
+    assert_contains(&suspended.failure(), "b is suspended");
     pair.migrate("--to-tenant=a --cut-over").success();
     ctl("--tenant=a put k new");
     for (flags, error) in [
