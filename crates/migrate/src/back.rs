@@ -136,8 +136,8 @@ async fn cancel(pair: Pair<'_>, may_have_returned: bool) -> String {
     } else if is_writable.is_none() {
         return format!(
             "etcd refuses writes, because the new cluster may accept them: when it responds, run \
-             {cut_over}. If it is lost, run {}",
-            command.with_flags("--abort")
+             {cut_over}. If it is lost for good, run {}",
+            command.with_flags("--abort --force")
         );
     }
     source

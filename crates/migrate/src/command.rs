@@ -66,9 +66,12 @@ pub struct Migrate {
     /// Let etcd accept writes again after --cut-over, also if that was interrupted. No client may
     /// have switched.
     ///
-    /// Makes the new cluster refuse writes first, if it responds.
+    /// Makes the new cluster refuse writes first, and fails if it cannot.
     #[arg(long, conflicts_with_all = ["cut_over", "back"])]
     pub abort: bool,
+    /// With --abort, do not contact the new cluster. First stop it for good, or delete the tenant.
+    #[arg(long, requires = "abort", conflicts_with = "from_tenant")]
+    pub force: bool,
     /// Confirm that no client uses etcd any more, so that copied leases and v2 TTLs can expire.
     ///
     /// Until then, they expire only after a client has renewed them in the new cluster, because

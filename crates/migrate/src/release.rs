@@ -14,7 +14,6 @@ use crate::pair::Pair;
 use crate::source::Source;
 use crate::stop::Stop;
 use crate::target::Target;
-use crate::tenants::Tenants;
 use crate::{alarm, v2};
 
 /// Time to reach the target, which may be down.
@@ -73,7 +72,8 @@ pub(crate) async fn after_failure(
     // The current members may be the ones that do not respond.
     source.client.disconnect();
     target.client.disconnect();
-    let [repeat, abort] = ["--cut-over", "--abort"].map(|flags| command.with_flags(flags));
+    let [repeat, abort, force] =
+        ["--cut-over", "--abort", "--abort --force"].map(|flags| command.with_flags(flags));
     let (env, is_stopped) = (&source.env, async || is_stopped(source, command).await);
     let stopped_by = match stopped_by {
         Some(stopped_by) => stopped_by,
@@ -111,11 +111,11 @@ pub(crate) async fn after_failure(
         TargetState::Unrelated => format!(
             "{reason}. etcd still refuses writes, because its clients may have switched to another \
              cluster or tenant, or to this one before a restore: check --to and --to-tenant. If \
-             they have not, run {abort}"
+             they have not, run {force}"
         ),
         TargetState::Unknown => format!(
             "{reason}. etcd still refuses writes, because the new cluster may accept them: when \
-             it responds, run {repeat}. Or {} for good, and run {abort}",
+             it responds, run {repeat}. Or {} for good, and run {force}",
             stop_target(command)
         ),
     }
@@ -147,79 +147,61 @@ async fn cluster_id(source: &Source) -> Result<u64, Stop> {
     })
 }
 
-/// [`fence`], but only a target that does not respond counts as down. Fails if the copy may be
-/// another tenant, or have lost its source in a restore.
-async fn fence_for_abort(pair: Pair<'_>, source_id: u64) -> Result<TargetState, String> {
-    let (source, target, command) = pair.parts();
-    let env = &source.env;
-    let fencing = env.retry(async || fence(target, source_id).await);
-    match env.timeout(RELEASE_TIMEOUT, fencing).await.transpose()? {
-        Some(TargetState::Unrelated) => {}
-        state => return Ok(state.unwrap_or(TargetState::Unknown)),
-    }
-    let tenants = Tenants::of(&*target.client)?;
-    let check = async || {
-        let is_stopped = is_stopped(source, command).await?;
-        Ok((is_stopped, is_stopped && !tenants.list().await?.is_empty()))
-    };
-    let reason = "no cut-over from that etcd has begun in this store, or it was restored since";
-    match env.retry_for(RELEASE_TIMEOUT, check).await {
-        Some((_, true)) | None => return Err(format!("{reason}: check --to-tenant")),
-        Some((true, false)) => env.note(format_args!(
-            "warning: {reason}. If one has ended elsewhere, stop that cluster, so that no client \
-             writes to both"
-        )),
-        Some((false, false)) => {}
-    }
-    Ok(TargetState::Unrelated)
-}
-
 /// How the operator keeps clients from writing to the target. A suspension is undone too easily.
 fn stop_target(command: &Migrate) -> &'static str {
     (command.to_tenant.as_ref()).map_or("stop the new cluster", |_| "delete the tenant")
 }
 
-/// `--abort`: makes the target refuse writes if it responds, and then releases etcd.
+/// `--abort`: makes the target refuse writes, and then releases etcd.
 pub(crate) async fn abort(pair: Pair<'_>) -> Result<(), String> {
-    let (source, target, command) = pair.parts();
+    let (source, _, command) = pair.parts();
     let env = &source.env;
-    // An etcd that does not respond must not look like a target that does not.
-    let source_id = env.retry(async || cluster_id(source).await).await?;
-    let state = fence_for_abort(pair, source_id).await.map_err(|reason| {
-        if target.has_moved() {
-            return format!("{reason}. Nothing was changed");
-        }
-        let remedy = match command.to_tenant {
-            Some(_) => {
-                "give up the tenant's data: delete it wherever it is served, and then pass \
-                 a --to at which no server listens"
-            }
-            None => "stop it",
-        };
-        format!(
-            "{reason}. The cluster at --to may accept writes, so nothing was changed: correct its \
-             URL and login, or {remedy}"
-        )
-    })?;
-    match state {
-        TargetState::Fenced | TargetState::Unrelated => {}
-        TargetState::Writable if planted!(AbortLeavesTargetWritable) => {}
-        // After an interrupted return, a frozen cluster may have writes that etcd lacks.
-        TargetState::Writable | TargetState::Frozen => {
-            env.retry(async || freeze_unused(target, command).await)
-                .await?;
-        }
-        TargetState::Unknown => source.env.note(format_args!(
-            "warning: could not make the cluster at --to refuse writes: if the cut-over has ended, \
-             {}, so that no client writes to both",
-            stop_target(command)
-        )),
+    match command.force {
+        true => env.note("warning: not checking that the cluster at --to refuses writes"),
+        false => stop_writes_of_target(pair).await?,
     }
     let release = async || {
         allow_writes(source, command).await?;
         source.env.report("etcd accepts writes again")
     };
     env.retry(release).await
+}
+
+/// Fails unless the target certainly refuses writes. One that does not respond may only have
+/// refused the certificate of this process, or be cut off from it.
+async fn stop_writes_of_target(pair: Pair<'_>) -> Result<(), String> {
+    let (source, target, command) = pair.parts();
+    let env = &source.env;
+    let source_id = env.retry(async || cluster_id(source).await).await?;
+    let fencing = env.retry(async || fence(target, source_id).await);
+    let state = env.timeout(RELEASE_TIMEOUT, fencing).await;
+    let reason = match state.unwrap_or(Ok(TargetState::Unknown)) {
+        Ok(TargetState::Fenced) => return Ok(()),
+        Ok(TargetState::Writable) if planted!(AbortLeavesTargetWritable) => return Ok(()),
+        // After an interrupted return, a frozen cluster may have writes that etcd lacks.
+        Ok(TargetState::Writable | TargetState::Frozen) => {
+            let freeze = async || freeze_unused(target, command).await;
+            return env.retry(freeze).await;
+        }
+        Ok(TargetState::Unrelated) => {
+            if !env
+                .retry(async || is_stopped(source, command).await)
+                .await?
+            {
+                return Ok(());
+            }
+            "no cut-over from that etcd has begun at --to, or it was restored since".to_owned()
+        }
+        Ok(TargetState::Unknown) => "--to does not respond, or refuses the connection".to_owned(),
+        Err(reason) if target.has_moved() => return Err(format!("{reason}. Nothing was changed")),
+        Err(reason) => reason,
+    };
+    Err(format!(
+        "{reason}. Clients may write to the copy, so nothing was changed: check --to, --to-tenant, \
+         the login and the certificates. To give up the copy and all writes to it, {} for good, \
+         and add --force",
+        stop_target(command)
+    ))
 }
 
 /// Makes the target refuse writes, unless it has some that etcd lacks.
@@ -235,11 +217,9 @@ async fn freeze_unused(target: &Target, command: &Migrate) -> Result<(), Stop> {
         }
         target.end_attempt(&frozen).await?;
     }
-    let hint =
-        (command.to_tenant.as_ref()).map_or("", |_| " with a --to at which no server listens");
     Err(Stop::Fail(format!(
         "the new cluster has writes after revision {copied_to} that etcd may lack: return with \
-         {}. To discard them, {} and repeat --abort{hint}",
+         {}. To discard them, {} for good, and add --force",
         command.with_flags("--back --cut-over"),
         stop_target(command)
     )))

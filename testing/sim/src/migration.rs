@@ -86,7 +86,9 @@ impl Operator {
         let world = &mut self.network.borrow_mut().world;
         self.is_aborting &= !world.new.is_following();
         // An abort that may have released etcd must be finished.
-        if self.is_aborting && world.new.is_frozen() && !world.new.has_client_writes {
+        if self.arguments.force
+            || self.is_aborting && world.new.is_frozen() && !world.new.has_client_writes
+        {
             return Abort;
         }
         let choices: &[Action] = match world.announced {
@@ -140,6 +142,9 @@ impl Operator {
         let world = &mut network.world;
         world.log(format_args!("{action:?} ends: {result:?}"));
         let mut needs_empty_cluster = world.is_abandoned;
+        // The operator gives up a cluster that `--abort` could not check.
+        let is_lost = |error: &String| error.contains("To give up the copy");
+        self.arguments.force = result.is_some_and(|it| it.as_ref().is_err_and(is_lost));
         match (action, result) {
             (_, None) => world.tally.add(Fault::Crash, 1),
             (Action::CutOver, Some(Err(error))) => {

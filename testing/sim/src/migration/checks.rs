@@ -16,7 +16,7 @@ const EVENTS: [(&str, &str); 12] = [
     ("because the new cluster may accept them", "no release"),
     ("that etcd may lack", "refused abort"),
     (
-        "could not make the cluster",
+        "not checking that the cluster",
         "abort without the new cluster",
     ),
     ("differ in the v2 key", "v2 difference"),
@@ -185,7 +185,7 @@ pub(super) fn output(world: &mut World, line: &str) {
     } else if line.starts_with("etcd refuses writes again") || line.ends_with("etcd refuses them") {
         assert!(world.etcd.has_alarm, "MIGRATE-3: {line}");
         world.is_back_open = false;
-    } else if line.starts_with("warning: could not make the cluster at --to refuse writes") {
+    } else if line.starts_with("warning: not checking that the cluster at --to") {
         world.is_abandoned = true;
     }
 }

@@ -126,7 +126,10 @@ fn without_the_new_cluster_etcd_is_released_only_by_the_process_that_stopped_it(
     let error = pair.migrate("--cut-over --stall-timeout=5").failure();
     assert_contains(&error, "etcd still refuses writes");
     assert_contains(&error, &format!("--to {} --abort", pair.new.url()));
+    assert_contains(&pair.migrate("--abort").failure(), "add --force");
     assert!(!is_writable(&pair.old));
+    pair.migrate("--abort --force").success();
+    assert!(is_writable(&pair.old));
 }
 
 #[test]
@@ -174,11 +177,14 @@ fn abort_releases_etcd_only_for_the_right_tenant() {
     ctl("--tenant=a put k new");
     for (flags, error) in [
         ("--cut-over", "check --to and --to-tenant"),
-        ("--abort", "check --to-tenant"),
-        ("--abort --to-tenant=b", "check --to-tenant"),
-        ("--abort --to-tenant=rehearsal", "check --to-tenant"),
-        ("--abort --to-tenant=a", "delete the tenant and repeat"),
-        ("--abort --to-tenant=c", "no server listens"),
+        ("--abort", "no cut-over from that etcd"),
+        ("--abort --to-tenant=b", "no cut-over from that etcd"),
+        (
+            "--abort --to-tenant=rehearsal",
+            "no cut-over from that etcd",
+        ),
+        ("--abort --to-tenant=a", "delete the tenant for good"),
+        ("--abort --to-tenant=c", "add --force"),
     ] {
         assert_contains(&pair.migrate(flags).failure(), error);
     }
