@@ -77,6 +77,19 @@ fn read_replicas_serve_behind_their_own_service() {
 }
 
 #[test]
+fn tenants_are_created_and_changed_but_never_deleted() {
+    let node = Node::start(Dns::Uncached);
+    let values = "--set=auth.tls.enabled=true,tenantDomain=example.net \
+        --set='tenants[0].name=shop,tenants[1].name=ci,tenants[1].open=true'";
+    let release = Release::install(&node, values);
+    release.ctl(0, "--tenant=shop put key value");
+    release.upgrade(r#"--set-json='tenants=[{"name": "ci", "limits": {"max-keys": 7777777}}]'"#);
+    let ci = release.ctl(1, "tenant show ci");
+    assert!(ci.contains("7777777") && !ci.contains("open"), "{ci}");
+    assert!(release.ctl(2, "--tenant=shop get key").contains("value"));
+}
+
+#[test]
 fn a_single_member_with_client_certificates_grows_to_three() {
     let node = Node::start(Dns::Uncached);
     let values = "--set=replicaCount=1,auth.tls.enabled=true,auth.tls.clientCertAuth=true";
