@@ -97,7 +97,8 @@ pub(crate) async fn run(
 /// tenant since it was read.
 fn retry_on<T>(refusal: Refusal, result: Result<T, Stop>) -> Result<(), Stop> {
     match result {
-        Err(Stop::Fail(text)) if text == refusal.to_string() => {
+        // The client library appends the code.
+        Err(Stop::Fail(text)) if text.starts_with(&refusal.to_string()) => {
             Err(Stop::retry("another request has changed the tenant"))
         }
         result => result.map(drop),

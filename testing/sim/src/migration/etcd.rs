@@ -348,7 +348,8 @@ pub(super) fn error(refusal: Refusal) -> RequestError {
         },
         refusal => RequestError {
             is_temporary: refusal == tenant::Refusal::Closed.into(),
-            text: refusal.to_string(),
+            // As the client library, for an error that is not one of etcd.
+            text: format!("{refusal} (FailedPrecondition)"),
         },
     }
 }
