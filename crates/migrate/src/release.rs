@@ -115,7 +115,7 @@ pub(crate) async fn after_failure(
         ),
         TargetState::Unknown => format!(
             "{reason}. etcd still refuses writes, because the new cluster may accept them: when \
-             it responds, run {repeat}. Or {} for good, and run {force}",
+             it responds, run {repeat}. Or {}, and run {force}",
             stop_target(command)
         ),
     }
@@ -149,7 +149,10 @@ async fn cluster_id(source: &Source) -> Result<u64, Stop> {
 
 /// How the operator keeps clients from writing to the target. A suspension is undone too easily.
 fn stop_target(command: &Migrate) -> &'static str {
-    (command.to_tenant.as_ref()).map_or("stop the new cluster", |_| "delete the tenant")
+    (command.to_tenant.as_ref()).map_or(
+        "stop the new cluster for good",
+        |_| "delete the tenant wherever it is served",
+    )
 }
 
 /// `--abort`: makes the target refuse writes, and then releases etcd.
@@ -198,7 +201,7 @@ async fn stop_writes_of_target(pair: Pair<'_>) -> Result<(), String> {
     };
     Err(format!(
         "{reason}. Clients may write to the copy, so nothing was changed: check --to, --to-tenant, \
-         the login and the certificates. To give up the copy and all writes to it, {} for good, \
+         the login and the certificates. To give up the copy and all writes to it, {}, \
          and add --force",
         stop_target(command)
     ))
@@ -219,7 +222,7 @@ async fn freeze_unused(target: &Target, command: &Migrate) -> Result<(), Stop> {
     }
     Err(Stop::Fail(format!(
         "the new cluster has writes after revision {copied_to} that etcd may lack: return with \
-         {}. To discard them, {} for good, and add --force",
+         {}. To discard them, {}, and add --force",
         command.with_flags("--back --cut-over"),
         stop_target(command)
     )))

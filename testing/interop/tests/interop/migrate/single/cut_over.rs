@@ -183,7 +183,10 @@ fn abort_releases_etcd_only_for_the_right_tenant() {
             "--abort --to-tenant=rehearsal",
             "no cut-over from that etcd",
         ),
-        ("--abort --to-tenant=a", "delete the tenant for good"),
+        (
+            "--abort --to-tenant=a",
+            "To discard them, delete the tenant",
+        ),
         ("--abort --to-tenant=c", "add --force"),
     ] {
         assert_contains(&pair.migrate(flags).failure(), error);
