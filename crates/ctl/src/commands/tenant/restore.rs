@@ -159,6 +159,10 @@ impl CloneTenant {
                 ));
                 closed(recorded)
             }
+            (Some(current), _) if current.is_mirror => {
+                note("this copy is unfinished, so its users and limits may be outdated");
+                closed(current)
+            }
             (Some(current), _) => current,
             (None, recorded) => closed(recorded.ok_or_else(|| not_found(&name))?),
         };
@@ -246,7 +250,9 @@ impl Origin {
 /// For settings from the past: the tenant may have been closed since.
 fn closed(mut tenant: Tenant) -> Tenant {
     if std::mem::take(&mut tenant.is_open) {
-        note("it was open at that moment: to open it again, use `quoratectl tenant set --open`");
+        note(
+            "the result is not open, because it may have been closed since: use `quoratectl tenant set --open`",
+        );
     }
     tenant
 }

@@ -65,6 +65,8 @@ fn a_tenant_moves_under_load_and_its_watch_resumes() {
         drop(follower);
         let resumed = ctl(&new, "tenant set a --suspended=false");
         assert_fails(resumed, "unfinished copy");
+        ctl(&new, "tenant clone a rescued").success();
+        assert!(Client(&new, "rescued").try_put("k", "anonymous").is_err());
         let onto_itself = run(&mut migrate([&old, &old], "--from-tenant=a --cut-over"));
         assert_fails(onto_itself, "the same cluster");
         ctl(&old, "--tenant a role add late").success();
