@@ -94,6 +94,25 @@ impl FromBackup {
     }
 }
 
+impl BackupLocation {
+    /// The index of the last restorable log entry, or 0; `None` if the cluster with this id writes
+    /// to another location or generation.
+    pub(crate) async fn last_index(&self, cluster_id: u64) -> Result<Option<u64>, Failure> {
+        let selected = self.clone();
+        let read = tokio::task::spawn_blocking(move || {
+            let all = selected.location.open()?;
+            let newest = all.newest_generation()?;
+            match all.end_of_cluster(cluster_id, (u64::MAX, 0)) {
+                Err(BackupError::OtherCluster) => Ok(None),
+                _ if selected.generation.is_some_and(|it| it != newest) => Ok(None),
+                end => Ok(Some(end?.map_or(0, |(end, _)| end.index))),
+            }
+        });
+        let last: Result<_, BackupError> = read.await.map_err(failed)?;
+        last.map_err(failed)
+    }
+}
+
 /// Opens a backup, and runs `work` on the store that `--tenant` selects.
 pub(crate) async fn read<T: Send + 'static>(
     context: &Context,

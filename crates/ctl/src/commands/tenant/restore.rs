@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::BufWriter;
 use std::path::PathBuf;
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
 use quorate_backup::{REVISION_BUMP, Restored};
 use quorate_client::failure::Failure;
@@ -11,7 +11,7 @@ use quorate_etcd_files::bolt::Database;
 use quorate_etcd_files::{HashCheck, SnapshotHeader, SnapshotWriter};
 use quorate_migrate::{Data, Destination};
 use quorate_proto::inspect::tenant::Status;
-use quorate_proto::inspect::{Moment, Tenant, TenantLimit, TenantsRequest};
+use quorate_proto::inspect::{MembersRequest, Moment, Tenant, TenantLimit, TenantsRequest};
 use quorate_proto::time::{rfc3339, unix_ms};
 use quorate_store::Store;
 use quorate_store::tenant::{self, Limit};
@@ -19,8 +19,12 @@ use quorate_store::tenant::{self, Limit};
 use crate::arguments::{MOMENT, moment};
 use crate::commands::work::Signals;
 use crate::context::Context;
-use crate::from_backup::{self, Backup, FromBackup, failed};
+use crate::from_backup::{self, Backup, BackupLocation, FromBackup, failed};
 use crate::print::note;
+
+/// Time in which a working backup catches up with its cluster.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(5);
+const BACKUP_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Replace the data of a tenant with that of a snapshot or of the continuous backup.
 ///
@@ -34,8 +38,8 @@ pub(crate) struct Restore {
     name: String,
     #[command(flatten)]
     origin: Origin,
-    /// Create it although the backup does not show its deletion, for example from the backup of a
-    /// lost cluster. If another cluster still serves it, both then do.
+    /// Create it although the backup is behind, or is that of another cluster or generation. If
+    /// another cluster still serves it, both then do.
     #[arg(long, requires = "from_backup")]
     force: bool,
 }
@@ -70,6 +74,11 @@ impl Restore {
         let name = &self.name;
         let current = find(context, name).await?;
         current.iter().try_for_each(check_is_served)?;
+        // Before the data is read, which could otherwise lack the last writes.
+        let doubt = match (&current, self.origin.backup.location()) {
+            (None, Some(location)) => wait_for_backup(context, location).await?,
+            _ => None,
+        };
         let (data, recorded) = self.origin.open(name, current.as_ref()).await?;
         let before = current.clone();
         let destination = match (current, recorded) {
@@ -85,14 +94,18 @@ impl Restore {
                 temporary_id: fastrand::u64(1..),
             },
             (None, Some(tenant)) => {
-                let (last, doubt) = self.origin.last_state(&tenant).await;
-                if let Some(doubt) = doubt.filter(|_| !self.force) {
-                    return Err(failed(doubt));
-                }
-                let last = last.unwrap_or_else(|| closed(tenant.clone()));
-                if last.status() == Status::Moved {
+                let last = self.origin.last_state(&tenant).await;
+                if last.as_ref().is_some_and(|it| it.status() == Status::Moved) {
                     return Err(has_moved(name));
                 }
+                let doubt = doubt.or(last.is_none().then_some("its last state cannot be read"));
+                if let Some(reason) = doubt.filter(|_| !self.force) {
+                    return Err(failed(format!(
+                        "tenant {name} may have later writes, or be served elsewhere: {reason}. To \
+                         restore it anyway, add --force"
+                    )));
+                }
+                let last = last.unwrap_or_else(|| closed(tenant.clone()));
                 // Its clients may also have seen revisions that the backup lacks.
                 let bump_revision = last.revision - tenant.revision + REVISION_BUMP.cast_signed();
                 // As for one that exists, the settings do not go back in time.
@@ -210,39 +223,35 @@ impl Origin {
         Ok((Data::File(Database::open(file).map_err(failed)?), tenant))
     }
 
-    /// The last state of a tenant, if it can be read. Also returns an error unless the backup shows
-    /// that the tenant has ended in that state.
-    async fn last_state(&self, recorded: &Tenant) -> (Option<Tenant>, Option<String>) {
+    /// The last state of this tenant; `None` if it is damaged, or another one has taken the name.
+    async fn last_state(&self, recorded: &Tenant) -> Option<Tenant> {
         let read = |backup: &Backup| {
-            backup.restore(None, |restored, store, _| {
-                let (end, index) = (backup.end(), restored.state_machine.applied().0);
-                Ok((
-                    describe(restored, store),
-                    (index >= end.index).then_some(end.time),
-                ))
-            })
+            backup.restore(None, |restored, store, _| Ok(describe(restored, store)))
         };
-        let (name, location) = (&recorded.name, self.backup.location());
-        let location = location.expect("only a backup records a tenant");
-        match from_backup::read_store(Some(name.clone()), location, read).await {
-            Ok((Some(last), end)) if last.id == recorded.id => {
-                let doubt = end.filter(|_| last.status() != Status::Moved).map(|end| {
-                    format!(
-                        "tenant {name} still exists at the end of the backup, {}, so it may have \
-                         moved, or have later writes. Repeat this when the backup has caught up, \
-                         or add --force",
-                        rfc3339(end.0)
-                    )
-                });
-                (Some(last), doubt)
+        let (name, location) = (recorded.name.clone(), self.backup.location()?);
+        let last = from_backup::read_store(Some(name), location, read).await;
+        last.ok()?.filter(|last| last.id == recorded.id)
+    }
+}
+
+/// Waits until the backup has all that the cluster has done so far. Otherwise returns the reason.
+async fn wait_for_backup(
+    context: &Context,
+    location: BackupLocation,
+) -> Result<Option<&'static str>, Failure> {
+    let cluster = context.inspect(MembersRequest {}).await?;
+    let statuses = cluster.members.iter().filter_map(|it| it.status.as_ref());
+    let committed = statuses.map(|status| status.raft_index).max();
+    let cluster_id = cluster.header.unwrap_or_default().cluster_id;
+    let deadline = Instant::now() + BACKUP_TIMEOUT;
+    loop {
+        match location.last_index(cluster_id).await? {
+            None => return Ok(Some("the backup is of another cluster or generation")),
+            Some(last) if committed.is_some_and(|index| last >= index) => return Ok(None),
+            Some(_) if Instant::now() > deadline => {
+                return Ok(Some("the backup is behind, see `quoratectl backup status`"));
             }
-            _ => {
-                let doubt = format!(
-                    "the last state of tenant {name} cannot be read, so it may have moved. If no \
-                     other cluster serves it, add --force"
-                );
-                (None, Some(doubt))
-            }
+            Some(_) => tokio::time::sleep(BACKUP_POLL_INTERVAL).await,
         }
     }
 }

@@ -268,10 +268,9 @@ fn no_moment_of_a_moved_tenant_is_restored_in_the_old_cluster() {
     for at in [String::new(), format!("--at={revision}")] {
         assert_fails(ctl(&old, &format!("{restore} {at}")), "has moved");
     }
-    // The backup of the new cluster shows no deletion.
     wait_for_backup(&new);
     let restore = format!("tenant restore a --from-backup {}", path(&new, "backup"));
-    assert_fails(ctl(&old, &restore), "still exists at the end of the backup");
+    assert_fails(ctl(&old, &restore), "the backup is of another cluster");
     ctl(&old, &format!("{restore} --force")).success();
 }
 

@@ -1,6 +1,8 @@
 //! `quoratectl tenant restore` and `clone`.
 
-use quorate_testkit::{Member, Process, Signal, int, program, request, wait_for, wait_until};
+use std::process::Command;
+
+use quorate_testkit::{Member, Process, Signal, int, program, request, run, wait_for, wait_until};
 use serde_json::{Value, json};
 
 use super::{Client, assert_fails, ctl, now, path, start, wait_for_backup};
@@ -110,7 +112,6 @@ fn a_tenant_returns_to_any_moment_of_the_backup_also_after_its_deletion() {
     let copy = json!({"name": "a", "id": 9, "status": "SUSPENDED"});
     member.call("inspect/tenant/change", copy);
     ctl(&member, "tenant delete a --force").success();
-    wait_for_backup(&member);
     restore("").success();
     assert_eq!((a.get("k").as_deref(), a.id()), (Some("last"), id));
     assert!(a.is_compacted(last + 1));
@@ -150,6 +151,26 @@ fn a_tenant_returns_to_any_moment_of_the_backup_also_after_its_deletion() {
 }
 
 #[test]
+fn an_earlier_deletion_in_an_outdated_backup_does_not_allow_a_restore() {
+    let member = start(&["a"], &[]);
+    let [backup, outdated] = ["backup", "outdated"].map(|name| path(&member, name));
+    let restore = |from| ctl(&member, &format!("tenant restore a --from-backup {from}"));
+    Client(&member, "a").put("k", "first");
+    ctl(&member, "tenant delete a --force").success();
+    wait_for_backup(&member);
+    // An upload may rename a file meanwhile.
+    wait_until("a copy of the backup", || {
+        run(Command::new("cp").args(["-rT", &backup, &outdated])).code == Some(0)
+    });
+    restore(&backup).success();
+    Client(&member, "a").put("k", "second");
+    ctl(&member, "tenant delete a --force").success();
+    assert_fails(restore(&outdated), "the backup is behind");
+    restore(&backup).success();
+    assert_eq!(Client(&member, "a").get("k").as_deref(), Some("second"));
+}
+
+#[test]
 fn a_tenant_from_the_backup_of_another_cluster_has_its_last_settings() {
     let (lost, new) = (start(&["a"], &[]), start(&[], &[]));
     let open = Client(&lost, "a").put("k", "secret");
@@ -158,7 +179,7 @@ fn a_tenant_from_the_backup_of_another_cluster_has_its_last_settings() {
     wait_for_backup(&lost);
     let backup = path(&lost, "backup");
     let restore = format!("tenant restore a --from-backup {backup} --at={open}");
-    assert_fails(ctl(&new, &restore), "add --force");
+    assert_fails(ctl(&new, &restore), "of another cluster");
     ctl(&new, &format!("{restore} --force")).success();
     let text = ctl(&new, "tenant show a").success();
     assert!(text.split_whitespace().any(|it| it == "77"), "{text}");
