@@ -1,5 +1,6 @@
 //! Restores a moment of one store: to read it, or to restore one tenant in a running cluster.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use quorate_log::{Disk, Journal, LogError};
@@ -12,8 +13,8 @@ use crate::restore::{Restored, Scope, head_at, replay_until, restore_scope};
 use crate::{BackupError, Catalog, RecoveryTarget, Repository};
 
 /// Restores a moment of one store: that of the tenant with this name, or the default one. A
-/// revision is one of that store. The last moment of a deleted tenant is the one before its
-/// deletion. Returns the journal that has the values.
+/// revision is one of that store; if several tenants had the name, of the last one. The last moment
+/// of a deleted tenant is the one before its deletion. Returns the journal that has the values.
 ///
 /// # Errors
 /// [`BackupError::NoTenant`], and those of [`crate::restore()`].
@@ -78,33 +79,32 @@ fn find_entry<D: Disk>(
     };
     // A later state that has the revision in its history, in case the log lacks it.
     let (mut later, mut error) = (None, BackupError::NoTenant(name.to_owned()));
+    // The id of the last tenant that had the name. An earlier one may have the same revisions.
+    let mut last_id = None;
     for position in (0..backup.1.copies.len()).rev() {
-        let (mut exact, mut first, mut exists) = (None, None, false);
+        let (mut entries_by_id, mut period_id) = (BTreeMap::new(), None);
         let mut visit_entry = |state_machine: &StateMachine| {
             let Some((_, store)) = own_store(state_machine.store(), name) else {
                 return;
             };
             let entry = (position, state_machine.applied().0);
-            exists = true;
+            period_id = store.tenant().map(|tenant| tenant.id);
+            let (exact, first) = entries_by_id.entry(period_id).or_insert((None, None));
             match revision {
-                None => exact = Some(entry),
-                Some(it) if it == store.revision() => exact = exact.or(Some(entry)),
+                None => *exact = Some(entry),
+                Some(it) if it == store.revision() => *exact = exact.or(Some(entry)),
                 Some(it) if (store.oldest()..store.revision()).contains(&it) => {
-                    first = first.or(Some(entry));
+                    *first = first.or(Some(entry));
                 }
                 Some(_) => {}
             }
         };
-        let visit =
-            &mut |default: &Store, _: &dyn Values| match (own_store(default, name), revision) {
-                (Some((_, store)), Some(revision)) if store.revision() >= revision => {
-                    ControlFlow::Break(())
-                }
-                _ => ControlFlow::Continue(()),
-            };
+        let visit = &mut |_: &Store, _: &dyn Values| ControlFlow::<()>::Continue(());
         let (until, journal) = ((position, u64::MAX), &mut new_journal()?);
         let replayed = replay_until(backup, until, journal, &mut visit_entry, visit);
-        if exists && !matches!(error, Corrupt(..)) {
+        last_id = last_id.or(period_id);
+        let (exact, first) = entries_by_id.remove(&last_id).unwrap_or_default();
+        if last_id.is_some() && !matches!(error, Corrupt(..)) {
             error = NotCovered(target);
         }
         match replayed {

@@ -143,6 +143,11 @@ fn a_tenant_returns_to_any_moment_of_the_backup_also_after_its_deletion() {
         &format!("tenant clone a old --from-backup {backup} --at={time}"),
     )
     .success();
+    // The new tenant reaches a revision that the earlier one had, too.
+    while a.put("k", "of the later tenant") < first {}
+    wait_for_backup(&member);
+    restore(&format!("--at={first}")).success();
+    assert_eq!(a.get("k").as_deref(), Some("of the later tenant"));
     let text = ctl(&member, "tenant show old").success();
     assert!(text.split_whitespace().any(|it| it == "77"), "{text}");
     assert!(Client(&member, "old").try_put("k", "anonymous").is_err());
