@@ -19,7 +19,7 @@ use quorate_store::tenant::{self, Limit};
 use crate::arguments::{MOMENT, moment};
 use crate::commands::work::Signals;
 use crate::context::Context;
-use crate::from_backup::{self, Backup, BackupLocation, FromBackup, failed};
+use crate::from_backup::{self, Backup, FromBackup, failed};
 use crate::print::note;
 
 /// Time in which a working backup catches up with its cluster.
@@ -74,18 +74,15 @@ impl Restore {
         let name = &self.name;
         let current = find(context, name).await?;
         current.iter().try_for_each(check_is_served)?;
-        // Before the data is read, which could otherwise lack the last writes.
-        let doubt = match (&current, self.origin.backup.location()) {
-            (None, Some(location)) => wait_for_backup(context, location).await?,
-            _ => None,
-        };
+        let doubt = self.origin.catch_up(context, current.as_ref()).await?;
         let (data, recorded) = self.origin.open(name, current.as_ref()).await?;
         let before = current.clone();
         let destination = match (current, recorded) {
             (Some(current), Some(recorded)) if current.id != recorded.id => {
                 return Err(failed(format!(
                     "at that moment, the name {name} belonged to another tenant, with the id \
-                     {:x}: choose another moment, or use `quoratectl tenant clone`",
+                     {:x}: choose another moment, or use `quoratectl tenant clone`. To get that \
+                     tenant back with its id, delete the current one, and add --force",
                     recorded.id
                 )));
             }
@@ -162,6 +159,9 @@ impl CloneTenant {
             )));
         }
         let current = find(context, &name).await?;
+        if let Some(reason) = origin.catch_up(context, current.as_ref()).await? {
+            note(format_args!("the last writes may be missing: {reason}"));
+        }
         let (data, recorded) = origin.open(&name, current.as_ref()).await?;
         let settings = match (current, recorded) {
             // The current one may be open, although the earlier one was not.
@@ -232,26 +232,31 @@ impl Origin {
         let last = from_backup::read_store(Some(name), location, read).await;
         last.ok()?.filter(|last| last.id == recorded.id)
     }
-}
 
-/// Waits until the backup has all that the cluster has done so far. Otherwise returns the reason.
-async fn wait_for_backup(
-    context: &Context,
-    location: BackupLocation,
-) -> Result<Option<&'static str>, Failure> {
-    let cluster = context.inspect(MembersRequest {}).await?;
-    let statuses = cluster.members.iter().filter_map(|it| it.status.as_ref());
-    let committed = statuses.map(|status| status.raft_index).max();
-    let cluster_id = cluster.header.unwrap_or_default().cluster_id;
-    let deadline = Instant::now() + BACKUP_TIMEOUT;
-    loop {
-        match location.last_index(cluster_id).await? {
-            None => return Ok(Some("the backup is of another cluster or generation")),
-            Some(last) if committed.is_some_and(|index| last >= index) => return Ok(None),
-            Some(_) if Instant::now() > deadline => {
-                return Ok(Some("the backup is behind, see `quoratectl backup status`"));
+    /// For a deleted tenant, waits until the backup has all that the cluster has done so far.
+    /// Returns the reason if it has not.
+    async fn catch_up(
+        &self,
+        context: &Context,
+        current: Option<&Tenant>,
+    ) -> Result<Option<&'static str>, Failure> {
+        let (None, Some(location)) = (current, self.backup.location()) else {
+            return Ok(None);
+        };
+        let cluster = context.inspect(MembersRequest {}).await?;
+        let statuses = cluster.members.iter().filter_map(|it| it.status.as_ref());
+        let committed = statuses.map(|status| status.raft_index).max();
+        let cluster_id = cluster.header.unwrap_or_default().cluster_id;
+        let deadline = Instant::now() + BACKUP_TIMEOUT;
+        loop {
+            match location.last_index(cluster_id).await? {
+                None => return Ok(Some("the backup is of another cluster or generation")),
+                Some(last) if committed.is_some_and(|index| last >= index) => return Ok(None),
+                Some(_) if Instant::now() > deadline => {
+                    return Ok(Some("the backup is behind, see `quoratectl backup status`"));
+                }
+                Some(_) => tokio::time::sleep(BACKUP_POLL_INTERVAL).await,
             }
-            Some(_) => tokio::time::sleep(BACKUP_POLL_INTERVAL).await,
         }
     }
 }
