@@ -316,6 +316,12 @@ impl Running {
                 "removed all other members permanently, because of --force-new-cluster; remove \
                 this flag now"
             );
+            if node.reader().view(|store| store.tenant_count() > 0).await {
+                tracing::warn!(
+                    "this member may have missed a move or a deletion of a tenant: check `quoratectl \
+                    tenant list`, and delete those that another cluster serves"
+                );
+            }
         }
         tracing::info!(
             name = config.name,
