@@ -102,6 +102,7 @@ impl BackupLocation {
         let read = tokio::task::spawn_blocking(move || {
             let all = selected.location.open()?;
             let newest = all.newest_generation()?;
+            // No entry follows this index, so no log is downloaded.
             match all.end_of_cluster(cluster_id, (u64::MAX, 0)) {
                 Err(BackupError::OtherCluster) => Ok(None),
                 _ if selected.generation.is_some_and(|it| it != newest) => Ok(None),

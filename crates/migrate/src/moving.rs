@@ -331,7 +331,7 @@ impl Move<'_> {
     async fn finish(&self, status: &StatusResponse) -> Result<(), Stop> {
         let (source, target, _) = self.pair.parts();
         if status.is_mirror {
-            // MOVE-2. Since the mark, it has its final settings, and the instance of the target.
+            // MOVE-2. After the mark, the source has its final settings, and the target's instance.
             let tenant = self.source_tenant().await?;
             if self.has_v2_nodes().await? {
                 self.new.lift_quota(&tenant).await?;

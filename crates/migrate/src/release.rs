@@ -187,10 +187,8 @@ async fn stop_writes_of_target(pair: Pair<'_>) -> Result<(), String> {
             return env.retry(freeze).await;
         }
         Ok(TargetState::Unrelated) => {
-            if !env
-                .retry(async || is_stopped(source, command).await)
-                .await?
-            {
+            let is_stopped = env.retry(async || is_stopped(source, command).await);
+            if !is_stopped.await? {
                 return Ok(());
             }
             "no cut-over from that etcd has begun at --to, or it was restored since".to_owned()
@@ -201,8 +199,8 @@ async fn stop_writes_of_target(pair: Pair<'_>) -> Result<(), String> {
     };
     Err(format!(
         "{reason}. Clients may write to the copy, so nothing was changed: check --to, --to-tenant, \
-         the login and the certificates. To give up the copy and all writes to it, {}, \
-         and add --force",
+         the login and the certificates. To give up the copy and all writes to it, {}, and add \
+         --force",
         stop_target(command)
     ))
 }

@@ -318,8 +318,8 @@ impl Running {
             );
             if node.reader().view(|store| store.tenant_count() > 0).await {
                 tracing::warn!(
-                    "this member may have missed a move or a deletion of a tenant: check `quoratectl \
-                    tenant list`, and delete those that another cluster serves"
+                    "this member may have missed a move or a deletion of a tenant: check \
+                    `quoratectl tenant list`, and delete those that another cluster serves"
                 );
             }
         }

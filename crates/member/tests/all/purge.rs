@@ -34,11 +34,11 @@ fn count_purges(member: &mut Member, result: Purged) -> usize {
         let mut effects = Vec::new();
         let scheduled = member.schedule(Now::default(), Conditions::default(), &mut effects);
         scheduled.unwrap();
-        let purges = effects.iter().any(is_purge);
-        if purges {
+        let has_purge = effects.iter().any(is_purge);
+        if has_purge {
             member.done(Done::Purge(result), &mut effects).unwrap();
         }
-        purges
+        has_purge
     };
     (0..100).filter(turn).count()
 }

@@ -74,7 +74,7 @@ impl Restore {
         let name = &self.name;
         let current = find(context, name).await?;
         current.iter().try_for_each(check_is_served)?;
-        let doubt = self.origin.catch_up(context, current.as_ref()).await?;
+        let problem = self.origin.catch_up(context, current.as_ref()).await?;
         let (data, recorded) = self.origin.open(name, current.as_ref()).await?;
         let before = current.clone();
         let destination = match (current, recorded) {
@@ -95,14 +95,14 @@ impl Restore {
                 if last.as_ref().is_some_and(|it| it.status() == Status::Moved) {
                     return Err(has_moved(name));
                 }
-                let doubt = doubt.or(last.is_none().then_some("its last state cannot be read"));
-                if let Some(reason) = doubt.filter(|_| !self.force) {
+                let problem = problem.or(last.is_none().then_some("its last state cannot be read"));
+                if let Some(reason) = problem.filter(|_| !self.force) {
                     return Err(failed(format!(
                         "tenant {name} may have later writes, or be served elsewhere: {reason}. To \
                          restore it anyway, add --force"
                     )));
                 }
-                let last = last.unwrap_or_else(|| closed(tenant.clone()));
+                let last = last.unwrap_or_else(|| close(tenant.clone()));
                 // Its clients may also have seen revisions that the backup lacks.
                 let bump_revision = last.revision - tenant.revision + REVISION_BUMP.cast_signed();
                 // As for one that exists, the settings do not go back in time.
@@ -170,14 +170,14 @@ impl CloneTenant {
                 note(format_args!(
                     "copying an earlier tenant {name}, with the id {id:x}"
                 ));
-                closed(recorded)
+                close(recorded)
             }
             (Some(current), _) if current.is_mirror => {
                 note("this copy is unfinished, so its users and limits may be outdated");
-                closed(current)
+                close(current)
             }
             (Some(current), _) => current,
-            (None, recorded) => closed(recorded.ok_or_else(|| not_found(&name))?),
+            (None, recorded) => close(recorded.ok_or_else(|| not_found(&name))?),
         };
         let id = fastrand::u64(1..);
         let destination = Destination::New {
@@ -261,11 +261,12 @@ impl Origin {
     }
 }
 
-/// For settings from the past: the tenant may have been closed since.
-fn closed(mut tenant: Tenant) -> Tenant {
+/// For outdated settings: the operator may have closed the tenant since.
+fn close(mut tenant: Tenant) -> Tenant {
     if std::mem::take(&mut tenant.is_open) {
         note(
-            "the result is not open, because it may have been closed since: use `quoratectl tenant set --open`",
+            "the tenant will not be open, because its last settings are unknown: to open it, use \
+             `quoratectl tenant set NAME --open`",
         );
     }
     tenant
