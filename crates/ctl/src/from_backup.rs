@@ -231,6 +231,7 @@ impl Backup {
         let store = store_id.and_then(|id| default.get(id));
         if let Some((new, store)) = store_id.zip(store)
             && self.store_id.replace(store_id).is_some_and(|old| old < new)
+            && self.tenant_id.get() == store.tenant().map(|tenant| tenant.id)
         {
             note(format_args!(
                 "tenant {name} was restored before its revision {}. That has replaced all keys, \
