@@ -37,6 +37,8 @@ use crate::{compare, copy, follow, users};
 
 /// Time for the last events. A revision that only changes v2 directories has none.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time that `--abort` waits for the target, which may be down.
+const TARGET_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct Move<'a> {
     pair: Pair<'a>,
@@ -69,7 +71,7 @@ pub(crate) async fn run(
     };
     let (env, copy_again) = (&source.env, Cell::new(false));
     if command.abort {
-        return env.retry(async || env.report(this.resume().await?)).await;
+        return this.abort().await;
     }
     let step = async || {
         let result = this.advance(copy_again.get()).await;
@@ -109,7 +111,43 @@ fn unless_moved(tenant: &Tenant, result: Result<(), Stop>) -> Result<(), Stop> {
     retry_on(Refusal::Moved(tenant.name.clone()), result)
 }
 
+/// Whether `copy` is `tenant` after a move, and so may have writes of its own.
+fn is_finished_copy(copy: &Tenant, tenant: &Tenant) -> bool {
+    // A new copy is suspended and empty until it becomes a mirror.
+    let is_new = copy.status() == Status::Suspended && copy.revision <= 1;
+    copy.id == tenant.id && copy.status() != Status::Moved && !copy.is_mirror && !is_new
+}
+
 impl Move<'_> {
+    async fn abort(&self) -> Result<(), String> {
+        let env = &self.pair.source.env;
+        let find = async || self.new.find(self.name).await;
+        let copy = env.retry_for(TARGET_TIMEOUT, find).await.flatten();
+        let step = async || {
+            let tenant = self.source_tenant().await?;
+            (copy.iter()).try_for_each(|copy| self.check_mark_is_not_lost(&tenant, copy))?;
+            env.report(self.resume().await?)
+        };
+        env.retry(step).await
+    }
+
+    /// A recovery or a restore of the old cluster can lose the mark of a finished move.
+    fn check_mark_is_not_lost(&self, tenant: &Tenant, copy: &Tenant) -> Result<(), Stop> {
+        let is_unmarked = tenant.status() != Status::Moved && copy.instance != tenant.instance;
+        if !(is_unmarked && is_finished_copy(copy, tenant)) {
+            return Ok(());
+        }
+        // The source must not be resumed.
+        self.suspended_at.set(None);
+        self.is_suspended.set(false);
+        Err(Stop::Fail(format!(
+            "both clusters have a complete tenant {} with the same id, so one was recovered or \
+             restored. If it has moved to --to before, the one at --from is outdated: delete that. \
+             Otherwise keep the one that clients have used last",
+            self.name
+        )))
+    }
+
     /// Lets the source serve again.
     async fn resume(&self) -> Result<String, Stop> {
         let (name, tenant) = (self.name, self.source_tenant().await?);
@@ -210,15 +248,18 @@ impl Move<'_> {
             }
             Some(copy) if has_moved && copy.instance != tenant.instance => {
                 let elsewhere = self.moved_elsewhere();
-                if (copy.id, copy.status()) != (tenant.id, Status::Active) {
+                if !is_finished_copy(&copy, tenant) {
                     return Err(elsewhere);
                 }
                 return Err(Stop::Fail(format!(
-                    "tenant {name} has moved already. --to serves it, but has restored it since, \
+                    "tenant {name} has moved already. --to has it, but has restored it since, \
                      or has it from a third cluster"
                 )));
             }
-            Some(copy) => Some((copy.id, copy.status())),
+            Some(copy) => {
+                self.check_mark_is_not_lost(tenant, &copy)?;
+                Some((copy.id, copy.status()))
+            }
             None if has_moved => return Err(self.moved_elsewhere()),
             None => {
                 let exists = Refusal::NameExists(name.to_owned());
@@ -228,11 +269,15 @@ impl Move<'_> {
         let in_the_way = || {
             Stop::Fail(format!(
                 "the cluster at --to has a tenant {name} that is not an unfinished copy of this \
-                 one: delete it there, or choose another cluster"
+                 one: compare both with `quoratectl tenant show`, or choose another cluster"
             ))
         };
         match copy {
             Some(copy) if copy == (tenant.id, Status::Active) && has_moved => {}
+            Some((_, Status::Moved)) => {
+                let reason = format!("tenant {name} has moved away from --to: delete it there");
+                return Err(Stop::Fail(reason));
+            }
             Some(copy) if copy != (tenant.id, Status::Suspended) => return Err(in_the_way()),
             Some(_) | None => {}
         }

@@ -253,7 +253,7 @@ impl Target {
         let response = response.map_err(|mut error| {
             if error.text.contains(NO_SPACE) {
                 error.text += ": free the new cluster's disks, or raise its --quota-backend-bytes, \
-                               or the --quota-bytes of the tenant";
+                               or the --quota-bytes of the tenant there";
             }
             error
         })?;

@@ -194,6 +194,23 @@ fn a_tenant_moves_only_when_its_copied_leases_can_expire() {
     migrate([&old, &new], "--from-tenant=a --cut-over").success();
 }
 
+/// MOVE-1
+#[test]
+fn a_source_that_has_lost_its_mark_is_neither_resumed_nor_moved_again() {
+    let (old, new) = (start(&["a"], &[]), start(&[], &[]));
+    let id = Client(&old, "a").id();
+    run(&mut migrate([&old, &new], "--from-tenant=a --cut-over")).success();
+    // As after a recovery from a member that has seen only the suspension.
+    ctl(&old, "tenant delete a").success();
+    let outdated = json!({"name": "a", "id": id, "status": "SUSPENDED"});
+    old.call("inspect/tenant/change", outdated);
+    for flags in ["--from-tenant=a --cut-over", "--from-tenant=a --abort"] {
+        let error = run(&mut migrate([&old, &new], flags)).failure();
+        assert!(error.trim_end().ends_with("have used last"), "{error}");
+    }
+    assert!(ctl(&old, "tenant show a").success().contains("suspended"));
+}
+
 #[test]
 fn an_abort_lets_the_source_serve_again() {
     let (old, new) = (start(&["a"], &[]), start(&["a"], &[]));
