@@ -360,7 +360,8 @@ impl Move<'_> {
         let status = source.client.request(AuthStatusRequest {}, true).await?;
         let version = Some((status.enabled, status.auth_revision));
         if self.copied_users.get() != version {
-            users::copy_again(source, target).await?;
+            // Also if there are none: the request of a killed command may still add some.
+            users::replace(&users::read(source).await?, target).await?;
             self.copied_users.set(version);
         }
         Ok(())

@@ -12,19 +12,28 @@ use crate::target::Target;
 
 /// Copies the current users, because a watch does not report their changes.
 pub(crate) async fn copy_again(source: &Source, target: &Target) -> Result<(), Stop> {
+    copy(&read(source).await?, target).await
+}
+
+pub(crate) async fn read(source: &Source) -> Result<Auth, Stop> {
     let users = source.client.request(AuthUserListRequest {}, true).await?;
     let roles = source.client.request(AuthRoleListRequest {}, true).await?;
     if users.users.is_empty() && roles.roles.is_empty() {
-        return copy(&Auth::default(), target).await;
+        return Ok(Auth::default());
     }
     source.env.note("reading a snapshot for its users");
-    copy(&source.snapshot().await?.auth, target).await
+    Ok(source.snapshot().await?.auth)
 }
 
+/// A source without users leaves those that the operator has added to the target.
 pub(crate) async fn copy(auth: &Auth, target: &Target) -> Result<(), Stop> {
     if auth.is_empty() && !target.status().await?.has_users {
         return Ok(());
     }
+    replace(auth, target).await
+}
+
+pub(crate) async fn replace(auth: &Auth, target: &Target) -> Result<(), Stop> {
     let users = auth.users().iter().map(|(name, user)| User {
         name: name.clone(),
         password: user.password.clone().unwrap_or_default(),
