@@ -54,14 +54,15 @@ pub fn restore_store<D: Disk>(
     Ok((restored, journal))
 }
 
-/// The store of a tenant, unless it is only the target of a migration or restore.
+/// The store of a tenant, unless it is only the target of a migration or restore. One that is
+/// frozen for a return to etcd is complete, and shows that return.
 fn own_store<'a>(default: &'a Store, name: &str) -> Option<(StoreId, &'a Store)> {
     let id = default.find_by_name(name)?;
     let store = default.get(id)?;
     // A copy is created suspended, and becomes a mirror with the next command.
     let is_new_copy =
         store.revision() == Revision::FIRST && store.tenant()?.status == Status::Suspended;
-    (store.mirror().is_none() && !is_new_copy).then_some((id, store))
+    (store.mirror().is_none_or(|mirror| mirror.is_frozen) && !is_new_copy).then_some((id, store))
 }
 
 /// Finds the last log entry after which a tenant exists, or the one that has written its revision.

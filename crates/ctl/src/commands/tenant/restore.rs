@@ -38,8 +38,8 @@ pub(crate) struct Restore {
     name: String,
     #[command(flatten)]
     origin: Origin,
-    /// Create it although the backup is behind, or is that of another cluster or generation. If
-    /// another cluster still serves it, both then do.
+    /// Create it although it has returned to etcd, or the backup is behind, or is that of another
+    /// cluster or generation. If another cluster still serves it, both then do.
     #[arg(long, requires = "from_backup")]
     force: bool,
 }
@@ -95,7 +95,11 @@ impl Restore {
                 if last.as_ref().is_some_and(|it| it.status() == Status::Moved) {
                     return Err(has_moved(name));
                 }
-                let problem = problem.or(last.is_none().then_some("its last state cannot be read"));
+                let problem = match &last {
+                    Some(last) if last.is_mirror => Some("its clients have returned to etcd"),
+                    Some(_) => problem,
+                    None => Some("its last state cannot be read"),
+                };
                 if let Some(reason) = problem.filter(|_| !self.force) {
                     return Err(failed(format!(
                         "tenant {name} may have later writes, or be served elsewhere: {reason}. To \
@@ -131,8 +135,9 @@ fn check_is_served(tenant: &Tenant) -> Result<(), Failure> {
     match tenant.status() {
         Status::Moved => Err(has_moved(name)),
         _ if tenant.is_mirror => Err(failed(format!(
-            "tenant {name} is being copied: finish that, or delete it if a killed command has \
-             left it incomplete. If its source is lost, first save it with `quoratectl tenant clone`"
+            "tenant {name} is being copied, or has returned to etcd: finish the migration, or \
+             delete it if a killed command has left it incomplete. If its source is lost, first \
+             save it with `quoratectl tenant clone`"
         ))),
         Status::Active => Ok(()),
         Status::Suspended | Status::Unchanged => Err(failed(format!(
@@ -304,6 +309,7 @@ fn describe(restored: &Restored, store: &Store) -> Option<Tenant> {
         name: tenant.name.clone(),
         is_open: tenant.is_open,
         status: status.into(),
+        is_mirror: store.mirror().is_some(),
         limits: limits.into(),
         ..Tenant::default()
     })

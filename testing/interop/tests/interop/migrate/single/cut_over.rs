@@ -205,12 +205,20 @@ fn abort_releases_etcd_only_for_the_right_tenant() {
     }
     assert!(!is_writable(&pair.old));
 
-    let unused = Pair::start(&[], &[]);
+    let backup = pair.new.path("backup").display().to_string();
+    let unused = Pair::start(&[], &[&format!("--backup-to={backup}")]);
     unused.new.ctl(&["tenant", "create", "a"]).success();
     unused.migrate("--to-tenant=a --cut-over").success();
     unused.migrate("--to-tenant=a --abort").success();
     unused.new.ctl(&["--tenant=a", "put", "k", "v"]).failure();
     assert!(is_writable(&unused.old));
+
+    let ctl = |line: &str| unused.new.ctl(&Vec::from_iter(line.split(' ')));
+    ctl("tenant delete a --force").success();
+    let restore = format!("tenant restore a --from-backup {backup}");
+    assert_contains(&ctl(&restore).failure(), "have returned to etcd");
+    ctl(&format!("{restore} --force")).success();
+    ctl("--tenant=a put k v").success();
 }
 
 #[test]
