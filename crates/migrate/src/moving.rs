@@ -121,8 +121,14 @@ fn is_finished_copy(copy: &Tenant, tenant: &Tenant) -> bool {
 impl Move<'_> {
     async fn abort(&self) -> Result<(), String> {
         let env = &self.pair.source.env;
-        let find = async || self.new.find(self.name).await;
-        let copy = env.retry_for(TARGET_TIMEOUT, find).await.flatten();
+        let find = env.retry(async || self.new.find(self.name).await);
+        let copy = env.timeout(TARGET_TIMEOUT, find).await.unwrap_or_else(|| {
+            env.note(
+                "warning: --to does not respond. If --from was recovered or restored, make sure \
+                 that the tenant had not moved",
+            );
+            Ok(None)
+        })?;
         let step = async || {
             let tenant = self.source_tenant().await?;
             (copy.iter()).try_for_each(|copy| self.check_mark_is_not_lost(&tenant, copy))?;
@@ -142,8 +148,8 @@ impl Move<'_> {
         self.is_suspended.set(false);
         Err(Stop::Fail(format!(
             "both clusters have a complete tenant {} with the same id, so one was recovered or \
-             restored. If it has moved to --to before, the one at --from is outdated: delete that. \
-             Otherwise keep the one that clients have used last",
+             restored, and has lost a move. Compare them, and delete the outdated one: keep the \
+             one that clients have used last",
             self.name
         )))
     }

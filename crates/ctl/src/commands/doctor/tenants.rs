@@ -44,7 +44,8 @@ fn problem(tenant: &Tenant) -> Option<(String, String)> {
         Status::Suspended => (
             "is suspended, so its clients are refused",
             format!(
-                "unless it is being moved, run `quoratectl tenant set {name} --suspended=false`"
+                "unless it is being moved, or another cluster serves it, run `quoratectl tenant \
+                 set {name} --suspended=false`"
             ),
         ),
         _ if tenant.is_corrupt => (

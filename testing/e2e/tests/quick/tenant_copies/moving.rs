@@ -208,6 +208,11 @@ fn a_source_that_has_lost_its_mark_is_neither_resumed_nor_moved_again() {
         let error = run(&mut migrate([&old, &new], flags)).failure();
         assert!(error.trim_end().ends_with("have used last"), "{error}");
     }
+    for line in ["user add root:secret", "auth enable"] {
+        ctl(&new, line).success();
+    }
+    let unchecked = run(&mut migrate([&old, &new], "--from-tenant=a --abort"));
+    assert_fails(unchecked, "--to-user");
     assert!(ctl(&old, "tenant show a").success().contains("suspended"));
 }
 
