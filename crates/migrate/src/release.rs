@@ -189,6 +189,7 @@ async fn stop_writes_of_target(pair: Pair<'_>) -> Result<(), String> {
         Ok(TargetState::Unrelated) => {
             let is_stopped = env.retry(async || is_stopped(source, command).await);
             if !is_stopped.await? {
+                env.note("no cut-over has stopped etcd, so --to is not changed");
                 return Ok(());
             }
             "no cut-over from that etcd has begun at --to, or it was restored since".to_owned()

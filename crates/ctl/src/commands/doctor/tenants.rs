@@ -35,7 +35,7 @@ fn problem(tenant: &Tenant) -> Option<(String, String)> {
             format!("once it is served there, run `quoratectl tenant delete {name}`"),
         ),
         _ if tenant.is_mirror => (
-            "is an unfinished copy",
+            "is an unfinished copy, or has returned to etcd",
             format!(
                 "finish the migration or restore. If its command was killed, repeat it, or run \
                  `quoratectl tenant delete {name}`: for a move, only after --abort has succeeded"

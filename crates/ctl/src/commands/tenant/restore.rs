@@ -122,9 +122,7 @@ impl Restore {
         // The restore has succeeded, whatever happens to this request.
         if let Ok(Some(after)) = find(context, name).await {
             text += &format!(", as revision {}. Keys: {}", after.revision, after.keys);
-            if before.is_some_and(|it| it.is_auth_enabled) && !after.is_auth_enabled {
-                note("in that state, the tenant's authentication is disabled");
-            }
+            note_missing_auth(before.as_ref(), &after);
         }
         context.print.line(text)
     }
@@ -168,7 +166,7 @@ impl CloneTenant {
             note(format_args!("the last writes may be missing: {reason}"));
         }
         let (data, recorded) = origin.open(&name, current.as_ref()).await?;
-        let settings = match (current, recorded) {
+        let settings = match (current.clone(), recorded) {
             // The current one may be open, although the earlier one was not.
             (Some(current), Some(recorded)) if current.id != recorded.id => {
                 let id = recorded.id;
@@ -194,6 +192,9 @@ impl CloneTenant {
             bump_revision: 0,
         };
         let revision = copy(context, data, &destination).await?;
+        if let Ok(Some(clone)) = find(context, &new).await {
+            note_missing_auth(current.as_ref(), &clone);
+        }
         context.print.line(format_args!(
             "Tenant {new} created, with the id {id:x} and the state of revision {revision}"
         ))
@@ -263,6 +264,13 @@ impl Origin {
                 Some(_) => tokio::time::sleep(BACKUP_POLL_INTERVAL).await,
             }
         }
+    }
+}
+
+/// The users come from the copied state, but `--open` from the last settings.
+fn note_missing_auth(before: Option<&Tenant>, after: &Tenant) {
+    if before.map_or(after.is_open, |it| it.is_auth_enabled) && !after.is_auth_enabled {
+        note("in that state, the tenant's authentication is disabled");
     }
 }
 
