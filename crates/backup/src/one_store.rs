@@ -13,14 +13,17 @@ use crate::restore::{Restored, Scope, head_at, replay_until, restore_scope};
 use crate::{BackupError, Catalog, RecoveryTarget, Repository};
 
 /// Restores a moment of one store: that of the tenant with this name, or the default one. A
-/// revision is one of that store; if several tenants had the name, of the last one. The last moment
-/// of a deleted tenant is the one before its deletion. Returns the journal that has the values.
+/// revision is one of that store. The last moment of a deleted tenant is the one before its
+/// deletion. Returns the journal that has the values.
+///
+/// If several tenants had the name, a time selects the one that had it then. Other targets select
+/// the one with `id`, or else the last one.
 ///
 /// # Errors
 /// [`BackupError::NoTenant`], and those of [`crate::restore()`].
 pub fn restore_store<D: Disk>(
     backup: (&Repository, &Catalog),
-    tenant: Option<&str>,
+    (tenant, id): (Option<&str>, Option<u64>),
     target: RecoveryTarget,
     new_journal: &dyn Fn() -> Result<Journal<D>, LogError>,
 ) -> Result<(Restored, Journal<D>), BackupError> {
@@ -34,7 +37,7 @@ pub fn restore_store<D: Disk>(
             restore_scope(backup, Scope::Tenant(name), target, &mut journal)?
         }
         RecoveryTarget::Latest | RecoveryTarget::Revision(_) => {
-            let (position, index) = find_entry(backup, name, target, new_journal)?;
+            let (position, index) = find_entry(backup, (name, id), target, new_journal)?;
             let visit = &mut |_: &Store, _: &dyn Values| ControlFlow::<()>::Continue(());
             let (state_machine, _) =
                 replay_until(backup, (position, index), &mut journal, &mut |_| {}, visit)?;
@@ -70,7 +73,7 @@ fn own_store<'a>(default: &'a Store, name: &str) -> Option<(StoreId, &'a Store)>
 /// default store, so this replays one period after another, the newest first.
 fn find_entry<D: Disk>(
     backup: (&Repository, &Catalog),
-    name: &str,
+    (name, mut id): (&str, Option<u64>),
     target: RecoveryTarget,
     new_journal: &dyn Fn() -> Result<Journal<D>, LogError>,
 ) -> Result<(usize, u64), BackupError> {
@@ -80,8 +83,6 @@ fn find_entry<D: Disk>(
     };
     // A later state that has the revision in its history, in case the log lacks it.
     let (mut later, mut error) = (None, BackupError::NoTenant(name.to_owned()));
-    // The id of the last tenant that had the name. An earlier one may have the same revisions.
-    let mut last_id = None;
     for position in (0..backup.1.copies.len()).rev() {
         let (mut entries_by_id, mut period_id) = (BTreeMap::new(), None);
         let mut visit_entry = |state_machine: &StateMachine| {
@@ -103,9 +104,10 @@ fn find_entry<D: Disk>(
         let visit = &mut |_: &Store, _: &dyn Values| ControlFlow::<()>::Continue(());
         let (until, journal) = ((position, u64::MAX), &mut new_journal()?);
         let replayed = replay_until(backup, until, journal, &mut visit_entry, visit);
-        last_id = last_id.or(period_id);
-        let (exact, first) = entries_by_id.remove(&last_id).unwrap_or_default();
-        if last_id.is_some() && !matches!(error, Corrupt(..)) {
+        // An earlier tenant of that name may have the same revisions.
+        id = id.or(period_id);
+        let (exact, first) = entries_by_id.remove(&id).unwrap_or_default();
+        if id.is_some() && !matches!(error, Corrupt(..)) {
             error = NotCovered(target);
         }
         match replayed {

@@ -52,7 +52,7 @@ pub(crate) struct Backup {
     generation: Generation,
     /// The name of the tenant; `None` for the default store.
     tenant: Option<String>,
-    /// Its id, once a replay has seen it.
+    /// Its id, once it is selected or a replay has seen it.
     tenant_id: Cell<Option<u64>>,
     /// The id of its store, which a restore of the tenant changes.
     store_id: Cell<Option<StoreId>>,
@@ -176,6 +176,11 @@ impl Backup {
             .ok_or(BackupError::NoCopy)
     }
 
+    /// Selects one of several tenants that had the name.
+    pub(crate) fn select_id(&self, id: u64) {
+        self.tenant_id.set(Some(id));
+    }
+
     /// The last state.
     pub(crate) fn end(&self) -> Point {
         let last = self.catalog.periods().pop();
@@ -208,7 +213,8 @@ impl Backup {
             Moment::Revision(revision) => RecoveryTarget::Revision(revision.get()),
             Moment::Time(time) => RecoveryTarget::Time(time),
         });
-        let (backup, tenant) = ((&self.repository, &self.catalog), self.tenant.as_deref());
+        let backup = (&self.repository, &self.catalog);
+        let tenant = (self.tenant.as_deref(), self.tenant_id.get());
         let restored = quorate_backup::restore_store(backup, tenant, target, &ScratchDisk::journal);
         let (restored, mut journal) = restored.map_err(|error| self.explain(error))?;
         journal.sync().map_err(failed)?;

@@ -82,7 +82,7 @@ impl Restore {
                 return Err(failed(format!(
                     "at that moment, the name {name} belonged to another tenant, with the id \
                      {:x}: choose another moment, or use `quoratectl tenant clone`. To get that \
-                     tenant back with its id, delete the current one, and add --force",
+                     tenant back with its id, first delete the current one",
                     recorded.id
                 )));
             }
@@ -229,14 +229,16 @@ impl Origin {
         Ok((Data::File(Database::open(file).map_err(failed)?), tenant))
     }
 
-    /// The last state of this tenant; `None` if it is damaged, or another one has taken the name.
+    /// The last state of this tenant; `None` if that part of the backup is damaged or missing.
     async fn last_state(&self, recorded: &Tenant) -> Option<Tenant> {
-        let read = |backup: &Backup| {
+        let (id, name, location) = (recorded.id, recorded.name.clone(), self.backup.location()?);
+        let read = move |backup: &Backup| {
+            backup.select_id(id);
             backup.restore(None, |restored, store, _| Ok(describe(restored, store)))
         };
-        let (name, location) = (recorded.name.clone(), self.backup.location()?);
-        let last = from_backup::read_store(Some(name), location, read).await;
-        last.ok()?.filter(|last| last.id == recorded.id)
+        from_backup::read_store(Some(name), location, read)
+            .await
+            .ok()?
     }
 
     /// For a deleted tenant, waits until the backup has all that the cluster has done so far.

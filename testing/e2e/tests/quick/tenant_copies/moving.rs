@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 use quorate_testkit::{Member, Process, Signal, base64, int, program, run, wait_until};
 use serde_json::{Value, json};
 
-use super::{Client, assert_fails, ctl, path, start, wait_for_backup};
+use super::{Client, assert_fails, ctl, now, path, start, wait_for_backup};
 
 fn migrate([from, to]: [&Member; 2], flags: &str) -> Command {
     let mut command = program("quorate");
@@ -281,7 +281,7 @@ fn a_prefix_gets_its_revisions_and_only_its_leases() {
 #[test]
 fn no_moment_of_a_moved_tenant_is_restored_in_the_old_cluster() {
     let [old, new] = [&["a"][..], &[]].map(|tenants| start(tenants, &[]));
-    let revision = Client(&old, "a").put("k", "v");
+    let (revision, before_move) = (Client(&old, "a").put("k", "v"), now());
     run(&mut migrate([&old, &new], "--from-tenant=a --cut-over")).success();
     assert_fails(ctl(&old, "doctor"), "a has moved to another cluster");
     ctl(&old, "tenant delete a --force").success();
@@ -290,6 +290,11 @@ fn no_moment_of_a_moved_tenant_is_restored_in_the_old_cluster() {
     for at in [String::new(), format!("--at={revision}")] {
         assert_fails(ctl(&old, &format!("{restore} {at}")), "has moved");
     }
+    // A later tenant of that name does not hide the move.
+    ctl(&old, "tenant create a").success();
+    ctl(&old, "tenant delete a").success();
+    let forced = format!("{restore} --at={before_move} --force");
+    assert_fails(ctl(&old, &forced), "has moved");
     wait_for_backup(&new);
     let restore = format!("tenant restore a --from-backup {}", path(&new, "backup"));
     assert_fails(ctl(&old, &restore), "the backup is of another cluster");
