@@ -57,7 +57,7 @@ pub use expiry::Expiry;
 pub use generation::{GENERATION_FOLDERS, Generation};
 pub use key::KeyFile;
 pub use object::{FOLDERS, ObjectStore, Request, Response, Step, StoreResult};
-pub use one_store::restore_store;
+pub use one_store::{LastState, last_state, restore_store};
 pub use registry::{Founding, REVISION_BUMP};
 pub use repository::Repository;
 pub use restore::{Restored, replay, restore};

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use quorate_log::{Disk, Journal, LogError};
 use quorate_member::StateMachine;
-use quorate_store::tenant::Status;
+use quorate_store::tenant::{Status, Tenant};
 use quorate_store::{Revision, Store, StoreId, Values};
 
 use crate::BackupError::{Corrupt, NotCovered};
@@ -13,17 +13,14 @@ use crate::restore::{Restored, Scope, head_at, replay_until, restore_scope};
 use crate::{BackupError, Catalog, RecoveryTarget, Repository};
 
 /// Restores a moment of one store: that of the tenant with this name, or the default one. A
-/// revision is one of that store. The last moment of a deleted tenant is the one before its
-/// deletion. Returns the journal that has the values.
-///
-/// If several tenants had the name, a time selects the one that had it then. Other targets select
-/// the one with `id`, or else the last one.
+/// revision is one of that store; if several tenants had the name, of the last one. The last moment
+/// of a deleted tenant is the one before its deletion. Returns the journal that has the values.
 ///
 /// # Errors
 /// [`BackupError::NoTenant`], and those of [`crate::restore()`].
 pub fn restore_store<D: Disk>(
     backup: (&Repository, &Catalog),
-    (tenant, id): (Option<&str>, Option<u64>),
+    tenant: Option<&str>,
     target: RecoveryTarget,
     new_journal: &dyn Fn() -> Result<Journal<D>, LogError>,
 ) -> Result<(Restored, Journal<D>), BackupError> {
@@ -37,7 +34,7 @@ pub fn restore_store<D: Disk>(
             restore_scope(backup, Scope::Tenant(name), target, &mut journal)?
         }
         RecoveryTarget::Latest | RecoveryTarget::Revision(_) => {
-            let (position, index) = find_entry(backup, (name, id), target, new_journal)?;
+            let (position, index) = find_entry(backup, name, target, new_journal)?;
             let visit = &mut |_: &Store, _: &dyn Values| ControlFlow::<()>::Continue(());
             let (state_machine, _) =
                 replay_until(backup, (position, index), &mut journal, &mut |_| {}, visit)?;
@@ -57,6 +54,57 @@ pub fn restore_store<D: Disk>(
     Ok((restored, journal))
 }
 
+/// What a backup last shows of a tenant.
+#[derive(Clone, Debug)]
+pub struct LastState {
+    /// Its identity and settings.
+    pub tenant: Tenant,
+    /// Its revision.
+    pub revision: Revision,
+    /// Whether it is frozen, because its clients have returned to etcd.
+    pub is_frozen: bool,
+    /// Whether a later part of the log is missing or corrupt, and may hide a later state.
+    pub may_be_outdated: bool,
+}
+
+/// Finds the last readable state of the tenant with this name and id, if any.
+///
+/// # Errors
+/// Those of the store and of the journal.
+pub fn last_state<D: Disk>(
+    backup: (&Repository, &Catalog),
+    (name, id): (&str, u64),
+    new_journal: &dyn Fn() -> Result<Journal<D>, LogError>,
+) -> Result<Option<LastState>, BackupError> {
+    let mut may_be_outdated = false;
+    for position in (0..backup.1.copies.len()).rev() {
+        let mut last = None;
+        let mut visit_entry = |state_machine: &StateMachine| {
+            if let Some((_, store)) = own_store(state_machine.store(), name)
+                && let Some(tenant) = store.tenant().filter(|tenant| tenant.id == id)
+            {
+                last = Some((tenant.clone(), store.revision(), store.mirror().is_some()));
+            }
+        };
+        let visit = &mut |_: &Store, _: &dyn Values| ControlFlow::<()>::Continue(());
+        let (until, journal) = ((position, u64::MAX), &mut new_journal()?);
+        match replay_until(backup, until, journal, &mut visit_entry, visit) {
+            Ok(_) => {}
+            Err(NotCovered(_) | Corrupt(..)) => may_be_outdated = true,
+            Err(error) => return Err(error),
+        }
+        if let Some((tenant, revision, is_frozen)) = last {
+            return Ok(Some(LastState {
+                tenant,
+                revision,
+                is_frozen,
+                may_be_outdated,
+            }));
+        }
+    }
+    Ok(None)
+}
+
 /// The store of a tenant, unless it is only the target of a migration or restore. One that is
 /// frozen for a return to etcd is complete, and shows that return.
 fn own_store<'a>(default: &'a Store, name: &str) -> Option<(StoreId, &'a Store)> {
@@ -73,7 +121,7 @@ fn own_store<'a>(default: &'a Store, name: &str) -> Option<(StoreId, &'a Store)>
 /// default store, so this replays one period after another, the newest first.
 fn find_entry<D: Disk>(
     backup: (&Repository, &Catalog),
-    (name, mut id): (&str, Option<u64>),
+    name: &str,
     target: RecoveryTarget,
     new_journal: &dyn Fn() -> Result<Journal<D>, LogError>,
 ) -> Result<(usize, u64), BackupError> {
@@ -83,6 +131,8 @@ fn find_entry<D: Disk>(
     };
     // A later state that has the revision in its history, in case the log lacks it.
     let (mut later, mut error) = (None, BackupError::NoTenant(name.to_owned()));
+    // The id of the last tenant that had the name. An earlier one may have the same revisions.
+    let mut last_id = None;
     for position in (0..backup.1.copies.len()).rev() {
         let (mut entries_by_id, mut period_id) = (BTreeMap::new(), None);
         let mut visit_entry = |state_machine: &StateMachine| {
@@ -104,10 +154,9 @@ fn find_entry<D: Disk>(
         let visit = &mut |_: &Store, _: &dyn Values| ControlFlow::<()>::Continue(());
         let (until, journal) = ((position, u64::MAX), &mut new_journal()?);
         let replayed = replay_until(backup, until, journal, &mut visit_entry, visit);
-        // An earlier tenant of that name may have the same revisions.
-        id = id.or(period_id);
-        let (exact, first) = entries_by_id.remove(&id).unwrap_or_default();
-        if id.is_some() && !matches!(error, Corrupt(..)) {
+        last_id = last_id.or(period_id);
+        let (exact, first) = entries_by_id.remove(&last_id).unwrap_or_default();
+        if last_id.is_some() && !matches!(error, Corrupt(..)) {
             error = NotCovered(target);
         }
         match replayed {

@@ -8,7 +8,8 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 
 use quorate_backup::{
-    BackupError, Catalog, Generation, KeyFile, Point, RecoveryTarget, Repository, Restored,
+    BackupError, Catalog, Generation, KeyFile, LastState, Point, RecoveryTarget, Repository,
+    Restored,
 };
 use quorate_backup_io::{Location, ScratchDisk};
 use quorate_client::failure::Failure;
@@ -52,7 +53,7 @@ pub(crate) struct Backup {
     generation: Generation,
     /// The name of the tenant; `None` for the default store.
     tenant: Option<String>,
-    /// Its id, once it is selected or a replay has seen it.
+    /// Its id, once a replay has seen it.
     tenant_id: Cell<Option<u64>>,
     /// The id of its store, which a restore of the tenant changes.
     store_id: Cell<Option<StoreId>>,
@@ -176,15 +177,20 @@ impl Backup {
             .ok_or(BackupError::NoCopy)
     }
 
-    /// Selects one of several tenants that had the name.
-    pub(crate) fn select_id(&self, id: u64) {
-        self.tenant_id.set(Some(id));
-    }
-
     /// The last state.
     pub(crate) fn end(&self) -> Point {
         let last = self.catalog.periods().pop();
         last.map(|(_, end)| end).unwrap_or_default()
+    }
+
+    /// The last readable state of the selected tenant that has this id.
+    pub(crate) fn last_state(&self, id: u64) -> Result<LastState, Failure> {
+        let name = self.tenant.as_deref().expect("a tenant is selected");
+        let backup = (&self.repository, &self.catalog);
+        let last = quorate_backup::last_state(backup, (name, id), &ScratchDisk::journal);
+        let last = last.and_then(|last| last.ok_or(BackupError::NoTenant(name.to_owned())));
+        self.tenant_id.set(Some(id));
+        last.map_err(|error| self.explain(error))
     }
 
     /// The first state.
@@ -213,8 +219,7 @@ impl Backup {
             Moment::Revision(revision) => RecoveryTarget::Revision(revision.get()),
             Moment::Time(time) => RecoveryTarget::Time(time),
         });
-        let backup = (&self.repository, &self.catalog);
-        let tenant = (self.tenant.as_deref(), self.tenant_id.get());
+        let (backup, tenant) = ((&self.repository, &self.catalog), self.tenant.as_deref());
         let restored = quorate_backup::restore_store(backup, tenant, target, &ScratchDisk::journal);
         let (restored, mut journal) = restored.map_err(|error| self.explain(error))?;
         journal.sync().map_err(failed)?;
@@ -279,8 +284,9 @@ impl Backup {
             BackupError::NotCovered(_) => failed(format!("{error}{}", String::from_iter(periods))),
             BackupError::Corrupt(name, _) => match self.catalog.before(name) {
                 Some(end) => failed(format!(
-                    "{error}\nto read up to {}, name a revision",
-                    self.describe(end)
+                    "{error}\nto read up to {}, name {}",
+                    self.describe(end),
+                    self.tenant.as_ref().map_or("a revision", |_| "that time")
                 )),
                 None => failed(error),
             },

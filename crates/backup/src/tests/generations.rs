@@ -1,4 +1,4 @@
-use quorate_store::tenant::{Change, Tenant};
+use quorate_store::tenant::{Change, Status, Tenant};
 
 use super::*;
 use crate::lookup::{Lookup, Placement};
@@ -125,4 +125,31 @@ fn a_recovery_finds_a_command_of_tenants_in_any_chunk_after_its_own_log() {
     source.store.0.borrow_mut().remove(&chunk);
     source.copy(0).finish(&|| {}).unwrap();
     assert!(may_have_changed(&source, (created, revision)).unwrap());
+}
+
+#[test]
+fn a_later_gap_or_a_later_tenant_does_not_hide_the_move_of_a_tenant() {
+    let mut source = Source::filled();
+    for change in [
+        Change::Create(Tenant::new(1, "a")),
+        Change::Move { id: 1, instance: 2 },
+        Change::Delete { id: 1 },
+        Change::Create(Tenant::new(2, "a")),
+    ] {
+        source.apply(&Operation::Tenant(change), 300);
+        source.upload();
+    }
+    source.copy(0).finish(&|| {}).unwrap();
+    let last = |source: &Source| {
+        let backup = (&source.repository, &source.catalog());
+        let last = last_state(backup, ("a", 1), &|| Ok(journal()));
+        last.unwrap()
+            .map(|it| (it.tenant.status, it.may_be_outdated))
+    };
+    assert_eq!(last(&source), Some((Status::Moved, false)));
+    let chunk = source.catalog().log.last().unwrap().name();
+    source.truncate(&chunk);
+    assert_eq!(last(&source), Some((Status::Moved, true)));
+    source.store.0.borrow_mut().remove(&chunk);
+    assert_eq!(last(&source), Some((Status::Moved, true)));
 }

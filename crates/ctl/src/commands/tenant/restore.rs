@@ -5,7 +5,7 @@ use std::io::BufWriter;
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
-use quorate_backup::{REVISION_BUMP, Restored};
+use quorate_backup::{LastState, REVISION_BUMP};
 use quorate_client::failure::Failure;
 use quorate_etcd_files::bolt::Database;
 use quorate_etcd_files::{HashCheck, SnapshotHeader, SnapshotWriter};
@@ -13,7 +13,7 @@ use quorate_migrate::{Data, Destination};
 use quorate_proto::inspect::tenant::Status;
 use quorate_proto::inspect::{MembersRequest, Moment, Tenant, TenantLimit, TenantsRequest};
 use quorate_proto::time::{rfc3339, unix_ms};
-use quorate_store::Store;
+use quorate_store::Revision;
 use quorate_store::tenant::{self, Limit};
 
 use crate::arguments::{MOMENT, moment};
@@ -38,8 +38,8 @@ pub(crate) struct Restore {
     name: String,
     #[command(flatten)]
     origin: Origin,
-    /// Create it although it has returned to etcd, or the backup is behind, or is that of another
-    /// cluster or generation. If another cluster still serves it, both then do.
+    /// Create it although it has returned to etcd, or the backup is behind, has a gap, or is that
+    /// of another cluster or generation. If another cluster still serves it, both then do.
     #[arg(long, requires = "from_backup")]
     force: bool,
 }
@@ -91,22 +91,27 @@ impl Restore {
                 temporary_id: fastrand::u64(1..),
             },
             (None, Some(tenant)) => {
-                let last = self.origin.last_state(&tenant).await;
-                if last.as_ref().is_some_and(|it| it.status() == Status::Moved) {
+                let state = self.origin.last_state(&tenant).await?;
+                if state.tenant.status == tenant::Status::Moved {
                     return Err(has_moved(name));
                 }
-                let problem = match &last {
-                    Some(last) if last.is_mirror => Some("its clients have returned to etcd"),
-                    Some(_) => problem,
-                    None => Some("its last state cannot be read"),
-                };
+                let problem = (state
+                    .is_frozen
+                    .then_some("its clients have returned to etcd"))
+                .or(state
+                    .may_be_outdated
+                    .then_some("the backup has a gap, or is corrupt"))
+                .or(problem);
                 if let Some(reason) = problem.filter(|_| !self.force) {
                     return Err(failed(format!(
                         "tenant {name} may have later writes, or be served elsewhere: {reason}. To \
                          restore it anyway, add --force"
                     )));
                 }
-                let last = last.unwrap_or_else(|| close(tenant.clone()));
+                let mut last = describe(&state.tenant, state.revision);
+                if state.may_be_outdated {
+                    last = close(last);
+                }
                 // Its clients may also have seen revisions that the backup lacks.
                 let bump_revision = last.revision - tenant.revision + REVISION_BUMP.cast_signed();
                 // As for one that exists, the settings do not go back in time.
@@ -229,16 +234,11 @@ impl Origin {
         Ok((Data::File(Database::open(file).map_err(failed)?), tenant))
     }
 
-    /// The last state of this tenant; `None` if that part of the backup is damaged or missing.
-    async fn last_state(&self, recorded: &Tenant) -> Option<Tenant> {
-        let (id, name, location) = (recorded.id, recorded.name.clone(), self.backup.location()?);
-        let read = move |backup: &Backup| {
-            backup.select_id(id);
-            backup.restore(None, |restored, store, _| Ok(describe(restored, store)))
-        };
-        from_backup::read_store(Some(name), location, read)
-            .await
-            .ok()?
+    async fn last_state(&self, recorded: &Tenant) -> Result<LastState, Failure> {
+        let (id, name) = (recorded.id, recorded.name.clone());
+        let location = self.backup.location();
+        let location = location.expect("only a backup records a tenant");
+        from_backup::read_store(Some(name), location, move |backup| backup.last_state(id)).await
     }
 
     /// For a deleted tenant, waits until the backup has all that the cluster has done so far.
@@ -299,30 +299,24 @@ fn write_snapshot(backup: &Backup, at: Option<Moment>) -> Result<(File, Option<T
         let file = BufWriter::new(tempfile::tempfile()?);
         let file = SnapshotWriter::new((store, values), header).write(file);
         let file = file.map_err(failed)?.into_inner().map_err(failed)?;
-        Ok((file, describe(restored, store)))
+        let revision = restored.head.revision;
+        Ok((file, store.tenant().map(|it| describe(it, revision))))
     })
 }
 
-fn describe(restored: &Restored, store: &Store) -> Option<Tenant> {
-    let tenant = store.tenant()?;
+fn describe(tenant: &tenant::Tenant, revision: Revision) -> Tenant {
     let limits = Limit::ALL.map(|limit| TenantLimit {
         name: limit.name().to_owned(),
         value: tenant.limits.get(limit),
     });
-    let status = match tenant.status {
-        tenant::Status::Moved => Status::Moved,
-        tenant::Status::Active | tenant::Status::Suspended => Status::Active,
-    };
-    Some(Tenant {
+    Tenant {
         id: tenant.id,
-        revision: restored.head.revision.to_wire(),
+        revision: revision.to_wire(),
         name: tenant.name.clone(),
         is_open: tenant.is_open,
-        status: status.into(),
-        is_mirror: store.mirror().is_some(),
         limits: limits.into(),
         ..Tenant::default()
-    })
+    }
 }
 
 async fn find(context: &Context, name: &str) -> Result<Option<Tenant>, Failure> {
