@@ -8,7 +8,9 @@ use std::fs::File;
 use anyhow::{Context, Result, bail, ensure};
 use fastrand::Rng;
 use quorate_testkit::damage::{BATCH_HEAD, Batch, batches, copy_data, flip};
-use quorate_testkit::{Member, Output, cluster, http, program, run, seed, server, single, size};
+use quorate_testkit::{
+    Member, Output, cluster, http, program, run, seed, server, single, size, wait_until,
+};
 
 const SEGMENT: &str = "0000000001.segment";
 /// Number of keys, each written in its own batch.
@@ -137,6 +139,10 @@ fn is_dropped(mut member: Member, batch: &Batch, last_index: u64) -> Result<()> 
     ensure!(report.contains(&last), "no index:\n{report}");
     member.start(&[]);
     member.wait_ready();
+    // A thread of its own writes the log, and may be behind.
+    wait_until("the log of the start", || {
+        member.log().contains("ready to serve")
+    });
     let log = member.log();
     let (offset, index) = (batch.offset.to_string(), last_index.to_string());
     let parts = [SEGMENT, &offset, &index];
