@@ -1,5 +1,7 @@
 //! When a member purges.
 
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
 use quorate_log::{Config, Identity, MemoryDisk};
 use quorate_member::{
     Conditions, DiskValues, Done, Effect, Input, Member, Now, Opened, Purged, Sizes, Task,
