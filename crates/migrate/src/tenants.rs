@@ -36,10 +36,11 @@ impl Tenants {
         }
     }
 
-    /// Creates a tenant like this one. It is suspended, so that no client sees it incomplete.
-    /// Returns its instance.
+    /// Creates a tenant like this one. It is suspended and not open, so that no client sees it
+    /// incomplete. Returns its instance.
     pub(crate) async fn create(&self, tenant: &Tenant) -> Result<u64, Stop> {
-        let request = with_settings(Action::Create, tenant, Status::Suspended);
+        let mut request = with_settings(Action::Create, tenant, Status::Suspended);
+        request.set_openness(Openness::Closed);
         Ok(self.0.request(request, false).await?.instance)
     }
 

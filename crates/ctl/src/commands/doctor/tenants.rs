@@ -41,6 +41,13 @@ fn problem(tenant: &Tenant) -> Option<(String, String)> {
                  `quoratectl tenant delete {name}`: for a move, only after --abort has succeeded"
             ),
         ),
+        Status::Suspended if tenant.revision == 1 => (
+            "is suspended and empty",
+            format!(
+                "if a killed restore, clone or move has left it, run `quoratectl tenant delete \
+                 {name}`, and repeat that command. Otherwise resume it with --suspended=false"
+            ),
+        ),
         Status::Suspended => (
             "is suspended, so its clients are refused",
             format!(

@@ -143,6 +143,10 @@ fn check_is_served(tenant: &Tenant) -> Result<(), Failure> {
              save it with `quoratectl tenant clone`"
         ))),
         Status::Active => Ok(()),
+        Status::Suspended if tenant.revision == 1 => Err(failed(format!(
+            "tenant {name} is suspended and empty: if a killed restore, clone or move has left it, \
+             delete it, and repeat that command. Otherwise resume it first"
+        ))),
         Status::Suspended | Status::Unchanged => Err(failed(format!(
             "tenant {name} is suspended: resume it with `quoratectl tenant set {name} \
              --suspended=false`"

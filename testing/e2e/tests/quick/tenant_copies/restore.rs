@@ -111,6 +111,8 @@ fn a_tenant_returns_to_any_moment_of_the_backup_also_after_its_deletion() {
     // What an interrupted restore leaves in the backup.
     let copy = json!({"name": "a", "id": 9, "status": "SUSPENDED"});
     member.call("inspect/tenant/change", copy);
+    assert_fails(restore(""), "delete it, and repeat");
+    assert_fails(ctl(&member, "doctor"), "tenant delete a`, and repeat");
     ctl(&member, "tenant delete a --force").success();
     restore("").success();
     assert_eq!((a.get("k").as_deref(), a.id()), (Some("last"), id));
