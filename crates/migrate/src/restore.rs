@@ -92,13 +92,18 @@ pub(crate) async fn run(
         let revision = retry(&target, copy).await?;
         lift_quota().await?;
         complete(&target, snapshot, bump_revision).await?;
+        // Before the end, after which the operator can resume the copy of a killed command.
+        env.retry(async || tenants.copy_settings(&filled).await)
+            .await?;
+        retry(&target, async || end_mirror(&target).await).await?;
         // A new tenant has no data to lose, and no limit that could be raised first.
         if is_temporary {
             let check = async || check_replacement(&tenants, tenant, &filled).await;
             env.retry(check).await?;
         }
         may_serve.set(!is_temporary);
-        env.retry(async || tenants.activate(&filled).await).await?;
+        let activate = async || tenants.set_status(&filled, Status::Active).await;
+        env.retry(activate).await?;
         if is_temporary {
             // RESTORE-1. It is not repeated, because its source is gone if it has succeeded.
             may_serve.set(true);
@@ -161,7 +166,7 @@ async fn delete_leftovers(env: &Env, tenants: &Tenants, tenant: &Tenant) -> Resu
     Ok(())
 }
 
-/// Adds the v2 nodes to the copy of the snapshot's keys, and ends the mirror.
+/// Adds the v2 nodes to the copy of the snapshot's keys, and skips revisions.
 async fn complete(target: &Target, snapshot: &Snapshot, bump_revision: i64) -> Result<(), String> {
     retry(target, async || target.copy_v2_nodes(snapshot).await).await?;
     if bump_revision > 0 {
@@ -172,12 +177,15 @@ async fn complete(target: &Target, snapshot: &Snapshot, bump_revision: i64) -> R
         })
         .await?;
     }
-    // The attempt is 0, so leases and TTLs run as soon as the tenant is active.
-    let end = async || match target.status().await? {
+    Ok(())
+}
+
+/// The attempt is 0, so leases and TTLs run as soon as the tenant is active.
+async fn end_mirror(target: &Target) -> Result<(), Stop> {
+    match target.status().await? {
         status if status.is_mirror => target.end_attempt(&status).await,
         _ => Ok(()),
-    };
-    retry(target, end).await
+    }
 }
 
 /// Repeats a step from the target's current revision. Waiting does not help against a full quota.

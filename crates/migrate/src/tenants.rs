@@ -58,12 +58,6 @@ impl Tenants {
         self.send(request).await
     }
 
-    /// Serves the tenant, with these settings.
-    pub(crate) async fn activate(&self, tenant: &Tenant) -> Result<(), Stop> {
-        self.send(with_settings(Action::Set, tenant, Status::Active))
-            .await
-    }
-
     pub(crate) async fn set_status(&self, tenant: &Tenant, status: Status) -> Result<(), Stop> {
         let mut request = request(Action::Set, tenant);
         request.set_status(status);
