@@ -140,7 +140,7 @@ impl Move<'_> {
     /// A recovery or a restore of the old cluster can lose the mark of a finished move.
     fn check_mark_is_not_lost(&self, tenant: &Tenant, copy: &Tenant) -> Result<(), Stop> {
         let is_unmarked = tenant.status() != Status::Moved && copy.instance != tenant.instance;
-        if !(is_unmarked && is_finished_copy(copy, tenant)) {
+        if !is_unmarked || tenant.is_mirror || !is_finished_copy(copy, tenant) {
             return Ok(());
         }
         // The source must not be resumed.

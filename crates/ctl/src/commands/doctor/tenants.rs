@@ -41,11 +41,12 @@ fn problem(tenant: &Tenant) -> Option<(String, String)> {
                  `quoratectl tenant delete {name}`: for a move, only after --abort has succeeded"
             ),
         ),
-        Status::Suspended if tenant.revision == 1 => (
+        Status::Suspended if (tenant.revision, tenant.bytes) == (1, 0) => (
             "is suspended and empty",
             format!(
-                "if a killed restore, clone or move has left it, run `quoratectl tenant delete \
-                 {name}`, and repeat that command. Otherwise resume it with --suspended=false"
+                "if it is the target of a killed restore, clone or move, run `quoratectl tenant \
+                 delete {name}`, and repeat that command. If it is the source of a move, finish or \
+                 abort that. Otherwise resume it with --suspended=false"
             ),
         ),
         Status::Suspended => (

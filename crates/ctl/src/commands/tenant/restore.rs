@@ -143,9 +143,9 @@ fn check_is_served(tenant: &Tenant) -> Result<(), Failure> {
              save it with `quoratectl tenant clone`"
         ))),
         Status::Active => Ok(()),
-        Status::Suspended if tenant.revision == 1 => Err(failed(format!(
-            "tenant {name} is suspended and empty: if a killed restore, clone or move has left it, \
-             delete it, and repeat that command. Otherwise resume it first"
+        Status::Suspended if (tenant.revision, tenant.bytes) == (1, 0) => Err(failed(format!(
+            "tenant {name} is suspended and empty: if it is the target of a killed restore, clone \
+             or move, delete it, and repeat that command. Otherwise resume it first"
         ))),
         Status::Suspended | Status::Unchanged => Err(failed(format!(
             "tenant {name} is suspended: resume it with `quoratectl tenant set {name} \
