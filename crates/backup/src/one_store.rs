@@ -78,9 +78,13 @@ pub fn last_state<D: Disk>(
 ) -> Result<Option<LastState>, BackupError> {
     let mut may_be_outdated = false;
     for position in (0..backup.1.copies.len()).rev() {
-        let mut last = None;
+        let (mut last, mut store_id) = (None, None);
         let mut visit_entry = |state_machine: &StateMachine| {
-            if let Some((_, store)) = own_store(state_machine.store(), name)
+            let default = state_machine.store();
+            store_id = own_store(default, name).map(|(id, _)| id).or(store_id);
+            // A store that was served is no new copy, even if it is empty and suspended now.
+            if let Some(store) = store_id.and_then(|id| default.get(id))
+                && store.mirror().is_none_or(|mirror| mirror.is_frozen)
                 && let Some(tenant) = store.tenant().filter(|tenant| tenant.id == id)
             {
                 last = Some((tenant.clone(), store.revision(), store.mirror().is_some()));

@@ -153,3 +153,31 @@ fn a_later_gap_or_a_later_tenant_does_not_hide_the_move_of_a_tenant() {
     source.store.0.borrow_mut().remove(&chunk);
     assert_eq!(last(&source), Some((Status::Moved, true)));
 }
+
+#[test]
+fn the_last_state_of_an_empty_tenant_includes_its_suspension_but_no_later_copy() {
+    let mut source = Source::filled();
+    let tenant = |is_open, status| Tenant {
+        is_open,
+        status,
+        ..Tenant::new(1, "a")
+    };
+    let close = Change::Set {
+        id: 1,
+        is_open: Some(false),
+        status: Some(Status::Suspended),
+        limits: Vec::new(),
+    };
+    for change in [
+        Change::Create(tenant(true, Status::Active)),
+        close,
+        Change::Delete { id: 1 },
+        Change::Create(tenant(true, Status::Suspended)),
+    ] {
+        source.apply(&Operation::Tenant(change), 300);
+    }
+    source.upload();
+    let backup = (&source.repository, &source.catalog());
+    let last = last_state(backup, ("a", 1), &|| Ok(journal())).unwrap();
+    assert_eq!(last.unwrap().tenant, tenant(false, Status::Suspended));
+}
