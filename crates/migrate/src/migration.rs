@@ -243,7 +243,8 @@ fn has_ended(status: &StatusResponse, cluster_id: u64, latest: i64) -> Result<bo
          return with --back --cut-over, or migrate to a new, empty cluster"
             .to_owned()
     } else if status.is_mirror && status.source != cluster_id {
-        Refusal::OtherSource(status.source).to_string()
+        let refusal = Refusal::OtherSource(status.source);
+        format!("{refusal}. To continue an earlier copy, pass the same --from and --prefix")
     } else if status.is_mirror && copied > latest {
         format!(
             "etcd is at revision {latest}, but {copied} was copied from it before: it was \
