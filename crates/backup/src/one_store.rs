@@ -76,18 +76,21 @@ pub fn last_state<D: Disk>(
     (name, id): (&str, u64),
     new_journal: &dyn Fn() -> Result<Journal<D>, LogError>,
 ) -> Result<Option<LastState>, BackupError> {
-    let mut may_be_outdated = false;
+    // The last state of each store with this id. An empty and suspended one looks like a new copy,
+    // until an earlier entry shows that it was served.
+    let (mut states, mut may_be_outdated) = (BTreeMap::new(), false);
     for position in (0..backup.1.copies.len()).rev() {
-        let (mut last, mut store_id) = (None, None);
+        let (mut later_states, mut last_store) = (std::mem::take(&mut states), None);
         let mut visit_entry = |state_machine: &StateMachine| {
             let default = state_machine.store();
-            store_id = own_store(default, name).map(|(id, _)| id).or(store_id);
-            // A store that was served is no new copy, even if it is empty and suspended now.
-            if let Some(store) = store_id.and_then(|id| default.get(id))
-                && store.mirror().is_none_or(|mirror| mirror.is_frozen)
+            if let Some(store_id) = default.find_by_name(name)
+                && let Some(store) = default.get(store_id)
                 && let Some(tenant) = store.tenant().filter(|tenant| tenant.id == id)
+                && store.mirror().is_none_or(|mirror| mirror.is_frozen)
             {
-                last = Some((tenant.clone(), store.revision(), store.mirror().is_some()));
+                let state = (tenant.clone(), store.revision(), store.mirror().is_some());
+                states.insert(store_id, state);
+                last_store = own_store(default, name).map(|_| store_id).or(last_store);
             }
         };
         let visit = &mut |_: &Store, _: &dyn Values| ControlFlow::<()>::Continue(());
@@ -97,7 +100,8 @@ pub fn last_state<D: Disk>(
             Err(NotCovered(_) | Corrupt(..)) => may_be_outdated = true,
             Err(error) => return Err(error),
         }
-        if let Some((tenant, revision, is_frozen)) = last {
+        states.append(&mut later_states);
+        if let Some((tenant, revision, is_frozen)) = last_store.and_then(|id| states.remove(&id)) {
             return Ok(Some(LastState {
                 tenant,
                 revision,

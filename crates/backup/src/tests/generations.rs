@@ -162,21 +162,23 @@ fn the_last_state_of_an_empty_tenant_includes_its_suspension_but_no_later_copy()
         status,
         ..Tenant::new(1, "a")
     };
-    let close = Change::Set {
+    let suspend = |is_open| Change::Set {
         id: 1,
-        is_open: Some(false),
+        is_open: Some(is_open),
         status: Some(Status::Suspended),
         limits: Vec::new(),
     };
     for change in [
         Change::Create(tenant(true, Status::Active)),
-        close,
+        suspend(true),
+        suspend(false),
         Change::Delete { id: 1 },
         Change::Create(tenant(true, Status::Suspended)),
     ] {
         source.apply(&Operation::Tenant(change), 300);
+        source.upload();
+        source.copy(0).finish(&|| {}).unwrap();
     }
-    source.upload();
     let backup = (&source.repository, &source.catalog());
     let last = last_state(backup, ("a", 1), &|| Ok(journal())).unwrap();
     assert_eq!(last.unwrap().tenant, tenant(false, Status::Suspended));

@@ -100,7 +100,7 @@ impl Restore {
                     .then_some("its clients have returned to etcd"))
                 .or(state
                     .may_be_outdated
-                    .then_some("the backup has a gap, or is corrupt"))
+                    .then_some("the backup is corrupt, or has a gap, which may close in a moment"))
                 .or(problem);
                 if let Some(reason) = problem.filter(|_| !self.force) {
                     return Err(failed(format!(
