@@ -1,7 +1,7 @@
 //! Listening sockets: TCP ports and unix sockets.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
 use socket2::SockRef;
@@ -46,6 +46,7 @@ enum Socket {
 
 impl Listener {
     /// Listens on all of `urls`; those that differ only in their scheme share a socket.
+    /// As in etcd, `0.0.0.0` and `[::]` both accept IPv4 and IPv6.
     /// `reuse_port` lets other processes listen on the same ports.
     ///
     /// # Errors
@@ -58,7 +59,8 @@ impl Listener {
                 listener.urls.push(listen_url.url.clone());
                 continue;
             }
-            let listener = Self::bind_one(listen_url, reuse_port).map_err(|error| ListenError {
+            let bound = Self::bind_one(listen_url, urls, reuse_port);
+            let listener = bound.map_err(|error| ListenError {
                 url: listen_url.url.clone(),
                 error,
             })?;
@@ -68,12 +70,13 @@ impl Listener {
         Ok(listeners.map(|(_, listener)| listener).collect())
     }
 
-    fn bind_one(listen_url: &ListenUrl, reuse_port: bool) -> io::Result<Self> {
+    fn bind_one(listen_url: &ListenUrl, all: &[ListenUrl], reuse_port: bool) -> io::Result<Self> {
         let mut url = listen_url.url.clone();
         let socket = if url.scheme.is_unix() {
             Socket::Unix(unix::Listener::bind(Path::new(&url.host))?)
         } else {
-            let socket = bind_tcp(listen_url.address, reuse_port)?;
+            let bind = |address| bind_tcp(address, reuse_port);
+            let socket = bind_dual_stack(listen_url.address, all, bind)?;
             url.port = socket.local_addr()?.port();
             Socket::Tcp(socket)
         };
@@ -99,9 +102,34 @@ impl Listener {
     /// Accepts a connection. A connection to a unix socket gets the address 127.0.0.1.
     pub(crate) async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         match &self.socket {
-            Socket::Tcp(socket) => socket.accept().await,
+            Socket::Tcp(socket) => {
+                let (stream, mut from) = socket.accept().await?;
+                // An IPv6 socket reports an IPv4 client as `::ffff:a.b.c.d`.
+                from.set_ip(from.ip().to_canonical());
+                Ok((stream, from))
+            }
             Socket::Unix(socket) => Ok((socket.accept().await?, (Ipv4Addr::LOCALHOST, 0).into())),
         }
+    }
+}
+
+/// Binds `[::]` in place of `0.0.0.0`, unless the host has no IPv6.
+fn bind_dual_stack(
+    address: SocketAddr,
+    all: &[ListenUrl],
+    bind: impl Fn(SocketAddr) -> io::Result<TcpListener>,
+) -> io::Result<TcpListener> {
+    // `[::]` would conflict with another URL that has an IPv6 address and the same port.
+    let conflicts = |other: &ListenUrl| {
+        let other = other.address;
+        other.is_ipv6() && !other.ip().is_unspecified() && other.port() == address.port()
+    };
+    if !address.ip().is_unspecified() || all.iter().any(conflicts) {
+        return bind(address);
+    }
+    match bind((Ipv6Addr::UNSPECIFIED, address.port()).into()) {
+        Err(error) if error.kind() != io::ErrorKind::AddrInUse => bind(address),
+        result => result,
     }
 }
 
@@ -110,6 +138,10 @@ fn bind_tcp(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
         SocketAddr::V4(_) => TcpSocket::new_v4(),
         SocketAddr::V6(_) => TcpSocket::new_v6(),
     }?;
+    if address.is_ipv6() {
+        // The default depends on the system's settings.
+        SockRef::from(&socket).set_only_v6(false)?;
+    }
     // Without it, connections of a server that has just stopped would keep the address in use.
     socket.set_reuseaddr(true)?;
     socket.set_reuseport(reuse_port)?;
@@ -117,4 +149,53 @@ fn bind_tcp(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
     SockRef::from(&socket).set_tcp_keepalive(&limits::keepalive())?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustix::io::Errno;
+    use std::net::IpAddr;
+
+    fn listen_url(host: &str, port: u16) -> ListenUrl {
+        let url = Url::parse(&format!("http://{host}:{port}")).unwrap();
+        ListenUrl::from_url(url).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_wildcard_address_accepts_each_ip_version_of_the_host() {
+        let loopbacks: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+        let listener = Listener::bind(&[listen_url("0.0.0.0", 0)], false);
+        let listener = listener.unwrap().remove(0);
+        assert_eq!(listener.urls()[0].host, "0.0.0.0");
+        let exists = |ip: &IpAddr| std::net::TcpListener::bind((*ip, 0)).is_ok();
+        for ip in loopbacks.into_iter().filter(exists) {
+            let client = TcpStream::connect((ip, listener.urls()[0].port)).await;
+            let client = client.unwrap();
+            let (_, from) = listener.accept().await.unwrap();
+            assert_eq!(from, client.local_addr().unwrap());
+        }
+    }
+
+    #[tokio::test]
+    async fn the_ipv4_wildcard_falls_back_to_ipv4_unless_its_port_is_in_use() {
+        let wildcard = listen_url("0.0.0.0", 0).address;
+        let bind = |all: &[ListenUrl], ipv6_error: Errno| {
+            bind_dual_stack(wildcard, all, |address| match address {
+                SocketAddr::V4(_) => bind_tcp(address, false),
+                SocketAddr::V6(_) => Err(ipv6_error.into()),
+            })
+        };
+        assert!(bind(&[], Errno::AFNOSUPPORT).is_ok());
+        assert!(bind(&[], Errno::ADDRNOTAVAIL).is_ok());
+        assert!(bind(&[], Errno::ADDRINUSE).is_err());
+        assert!(bind(&[listen_url("[::1]", 0)], Errno::ADDRINUSE).is_ok());
+    }
+
+    #[test]
+    fn both_wildcard_addresses_share_a_socket() {
+        assert!(listen_url("0.0.0.0", 1).is_at(&listen_url("[::]", 1)));
+        assert!(!listen_url("0.0.0.0", 1).is_at(&listen_url("[::]", 2)));
+        assert!(!listen_url("0.0.0.0", 1).is_at(&listen_url("[::1]", 1)));
+    }
 }

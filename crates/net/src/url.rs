@@ -231,7 +231,13 @@ impl ListenUrl {
     pub fn is_at(&self, other: &Self) -> bool {
         match (self.url.scheme.is_unix(), other.url.scheme.is_unix()) {
             (true, true) => self.url.host == other.url.host,
-            (false, false) => self.address == other.address && self.address.port() != 0,
+            (false, false) => {
+                let (own, other) = (self.address, other.address);
+                let are_wildcards = own.ip().is_unspecified() && other.ip().is_unspecified();
+                (own.ip() == other.ip() || are_wildcards)
+                    && own.port() == other.port()
+                    && own.port() != 0
+            }
             _ => false,
         }
     }

@@ -41,11 +41,9 @@ pub(crate) async fn fill_defaults(config: &mut Config) -> Result<(), JoinError> 
         if candidates.is_none() {
             candidates = Some(own_addresses(&member.join_urls, &host_name).await);
         }
-        // A socket on [::] also accepts IPv4.
-        let own = candidates
-            .iter()
-            .flatten()
-            .find(|own| own.is_ipv4() || any.is_ipv6());
+        // Both wildcards accept both IP versions, but 0.0.0.0 prefers an IPv4 address.
+        let own = candidates.iter().flatten();
+        let own = own.min_by_key(|own| any.is_ipv4() && own.is_ipv6());
         url.host = match own.ok_or(JoinError::NoAddress)? {
             IpAddr::V4(address) => address.to_string(),
             IpAddr::V6(address) => format!("[{address}]"),
