@@ -39,6 +39,26 @@ pub(super) fn framed<A: Message + 'static>(
     Box::pin(responses.map(|response| response.map(|response| unary::framed(&response))))
 }
 
+/// Waits for the first response, so that an error before it is sent in the call's only header
+/// block, as in etcd. Some clients log in again only if they find the error there.
+///
+/// # Errors
+/// That error, or the status of `over`.
+pub(super) async fn await_first(
+    mut responses: Responses,
+    over: impl Future<Output = Status>,
+) -> Result<Responses, Status> {
+    let first = tokio::select! {
+        biased;
+        status = over => return Err(status),
+        first = responses.next() => first.transpose()?,
+    };
+    Ok(match first {
+        Some(first) => Box::pin(stream::iter([Ok(first)]).chain(responses)),
+        None => Box::pin(stream::empty()),
+    })
+}
+
 /// Returns the HTTP response for a stream. It ends with the call's status, or with that of `over`.
 pub(super) fn respond(
     call: Call<Arc<Metrics>>,

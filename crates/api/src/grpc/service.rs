@@ -238,7 +238,7 @@ impl Api {
     async fn stream(&self, method: StreamMethod, admitted: Admitted, body: Body) -> Response<Body> {
         let metrics = self.node.metrics().clone();
         let call = Call::begin(metrics, Method::Stream(method), admitted.span);
-        let (caller, over) = (admitted.caller, self.over(admitted.needs_leader));
+        let (caller, mut over) = (admitted.caller, Box::pin(self.over(admitted.needs_leader)));
         let responses = match method {
             StreamMethod::Watch => {
                 let requests = self.messages(&caller, body, &call, Rate::WatchMessages);
@@ -246,7 +246,7 @@ impl Api {
             }
             StreamMethod::LeaseKeepAlive => {
                 let requests = self.messages(&caller, body, &call, Rate::KeepAlives);
-                Ok(self.keep_alives(caller, requests))
+                messages::await_first(self.keep_alives(caller, requests), &mut over).await
             }
             StreamMethod::KvRangeStream => {
                 let request = self.request(&caller, body, &call);
@@ -259,8 +259,11 @@ impl Api {
                 request.and_then(|()| self.snapshot(&caller)).await
             }
             StreamMethod::ElectionObserve => {
-                let request = self.request(&caller, body, &call).await;
-                request.map(|request| self.observe(caller, request))
+                let request = self.request(&caller, body, &call);
+                let observe = |request| self.observe(caller.clone(), request);
+                request
+                    .and_then(|request| messages::await_first(observe(request), &mut over))
+                    .await
             }
             StreamMethod::HealthWatch => {
                 let request = self.request(&caller, body, &call).await;

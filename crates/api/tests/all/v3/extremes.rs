@@ -96,8 +96,7 @@ fn extreme_integers_in_every_v3_request_cause_no_panic() {
                     if !method.is_client_streaming() {
                         return drop(wire.unary(&method, &request, &[]).await);
                     }
-                    let mut stream = wire.open(&method).await;
-                    stream.send(&request).await;
+                    let mut stream = wire.open(&method, &request).await;
                     drop(stream.next().await);
                 };
                 let _ = timeout(CALL_TIMEOUT, call).await;

@@ -158,11 +158,12 @@ impl Session {
 
     async fn stream(&mut self, name: &str, line: &str) -> Vec<String> {
         let (method, request) = parse(line);
-        if !self.streams.contains_key(name) {
-            let stream = self.wire.open(&method).await;
+        if let Some(stream) = self.streams.get(name) {
+            stream.send(&request).await;
+        } else {
+            let stream = self.wire.open(&method, &request).await;
             self.streams.insert(name.to_owned(), stream);
         }
-        self.streams[name].send(&request).await;
         if method.name() == "Watch" {
             return self.drain(name).await;
         }

@@ -171,8 +171,7 @@ impl Replay {
         request: &DynamicMessage,
         count: usize,
     ) -> Value {
-        let mut stream = self.wire.open(method).await;
-        stream.send(request).await;
+        let mut stream = self.wire.open(method, request).await;
         let mut messages = Vec::new();
         while messages.len() < count {
             match stream.next().await {

@@ -16,6 +16,7 @@ use quorate_proto::etcdserverpb::{
     auth_client::AuthClient, kv_client::KvClient, lease_client::LeaseClient,
     maintenance_client::MaintenanceClient, watch_client::WatchClient, watch_request::RequestUnion,
 };
+use quorate_proto::v3electionpb::LeaderRequest;
 use quorate_proto::v3lockpb::lock_client::LockClient;
 use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
 use serde_json::json;
@@ -479,6 +480,55 @@ fn token_is_checked_however_the_request_is_framed() {
                 );
             }
         }
+        member.stop().await;
+    });
+}
+
+/// The crate etcd-client logs in again only if the call fails, and not if its stream does.
+#[test]
+fn a_refused_stream_has_its_status_in_the_first_header_block() {
+    block_on(async {
+        let member =
+            Member::start_with(|config| config.member.logins = cheap(TokenKind::Simple)).await;
+        let channel = member.channel().await;
+        let grant = LeaseGrantRequest { id: 7, ttl: 600 };
+        let mut leases = LeaseClient::new(channel.clone());
+        leases.lease_grant(grant).await.expect("a lease");
+        let mut kv = KvClient::new(channel.clone());
+        kv.put(put("x", 7)).await.expect("a put");
+        let mut auth = AuthClient::new(channel.clone());
+        enable(&mut auth).await;
+        let al = log_in(&mut auth, "al").await;
+        let (mut sender, _ended) = connect(&member).await;
+        let renewal = framed(&LeaseKeepAliveRequest { id: 7 });
+        let election = framed(&LeaderRequest { name: "x".into() });
+        for (path, message) in [
+            ("/etcdserverpb.Lease/LeaseKeepAlive", renewal),
+            ("/etcdserverpb.KV/RangeStream", framed(&get("x"))),
+            ("/etcdserverpb.Maintenance/Snapshot", framed(&())),
+            ("/v3electionpb.Election/Observe", election),
+        ] {
+            for (token, code) in [
+                ("expired", Code::Unauthenticated),
+                (&al, Code::PermissionDenied),
+            ] {
+                let mut request = grpc(path);
+                let header = token.parse().expect("visible text");
+                request.headers_mut().insert("token", header);
+                let (response, body) = sender.send_request(request, false).expect("open");
+                send_cut(body, message.clone(), 0).await;
+                let status = Status::from_header_map(response.await.expect("open").headers());
+                let is_recipe = path.ends_with("Observe");
+                let expected = if is_recipe { Code::Unknown } else { code };
+                assert_eq!(status.map(|status| status.code()), Some(expected), "{path}");
+            }
+        }
+        // A watch is refused in a response, and its stream stays open.
+        let requests = by("expired", tokio_stream::iter([watch("x")]));
+        let opened = WatchClient::new(channel).watch(requests).await;
+        let response = opened.expect("a stream").into_inner().message().await;
+        let reason = response.expect("open").expect("a response").cancel_reason;
+        assert!(reason.ends_with("invalid auth token"), "{reason}");
         member.stop().await;
     });
 }

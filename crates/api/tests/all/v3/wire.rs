@@ -74,9 +74,11 @@ impl Wire {
         Ok(decode(method, response))
     }
 
-    /// Opens a stream.
-    pub(crate) async fn open(&self, method: &MethodDescriptor) -> Stream {
+    /// Opens a stream with its first request: the response headers may wait for that.
+    pub(crate) async fn open(&self, method: &MethodDescriptor, first: &DynamicMessage) -> Stream {
         let (requests, receiver) = tokio::sync::mpsc::channel(8);
+        let sent = requests.send(Bytes::from(first.encode_to_vec())).await;
+        sent.expect("the receiver exists");
         let outgoing = tokio_stream::wrappers::ReceiverStream::new(receiver);
         let mut client = self.ready().await;
         let response = client
