@@ -64,6 +64,15 @@ impl fmt::Display for TenantDomain {
     }
 }
 
+/// The endpoints that a host lists, or else the host itself. Go's etcd client 3.5.0 and its betas
+/// send `#initially=[URL;URL]`.
+pub(crate) fn endpoints(host: &str) -> impl Iterator<Item = &str> {
+    let list = host.strip_prefix("#initially=[");
+    let list = list.and_then(|list| list.strip_suffix(']'));
+    let listed = list.into_iter().flat_map(|list| list.split(';'));
+    listed.chain(list.is_none().then_some(host))
+}
+
 /// The name in a host or in a URL without a path: in lower case, without port and final dot.
 pub(crate) fn host_name(host: &str) -> String {
     let schemes = ["http://", "https://"].into_iter();

@@ -75,6 +75,11 @@ impl Router {
         self.selector.target().expect("`takes_call` has found it")
     }
 
+    /// Whether a request is a gRPC call that no web page has sent, and so skips [`origin::check`].
+    fn is_plain_grpc(&self, request: &Request<Body>) -> bool {
+        self.role == Role::Client && is_grpc(request) && !request.headers().contains_key(ORIGIN)
+    }
+
     /// Serves a request that a web page may have sent.
     async fn respond_http(&self, target: &Target, request: Request<Body>) -> Response<Body> {
         let node = &target.grpc.node;
@@ -218,11 +223,15 @@ impl Handler for Router {
         };
         if let Some(account) = &target.grpc.account {
             let format = Format::of(&request, is_grpc(&request));
-            let respond = |request| self.respond_http(target, request);
+            let respond = |request| async move {
+                if self.is_plain_grpc(&request) {
+                    return target.grpc.respond(request).await;
+                }
+                self.respond_http(target, request).await
+            };
             return Box::pin(metered::serve(account, format, request, respond)).await;
         }
-        let is_from_page = request.headers().contains_key(ORIGIN);
-        if self.role == Role::Client && is_grpc(&request) && !is_from_page {
+        if self.is_plain_grpc(&request) {
             return target.grpc.respond(request).await;
         }
         Box::pin(self.respond_http(target, request)).await

@@ -26,7 +26,7 @@ use tonic::{Code, Status};
 
 use crate::Config;
 use crate::audit::{AuditEntry, Outcome, Source};
-use crate::domain::host_name;
+use crate::domain::{endpoints, host_name};
 use crate::gateway::Gateway;
 use crate::grpc::Api;
 use crate::tenant::{Selection, is_tenant};
@@ -180,9 +180,12 @@ impl Selector {
     async fn requested(&self, hosts: &Hosts<'_>) -> Result<Option<String>, Refusal> {
         let mut first = None;
         for host in hosts.all() {
-            let name = self.named_by(&String::from_utf8_lossy(host)).await?;
-            if *first.get_or_insert_with(|| name.clone()) != name {
-                return Err(Refusal::Contradictory);
+            let host = String::from_utf8_lossy(host);
+            for endpoint in endpoints(&host) {
+                let name = self.named_by(endpoint).await?;
+                if *first.get_or_insert_with(|| name.clone()) != name {
+                    return Err(Refusal::Contradictory);
+                }
             }
         }
         Ok(first.flatten())

@@ -7,7 +7,7 @@ mod extremes;
 mod gateway;
 mod golden;
 mod history;
-mod http2;
+pub(crate) mod http2;
 mod keep_alive;
 mod large;
 mod listing;

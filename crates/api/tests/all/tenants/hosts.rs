@@ -2,6 +2,7 @@
 
 use quorate_embedded::{Member, block_on};
 use quorate_net::Url;
+use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_store::tenant::{Change, Status};
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -12,6 +13,8 @@ use super::client::{
     ANONYMOUS, CONTRADICTORY, Client, HANG_TIMEOUT, NOT_SERVED, assert_refused, change, create,
     set, start, start_with,
 };
+
+use crate::v3::http2::{connect, framed};
 
 const MALFORMED: &str = "not the name of a tenant";
 
@@ -94,6 +97,53 @@ fn a_host_selects_its_tenant_or_is_refused_in_all_apis() {
         // As Go's etcd client up to 3.4 sends it.
         let v2 = http1(&member, &[("/v2/keys/k", "Host: http://a.etcd.test:2379")]).await;
         assert!(v2.contains("of-a"), "{v2}");
+        member.stop().await;
+    });
+}
+
+/// SELECT-2. Go's etcd client 3.5.0 sends all its endpoints as the host.
+#[test]
+fn a_list_of_endpoints_selects_a_store_only_if_all_of_them_do() {
+    block_on(async {
+        let member = start().await;
+        fill(&member).await;
+        let long_list = ["http://a.etcd.test:1"; 1_000].join(";");
+        for (list, expected) in [
+            ("http://a.etcd.test:1", Ok("a")),
+            ("https://b.m1.etcd.test:1;b.m2.etcd.test:2", Ok("b")),
+            (&long_list, Ok("a")),
+            ("http://[::1]:1;localhost:2", Ok("default")),
+            ("a.etcd.test:1;b.etcd.test:1", Err(CONTRADICTORY)),
+            ("localhost:1;a.etcd.test:1", Err(CONTRADICTORY)),
+            ("a.etcd.test:1;", Err(CONTRADICTORY)),
+            ("a.etcd.test:1;a.b.c.etcd.test:1", Err(MALFORMED)),
+        ] {
+            let (mut sender, _ended) = connect(&member).await;
+            // The first call of a connection takes another path than the later ones.
+            for _ in 0..2 {
+                // h2 cannot send such a list as `:authority`, which the server treats like `Host`.
+                let request = axum::http::Request::post("/etcdserverpb.KV/Range")
+                    .header("host", format!("#initially=[{list}]"))
+                    .header("content-type", "application/grpc");
+                let sent = sender.send_request(request.body(()).unwrap(), false);
+                let (response, mut body) = sent.unwrap();
+                let range = RangeRequest {
+                    key: "k".into(),
+                    ..RangeRequest::default()
+                };
+                body.send_data(framed(&range), true).unwrap();
+                let (head, mut body) = response.await.unwrap().into_parts();
+                let status = tonic::Status::from_header_map(&head.headers);
+                match expected {
+                    Ok(value) => {
+                        let message = body.data().await.expect(list).unwrap();
+                        let field = [&[0x2a, value.len() as u8], value.as_bytes()].concat();
+                        assert!(message.windows(field.len()).any(|part| part == field));
+                    }
+                    Err(text) => assert!(status.expect(list).message().contains(text), "{list}"),
+                }
+            }
+        }
         member.stop().await;
     });
 }
