@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use axum_core::body::Body;
 use http::header::{CONNECTION, HeaderMap, HeaderValue, UPGRADE};
-use http::{Request, Response, StatusCode};
+use http::{Request, Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
 use quorate_member::handshake::PROTOCOL;
 
@@ -47,6 +47,13 @@ pub async fn accept(
     mut request: Request<Body>,
 ) -> Result<Response<Body>, PeerRefusal> {
     let headers = request.headers();
+    if let Some(theirs) = hello::read(headers)
+        && (!headers.contains_key(UPGRADE) || request.version() != Version::HTTP_11)
+    {
+        let refusal = PeerRefusal::NoUpgrade;
+        peers.admission.log(Some(theirs.member), &refusal);
+        return Err(refusal);
+    }
     let theirs = hello::read(headers).filter(|_| is_upgrade(headers));
     let ours = peers
         .admission

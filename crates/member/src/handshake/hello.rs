@@ -50,6 +50,12 @@ pub enum PeerRefusal {
          with members of etcd or of incompatible versions"
     )]
     InvalidHello,
+    /// The hello has arrived, but not as an upgrade.
+    #[error(
+        "the header `Upgrade: {PROTOCOL}` did not arrive over HTTP/1.1: let the proxy between the \
+         members pass it on, or forward the peer port as plain TCP"
+    )]
+    NoUpgrade,
     #[error(
         "cluster ID {MISMATCH} this member belongs to cluster {ours:x}, the other one to \
          {theirs:x}. Either one of them has data from before a restore or --force-new-cluster: \
@@ -117,6 +123,7 @@ impl PeerRefusal {
     pub fn status(&self) -> u16 {
         match self {
             Self::InvalidHello => 400,
+            Self::NoUpgrade => 426,
             Self::Cluster { .. } | Self::Lineage { .. } | Self::WrongMember { .. } => 412,
             Self::Duplicate => 423,
             Self::Unknown { .. } => Self::UNKNOWN,

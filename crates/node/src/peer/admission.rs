@@ -90,7 +90,7 @@ impl Admission {
     }
 
     /// Logs a refusal, unless it is recent: the peer calls again several times a second.
-    fn log(&self, peer: Option<u64>, refusal: &PeerRefusal) {
+    pub(super) fn log(&self, peer: Option<u64>, refusal: &PeerRefusal) {
         let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
         if logged.is_new((peer, refusal.clone()), REFUSAL_INTERVAL, Instant::now()) {
             let peer = peer.map(|peer| format!("{peer:x}"));

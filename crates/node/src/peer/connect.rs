@@ -177,7 +177,11 @@ async fn exchange_hellos(
         let body = Limited::new(response.body_mut(), MAX_TEXT).collect().await;
         let text = body.map(|body| body.to_bytes()).unwrap_or_default();
         let text = String::from_utf8_lossy(&text).trim().to_owned();
-        let text = format!("{status}: {text}");
+        let text = match status {
+            // Envoy's response to an unknown upgrade. No member refuses an upgrade with it.
+            403 => format!("{status}: {text} (a proxy must allow `Upgrade: {PROTOCOL}`)"),
+            _ => format!("{status}: {text}"),
+        };
         return Err(LinkError::Refused { status, text });
     }
     let theirs =

@@ -357,7 +357,7 @@ impl Site {
 
 fn name(refusal: &PeerRefusal) -> &'static str {
     match refusal {
-        PeerRefusal::InvalidHello => "refuses an invalid hello",
+        PeerRefusal::InvalidHello | PeerRefusal::NoUpgrade => "refuses an invalid hello",
         PeerRefusal::Cluster { .. } => "refuses another cluster",
         PeerRefusal::Lineage { .. } => "refuses another lineage",
         PeerRefusal::WrongMember { .. } => "refuses a call for another member",

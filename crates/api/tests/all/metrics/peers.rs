@@ -13,17 +13,21 @@ use quorate_embedded::{Member, ReservedUrl, block_on};
 
 /// Opens a peer connection as `member`, and returns the response headers.
 async fn greet(address: SocketAddr, node: &Node, member: u64, urls: &str) -> String {
+    let mut stream = TcpStream::connect(address).await.expect("it listens");
+    let written = stream.write_all(hello(node, member, urls).as_bytes()).await;
+    written.expect("it reads");
+    read_head(&mut stream).await
+}
+
+fn hello(node: &Node, member: u64, urls: &str) -> String {
     let (cluster, target) = (node.cluster_id(), node.member_id());
-    let request = format!(
-        "GET /quorate/link HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: quorate-1\r\n\
+    format!(
+        "GET /quorate/link HTTP/1.1\r\nHost: localhost\r\n\
+         Connection: upgrade\r\nUpgrade: quorate-1\r\n\
          X-Etcd-Cluster-ID: {cluster:x}\r\nX-Quorate-Member: {member:x}\r\n\
          X-Quorate-Wanted: {target:x}\r\nX-Quorate-Directory: 0\r\nX-Quorate-Incarnation: ff\r\n\
          X-Quorate-Last-Index: ffffff\r\nX-Quorate-Peer-URLs: {urls}\r\n\r\n"
-    );
-    let mut stream = TcpStream::connect(address).await.expect("it listens");
-    let written = stream.write_all(request.as_bytes()).await;
-    written.expect("it reads");
-    read_head(&mut stream).await
+    )
 }
 
 async fn read_head(stream: &mut TcpStream) -> String {
@@ -85,6 +89,27 @@ fn leaderless_member_refuses_peers_without_a_proof() {
         }
         let response = greet(address, &node, 0xdead, "").await;
         assert!(response.starts_with("HTTP/1.1 404"), "{response}");
+    });
+}
+
+#[test]
+fn a_hello_that_a_proxy_has_stripped_of_its_upgrade_is_refused_with_that_reason() {
+    block_on(async {
+        let member = Member::start().await;
+        let hello = hello(&member.node, 0xdead, "").replace(": upgrade", ": close");
+        for (from, to, expected) in [
+            ("Upgrade: quorate-1\r\n", "", "`Upgrade: quorate-1`"),
+            ("HTTP/1.1", "HTTP/1.0", "`Upgrade: quorate-1`"),
+            ("quorate-1", "quorate-0", "incompatible versions"),
+        ] {
+            let stream = TcpStream::connect(member.peer.address).await;
+            let (mut stream, request) = (stream.expect("it listens"), hello.replace(from, to));
+            stream.write_all(request.as_bytes()).await.expect("open");
+            let mut response = String::new();
+            stream.read_to_string(&mut response).await.expect("text");
+            assert!(response.contains(expected), "{response}");
+        }
+        member.stop().await;
     });
 }
 
