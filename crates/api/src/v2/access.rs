@@ -64,6 +64,13 @@ pub(super) async fn may_write(
     permitted.map_err(|_| Error::unauthorized())
 }
 
+/// Whether the caller may compare the value or the index at `path`. As in v3, that is a read.
+pub(super) async fn may_compare(node: &Node, by: &Client<'_>) -> Result<(), Error> {
+    let may = |store: &Store| may_read(store, &by.requester, by.path, false).map(drop);
+    let permitted = node.reader().permits(may).await.map_err(unavailable)?;
+    permitted.map_err(|_| Error::unauthorized())
+}
+
 /// Whether the caller may read the values in the response to its write.
 pub(super) async fn may_read_back(node: &Node, requester: &Requester, path: &[u8]) -> bool {
     let may_read = |store: &Store| {

@@ -169,6 +169,10 @@ async fn admit_write(
     recursive: bool,
 ) -> Result<(), Error> {
     access::may_write(node, &by.requester, by.path, recursive).await?;
+    // Not left to the store: all versions must apply a logged command in the same way.
+    if let Op::CompareAndSwap { .. } | Op::CompareAndDelete { .. } = request.op {
+        access::may_compare(node, by).await?;
+    }
     if request.size_bytes() as u64 > node.config().max_request_bytes {
         return Err(Error::invalid_form(FormError::TooLarge));
     }
