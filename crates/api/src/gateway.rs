@@ -4,6 +4,9 @@
 //! the JSON lines for streams. Does not interpret calls, but passes them as gRPC messages to the
 //! same [`Api`] that gRPC clients use. The [`Policy`] of a method has its paths.
 //!
+//! GATEWAY-1: each message of a stream is one frame of the response's body, and so exactly one
+//!     chunk over HTTP/1.1, however long it is. etcd3gw parses each chunk as one JSON value.
+//!
 //! Source: docs/spec/v3-api.md §1.1, §1.3, §1.4; testdata/conformance/v3.json has recorded answers.
 
 mod call;

@@ -64,6 +64,17 @@ impl Http {
         }
     }
 
+    /// The next chunk of the body.
+    async fn read_chunk(&mut self) -> Vec<u8> {
+        let mut size = String::new();
+        self.0.read_line(&mut size).await.expect("a line");
+        let size = usize::from_str_radix(size.trim_end(), 16).expect("a size");
+        let mut chunk = vec![0; size + "\r\n".len()];
+        self.0.read_exact(&mut chunk).await.expect("a chunk");
+        chunk.truncate(size);
+        chunk
+    }
+
     async fn rest(mut self) -> String {
         let mut rest = String::new();
         self.0.read_to_string(&mut rest).await.expect("text");
@@ -96,6 +107,38 @@ fn watch_continues_after_its_request_body_ends() {
         .await;
         let events = &watch.json().await["result"]["events"];
         assert_eq!(events[0]["kv"]["value"], "MQ==");
+        drop(watch);
+        member.stop().await;
+    });
+}
+
+/// GATEWAY-1
+#[test]
+fn each_message_of_a_watch_is_exactly_one_chunk() {
+    const WATCHERS: usize = 100;
+    block_on(async {
+        let member = Member::start().await;
+        // One message is far longer than the output buffer. The others are ready at once.
+        let creates = r#"{"create_request":{"key":"aw=="}}"#.repeat(WATCHERS);
+        let creates = creates + r#"{"create_request":{"key":"bA=="}}"#;
+        let mut watch = Http::post(&member, "/v3/watch", "", &creates).await;
+        assert_eq!(watch.head().await.0, 200);
+        let mut next = async || {
+            let message: Value = serde_json::from_slice(&watch.read_chunk().await).expect("JSON");
+            message["result"].clone()
+        };
+        for _ in 0..=WATCHERS {
+            assert_eq!(next().await["created"], true);
+        }
+        for (key, value, messages) in [
+            ("aw==", "AAAA".to_owned(), WATCHERS),
+            ("bA==", "AAAA".repeat(400_000), 1),
+        ] {
+            call(&member, "/v3/kv/put", &json!({"key": key, "value": value})).await;
+            for _ in 0..messages {
+                assert!(next().await["events"][0]["kv"]["value"] == value);
+            }
+        }
         drop(watch);
         member.stop().await;
     });
