@@ -64,6 +64,8 @@ pub(crate) enum Tokens {
 pub struct Caller {
     token: Option<Arc<str>>,
     certificate: Option<ClientCertificate>,
+    /// See [`Self::identified_as`].
+    identity: Option<Requester>,
     /// Whether its connection proves no right to use the store; see [`Identities::is_open`].
     pub is_untrusted: bool,
 }
@@ -78,7 +80,26 @@ impl Caller {
         Self {
             token,
             certificate: certificate.cloned(),
+            identity: None,
             is_untrusted: false,
+        }
+    }
+
+    /// This member itself, which may do everything.
+    pub fn member() -> Self {
+        Self {
+            identity: Some(Requester::Member),
+            ..Self::default()
+        }
+    }
+
+    /// The same caller, who stays this user when its token expires. For calls that wait. The
+    /// user's current rights still apply, and a new password still ends the login.
+    #[must_use]
+    pub fn identified_as(&self, requester: Requester) -> Self {
+        Self {
+            identity: matches!(requester, Requester::User { .. }).then_some(requester),
+            ..self.clone()
         }
     }
 
@@ -222,6 +243,9 @@ impl Identities {
             return Some(Requester::Member);
         } else if !auth.is_enabled() {
             return (!caller.is_untrusted || self.is_open()).then_some(Requester::Anonymous);
+        }
+        if caller.identity.is_some() {
+            return caller.identity.clone();
         }
         let Some(token) = &caller.token else {
             let certificate = caller.certificate.as_ref();

@@ -138,6 +138,11 @@ impl Contender {
         }
     }
 
+    /// Whether a response has shown its key in the queue.
+    pub fn has_entered(&self) -> bool {
+        self.created != 0
+    }
+
     /// The contender's key.
     pub fn key(&self) -> &Bytes {
         &self.key

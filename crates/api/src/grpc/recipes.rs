@@ -2,7 +2,8 @@
 //!
 //! A call does nothing that its client could not do with KV calls, and each step is checked against
 //! the client's current rights. Each waiting call has its own task, so that it leaves the queue
-//! when its client disconnects, whatever was in flight.
+//! when its client disconnects, whatever was in flight. A call that waits outlasts its token. If
+//! its user loses the rights, it fails, and this member removes what the call has created.
 //!
 //! Source: docs/spec/v3-api.md §2.9.
 
@@ -26,8 +27,9 @@ use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockRe
 use quorate_recipes::{
     Contender, LeaderStatus, LockGrant, Next, Op, Row, Txn, TxnResponse, below, leader,
 };
+use quorate_store::auth::Rights;
 use quorate_store::command::Range;
-use quorate_store::{KeyKind, KeyRange, ReadError, Refusal, Revision};
+use quorate_store::{KeyKind, KeyRange, ReadError, Refusal, Revision, Store};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 use tonic::Status;
@@ -43,6 +45,8 @@ use quorate_stream::Inbox;
 /// ended.
 const LEASE_S: i64 = 60;
 const RENEW_EVERY: Duration = Duration::from_secs(20);
+/// How often the rights of a waiting call are checked.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the caller holds, with the response's header; `None` if it lost its place in the queue.
 type Outcome = Result<Option<(ResponseHeader, LockGrant)>, Status>;
@@ -134,13 +138,24 @@ impl Api {
     }
 
     /// Sends the current leader of an election, and then each new leader or value.
-    pub(super) fn observe(&self, caller: Caller, request: LeaderRequest) -> Responses {
+    pub(super) async fn observe(
+        &self,
+        caller: &Caller,
+        request: LeaderRequest,
+    ) -> Result<Responses, Status> {
+        let caller = self.identified(caller).await?;
         let start = (self.clone(), caller, request.name, None);
         let leaders = stream::try_unfold(start, |(api, caller, name, seen)| async move {
             let (response, seen) = api.next_leader(&caller, &name, seen).await?;
             Ok(Some((response, (api, caller, name, seen))))
         });
-        messages::framed(leaders)
+        Ok(messages::framed(leaders))
+    }
+
+    /// Identifies the user once, for a call that may outlast its token.
+    async fn identified(&self, caller: &Caller) -> Result<Caller, Status> {
+        let requester = self.requester(caller).await.map_err(unknown)?;
+        Ok(caller.identified_as(requester))
     }
 
     /// Executes a step of a recipe for a caller.
@@ -181,11 +196,11 @@ impl Api {
         lease: i64,
         contender: impl FnOnce(i64) -> Contender,
     ) -> Result<(i64, Option<(ResponseHeader, LockGrant)>), Status> {
-        let is_new = lease == 0;
-        let lease = self.lease_or_new(caller, lease).await?;
+        let (is_new, caller) = (lease == 0, self.identified(caller).await?);
+        let lease = self.lease_or_new(&caller, lease).await?;
         let (new, mut contender) = (is_new.then_some(lease), contender(lease));
         let (mut sender, receiver) = oneshot::channel();
-        let (api, caller) = (self.clone(), caller.clone());
+        let api = self.clone();
         spawn_for_client(async move {
             let renewing = async {
                 let Some(lease) = new else {
@@ -203,14 +218,33 @@ impl Api {
             };
             let is_granted = matches!(outcome, Ok(Some(_)));
             let is_delivered = sender.send(outcome).is_ok();
-            match new {
-                Some(lease) if !(is_granted && is_delivered) => api.end(&caller, lease).await,
-                None if !is_granted => api.leave(&caller, &contender).await,
-                _ => {}
+            let is_abandoned = !is_granted || is_new && !is_delivered;
+            if is_abandoned {
+                api.clean_up(caller, &contender, new).await;
             }
         });
         let stopped = |_| Err(unknown(status::unavailable(Unavailable::Stopped)));
         Ok((lease, receiver.await.unwrap_or_else(stopped)?))
+    }
+
+    /// Removes the key of a call that has failed, or its `new_lease` with that key.
+    async fn clean_up(&self, mut caller: Caller, contender: &Contender, new_lease: Option<i64>) {
+        // The user had the rights when the key was created, and the key would block the queue.
+        if contender.has_entered() && self.permit_contender(&caller, contender).await.is_err() {
+            caller = Caller::member();
+        }
+        match new_lease {
+            Some(lease) => self.end(&caller, lease).await,
+            None => self.leave(&caller, contender).await,
+        }
+    }
+
+    /// Refuses a caller that may not enter the contender's queue now.
+    async fn permit_contender(&self, caller: &Caller, contender: &Contender) -> Result<(), Status> {
+        let requester = self.requester(caller).await?;
+        let enter = contender.enter().command().map_err(status::refused)?;
+        let may = |store: &Store, _: &Rights| store.permit_read_txn(&requester, &enter).is_ok();
+        self.permit(&requester, may).await
     }
 
     /// Leaves the queue. If this fails, the place is released when its lease expires.
@@ -252,6 +286,7 @@ impl Api {
                         tokio::select! {
                             changed = self.changed(&before, from) => changed?,
                             changed = self.changed(&own, from) => changed?,
+                            status = self.rights_lost(caller, contender) => return Err(status),
                         };
                         contender.check()
                     }
@@ -267,6 +302,19 @@ impl Api {
             outcome = decided => outcome,
             () = client.closed() => Ok(None),
             status = self.over(false) => Err(unknown(status)),
+        }
+    }
+
+    /// Waits until the caller may no longer contend. The call must not wait for its turn to find
+    /// that out: by then its key holds the lock, and [`Contender::withdraw`] leaves it there.
+    async fn rights_lost(&self, caller: &Caller, contender: &Contender) -> Status {
+        loop {
+            sleep(RECHECK_INTERVAL).await;
+            if self.node.logins().identities().is_enabled()
+                && let Err(status) = self.permit_contender(caller, contender).await
+            {
+                return unknown(status);
+            }
         }
     }
 

@@ -260,9 +260,9 @@ impl Api {
             }
             StreamMethod::ElectionObserve => {
                 let request = self.request(&caller, body, &call);
-                let observe = |request| self.observe(caller.clone(), request);
                 request
-                    .and_then(|request| messages::await_first(observe(request), &mut over))
+                    .and_then(|request| self.observe(&caller, request))
+                    .and_then(|responses| messages::await_first(responses, &mut over))
                     .await
             }
             StreamMethod::HealthWatch => {

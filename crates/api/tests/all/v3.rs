@@ -22,4 +22,5 @@ mod snapshot;
 mod streams;
 mod users;
 mod visibility;
+mod waiters;
 mod wire;

@@ -29,7 +29,7 @@ use tonic::{Code, Request, Status, Streaming};
 use super::http2::{connect, framed, grpc, send_cut};
 use quorate_embedded::{Member, block_on};
 
-const SECRET: &str = "known to all members";
+pub(super) const SECRET: &str = "known to all members";
 /// bcrypt's hash of "pw" in base64. Its cost takes about 50 ms in a debug build.
 const COSTLY: &str =
     "JDJiJDA4JGFiY2RlZmdoaWprbG1ub3BxcnN0dXVXZGRZNWdWbXhBSzFFRHROWlF5ai4ucTRtbURUTDJX";
@@ -43,7 +43,7 @@ fn cheap(tokens: TokenKind) -> LoginConfig {
 }
 
 /// Adds a token to a request.
-fn by<T>(token: &str, message: T) -> Request<T> {
+pub(super) fn by<T>(token: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);
     if !token.is_empty() {
         let token = token.parse().expect("a token is text");
@@ -60,7 +60,7 @@ fn put(key: &str, lease: i64) -> PutRequest {
     }
 }
 
-fn get(key: &str) -> RangeRequest {
+pub(super) fn get(key: &str) -> RangeRequest {
     RangeRequest {
         key: key.to_owned().into(),
         ..RangeRequest::default()
@@ -120,7 +120,7 @@ pub(super) async fn log_in(auth: &mut AuthClient<Channel>, name: &str) -> String
 }
 
 /// Signed tokens, with a secret in this directory.
-fn signed(directory: &TempDir) -> LoginConfig {
+pub(super) fn signed(directory: &TempDir) -> LoginConfig {
     let secret = directory.path().join("secret");
     std::fs::write(&secret, SECRET).expect("a file");
     cheap(TokenKind::Jwt(JwtKeys {
