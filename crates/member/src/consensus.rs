@@ -460,7 +460,7 @@ impl Consensus {
             if self.raft.is_leader() && voters != before {
                 self.propose_own(now, &Operation::Tick);
             }
-            self.members.clone_from(members);
+            self.set_members(members);
         }
         // FORWARD-1.
         // Terms never fall along the log. So a command of an earlier term that is not applied by

@@ -147,11 +147,11 @@ fn peers(out: &mut Text, node: &Node) {
     }
     out.family("etcd_network_peer_sent_bytes_total", "counter");
     for (id, peer) in &peers {
-        out.sample(&[("To", id)], peer.sent.bytes);
+        out.sample(&[("To", id)], peer.sent_bytes);
     }
     out.family("etcd_network_peer_received_bytes_total", "counter");
     for (id, peer) in &peers {
-        out.sample(&[("From", id)], peer.received.bytes);
+        out.sample(&[("From", id)], peer.received_bytes);
     }
     out.family("quorate_clock_drift_seconds", "gauge");
     for (id, peer) in &peers {

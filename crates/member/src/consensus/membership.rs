@@ -33,6 +33,17 @@ impl Consensus {
         })
     }
 
+    /// Replaces the members, and forgets the connections of those that were removed.
+    pub(super) fn set_members(&mut self, members: &[MemberInfo]) {
+        for old in std::mem::replace(&mut self.members, members.to_vec()) {
+            if members.iter().all(|member| member.id != old.id) {
+                self.formats.remove(&old.id);
+                self.last_contact.remove(&old.id);
+                self.down.remove(&old.id);
+            }
+        }
+    }
+
     /// Notes since when this member has listened to each other one. Followers do not talk to each
     /// other, and a suspended process hears nothing, so only the time as a running leader counts.
     pub(super) fn watch_members(&mut self, now: Now, slept_ms: u64) {

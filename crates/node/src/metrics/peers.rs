@@ -10,23 +10,24 @@ const FIRST_BOUND_S: f64 = 0.0001;
 
 /// Counters for each other member, by its id.
 #[derive(Debug, Default)]
-pub struct Peers(Mutex<BTreeMap<u64, Peer>>);
+pub struct Peers(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    peers: BTreeMap<u64, Peer>,
+    /// Frames sent and received, including those of removed members.
+    frames: (u64, u64),
+}
 
 #[derive(Clone, Debug, Default)]
 pub struct Peer {
-    pub sent: Traffic,
-    pub received: Traffic,
+    pub sent_bytes: u64,
+    pub received_bytes: u64,
     /// Connections to it that broke.
     pub breaks: u64,
     pub round_trips: RoundTrips,
     /// By how much its wall clock is ahead of this member's; 0 if they agree within a second.
     pub clock_ahead_ms: i64,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Traffic {
-    pub bytes: u64,
-    frames: u64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -84,55 +85,85 @@ fn bound_s(bucket: usize) -> f64 {
 }
 
 impl Peers {
+    /// Keeps counters for these members only, so that the alerts about a removed one end.
+    pub(crate) fn set_members(&self, members: impl Iterator<Item = u64>) {
+        let mut state = self.0.lock();
+        let mut old = std::mem::take(&mut state.peers);
+        let peers = members.map(|id| (id, old.remove(&id).unwrap_or_default()));
+        state.peers = peers.collect();
+    }
+
+    /// Ignores an unknown member: frames of a removed one may still be in flight.
+    fn update<T>(&self, member: u64, change: impl FnOnce(&mut Peer) -> T) -> Option<T> {
+        self.0.lock().peers.get_mut(&member).map(change)
+    }
+
     /// Counts frames sent to a member.
     pub fn sent(&self, member: u64, frames: u64, bytes: u64) {
-        let mut peers = self.0.lock();
-        let sent = &mut peers.entry(member).or_default().sent;
-        sent.frames += frames;
-        sent.bytes += bytes;
+        let mut state = self.0.lock();
+        state.frames.0 += frames;
+        if let Some(peer) = state.peers.get_mut(&member) {
+            peer.sent_bytes += bytes;
+        }
     }
 
     /// Counts a frame received from a member.
     pub fn received(&self, member: u64, bytes: u64) {
-        let mut peers = self.0.lock();
-        let received = &mut peers.entry(member).or_default().received;
-        received.frames += 1;
-        received.bytes += bytes;
+        let mut state = self.0.lock();
+        state.frames.1 += 1;
+        if let Some(peer) = state.peers.get_mut(&member) {
+            peer.received_bytes += bytes;
+        }
     }
 
     /// Counts a connection to a member that broke.
     pub fn broke(&self, member: u64) {
-        self.0.lock().entry(member).or_default().breaks += 1;
+        self.update(member, |peer| peer.breaks += 1);
     }
 
     /// Records a round trip to a member.
     pub(crate) fn round_trip(&self, member: u64, took: Duration) {
-        let mut peers = self.0.lock();
-        peers.entry(member).or_default().round_trips.record(took);
+        self.update(member, |peer| peer.round_trips.record(took));
     }
 
-    /// Records by how much a member's wall clock is ahead.
-    pub(crate) fn clock_ahead(&self, member: u64, ahead_ms: i64) {
-        self.0.lock().entry(member).or_default().clock_ahead_ms = ahead_ms;
+    /// Records by how much a member's wall clock is ahead. Returns whether the clocks have agreed
+    /// until now.
+    pub(crate) fn clock_ahead(&self, member: u64, ahead_ms: i64) -> bool {
+        let replace = |peer: &mut Peer| std::mem::replace(&mut peer.clock_ahead_ms, ahead_ms);
+        self.update(member, replace) == Some(0)
     }
 
     /// Frames sent to and received from all members.
     pub fn frames(&self) -> (u64, u64) {
-        let peers = self.0.lock();
-        peers.values().fold((0, 0), |(sent, received), peer| {
-            (sent + peer.sent.frames, received + peer.received.frames)
-        })
+        self.0.lock().frames
     }
 
-    /// The counters of each peer with any traffic, by member id.
+    /// The counters of each peer, by member id.
     pub fn all(&self) -> BTreeMap<u64, Peer> {
-        self.0.lock().clone()
+        self.0.lock().peers.clone()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn late_frames_do_not_bring_a_removed_member_back() {
+        let peers = Peers::default();
+        peers.set_members([1, 2].into_iter());
+        for member in [1, 2] {
+            peers.sent(member, 1, 10);
+            assert!(peers.clock_ahead(member, 30_000));
+            assert!(!peers.clock_ahead(member, 30_000));
+        }
+        peers.set_members([1].into_iter());
+        peers.received(2, 10);
+        assert!(!peers.clock_ahead(2, 30_000));
+        let all = peers.all();
+        assert_eq!((all.len(), all[&1].clock_ahead_ms), (1, 30_000));
+        assert_eq!(peers.frames(), (2, 1));
+    }
 
     #[test]
     fn round_trips_are_summed_up_and_fall_into_etcds_buckets() {

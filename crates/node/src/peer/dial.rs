@@ -23,6 +23,8 @@ impl Peers {
     /// Keeps connections to and from these members only. A removed member that missed its removal
     /// learns of it when it reconnects.
     pub(crate) fn link(self: &Arc<Self>, members: &[(u64, Vec<String>)]) {
+        let ids = members.iter().map(|(id, _)| *id);
+        self.process.metrics().peers.set_members(ids);
         self.links.set(members, |outbox| {
             let (peers, member) = (self.clone(), outbox.member);
             self.inbox.step(Input::Unreachable { member });

@@ -1,6 +1,6 @@
 //! The open connections of other members, and the frames that arrive on them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -44,8 +44,6 @@ pub(crate) struct Incoming {
     connections: BTreeMap<u64, oneshot::Sender<()>>,
     /// The members that were offered the state.
     pulls: BTreeMap<u64, oneshot::Sender<Connected>>,
-    /// Members whose wall clocks differ from this one's.
-    drifted: BTreeSet<u64>,
     is_receiving: bool,
 }
 
@@ -72,6 +70,7 @@ impl Peers {
     /// Ends the connections that other members have opened, except those of these members.
     pub(super) fn retain_connections(&self, is_member: impl Fn(u64) -> bool) {
         self.incoming().connections.retain(|id, _| is_member(*id));
+        self.incoming().pulls.retain(|id, _| is_member(*id));
     }
 
     /// Waits for the connection on which a member pulls the state.
@@ -178,17 +177,7 @@ impl Peers {
     fn compare_clocks(&self, member: u64, theirs: UnixMs, ours: UnixMs, took: Duration) {
         let drift = clock_drift(theirs, ours, took);
         let ahead_ms = drift.unwrap_or_default();
-        self.process.metrics().peers.clock_ahead(member, ahead_ms);
-        let is_new = {
-            let mut incoming = self.incoming();
-            match drift {
-                Some(_) => incoming.drifted.insert(member),
-                None => {
-                    incoming.drifted.remove(&member);
-                    false
-                }
-            }
-        };
+        let is_new = self.process.metrics().peers.clock_ahead(member, ahead_ms);
         if let Some(drift_ms) = drift.filter(|_| is_new) {
             tracing::warn!(
                 peer = format!("{member:x}"),

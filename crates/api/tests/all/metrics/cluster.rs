@@ -160,6 +160,13 @@ fn v2_changes_members_and_each_member_reports_its_peers() {
         let removed = cluster.members.remove(third);
         let reason = removed.ended().await;
         assert!(reason.contains("permanently removed"), "{reason}");
+        for member in &cluster.members {
+            // No series is left on which an alert about the removed member could fire.
+            let label = format!("=\"{gone}\"");
+            while member.fetch_metrics("/metrics").await.body.contains(&label) {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        }
         for member in cluster.members {
             member.stop().await;
         }
