@@ -208,6 +208,11 @@ impl Connection {
         !matches!(self.stage, Stage::Preface | Stage::Settings)
     }
 
+    /// Whether a header block has begun, and its last frame has not been received.
+    pub fn is_in_header_block(&self) -> bool {
+        self.blocks.unfinished_on().is_some()
+    }
+
     /// Reports that `bytes` bytes of a request's body were processed, so that the client may send
     /// as many more.
     pub fn release(&mut self, stream: u32, bytes: usize) {

@@ -213,3 +213,6 @@ impl<H: Handler> Port<H> {
         recent.is_new((from.ip(), error), SECRET_ERROR_INTERVAL, Instant::now())
     }
 }
+
+#[cfg(test)]
+mod tests;

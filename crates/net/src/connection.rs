@@ -15,6 +15,7 @@ use axum_core::body::Body;
 use bytes::BytesMut;
 use futures_util::FutureExt;
 use http::{Request, Response};
+use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
@@ -28,7 +29,7 @@ use crate::open::{Counted, OpenConnection};
 use crate::output::{self, Buffered, Paced};
 use crate::port::{ClientInfo, Handler, Port, shutdown};
 use crate::protocol::{self, Protocol, Rewind};
-use crate::timeouts::{HeadTimeout, Stage, close_with};
+use crate::timeouts::{CLOSE_TIMEOUT, HeadTimeout, Stage, Streaming, close_with};
 use crate::tls::{
     Accepted, ClientCertificate, Stream, TLS_TO_HTTP_PORT, has_proved_secret, server_name,
 };
@@ -149,8 +150,15 @@ impl<H: Handler> Connection<H> {
                 let response = response.unwrap_or_else(|| panics::response(false));
                 if response.body().size_hint().exact().is_some() {
                     stage.response_sent();
+                    return Ok(response);
                 }
-                Ok::<Response<Body>, _>(response)
+                let streaming = Streaming(stage);
+                // The closure only ties `streaming` to the lifetime of the body.
+                let keep = move |error| {
+                    let _streaming = &streaming;
+                    error
+                };
+                Ok(response.map(|body| Body::new(body.map_err(keep))))
             }
         })
     }
@@ -225,7 +233,7 @@ impl<H: Handler> Connection<H> {
         let is_open = served.unwrap_or(false);
         if !is_open {
             // The client may be gone already.
-            let _ = self.stream.shutdown().await;
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.stream.shutdown()).await;
         }
         is_open
     }
@@ -270,10 +278,12 @@ impl<H: Handler> Connection<H> {
         let mut serving = Serving::new(self.stream, &self.first, port, handler, client, shutdown);
         let served = poll_fn(|context| {
             let served = serving.poll(context);
-            let is_idle = role != Role::Client && serving.is_idle();
-            if served.is_ready() || serving.is_open() && !is_idle {
-                self.head_timeout.timer = None;
-            } else if self.head_timeout.poll(&self.stage, context).is_ready() {
+            let (waits, progress) = match role {
+                Role::Client => (serving.is_stuck(), serving.progress()),
+                Role::Peer | Role::Metrics => (!serving.is_working(), self.stage.requests.get()),
+            };
+            let timeout = self.head_timeout.poll_while(waits, progress, context);
+            if served.is_pending() && timeout.is_ready() {
                 return Poll::Ready(Ok(()));
             }
             served

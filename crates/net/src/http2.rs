@@ -75,6 +75,10 @@ pub(crate) struct Serving<H: Handler> {
     unflushed: bool,
     /// The first bytes of an incomplete frame.
     partial: Vec<u8>,
+    /// Whether the last poll has ended because there was no more input.
+    awaits_input: bool,
+    /// See [`Self::progress`].
+    progress: u64,
     /// Requests whose messages are expected in the same read.
     expected: Vec<(u32, H::Method, Arc<Request>)>,
     calls: BTreeMap<u32, Call>,
@@ -135,6 +139,8 @@ impl<H: Handler> Serving<H> {
             stream,
             unflushed: false,
             partial: first.to_vec(),
+            awaits_input: false,
+            progress: 0,
             expected: Vec::new(),
             calls: BTreeMap::new(),
             delayed: BTreeSet::new(),
@@ -152,14 +158,21 @@ impl<H: Handler> Serving<H> {
         }
     }
 
-    /// Whether the client has sent the complete connection preface.
-    pub(crate) fn is_open(&self) -> bool {
-        self.http2.is_open()
+    /// Whether the connection waits for the rest of the preface, of a frame or of a header block,
+    /// or for its client to read a fatal error.
+    pub(crate) fn is_stuck(&self) -> bool {
+        let is_incomplete = !self.partial.is_empty() || self.http2.is_in_header_block();
+        !self.http2.is_open() || self.http2.fault().is_some() || self.awaits_input && is_incomplete
     }
 
-    /// Whether every request is answered.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.calls.is_empty()
+    /// Grows when the client completes a frame, except within a header block.
+    pub(crate) fn progress(&self) -> u64 {
+        self.progress
+    }
+
+    /// Whether a request is open, and no response waits for the client.
+    pub(crate) fn is_working(&self) -> bool {
+        !self.calls.is_empty() && self.http2.buffered() == 0
     }
 
     /// The stream of a connection that has ended, to be closed.
@@ -199,7 +212,8 @@ impl<H: Handler> Serving<H> {
     }
 
     fn turn(&mut self, context: &mut Context<'_>, input: &mut Vec<u8>) -> Poll<io::Result<()>> {
-        if !self.is_open() {
+        self.awaits_input = false;
+        if !self.http2.is_open() {
             let read = std::mem::take(&mut self.partial);
             self.take(&read);
         }
@@ -226,7 +240,9 @@ impl<H: Handler> Serving<H> {
             input[..partial].copy_from_slice(&self.partial);
             let mut buffer = ReadBuf::new(input);
             buffer.set_filled(partial);
-            ready!(Pin::new(&mut self.stream).poll_read(context, &mut buffer))?;
+            let read = Pin::new(&mut self.stream).poll_read(context, &mut buffer);
+            self.awaits_input = read.is_pending();
+            ready!(read)?;
             if buffer.filled().len() == partial {
                 return Poll::Ready(Ok(()));
             }
@@ -295,8 +311,10 @@ impl<H: Handler> Serving<H> {
 
     /// Processes input, and keeps an incomplete frame.
     fn take(&mut self, mut input: &[u8]) {
+        let length = input.len();
         // `turn` ends the connection after a protocol error, once the client has been informed.
         while let Ok(Some(event)) = self.http2.read(&mut input) {
+            self.progress += 1;
             match event {
                 Event::Request {
                     stream,
@@ -313,6 +331,9 @@ impl<H: Handler> Serving<H> {
                     self.end(stream);
                 }
             }
+        }
+        if input.len() < length && self.http2.is_open() && !self.http2.is_in_header_block() {
+            self.progress += 1;
         }
         self.partial.clear();
         self.partial.extend_from_slice(input);

@@ -1,7 +1,7 @@
 //! Limits the time in which the head of a request must arrive, and closes connections that exceed
 //! it.
 //!
-//! Idle connections of clients have no time limit.
+//! Idle connections of clients have no time limit. docs/limits.md lists all states of a connection.
 
 use std::io;
 use std::pin::Pin;
@@ -17,7 +17,7 @@ use tokio::time::Sleep;
 /// Timeout for the head of a request, and for the first bytes of a connection.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for the client to read the last bytes of a connection.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a connection waits for.
 #[derive(Debug)]
@@ -51,7 +51,8 @@ impl Stage {
     /// A request's head is complete.
     pub(crate) fn request_received(&self) {
         self.requests.add_unshared(1);
-        let _ = self.now.compare_exchange(HEAD, RESPONSE, Relaxed, Relaxed);
+        // Also from `IDLE`: a pipelined request has arrived before the previous response.
+        self.now.store(RESPONSE, Relaxed);
     }
 
     /// A response is complete.
@@ -65,12 +66,21 @@ impl Stage {
     }
 }
 
+/// A response that is sent in pieces. It is complete when this is dropped.
+pub(crate) struct Streaming(pub(crate) Arc<Stage>);
+
+impl Drop for Streaming {
+    fn drop(&mut self) {
+        self.0.response_sent();
+    }
+}
+
 /// Ends a connection whose next request takes longer than [`HEAD_TIMEOUT`] to arrive.
 #[derive(Default)]
 pub struct HeadTimeout {
     /// Runs while the connection waits for something that has a time limit.
     pub timer: Option<Pin<Box<Sleep>>>,
-    requests: u64,
+    progress: u64,
     limits_silence: bool,
 }
 
@@ -85,15 +95,24 @@ impl HeadTimeout {
 
     /// Ready once the limit is exceeded. Call it after each poll of the connection.
     pub fn poll(&mut self, stage: &Stage, context: &mut Context<'_>) -> Poll<()> {
-        let requests = stage.requests.get();
         let waits = match stage.now.load(Relaxed) {
             HEAD => true,
             IDLE => self.limits_silence,
             _ => false,
         };
-        if !waits || requests != self.requests {
+        self.poll_while(waits, stage.requests.get(), context)
+    }
+
+    /// Ready once the connection `waits` for its client for too long, with the same `progress`.
+    pub(crate) fn poll_while(
+        &mut self,
+        waits: bool,
+        progress: u64,
+        context: &mut Context<'_>,
+    ) -> Poll<()> {
+        if !waits || progress != self.progress {
             self.timer = None;
-            self.requests = requests;
+            self.progress = progress;
         }
         if !waits {
             return Poll::Pending;

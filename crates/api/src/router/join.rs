@@ -11,6 +11,7 @@ use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use quorate_member::join::{Application, ServerStatus};
+use quorate_net::body::PAUSE_TIMEOUT;
 use quorate_net::limits::Role;
 use quorate_net::tls::{ClientCertificate, ProvedSecret};
 use quorate_net::{CallResponse, Handler, Parsed};
@@ -62,12 +63,13 @@ pub(super) async fn respond(node: &Node, request: Request<Body>) -> Response<Bod
     }
 }
 
-/// Returns no bytes for a body that is incomplete or too long. No message is that short.
+/// Returns no bytes for a body that is incomplete, late or too long. No message is that short.
 async fn read(request: Request<Body>) -> Bytes {
-    let body = Limited::new(request.into_body(), MAX_BODY_BYTES)
-        .collect()
-        .await;
-    body.map(|body| body.to_bytes()).unwrap_or_default()
+    let body = Limited::new(request.into_body(), MAX_BODY_BYTES).collect();
+    match tokio::time::timeout(PAUSE_TIMEOUT, body).await {
+        Ok(Ok(body)) => body.to_bytes(),
+        Ok(Err(_)) | Err(_) => Bytes::new(),
+    }
 }
 
 impl Handler for WaitingRouter {
