@@ -1,4 +1,4 @@
-use std::io;
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::{Arc, PoisonError};
@@ -6,22 +6,27 @@ use std::time::{Duration, Instant};
 
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, watch};
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 
-use crate::connection;
+use crate::eviction::{self, Candidate};
 use crate::limits::Role;
 use crate::listener::Listener;
-use crate::open::{CONNECTION, OpenConnection};
-use crate::port::{ConnectionLimit, Handler, Port, shutdown};
+use crate::open::{CONNECTION, OpenConnection, OpenConnections};
+use crate::port::{Handler, Port, shutdown};
 use crate::threads::ClientThreads;
 use crate::tls::{Accepted, HandshakeError, SecretError, Stream, detect_scheme};
 use crate::turns::in_slices;
-use crate::{Counters, Scheme};
+use crate::{Scheme, connection};
 
 /// How long to wait after a connection could not be accepted.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// How often the same error with the join secret is logged for one address.
-const SECRET_ERROR_INTERVAL: Duration = Duration::from_secs(60);
+/// How often the same warning is logged: about a full port, or the join secret of one address.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// A client's connection is not evicted before this age, however fast new ones arrive. Members and
+/// scrapers get no such time: it would keep them waiting behind a flood.
+const MIN_CLIENT_AGE: Duration = Duration::from_millis(250);
+/// How long to wait for room before connections are evicted again.
+const EVICTION_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Serves the connections of a listener on `threads` until the server stops, then waits until the
 /// open connections end.
@@ -34,98 +39,105 @@ pub async fn accept<H: Handler>(
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
-            accepted = port.accept(&listener) => accepted,
+            accepted = listener.accept() => accepted,
             () = shutdown(&mut stopping) => break,
             Some(_) = connections.join_next(), if !connections.is_empty() => continue,
         };
-        match accepted {
-            Ok((stream, from, permit)) => {
-                let (served, scheme) = (port.clone(), listener.scheme());
-                let stopping = stopping.clone();
-                let open = Registered::new(&port, &listener, from);
-                let connection = open.connection.clone();
-                let serve = async move |stream| {
-                    served
-                        .open(stream, &open.connection, scheme, stopping)
-                        .await;
-                    drop((open, permit));
-                };
-                let spawned = threads.spawn(&mut connections, stream, serve);
-                match (spawned, &port.limit) {
-                    (Ok(task), ConnectionLimit::Unauthenticated(open)) => open.add(task),
-                    (Ok(task), ConnectionLimit::Clients(_)) => {
-                        let _ = connection.task.set(task);
-                    }
-                    (Err(error), _) => tracing::warn!(%error, "could not serve a connection"),
-                }
-            }
+        let (stream, from) = match accepted {
+            Ok(accepted) => accepted,
             Err(error) => {
                 // The process has probably run out of file descriptors. Open connections are still
                 // served.
                 tracing::warn!(%error, "could not accept a connection");
                 tokio::time::sleep(RETRY_DELAY).await;
+                continue;
             }
+        };
+        let permit = tokio::select! {
+            biased;
+            permit = port.permits.clone().acquire_owned() => permit.expect("it is never closed"),
+            () = shutdown(&mut stopping) => break,
+            never = port.make_room() => match never {},
+        };
+        let (served, scheme, stopping) = (port.clone(), listener.scheme(), stopping.clone());
+        let connection = port.connections.add(from, listener.is_loopback);
+        let open = Registered {
+            connection: connection.clone(),
+            connections: port.connections.clone(),
+            permit: Arc::new(permit),
+        };
+        let serve = async move |stream| served.open(stream, &open, scheme, stopping).await;
+        match threads.spawn(&mut connections, stream, serve) {
+            Ok(task) => _ = connection.task.set(task),
+            Err(error) => tracing::warn!(%error, "could not serve a connection"),
         }
     }
     drop(listener);
     while connections.join_next().await.is_some() {}
 }
 
-/// A connection that operators see until this is dropped, if it is a client's.
+/// A connection that counts for its port until this is dropped.
 struct Registered {
     connection: Arc<OpenConnection>,
-    counters: Arc<Counters>,
-}
-
-impl Registered {
-    fn new<H>(port: &Port<H>, listener: &Listener, from: SocketAddr) -> Self {
-        let counters = port.counters.clone();
-        let connection = match port.role {
-            Role::Client => counters.connections.add(from, listener.is_loopback),
-            Role::Peer | Role::Metrics => OpenConnection::new(0, from, listener.is_loopback),
-        };
-        Self {
-            connection,
-            counters,
-        }
-    }
+    connections: Arc<OpenConnections>,
+    /// Shared with the thread for handshakes, which may close the socket later.
+    permit: Arc<OwnedSemaphorePermit>,
 }
 
 impl Drop for Registered {
     fn drop(&mut self) {
-        self.counters.connections.remove(self.connection.id);
+        self.connections.remove(self.connection.id);
     }
 }
 
 impl<H: Handler> Port<H> {
-    /// Accepts the next connection once the connection limit allows it.
-    async fn accept(
-        &self,
-        listener: &Listener,
-    ) -> io::Result<(TcpStream, SocketAddr, Option<OwnedSemaphorePermit>)> {
-        let permit = match &self.limit {
-            ConnectionLimit::Unauthenticated(_) => None,
-            ConnectionLimit::Clients(limit) => Some(match limit.clone().try_acquire_owned() {
-                Ok(permit) => permit,
-                Err(_) => {
-                    tracing::warn!("too many client connections: the next one waits");
-                    let permit = limit.clone().acquire_owned().await;
-                    permit.expect("the semaphore is never closed")
-                }
-            }),
+    /// Closes the connections that [`eviction`] chooses, until this future is dropped.
+    async fn make_room(&self) -> Infallible {
+        let min_age = match self.role {
+            Role::Client => MIN_CLIENT_AGE,
+            Role::Peer | Role::Metrics => Duration::ZERO,
         };
-        let (stream, from) = listener.accept().await?;
-        Ok((stream, from, permit))
+        loop {
+            let connections = self.connections.clone();
+            // Not on this thread, which also runs Raft: there may be a million connections.
+            let choosing = tokio::task::spawn_blocking(move || {
+                let all = connections.all();
+                let candidates: Vec<_> = all.iter().map(|open| Candidate::of(open)).collect();
+                let chosen = eviction::choose(&candidates, min_age, Instant::now());
+                chosen.into_iter().map(|index| all[index].clone()).collect()
+            });
+            let chosen: Vec<Arc<OpenConnection>> = choosing.await.unwrap_or_default();
+            chosen.iter().for_each(|open| self.evict(open));
+            tokio::time::sleep(EVICTION_INTERVAL).await;
+        }
+    }
+
+    fn evict(&self, open: &OpenConnection) {
+        if self.role == Role::Client {
+            self.counters.connections_evicted.increment();
+            let warnings = self.full_warnings.lock();
+            let mut warnings = warnings.unwrap_or_else(PoisonError::into_inner);
+            if warnings.is_new((), WARNING_INTERVAL, Instant::now()) {
+                tracing::warn!(
+                    limit = self.counters.connections_bound.get(),
+                    remote_addr = open.address_text(),
+                    "too many client connections: closing some for new ones; find their owner \
+                     with `quoratectl clients`, or raise the limit on open files"
+                );
+            }
+        }
+        open.task.get().into_iter().for_each(AbortHandle::abort);
     }
 
     /// Performs the TLS handshake if the scheme requires one, and serves the connection.
     async fn open(
         self: Arc<Self>,
         stream: TcpStream,
-        open: &Arc<OpenConnection>,
+        registered: &Registered,
         scheme: Option<Scheme>,
         mut stopping: watch::Receiver<bool>,
     ) {
+        let open = &registered.connection;
         // Ignore a failure: it only makes the connection slower.
         let _ = stream.set_nodelay(true);
         // With a join secret, a peer's cleartext URL also accepts TLS, but only by the secret.
@@ -145,7 +157,7 @@ impl<H: Handler> Port<H> {
                 client: None,
             }),
             Scheme::Https | Scheme::Unixs => tokio::select! {
-                accepted = self.handshake(stream, open.address, is_secret_only) => accepted,
+                accepted = self.handshake(stream, registered, is_secret_only) => accepted,
                 () = shutdown(&mut stopping) => None,
             },
         };
@@ -166,13 +178,14 @@ impl<H: Handler> Port<H> {
     async fn handshake(
         &self,
         stream: TcpStream,
-        from: SocketAddr,
+        registered: &Registered,
         is_secret_only: bool,
     ) -> Option<Accepted> {
+        let (from, permit) = (registered.connection.address, registered.permit.clone());
         let in_progress = self.counters.handshakes.open();
         let accepted = self
             .tls
-            .accept(stream, from, self.role, is_secret_only)
+            .accept(stream, from, self.role, is_secret_only, permit)
             .await;
         drop(in_progress);
         let results = &self.counters.tls;
@@ -210,7 +223,7 @@ impl<H: Handler> Port<H> {
             .secret_errors
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        recent.is_new((from.ip(), error), SECRET_ERROR_INTERVAL, Instant::now())
+        recent.is_new((from.ip(), error), WARNING_INTERVAL, Instant::now())
     }
 }
 

@@ -8,9 +8,11 @@ use crate::OpenConnections;
 #[derive(Debug, Default)]
 pub struct Counters {
     /// Open connections of clients.
-    pub connections: OpenConnections,
+    pub connections: Arc<OpenConnections>,
     /// Maximum number of open client connections.
     pub connections_bound: Counter,
+    /// Client connections that were closed to make room for new ones.
+    pub connections_evicted: Counter,
     /// TLS handshakes in progress.
     pub handshakes: Arc<Counter>,
     /// Results of TLS handshakes.

@@ -188,6 +188,9 @@ impl<H: Handler> Serving<H> {
         self.http2.output().give_back(&mut buffers.output);
         BUFFERS.set(buffers);
         self.unread.set(self.http2.buffered());
+        if self.calls.is_empty() && self.http2.buffered() == 0 {
+            self.stream.open.stage.response_sent();
+        }
         if !self.woken.is_empty() {
             context.waker().wake_by_ref();
         }
@@ -346,7 +349,7 @@ impl<H: Handler> Serving<H> {
     /// Handles the head of a request. Requests from web pages always go to [`Handler::respond`],
     /// which checks their origin.
     fn request(&mut self, stream: u32, request: Arc<Request>, ended: bool) {
-        self.stream.open.stage.requests.add_unshared(1);
+        self.stream.open.stage.request_received();
         if !ended
             && self.port.role == Role::Client
             && self.expected.len() < MAX_EXPECTED

@@ -7,6 +7,7 @@ mod accept;
 pub mod body;
 mod connection;
 mod counters;
+mod eviction;
 pub mod fast_path;
 mod http2;
 pub mod limits;

@@ -2,22 +2,19 @@
 //!
 //! Source: docs/spec/v3-api.md §2.13; etcd allows 150 fewer connections than open files.
 
-use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::Semaphore;
-use tokio::task::AbortHandle;
 
 /// Number of open files that are reserved for the data directory and the other ports.
 const RESERVED_FILES: u64 = 300;
 /// If the limit on open files is low, half of it plus this number is reserved.
 const FEW_RESERVED_FILES: u64 = 8;
 
-/// Maximum number of unauthenticated connections to the peer ports, and of those to the metrics
+/// Maximum number of connections to the peer ports before their hello, and of those to the metrics
 /// ports.
-const MAX_UNAUTHENTICATED: usize = 64;
+const MAX_UNAUTHENTICATED: u64 = 64;
 
 /// Idle time after which TCP keepalive probes are sent, and the time between them. Without them, a
 /// client that has disappeared would keep its connection and its watches forever.
@@ -26,7 +23,7 @@ const KEEPALIVE: Duration = Duration::from_secs(30);
 /// Who connects to a port.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Role {
-    /// Clients. Their connections may be idle for any length of time, as in etcd.
+    /// Clients. Their connections may be idle for as long as there is room.
     Client,
     /// Other members. They authenticate with a hello, since anyone can connect.
     Peer,
@@ -40,34 +37,21 @@ pub(crate) fn keepalive() -> socket2::TcpKeepalive {
         .with_interval(KEEPALIVE)
 }
 
-/// Maximum number of client connections if the process may have `files` open files.
-pub(crate) fn client_connections(files: Option<u64>) -> usize {
+/// Maximum number of connections to a port if the process may have `files` open files.
+pub(crate) fn max_connections(role: Role, files: Option<u64>) -> usize {
     let files = files.unwrap_or(u64::MAX);
     let few = (files / 2).saturating_sub(FEW_RESERVED_FILES).max(1);
-    let connections = files.saturating_sub(RESERVED_FILES).max(few);
+    let clients = files.saturating_sub(RESERVED_FILES).max(few);
+    let connections = match role {
+        Role::Client => clients,
+        // Together they leave half of the reserve for the member's files and its peers.
+        Role::Peer | Role::Metrics => {
+            (files.saturating_sub(clients) / 4).clamp(1, MAX_UNAUTHENTICATED)
+        }
+    };
     usize::try_from(connections)
         .unwrap_or(usize::MAX)
         .min(Semaphore::MAX_PERMITS)
-}
-
-/// The open unauthenticated connections of a port: to the peer port before a member's hello, and to
-/// the metrics port. Beyond [`MAX_UNAUTHENTICATED`] the oldest is closed, so that silent
-/// connections cannot keep members out.
-#[derive(Default)]
-pub(crate) struct Unauthenticated(Mutex<VecDeque<AbortHandle>>);
-
-impl Unauthenticated {
-    /// Counts a connection until the task that serves it ends.
-    pub(crate) fn add(&self, connection: AbortHandle) {
-        let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        open.retain(|connection| !connection.is_finished());
-        open.push_back(connection);
-        if open.len() > MAX_UNAUTHENTICATED
-            && let Some(oldest) = open.pop_front()
-        {
-            oldest.abort();
-        }
-    }
 }
 
 /// Maximum number of open files of this process; `None` for no limit.
@@ -88,9 +72,11 @@ mod tests {
 
     #[test]
     fn file_descriptors_are_reserved_for_the_log_at_any_limit() {
-        assert_eq!(client_connections(Some(65_536)), 65_236);
-        assert_eq!(client_connections(Some(400)), 192);
-        assert_eq!(client_connections(Some(40)), 12);
-        assert!(client_connections(None) > 1 << 20);
+        let roles = [Role::Client, Role::Peer, Role::Metrics];
+        let limits = |files| roles.map(|role| max_connections(role, files));
+        assert_eq!(limits(Some(65_536)), [65_236, 64, 64]);
+        assert_eq!(limits(Some(400)), [192, 52, 52]);
+        assert_eq!(limits(Some(40)), [12, 7, 7]);
+        assert!(limits(None)[0] > 1 << 20);
     }
 }

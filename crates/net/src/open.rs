@@ -1,7 +1,7 @@
 //! The open connections, with what operators see of each.
 //!
 //! The counters of a connection are changed only by the task that serves it, so they cost no more
-//! than an addition. [`OpenConnections`] is locked when a connection of a client begins and ends,
+//! than an addition. [`OpenConnections`] is locked when a connection begins and ends,
 //! never by a request.
 //!
 //! GROUP-1: a [`ConnectionGroup`] that exceeds its part is limited as the whole server would be,
@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -43,7 +43,7 @@ tokio::task_local! {
     pub static CONNECTION: Arc<OpenConnection>;
 }
 
-/// The open connections of clients, by id.
+/// The open connections of a port, by id.
 #[derive(Debug, Default)]
 pub struct OpenConnections(Mutex<State>);
 
@@ -101,7 +101,7 @@ impl ConnectionGroup {
 /// An open connection.
 #[derive(Debug)]
 pub struct OpenConnection {
-    /// Unique while this process runs; 0 if this is not a connection of a client.
+    /// Unique among the connections of its port.
     pub id: u64,
     /// A connection to a Unix socket has port 0.
     pub address: SocketAddr,
@@ -164,6 +164,15 @@ impl OpenConnection {
             .get_or_init(|| SocketAddr::new(ip, port).to_string())
     }
 
+    /// The client's address; for IPv6 its /64 network, because one machine may use all addresses
+    /// of its network.
+    pub fn network(&self) -> IpAddr {
+        match self.address.ip() {
+            IpAddr::V6(address) => IpAddr::from((address.to_bits() >> 64 << 64).to_be_bytes()),
+            address @ IpAddr::V4(_) => address,
+        }
+    }
+
     /// Number of requests that have begun.
     pub fn requests(&self) -> u64 {
         self.stage.requests.get()
@@ -219,7 +228,7 @@ impl OpenConnection {
 }
 
 impl OpenConnections {
-    /// Adds a connection of a client. [`Self::remove`] must follow.
+    /// Adds a connection. [`Self::remove`] must follow.
     pub(crate) fn add(
         &self,
         address: SocketAddr,

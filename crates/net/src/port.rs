@@ -9,9 +9,9 @@ use bytes::Bytes;
 use http::{Request, Response};
 use tokio::sync::{Semaphore, watch};
 
-use crate::limits::{self, Role, Unauthenticated};
+use crate::limits::{self, Role};
 use crate::tls::{ClientCertificate, SecretError, Tls};
-use crate::{Counters, RecentErrors};
+use crate::{Counters, OpenConnections, RecentErrors};
 
 /// Answers the requests of a port.
 ///
@@ -110,16 +110,12 @@ pub struct Port<H> {
     pub(crate) counters: Arc<Counters>,
     /// Maximum number of open requests on one HTTP/2 connection.
     pub(crate) max_streams: u32,
-    pub(crate) limit: ConnectionLimit,
+    pub(crate) connections: Arc<OpenConnections>,
+    /// One for each further connection that may be opened.
+    pub(crate) permits: Arc<Semaphore>,
+    /// Whether it was logged recently that the port is full.
+    pub(crate) full_warnings: Mutex<RecentErrors<()>>,
     pub(crate) secret_errors: Mutex<RecentErrors<(IpAddr, SecretError)>>,
-}
-
-/// How the number of connections to a port is limited.
-pub(crate) enum ConnectionLimit {
-    /// Further connections wait.
-    Clients(Arc<Semaphore>),
-    /// A further connection closes the oldest one.
-    Unauthenticated(Unauthenticated),
 }
 
 impl<H: Handler> Port<H> {
@@ -132,15 +128,13 @@ impl<H: Handler> Port<H> {
         counters: Arc<Counters>,
         max_streams: u32,
     ) -> Arc<Self> {
-        let limit = match role {
+        let limit = limits::max_connections(role, limits::max_open_files());
+        let connections = match role {
             Role::Client => {
-                let limit = limits::client_connections(limits::max_open_files());
                 counters.connections_bound.set(limit as u64);
-                ConnectionLimit::Clients(Arc::new(Semaphore::new(limit)))
+                counters.connections.clone()
             }
-            Role::Peer | Role::Metrics => {
-                ConnectionLimit::Unauthenticated(Unauthenticated::default())
-            }
+            Role::Peer | Role::Metrics => Arc::default(),
         };
         Arc::new(Self {
             handler: Arc::new(handler),
@@ -148,7 +142,9 @@ impl<H: Handler> Port<H> {
             tls,
             counters,
             max_streams,
-            limit,
+            connections,
+            permits: Arc::new(Semaphore::new(limit)),
+            full_warnings: Mutex::default(),
             secret_errors: Mutex::default(),
         })
     }

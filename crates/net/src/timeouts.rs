@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_metrics::Counter;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -25,6 +25,9 @@ pub struct Stage {
     now: AtomicU8,
     /// Number of requests read so far.
     pub(crate) requests: Counter,
+    pub(crate) accepted: Instant,
+    /// Time from `accepted` to the end of the last response, in microseconds.
+    last_response_us: Counter,
 }
 
 /// Waits for the rest of a request's head.
@@ -40,6 +43,8 @@ impl Stage {
         Arc::new(Self {
             now: AtomicU8::new(HEAD),
             requests: Counter::default(),
+            accepted: Instant::now(),
+            last_response_us: Counter::default(),
         })
     }
 
@@ -57,7 +62,17 @@ impl Stage {
 
     /// A response is complete.
     pub(crate) fn response_sent(&self) {
-        let _ = self.now.compare_exchange(RESPONSE, IDLE, Relaxed, Relaxed);
+        if self.now.load(Relaxed) == RESPONSE {
+            self.now.store(IDLE, Relaxed);
+            let elapsed = self.accepted.elapsed();
+            self.last_response_us.set(elapsed.as_micros() as u64);
+        }
+    }
+
+    /// Since when no request has been open; `None` while one is.
+    pub(crate) fn idle_since(&self) -> Option<Instant> {
+        let elapsed = Duration::from_micros(self.last_response_us.get());
+        (self.now.load(Relaxed) != RESPONSE).then(|| self.accepted + elapsed)
     }
 
     /// Whether every request is answered.

@@ -159,7 +159,8 @@ impl Tls {
     }
 
     /// Performs the TLS handshake of an accepted connection. With `is_secret_only`, the listener
-    /// has no https URL, and does not use certificates from files.
+    /// has no https URL, and does not use certificates from files. `permit` is kept for as long as
+    /// the thread for handshakes has the socket, also if this future is dropped.
     ///
     /// # Errors
     /// [`HandshakeError`]; the client is informed, if possible.
@@ -169,10 +170,12 @@ impl Tls {
         from: SocketAddr,
         role: Role,
         is_secret_only: bool,
+        permit: impl Send + 'static,
     ) -> Result<Accepted, HandshakeError> {
         let stream = stream.into_std()?;
         let tls = self.clone();
         let work = async move {
+            let _permit = permit;
             let accepts = tls.accepts(role, is_secret_only);
             handshake::accept(accepts, &tls.room, stream, from, role).await
         };

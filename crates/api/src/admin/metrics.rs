@@ -280,6 +280,8 @@ fn limits(out: &mut Text, node: &Node) {
     out.gauge("quorate_watch_stream_bytes_bound", Limits::CHUNK_BYTES);
     out.gauge("quorate_client_connections", network.connections.count());
     out.gauge("quorate_client_connections_bound", connections_bound);
+    let evicted = network.connections_evicted.get();
+    out.counter("quorate_client_connections_evicted_total", evicted);
     out.gauge("quorate_tls_handshakes", network.handshakes.get());
     out.gauge("quorate_tls_handshakes_bound", MAX_HANDSHAKES);
     out.gauge("quorate_arriving_bytes", network.arriving_bytes.get());

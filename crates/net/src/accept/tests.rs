@@ -1,6 +1,6 @@
 //! The states of a connection (docs/limits.md), on real sockets.
 
-use std::convert::Infallible;
+use std::io;
 
 use axum_core::body::Body;
 use bytes::Bytes;
@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use futures_util::stream;
 use http::{Request, Response};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use super::*;
@@ -155,4 +156,53 @@ async fn only_idle_clients_and_open_requests_have_no_deadline() {
         });
         join_all(checks).await;
     }
+}
+
+/// Sends a request over HTTP/1.1, and returns whether the head of a response arrives.
+async fn is_served(stream: &mut TcpStream, request: &[u8]) -> bool {
+    let (mut head, mut is_open) = (Vec::new(), stream.write_all(request).await.is_ok());
+    while is_open && !head.ends_with(b"\r\n\r\n") {
+        is_open = stream.read_u8().await.map(|byte| head.push(byte)).is_ok();
+    }
+    is_open
+}
+
+/// A port with room for `limit` connections, and its address.
+fn small_port(role: Role, limit: usize) -> (Arc<Port<Server>>, SocketAddr) {
+    let mut port = Port::new(role, Server, Tls::anonymous(), Arc::default(), 100);
+    Arc::get_mut(&mut port).unwrap().permits = Arc::new(Semaphore::new(limit));
+    (port.clone(), listen(port))
+}
+
+#[tokio::test]
+async fn a_full_port_serves_a_new_client_and_keeps_its_established_ones() {
+    const LIMIT: usize = 12;
+    let test = async |role, flood: Vec<u8>| {
+        let (port, address) = small_port(role, LIMIT);
+        let connect = async || TcpStream::connect(address).await.unwrap();
+        let (mut idle, mut watch) = (connect().await, connect().await);
+        assert!(is_served(&mut idle, GET).await && is_served(&mut watch, WATCH).await);
+        let mut others = Vec::new();
+        for _ in 0..3 * LIMIT {
+            let mut other = connect().await;
+            match &flood[..] {
+                GET | WATCH => assert!(is_served(&mut other, &flood).await),
+                _ => other.write_all(&flood).await.unwrap(),
+            }
+            others.push(other);
+        }
+        let name = format!("{role:?}: {}", flood.escape_ascii());
+        assert!(is_served(&mut connect().await, GET).await, "{name}");
+        let open = port.connections.all();
+        assert!(open.len() <= LIMIT, "{name}");
+        let has_watch = open.iter().any(|open| open.id == 2);
+        assert!(has_watch, "{name}");
+        let is_unused = ![GET, WATCH].contains(&&flood[..]);
+        assert_eq!(is_served(&mut idle, GET).await, is_unused, "{name}");
+        let evicted = port.counters.connections_evicted.get();
+        assert_eq!(evicted > 0, role == Role::Client, "{name}");
+    };
+    let floods = [&[][..], &[PREFACE, SETTINGS].concat(), GET, WATCH].map(<[u8]>::to_vec);
+    let roles = [Role::Client, Role::Peer].into_iter();
+    join_all(roles.flat_map(|role| floods.clone().map(|flood| test(role, flood)))).await;
 }

@@ -192,7 +192,7 @@ pub(super) async fn accept(
             }
         };
         // Members do not wait behind clients. Connections to the peer port are limited by
-        // `limits::Unauthenticated`.
+        // `limits::max_connections`.
         let permit = match role {
             Role::Client | Role::Metrics => Some(permits.acquire().await),
             Role::Peer => None,

@@ -144,14 +144,10 @@ impl Passwords {
     }
 }
 
-/// The client's address; for IPv6 its /64 network, because one machine may use all addresses of its
-/// network.
+/// The network of the client that this task serves.
 pub(crate) fn client_address() -> IpAddr {
-    match CONNECTION.try_with(|connection| connection.address.ip().to_canonical()) {
-        Ok(IpAddr::V6(address)) => IpAddr::from((address.to_bits() >> 64 << 64).to_be_bytes()),
-        Ok(address) => address,
-        Err(_) => Ipv4Addr::UNSPECIFIED.into(),
-    }
+    let network = CONNECTION.try_with(|connection| connection.network());
+    network.unwrap_or(Ipv4Addr::UNSPECIFIED.into())
 }
 
 /// Compares attempts until the queue is empty.

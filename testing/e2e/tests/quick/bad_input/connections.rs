@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::{Case, END_LIMIT, Target, grpc, http2};
 use quorate_testkit::grpc::framed;
-use quorate_testkit::{Member, http, os, try_wait_for};
+use quorate_testkit::{Member, Port, http, os, try_wait_for};
 
 pub(super) const CASES: &[Case] = &[
     ("a thousand silent connections", silent),
@@ -155,31 +155,42 @@ fn unread(target: &Target) -> Result<String> {
     ))
 }
 
-/// With few file descriptors, the server reserves some for its log and makes clients wait.
+/// With few file descriptors, idle connections to all ports lock out nobody, and leave the member
+/// enough for its own files.
 #[test]
-fn connections_leave_file_descriptors_for_the_log() -> Result<()> {
+fn connections_leave_file_descriptors_for_the_log_and_for_new_clients() -> Result<()> {
     const FILES: usize = 256;
-    /// More than the server accepts, but few enough for the kernel's accept queue.
-    const CONNECTIONS: u32 = 200;
+    os::raise_open_files_limit()?;
     let [mut member] = Member::group();
     let script = format!("ulimit -n {FILES} && exec \"$@\"");
     member.wrapper = ["sh", "-c", &script, "sh"].map(str::to_owned).into();
-    member.start(&[]);
+    let metrics = Port::reserve();
+    member.start(&["--listen-metrics-urls", &metrics.url()]);
     member.wait_ready();
     let port = member.client.number;
     let mut first = http::connect(port)?;
-    let others = (1..CONNECTIONS)
-        .map(|_| http::connect(port))
-        .collect::<Result<Vec<_>>>()?;
+    first.write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
+    ensure!(first.read(&mut [0; 4096])? > 0, "no response");
+    let mut others = Vec::new();
+    for port in [port, member.peer.number, metrics.number] {
+        for _ in 0..FILES {
+            let mut stream = http::connect(port)?;
+            stream.write_all(&http2::opening())?;
+            // The server's settings: it has accepted the connection.
+            stream.read_exact(&mut [0])?;
+            others.push(stream);
+        }
+    }
     let open = os::open_files(member.pid())?;
-    ensure!(open < FILES - 40, "{open} of {FILES} files are taken");
-    // Connected clients are served.
-    let put = "PUT /v2/keys/few?value=1 HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
-    first.write_all(put.as_bytes())?;
-    let response = http::parse(&http::to_end(&mut first)?)?;
+    ensure!(open < FILES - 20, "{open} of {FILES} files are taken");
+    let response = http::form(port, "PUT", "/v2/keys/few", "value=1")?;
     ensure!(response.status == 201, "{response:?}");
-    drop(others);
-    let response = http::get(port, "/v2/keys/few")?;
-    ensure!(response.status == 200, "{response:?}");
+    ensure!(http::get(member.peer.number, "/version")?.status == 200);
+    ensure!(http::metric(metrics.number, "quorate_client_connections_evicted_total")? > 0.0);
+    // The client that has used its connection keeps it.
+    first
+        .write_all(b"GET /v2/keys/few HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
+    let response = http::to_end(&mut first)?;
+    ensure!(String::from_utf8_lossy(&response).contains("/few"));
     Ok(())
 }

@@ -1,0 +1,152 @@
+//! Chooses the connections to close when a port is full and another client connects.
+//!
+//! A full port must not make the new client wait: it may be the operator, who comes to remove the
+//! cause, and nothing tells them apart before the first request. So the open connections pay, in
+//! this order:
+//!
+//! 1. connections that have never sent a request, before all others;
+//! 2. among those, the connections of the [`Owner`] that has the most;
+//! 3. among those, the one that has been idle for longest. If all have open requests, the newest:
+//!    then the excess clients replace each other, and established watches continue.
+//!
+//! EVICTION-1: the newest connections are never closed, so each client has time for its requests.
+//! EVICTION-2: a connection that was used is closed only after those of each owner that has more,
+//!     except for their newest.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::OpenConnection;
+
+/// Number of the newest connections that are never closed; at most half of all.
+const PROTECTED: usize = 64;
+/// At most one in this many connections is closed at once. Choosing them visits all connections, so
+/// a large port must not do that for each new one.
+const CLOSED_ONE_IN: usize = 64;
+
+/// Who pays for a connection.
+#[derive(Clone, Debug, Eq, Hash, PartialEq)]
+enum Owner {
+    /// A client of this tenant that has a user or a certificate.
+    Tenant(Arc<str>),
+    /// A user, or the common name of a certificate.
+    Name(Arc<str>),
+    /// Any other client: everybody can select a tenant by its host name.
+    Network(IpAddr),
+}
+
+/// The state of a connection at one moment.
+#[derive(Clone, Debug)]
+pub(crate) struct Candidate {
+    owner: Owner,
+    is_unused: bool,
+    accepted: Instant,
+    /// `None` while it has an open request.
+    idle_since: Option<Instant>,
+}
+
+impl Candidate {
+    pub(crate) fn of(open: &OpenConnection) -> Self {
+        let name = open.user().or_else(|| open.common_name.get().cloned());
+        Self {
+            owner: match (name, open.tenant.get()) {
+                (Some(_), Some(tenant)) => Owner::Tenant(tenant.clone()),
+                (Some(name), None) => Owner::Name(name),
+                (None, _) => Owner::Network(open.network()),
+            },
+            is_unused: open.requests() == 0,
+            accepted: open.stage.accepted,
+            idle_since: open.stage.idle_since(),
+        }
+    }
+}
+
+/// Returns the indexes of the connections to close, which are given oldest first. If the first
+/// choices are younger than `min_age`, no others are closed in their place.
+pub(crate) fn choose(connections: &[Candidate], min_age: Duration, now: Instant) -> Vec<usize> {
+    let mut counts: HashMap<_, usize> = HashMap::new();
+    for open in connections {
+        *counts.entry((open.is_unused, &open.owner)).or_default() += 1;
+    }
+    let unprotected = connections.len() - PROTECTED.min(connections.len() / 2);
+    let ranks = connections[..unprotected].iter().map(|open| {
+        let count = counts[&(open.is_unused, &open.owner)];
+        (open.is_unused, count, open.idle_since.is_some())
+    });
+    let first_rank = ranks.clone().max();
+    let ranked = ranks
+        .enumerate()
+        .filter(|(_, rank)| Some(*rank) == first_rank);
+    // Newest first. The sort is stable, so connections with open requests keep that order.
+    let mut chosen: Vec<usize> = ranked.map(|(index, _)| index).rev().collect();
+    chosen.sort_by_key(|index| connections[*index].idle_since);
+    chosen.truncate(connections.len().div_ceil(CLOSED_ONE_IN));
+    chosen.retain(|index| now.duration_since(connections[*index].accepted) >= min_age);
+    chosen
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Chooses among groups of connections: their number, owner and state. One connection was
+    /// accepted each second, and the last one just now.
+    fn chosen(groups: &[(usize, &str, &str)], min_age: Duration) -> Vec<usize> {
+        let (mut connections, mut now) = (Vec::new(), Instant::now());
+        for &(count, owner, state) in groups {
+            for _ in 0..count {
+                now += SECOND;
+                connections.push(Candidate {
+                    owner: Owner::Name(owner.into()),
+                    is_unused: state == "unused",
+                    accepted: now,
+                    idle_since: match state {
+                        "busy" => None,
+                        "active" => Some(now + 1_000 * SECOND),
+                        _ => Some(now),
+                    },
+                });
+            }
+        }
+        choose(&connections, min_age, now)
+    }
+
+    #[test]
+    fn eviction_2_unused_connections_pay_first_and_then_the_largest_owner() {
+        let first = |groups| chosen(groups, Duration::ZERO);
+        let unused = [(2, "a", "idle"), (1, "b", "unused"), (9, "a", "busy")];
+        assert_eq!(first(&unused), [2]);
+        let flood = [(1, "a", "unused"), (2, "b", "unused"), (9, "a", "busy")];
+        assert_eq!(first(&flood), [1]);
+        let idle = [
+            (1, "a", "idle"),
+            (1, "b", "active"),
+            (1, "b", "idle"),
+            (9, "b", "busy"),
+        ];
+        assert_eq!(first(&idle), [2]);
+        let busy = [(2, "a", "idle"), (10, "b", "busy")];
+        assert_eq!(first(&busy), [5]);
+    }
+
+    #[test]
+    fn eviction_1_the_newest_connections_are_kept() {
+        let groups = [(100, "a", "busy"), (PROTECTED, "b", "unused")];
+        assert_eq!(chosen(&groups, Duration::ZERO), [99, 98, 97]);
+        assert_eq!(chosen(&groups, 66 * SECOND), [97]);
+        assert_eq!(chosen(&groups, 67 * SECOND), []);
+    }
+
+    #[test]
+    fn a_large_port_closes_a_batch_that_has_only_connections_of_one_rank() {
+        let idle = (6_400 - 3, "a", "idle");
+        let batch = chosen(&[(3, "b", "idle"), idle], Duration::ZERO);
+        assert_eq!(batch, (3..103).collect::<Vec<_>>());
+        let batch = chosen(&[(3, "b", "unused"), idle], Duration::ZERO);
+        assert_eq!(batch, [0, 1, 2]);
+    }
+}
