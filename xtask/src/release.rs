@@ -34,13 +34,17 @@ pub(crate) fn run(no_soak: bool) -> Result<()> {
     println!(
         "\nAll checks passed, and the packages are in target/packages. To publish:\n\n  \
          git tag v{VERSION} && git push origin v{VERSION}\n\n\
-         Then add this version and commit to testdata/releases.txt."
+         Then add this version and commit to testdata/releases.txt, and set the next version."
     );
     Ok(())
 }
 
 /// Checks that everything is committed, and that the version is new and has a date in CHANGELOG.md.
 fn check_version() -> Result<()> {
+    ensure!(
+        !VERSION.ends_with("-dev"),
+        "{VERSION} is a development version: see \"How to release\" in CONTRIBUTING.md"
+    );
     let git = |args: &[&str]| tools::output(&mut tools::git(args));
     let changed = git(&["status", "--porcelain"])?;
     ensure!(

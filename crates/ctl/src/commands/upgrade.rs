@@ -20,12 +20,19 @@ pub(crate) struct Release {
     features: &'static str,
 }
 
-/// All releases, oldest first. The last one is this program's.
-const RELEASES: &[Release] = &[Release {
-    version: "0.1.0",
-    format: 3,
-    features: "any feature",
-}];
+/// All releases, oldest first. The last one is this program's, which may be unreleased.
+const RELEASES: &[Release] = &[
+    Release {
+        version: "0.1.0",
+        format: 3,
+        features: "any feature",
+    },
+    Release {
+        version: "0.2.0-dev",
+        format: 5,
+        features: "--join, replicas or tenants",
+    },
+];
 
 /// Prepare a change of the servers' version.
 #[derive(clap::Subcommand)]
@@ -210,19 +217,15 @@ mod tests {
     fn this_version_is_the_last_release() {
         let last = RELEASES.last().unwrap();
         assert_eq!(last.version, env!("CARGO_PKG_VERSION"));
-        let is_specified = |format: u32| {
-            let specification = include_str!("../../../../docs/formats/command.md");
-            specification.contains(&format!("Format version {format}."))
-        };
-        // The version is set at a release. Until then, later formats have no row.
-        let is_unreleased = include_str!("../../../../CHANGELOG.md").contains("\n## Unreleased\n");
-        let is_later = (last.format + 1..100).any(is_specified);
-        assert!(is_specified(last.format) || (is_unreleased && is_later));
+        assert_eq!(last.format, u32::from(quorate_store::command::FORMAT));
+        let specification = include_str!("../../../../docs/formats/command.md");
+        assert!(specification.contains(&format!("Format version {}.", last.format)));
     }
 
     #[test]
     fn releases_are_matched_only_by_version_number() {
         assert!(release("v0.1.0").is_ok());
+        assert!(release(concat!(env!("CARGO_PKG_VERSION"), "+local")).is_ok());
         assert!(release("714a65a").is_err());
     }
 

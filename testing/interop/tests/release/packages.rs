@@ -67,7 +67,6 @@ fn the_packages_are_installed_upgraded_and_removed_as_the_guide_says() -> Result
     };
     let old = repack(packages, dir, "0.0.9", Some(&released))?;
     let page = fs::read_to_string(root().join(PAGE))?;
-    let page = page.replace("quorate:0.1.0", &format!("quorate:{VERSION}"));
     let (page, containers) = page.split_once("\n## Containers").context(PAGE)?;
     let (first, later) = page.split_once("\n## Upgrade").context(PAGE)?;
     let (upgrade, later) = later.split_once("\n## ").context(PAGE)?;
