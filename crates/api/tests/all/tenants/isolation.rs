@@ -6,10 +6,13 @@ use base64::Engine as _;
 use quorate::config::{JwtKeys, TokenKind};
 use quorate_api::grpc::{Policy, Tenancy};
 use quorate_embedded::block_on;
+use quorate_node::Access;
 use quorate_proto::method::Method;
+use quorate_store::Store;
 use quorate_store::tenant::Change;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tokio::sync::oneshot;
 
 use super::client::{Client, assert_refused, base64, change, create, start, start_with};
 
@@ -280,29 +283,32 @@ fn a_tenant_cannot_occupy_the_snapshots_or_the_password_checks_of_a_member() {
 fn a_snapshot_waits_until_an_earlier_one_no_longer_keeps_compacted_versions() {
     block_on(async {
         let member = start().await;
-        let [a, other] = [(); 2].map(|()| Client::connect(&member, "a.etcd.test"));
-        let (a, other) = (a.await, other.await);
-        // More than all buffers hold, so it lasts until it is read.
-        for _ in 0..12 {
-            a.put(&"x".repeat(1_000_000)).await.unwrap();
-        }
-        let mut first = other.open("Maintenance/Snapshot", json!({})).await;
-        first.next().await.unwrap();
-        let revision = a.put("short").await.unwrap()["header"]["revision"].take();
+        let a = Client::connect(&member, "a.etcd.test").await;
+        a.put("compacted").await.unwrap();
+        let store = member.node.reader().view(|all| all.find_by_id(0xa)).await;
+        let node = member.node.for_tenant(store.unwrap(), Access::Client);
+        let reader = node.unwrap().reader().clone();
+        // An unread Snapshot call would not do: after a compaction, it finishes into a file.
+        let (began, has_begun) = oneshot::channel();
+        let (finish, may_finish) = oneshot::channel();
+        reader.clone().hold(move |_header, _walk| {
+            began.send(()).unwrap();
+            let _ = may_finish.blocking_recv();
+        });
+        has_begun.await.unwrap();
+        let revision = a.put("live").await.unwrap()["header"]["revision"].take();
         a.ok("KV/Compact", json!({"revision": revision})).await;
-        let store = member.node.reader().view(|it| it.find_by_id(0xa)).await;
-        let is_purged = |it: &quorate_store::Store| it.get(store.unwrap()).unwrap().is_purged();
         let second = async {
-            let mut second = a.open("Maintenance/Snapshot", json!({})).await;
-            second.next().await.unwrap();
-            assert!(member.node.reader().view(is_purged).await);
+            a.ok("Maintenance/Snapshot", json!({})).await;
+            assert!(reader.view(Store::is_purged).await);
         };
         let finish_first = async {
+            // Each takes a turn of the member, in which it could purge or start the snapshot.
             for _ in 0..100 {
                 a.get().await.unwrap();
             }
-            assert!(!member.node.reader().view(is_purged).await);
-            while first.next().await.is_ok() {}
+            assert!(!reader.view(Store::is_purged).await);
+            finish.send(()).unwrap();
         };
         tokio::join!(second, finish_first);
         member.stop().await;
