@@ -104,7 +104,7 @@ fn old_member_does_not_stop_a_restored_cluster() {
     assert_eq!(restored[1].get("key").as_deref(), Some("good"));
     assert_eq!(header_id(&restored[0], "cluster_id"), ids[1]);
     let command = format!("`rm -r {}`", old.data_dir().display());
-    assert!(old.log().contains(&command), "{}", old.log());
+    old.process().wait_for_log(&command);
 
     // With an empty directory and unchanged settings, it joins the restored cluster.
     old.kill();
@@ -174,7 +174,7 @@ fn members_restored_from_different_snapshots_refuse_each_other() {
     other.start(&[]);
     start_all(majority);
     assert_separate(majority, other);
-    assert!(other.log().contains("from different files"));
+    other.process().wait_for_log("from different files");
     other.kill();
     let export = other.path("export");
     let args = ["util", "export", text(&other.path("data")), text(&export)].map(str::to_owned);

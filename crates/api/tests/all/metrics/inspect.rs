@@ -12,6 +12,8 @@ use quorate_proto::inspect::{
     Client, ClientsRequest, CloseClientRequest, HistoryRequest, MembersRequest, NamesRequest,
     Usage, UsageRequest, Version, WatchesRequest, WritesRequest,
 };
+use quorate_testkit::TIMEOUT;
+use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 use tonic::transport::Channel;
 use tonic::{Code, Request};
@@ -43,8 +45,18 @@ fn a_member_reports_the_others_also_those_that_do_not_respond() {
         let mut cluster = Cluster::start(3).await;
         let (_, follower) = cluster.leader_and_follower().await;
         let mut inspect = InspectClient::new(cluster.members[follower].channel().await);
-        let response = inspect.members(MembersRequest {}).await;
-        let response = response.expect("the members").into_inner();
+        // A leader does not imply that the followers are connected, or have published their names.
+        let response = timeout(TIMEOUT, async {
+            loop {
+                let response = inspect.members(MembersRequest {}).await;
+                let response = response.expect("the members").into_inner();
+                let mut members = response.members.iter();
+                if members.all(|member| member.is_reachable && !member.name.is_empty()) {
+                    break response;
+                }
+            }
+        });
+        let response = response.await.expect("all members respond");
         assert_eq!(response.members.len(), 3);
         let leads = response.members.iter().filter(|member| member.is_leader);
         assert_eq!(leads.count(), 1);

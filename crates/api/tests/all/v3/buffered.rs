@@ -248,17 +248,21 @@ fn calls_beyond_the_waiting_limit_are_refused_and_take_no_memory() {
             key: "large".into(),
             ..RangeRequest::default()
         };
-        let mut calls: Vec<_> = (0..5_000)
+        let calls: Vec<_> = (0..5_000)
             .map(|_| send(&mut sender, "Range", &range))
             .collect();
         // A call is refused once enough of the earlier ones are known to be long.
+        let short = RangeRequest {
+            key: "missing".into(),
+            ..RangeRequest::default()
+        };
+        let mut answered = 0;
         let refusal = loop {
-            let mut call = send(&mut sender, "Range", &range);
-            match timeout(Duration::from_millis(100), &mut call).await {
-                Ok(response) => break response.expect_err("no room"),
-                Err(_) => calls.push(call),
+            match send(&mut sender, "Range", &short).await {
+                Ok(_) => answered += 1,
+                Err(refusal) => break refusal,
             }
-            assert!(calls.len() < 6_000, "no call is refused");
+            assert!(answered < calls.len(), "no call is refused");
         };
         assert_eq!(refusal.reason(), Some(h2::Reason::REFUSED_STREAM));
         assert!(buffered(&member).await < 5 * VALUE_BYTES);

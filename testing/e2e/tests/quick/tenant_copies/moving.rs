@@ -293,6 +293,7 @@ fn no_moment_of_a_moved_tenant_is_restored_in_the_old_cluster() {
     // A later tenant of that name does not hide the move.
     ctl(&old, "tenant create a").success();
     ctl(&old, "tenant delete a").success();
+    wait_for_backup(&old);
     let forced = format!("{restore} --at={before_move} --force");
     assert_fails(ctl(&old, &forced), "has moved");
     wait_for_backup(&new);

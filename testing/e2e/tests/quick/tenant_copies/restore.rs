@@ -114,6 +114,7 @@ fn a_tenant_returns_to_any_moment_of_the_backup_also_after_its_deletion() {
     assert_fails(restore(""), "delete it, and repeat");
     assert_fails(ctl(&member, "doctor"), "tenant delete a`, and repeat");
     ctl(&member, "tenant delete a --force").success();
+    wait_for_backup(&member);
     restore("").success();
     assert_eq!((a.get("k").as_deref(), a.id()), (Some("last"), id));
     assert!(a.is_compacted(last + 1));
@@ -173,6 +174,7 @@ fn an_earlier_deletion_in_an_outdated_backup_does_not_allow_a_restore() {
     Client(&member, "a").put("k", "second");
     ctl(&member, "tenant delete a --force").success();
     assert_fails(restore(&outdated), "the backup is behind");
+    wait_for_backup(&member);
     restore(&backup).success();
     assert_eq!(Client(&member, "a").get("k").as_deref(), Some("second"));
 }
