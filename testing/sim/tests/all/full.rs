@@ -3,3 +3,6 @@
 mod cluster;
 
 const IS_FULL: bool = true;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -12,3 +12,6 @@ mod tenants;
 
 /// Whether tests have their long form, as in `full.rs`.
 const IS_FULL: bool = false;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

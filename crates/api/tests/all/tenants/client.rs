@@ -279,8 +279,8 @@ impl Responses {
             if let Some(end) = length.map(|length| 5 + length as usize)
                 && self.received.len() >= end
             {
-                let message = Vec::from_iter(self.received.drain(..end).skip(5));
-                let message = DynamicMessage::decode(self.method.output(), &message[..]);
+                let message = DynamicMessage::decode(self.method.output(), &self.received[5..end]);
+                self.received.drain(..end);
                 let options = SerializeOptions::new().use_proto_field_name(true);
                 let json = (message.expect("a message"))
                     .serialize_with_options(serde_json::value::Serializer, &options);
@@ -293,7 +293,7 @@ impl Responses {
                 return Err(status.unwrap_or_else(|| Status::new(Code::Unknown, "reset")));
             };
             let _ = self.body.flow_control().release_capacity(piece.len());
-            self.received.extend(piece);
+            self.received.extend_from_slice(&piece);
         }
     }
 }

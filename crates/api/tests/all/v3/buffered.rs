@@ -67,7 +67,7 @@ async fn read_body(mut body: RecvStream) -> Vec<u8> {
         let piece = piece.expect("no reset");
         let released = body.flow_control().release_capacity(piece.len());
         released.expect("it was received");
-        all.extend(piece);
+        all.extend_from_slice(&piece);
     }
     all
 }

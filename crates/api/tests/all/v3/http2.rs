@@ -39,7 +39,7 @@ pub(crate) fn framed(message: &impl Message) -> Bytes {
 async fn body(response: Response<RecvStream>) -> Vec<u8> {
     let (mut body, mut all) = (response.into_body(), Vec::new());
     while let Some(piece) = body.data().await {
-        all.extend(piece.expect("it is whole"));
+        all.extend_from_slice(&piece.expect("it is whole"));
     }
     all
 }
