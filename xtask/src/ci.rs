@@ -134,13 +134,7 @@ fn bench() -> Result<()> {
 
 /// 1,500 seeds, and the planted bugs.
 fn sim() -> Result<()> {
-    let mut test = cargo(&[
-        "test",
-        "--release",
-        "--package=quorate-sim",
-        "--features=planted",
-    ]);
-    run(test.arg("--test=seeds"))
+    run(&mut cargo(&["test", "--test=seeds"]))
 }
 
 fn e2e() -> Result<()> {

@@ -315,6 +315,7 @@ thread_local! {
 
 /// Whether this thread's runs have the bug.
 #[cfg(feature = "planted")]
+#[inline]
 #[must_use]
 pub fn has(bug: Bug) -> bool {
     PLANTED.get() == Some(bug)

@@ -1,7 +1,7 @@
 //! The simulator finds each planted bug, and nothing else in 1,500 seeds.
 //!
-//! `cargo test --release -p quorate-sim --features planted --test seeds` runs these tests. Their
-//! seeds are fixed, so that a failure is due to a change.
+//! `cargo test --test seeds` runs these tests. Their seeds are fixed, so that a failure is due to a
+//! change.
 
 use std::ops::Range;
 use std::panic::catch_unwind;
