@@ -27,6 +27,11 @@ jobs:
         with:
           init-shell: none
       - run: .ci/run
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: logs
+          path: target/tmp/ci
 
   # The README's command, as a newcomer runs it.
   test:

@@ -1,28 +1,58 @@
-//! `cargo xtask ci`: the checks of every change, besides `cargo test`.
+//! `cargo xtask ci`: the checks of every change.
+//!
+//! Two things keep a run short. Steps that only compute run in the background of tests that often
+//! wait ([`PHASES`]). And steps select the whole workspace: with `--package`, cargo would choose
+//! other features for the dependencies, and compile them again.
 
+mod lanes;
+
+use std::path::Path;
+use std::process::Command;
 use std::time::Instant;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::builder::PossibleValuesParser;
 use quorate_tools::needs::{self, Need};
-use quorate_tools::{build_release, cargo, run, search_path};
+use quorate_tools::{build_release, cargo, output, run, search_path, workspace};
 
+use self::lanes::{CPU_TIME, Lane, Runner};
 use crate::{book, fuzz, setup, tiers};
 
-type Step = (&'static str, fn() -> Result<()>);
+type Step = (&'static str, fn(&Ci) -> Result<()>);
 
-/// Fast and frequent failures come first.
-const STEPS: [Step; 9] = [
-    ("format", format),
-    ("clippy", clippy),
-    ("doc", doc),
-    ("lint", lint),
-    ("book", || book::build().map(drop)),
-    ("bench", bench),
-    ("sim", sim),
-    ("e2e", e2e),
-    ("interop", interop),
+const STEPS: [Step; 12] = [
+    ("setup", |_| setup::install(NEEDS.iter().chain(&E2E_NEEDS))),
+    ("format", |_| format()),
+    ("test", |ci| test(&ci.test_command)),
+    ("clippy", |_| clippy()),
+    ("doc", |_| doc()),
+    ("lint", |_| lint()),
+    ("book", |_| book::build().map(drop)),
+    ("build", |_| build_release().map(drop)),
+    ("bench", |_| bench()),
+    ("e2e", |_| e2e()),
+    ("interop", |_| interop()),
+    ("sim", |_| sim()),
 ];
+
+/// The lanes of a phase run side by side, and the next phase starts when all have ended.
+///
+/// Only one lane starts clusters, because two would make each other miss timeouts. Clippy is not in
+/// the background, because tests would wait for its lock on `target/debug`.
+const PHASES: [&[Lane]; 2] = [
+    &[
+        Lane::foreground(&["test", "clippy", "doc"]),
+        Lane::foreground(&["setup", "format", "lint", "book"]),
+        Lane::background(&["build"]),
+    ],
+    &[
+        Lane::foreground(&["bench", "e2e", "interop"]),
+        Lane::background(&["sim"]),
+    ],
+];
+
+/// What the test target `full` needs.
+const E2E_NEEDS: [Need; 2] = [needs::IP, needs::SCRIPT];
 
 /// What the tests of [`INTEROP`] need.
 const NEEDS: [Need; 8] = [
@@ -50,25 +80,51 @@ const INTEROP: [&str; 8] = [
 
 #[derive(clap::Args, Default)]
 pub(crate) struct Ci {
-    /// Run only these steps.
+    /// Run only these steps, one after the other.
     #[arg(value_parser = PossibleValuesParser::new(STEPS.map(|(name, _)| name)))]
     steps: Vec<String>,
+    /// The command of the step `test` [default: cargo test].
+    #[arg(last = true)]
+    test_command: Vec<String>,
 }
 
 impl Ci {
-    /// Runs all steps, also after one has failed, and prints a summary.
     pub(crate) fn run(self) -> Result<()> {
-        let is_selected =
-            |name| self.steps.is_empty() || self.steps.iter().any(|step| step == name);
-        let (mut summary, mut failed) = (String::new(), Vec::new());
-        for (name, step) in STEPS.into_iter().filter(|(name, _)| is_selected(*name)) {
-            println!("=== {name}");
-            let started = Instant::now();
-            let result = step().map_or_else(|error| format!("FAILED: {error:#}"), |()| "ok".into());
-            summary += &format!("{name:8} {:5} s  {result}\n", started.elapsed().as_secs());
-            failed.extend((result != "ok").then_some(name));
+        if self.steps.is_empty() {
+            return self.run_all();
         }
-        print!("\n{summary}");
+        let is_selected = |(name, _): &&Step| self.steps.iter().any(|step| step == name);
+        let mut steps = STEPS.iter().filter(is_selected);
+        let result = steps.try_for_each(|(name, step)| step(&self).context(*name));
+        if let Some(seconds) = cpu_seconds() {
+            println!("{CPU_TIME}{seconds} s");
+        }
+        result
+    }
+
+    /// Runs all steps, also after one has failed, and prints the failures and all times.
+    fn run_all(&self) -> Result<()> {
+        let lanes = PHASES.iter().copied().flatten();
+        let scheduled: Vec<_> = lanes.flat_map(|lane| lane.steps).collect();
+        for (name, _) in STEPS {
+            assert!(scheduled.contains(&&name), "no lane has the step {name}");
+        }
+        let started = Instant::now();
+        let runner = Runner {
+            xtask: std::env::current_exe()?,
+            test_command: &self.test_command,
+            logs: workspace::empty_dir("ci")?,
+        };
+        let reports = PHASES.iter().flat_map(|lanes| runner.run(lanes));
+        let reports: Vec<_> = reports.collect();
+        let mut failed = Vec::new();
+        for report in reports.iter().filter(|report| report.result.is_err()) {
+            report.print_failure();
+            failed.push(report.step);
+        }
+        println!("\n=== summary");
+        reports.iter().for_each(|report| print!("{report}"));
+        println!("{:11} {:5} s", "all", started.elapsed().as_secs());
         let failed = failed.join(" ");
         ensure!(
             failed.is_empty(),
@@ -78,17 +134,36 @@ impl Ci {
     }
 }
 
+/// Returns the CPU time of the child processes that have ended; `None` except on Linux.
+fn cpu_seconds() -> Option<u64> {
+    // After the program's name, the fields 14 and 15 are `cutime` and `cstime`, in units of 10 ms.
+    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+    let fields = stat.rsplit_once(") ")?.1.split(' ').skip(13).take(2);
+    let ticks: Option<u64> = fields.map(|field| field.parse::<u64>().ok()).sum();
+    Some(ticks? / 100)
+}
+
+fn test(command: &[String]) -> Result<()> {
+    let words: Vec<_> = command.iter().map(String::as_str).collect();
+    match &words[..] {
+        [] => run(&mut cargo(&["test"])),
+        ["cargo", arguments @ ..] => run(&mut cargo(arguments)),
+        [other, ..] => anyhow::bail!("the test command must start with cargo, not {other}"),
+    }
+}
+
 fn format() -> Result<()> {
     run(&mut cargo(&["fmt", "--all", "--check"]))?;
     run(cargo(&["fmt", "--check"]).current_dir(fuzz::root()))
 }
 
 fn clippy() -> Result<()> {
-    // `--all-targets` leaves out the targets that `cargo test` does not run.
     let selections = [
         "--workspace --all-targets",
-        "--workspace --test=full --test=release",
-        "--package=quorate-sim --features=planted --bins --test=seeds",
+        // `--all-targets` leaves out the targets that `cargo test` does not run.
+        "--workspace --test=*",
+        // Without the feature `planted`, which the tests enable.
+        "--package=quorate-planted",
     ];
     selections.into_iter().try_for_each(|selection| {
         run(cargo(&["clippy"])
@@ -98,15 +173,15 @@ fn clippy() -> Result<()> {
 }
 
 fn doc() -> Result<()> {
-    let mut doc = cargo(&[
-        "doc",
-        "--workspace",
-        "--no-deps",
-        "--document-private-items",
-    ]);
+    let mut doc = cargo(&["doc", "--workspace", "--no-deps", "--keep-going"]);
+    // There are no examples, but with them, cargo selects the features that clippy has checked. The
+    // patterns match all programs but `quorate`, whose pages would overwrite those of its library.
+    doc.args(["--examples", "--lib", "--bin=quorate?*", "--bin=[!q]*"]);
     // It is for contributors, who read private items, too.
     let flags = "-Dwarnings -Arustdoc::private_intra_doc_links";
-    run(doc.arg("--keep-going").env("RUSTDOCFLAGS", flags))
+    run(doc
+        .arg("--document-private-items")
+        .env("RUSTDOCFLAGS", flags))
 }
 
 /// Checks the dependencies and the workflows. Advisories need the internet, and are left to
@@ -126,10 +201,33 @@ pub(crate) fn advisories() -> Result<()> {
     run(cargo(&["deny", "check", "advisories"]).env("PATH", path))
 }
 
-/// The tests of the benchmark and of its load generator.
+/// The tests of the benchmark and of its load generator. Cargo cannot build for the workspace and
+/// run only the tests of some packages, so this starts their test programs itself.
 fn bench() -> Result<()> {
-    let mut test = cargo(&["test", "--package=quorate-bench", "--package=quorate-load"]);
-    run(test.env("QUORATE_PROGRAMS", build_release()?))
+    let programs = build_release()?;
+    let mut build = cargo(&["test", "--workspace", "--no-run"]);
+    run(&mut build)?;
+    let messages = output(build.arg("--message-format=json"))?;
+    for package in ["testing/bench", "testing/load"] {
+        let dir = workspace::root().join(package);
+        let tests = test_programs(&messages, &dir);
+        ensure!(!tests.is_empty(), "cargo lists no tests of {package}");
+        for test in tests {
+            println!("Running {test}");
+            let mut test = Command::new(test);
+            run(test.current_dir(&dir).env("QUORATE_PROGRAMS", &programs))?;
+        }
+    }
+    Ok(())
+}
+
+/// Finds the test programs of a package in cargo's JSON messages.
+fn test_programs<'a>(messages: &'a str, package: &Path) -> Vec<&'a str> {
+    let manifest = format!(r#""manifest_path":"{}/Cargo.toml""#, package.display());
+    let lines = messages.lines().filter(|line| line.contains(&manifest));
+    let paths = lines.filter_map(|line| line.split_once(r#""executable":""#)?.1.split('"').next());
+    // Other programs are in the directory above.
+    paths.filter(|path| path.contains("/deps/")).collect()
 }
 
 /// 1,500 seeds, and the planted bugs.
@@ -138,7 +236,7 @@ fn sim() -> Result<()> {
 }
 
 fn e2e() -> Result<()> {
-    setup::install(&[needs::IP, needs::SCRIPT])?;
+    setup::install(&E2E_NEEDS)?;
     run(&mut tiers::command("full", &build_release()?))
 }
 

@@ -23,7 +23,7 @@ use quorate_tools::{cargo, run};
 #[derive(Parser)]
 #[command(name = "cargo xtask")]
 enum Task {
-    /// Run what .ci/run checks after `cargo test`, and install what that needs.
+    /// Run `cargo test` and the other checks of every change, and install what they need.
     Ci(ci::Ci),
     /// Run the long end-to-end tests. Those in `root::` need root.
     E2e(tiers::Tests),

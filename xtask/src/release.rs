@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use clap::Parser as _;
 use quorate_tools::needs::{CONTAINERS, IP, Need, PACKERS, RELEASE};
-use quorate_tools::{self as tools, cargo, workspace};
+use quorate_tools::{self as tools, workspace};
 
 use crate::ci::{self, Ci};
 use crate::dist::{self, Dist, VERSION};
@@ -19,7 +19,6 @@ pub(crate) fn run(no_soak: bool) -> Result<()> {
     ci::advisories()?;
     Setup::default().run()?;
     setup::install(&NEEDS)?;
-    tools::run(&mut cargo(&["test"]))?;
     Ci::default().run()?;
 
     // All further tests use the programs that are published.

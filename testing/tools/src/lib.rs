@@ -84,8 +84,9 @@ pub fn host() -> Result<String> {
     Ok(host.context("rustc names no host")?.to_owned())
 }
 
-/// Builds the server and the clients as the README does, and returns their directory.
+/// Builds the server and the clients with the features of the README's build, and returns their
+/// directory.
 pub fn build_release() -> Result<PathBuf> {
-    run(&mut cargo(&["build", "--release", "--bins"]))?;
+    run(&mut cargo(&["build", "--release", "--bin=quorate*"]))?;
     Ok(workspace::target().join("release"))
 }
