@@ -29,6 +29,10 @@ pub(crate) struct StoreClient {
 
 impl quorate_backup::ObjectStore for StoreClient {
     fn execute(&self, request: Request) -> StoreResult {
+        self.execute_with_progress(request, &|| {})
+    }
+
+    fn execute_with_progress(&self, request: Request, on_progress: &dyn Fn()) -> StoreResult {
         self.runtime.block_on(async {
             match request {
                 Request::Put(name, content) => self.put(name, content, PutMode::Overwrite).await,
@@ -36,8 +40,8 @@ impl quorate_backup::ObjectStore for StoreClient {
                     self.put(name, content, PutMode::Create).await
                 }
                 Request::Get(name) => self.get(name).await,
-                Request::List(folder, after) => self.list(&folder, after).await,
-                Request::Delete(names) => self.delete(names).await,
+                Request::List(folder, after) => self.list(&folder, after, on_progress).await,
+                Request::Delete(names) => self.delete(names, on_progress).await,
             }
         })
     }
@@ -74,19 +78,21 @@ impl StoreClient {
         Ok(Response::Object(Some(self.envelope.open(&name, &stored)?)))
     }
 
-    async fn list(&self, folder: &str, after: String) -> StoreResult {
+    async fn list(&self, folder: &str, after: String, on_progress: &dyn Fn()) -> StoreResult {
         let (prefix, offset) = (folder.into(), after.into());
         let objects = self.store.list_with_offset(Some(&prefix), &offset);
+        let objects = objects.inspect_ok(|_| on_progress());
         let names = objects.map_ok(|object| String::from(object.location));
         Ok(Response::Names(
             names.try_collect().await.map_err(store_error)?,
         ))
     }
 
-    async fn delete(&self, names: Vec<String>) -> StoreResult {
+    async fn delete(&self, names: Vec<String>, on_progress: &dyn Fn()) -> StoreResult {
         let paths = stream::iter(names).map(|name| Ok(Path::from(name)));
         let mut results = self.store.delete_stream(paths.boxed());
         while let Some(result) = results.next().await {
+            on_progress();
             if !matches!(result, Err(Error::NotFound { .. })) {
                 result.map_err(store_error)?;
             }

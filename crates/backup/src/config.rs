@@ -24,6 +24,10 @@ pub struct WriterConfig {
     pub check_interval: (Duration, Duration),
     /// For how long the wall clock must show that an inherited copy is too old (BACKUP-6).
     pub clock_confirmation: Duration,
+    /// A full copy or an expiry is reported as failing after this time without progress.
+    pub stall_timeout: Duration,
+    /// Minimum and maximum pause before an expiry is repeated. The maximum also applies to a copy.
+    pub retry_pause: (Duration, Duration),
     /// Approximate size of an object. One with a single long value is larger.
     pub object_bytes: usize,
 }
@@ -39,6 +43,8 @@ impl Default for WriterConfig {
             follower_interval: Duration::from_millis(100),
             check_interval: (Duration::from_secs(5), Duration::from_secs(600)),
             clock_confirmation: Duration::from_secs(10),
+            stall_timeout: Duration::from_secs(30),
+            retry_pause: (Duration::from_secs(5), Duration::from_secs(600)),
             object_bytes: 4 << 20,
         }
     }

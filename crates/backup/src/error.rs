@@ -97,6 +97,21 @@ pub enum BackupError {
     /// The log of the backup gets a gap.
     #[error("entries were removed from the log before they were uploaded")]
     Behind,
+    /// The named job has made no progress for this number of seconds.
+    #[error("{0} has made no progress for {1} s: check the store and the member's disk")]
+    Stalled(&'static str, u64),
+    /// No further job starts until one of these returns.
+    #[error(
+        "{0} attempts at a full copy or an expiry still hang: repair the store, or restart this \
+         member"
+    )]
+    TooManyHungJobs(usize),
+    /// The writer no longer waits for this job.
+    #[error("the full copy was abandoned because it made no progress")]
+    Abandoned,
+    /// The last expiries have failed, with this error.
+    #[error("cannot delete expired objects: {0}")]
+    Expiry(Box<Self>),
     /// The next leader continues.
     #[error("this member is no longer the leader")]
     NotLeader,

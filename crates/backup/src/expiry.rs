@@ -5,6 +5,10 @@
 //! deleted. This needs no coordination with other leaders: whatever they are still uploading is
 //! either newer than the base and stays, or is not needed. That includes parts without a listed
 //! copy. They look abandoned, but the write that lists their copy may still be in flight.
+//!
+//! Only the writer whose copy has failed knows better, and passes its [`Leftovers`]. If it has not
+//! tried to list the copy, the parts are deleted first. Otherwise the copy is listed last, when
+//! there is space again: its parts could never expire while they keep the store full.
 
 use quorate_planted::planted;
 use quorate_store::ClusterTime;
@@ -13,6 +17,7 @@ use crate::catalog::{FullCopy, LogChunk};
 use crate::copy::cluster_time_of;
 use crate::error::BackupError;
 use crate::generation::Generation;
+use crate::job::Leftovers;
 use crate::object::{FULL, LOG, PARTS, Request, Step, StoreResult, if_readable, name};
 
 /// One pass over the repository. If it fails, the next one deletes the rest.
@@ -21,8 +26,9 @@ pub struct Expiry {
     state: ExpiryState,
     /// No other generation is touched: its cluster times mean something else.
     generation: Generation,
-    /// The start of the retention period.
-    oldest: ClusterTime,
+    /// The start of the retention period. `None`: only the leftovers are deleted.
+    oldest: Option<ClusterTime>,
+    leftovers: Leftovers,
     copies: Vec<FullCopy>,
     /// Index, time and number of each part.
     parts: Vec<[u64; 3]>,
@@ -43,12 +49,14 @@ enum ExpiryState {
     DeleteParts(u64),
     ListLog(u64),
     DeleteLog,
+    PutListing,
 }
 
 impl Expiry {
-    pub(crate) fn new(oldest: ClusterTime) -> Self {
+    pub(crate) fn new(oldest: Option<ClusterTime>, leftovers: Leftovers) -> Self {
         Self {
             oldest,
+            leftovers,
             ..Self::default()
         }
     }
@@ -62,10 +70,20 @@ impl Expiry {
     /// # Errors
     /// [`BackupError::Store`].
     pub fn step(&mut self, response: StoreResult) -> Result<Step<()>, BackupError> {
+        if !self.leftovers.parts.is_empty() {
+            let parts = std::mem::take(&mut self.leftovers.parts);
+            return Ok(Step::Send(Request::Delete(parts)));
+        }
         let generation = self.generation;
         Ok(match self.advance(generation.strip_prefix(response))? {
             Step::Send(request) => Step::Send(generation.add_prefix(request)),
-            Step::Done(()) => Step::Done(()),
+            Step::Done(()) => {
+                self.state = ExpiryState::PutListing;
+                self.leftovers
+                    .listing
+                    .take()
+                    .map_or(Step::Done(()), Step::Send)
+            }
         })
     }
 
@@ -75,8 +93,11 @@ impl Expiry {
             (ExpiryState::GetFirstPart(position), response) => {
                 return self.examine_copy(position, response);
             }
-            (_, Err(error)) => return Err(error),
+            // Parts that could not be deleted expire with the next copy.
+            (ExpiryState::Start, _) if self.oldest.is_none() => return Ok(Step::Done(())),
             (ExpiryState::Start, _) => (ExpiryState::ListCopies, Request::list(FULL, 0)),
+            (ExpiryState::PutListing, _) => return Ok(Step::Done(())),
+            (_, Err(error)) => return Err(error),
             (ExpiryState::ListCopies, Ok(response)) => {
                 self.copies = FullCopy::listed(response);
                 (ExpiryState::ListParts, Request::list(PARTS, 0))
@@ -131,7 +152,7 @@ impl Expiry {
         let name = self.copies[position].part_name(0);
         let time = response.and_then(|response| cluster_time_of(&name, response.content(&name)?));
         match if_readable(time)? {
-            Some(time) if time <= self.oldest => self.base = Some(position),
+            Some(time) if Some(time) <= self.oldest => self.base = Some(position),
             Some(_) if planted!(ExpiresBaseCopy) => {
                 self.base = Some(position);
                 return Ok(self.delete_copies());

@@ -52,6 +52,14 @@ pub trait ObjectStore {
     /// [`BackupError::Newer`].
     fn execute(&self, request: Request) -> StoreResult;
 
+    /// As [`Self::execute`]. May call `on_progress` during a long `List` or `Delete`.
+    ///
+    /// # Errors
+    /// As [`Self::execute`].
+    fn execute_with_progress(&self, request: Request, _on_progress: &dyn Fn()) -> StoreResult {
+        self.execute(request)
+    }
+
     /// Executes a `Get` for each name, and returns the results in order. May download ahead.
     fn get_all(&self, names: Vec<String>) -> Box<dyn Iterator<Item = StoreResult> + '_> {
         let requests = names.into_iter().map(Request::Get);

@@ -31,6 +31,8 @@ pub(crate) enum ConditionalWrites {
     Ignored,
     /// The operator has turned such writes off.
     Disabled,
+    /// It accepts no writes at all, perhaps because it is full.
+    Unknown,
 }
 
 /// A cluster's id, and hashes of the directory ids of its members, which are secret.
@@ -79,7 +81,7 @@ pub(crate) enum Probe {
 
 impl Probe {
     /// # Errors
-    /// [`BackupError::NoConditionalWrites`], [`BackupError::Store`].
+    /// [`BackupError::NoConditionalWrites`]; [`BackupError::Store`] if no write succeeds.
     pub(crate) fn step(
         &mut self,
         response: StoreResult,
@@ -108,7 +110,8 @@ impl Probe {
 pub(crate) struct Claim {
     state: ClaimState,
     own: Owner,
-    is_conditional: bool,
+    /// `None`: unknown.
+    is_conditional: Option<bool>,
     /// The numbers of the claims that are left to read, highest first.
     unread_claims: Vec<[u64; 1]>,
 }
@@ -134,18 +137,20 @@ enum ClaimState {
 
 impl Claim {
     pub(crate) fn new(own: Owner, writes: ConditionalWrites) -> Self {
+        let is_conditional = writes == ConditionalWrites::Supported
+            || (planted!(TrustsIgnoredConditions) && writes == ConditionalWrites::Ignored);
         Self {
             state: ClaimState::Start,
             own,
-            is_conditional: writes == ConditionalWrites::Supported
-                || (planted!(TrustsIgnoredConditions) && writes == ConditionalWrites::Ignored),
+            is_conditional: (writes != ConditionalWrites::Unknown).then_some(is_conditional),
             unread_claims: Vec::new(),
         }
     }
 
     /// # Errors
     /// [`BackupError::OtherCluster`] if the owner has another id, or no member of this cluster;
-    /// [`BackupError::Contested`]; [`BackupError::Key`]; [`BackupError::Store`].
+    /// [`BackupError::Contested`]; [`BackupError::Key`]; [`BackupError::Store`];
+    /// [`BackupError::NoCopy`] if there is no owner, and the probe has failed.
     pub(crate) fn step(&mut self, response: StoreResult) -> Result<Step<()>, BackupError> {
         use ClaimState::*;
         let (content, get_owner) = (self.own.0.clone(), Request::Get(NAME.into()));
@@ -163,8 +168,9 @@ impl Claim {
             (_, Err(error)) => return Err(error),
             (Start, _) => (GetOwner, get_owner),
             (GetOwner, Ok(Response::Object(None))) => match self.is_conditional {
-                true => (CreateOwner, Request::PutIfAbsent(NAME.into(), content)),
-                false => (PutClaim, Request::Put(self.claim_name(), content)),
+                None => return Err(BackupError::NoCopy),
+                Some(true) => (CreateOwner, Request::PutIfAbsent(NAME.into(), content)),
+                Some(false) => (PutClaim, Request::Put(self.claim_name(), content)),
             },
             (CreateOwner, _) => (GetWinner, get_owner),
             (GetOwner | GetWinner, Ok(response)) => match response.content(NAME)? {
@@ -185,6 +191,11 @@ impl Claim {
             (GetOwnerAgain | PutOwner, _) => (DeleteClaim, self.delete_claim()),
         };
         Ok(Step::Send(request))
+    }
+
+    /// Whether this cluster is the owner, and the request in flight only updates its members.
+    pub(crate) fn is_updating(&self) -> bool {
+        matches!(self.state, ClaimState::UpdateOwner)
     }
 
     fn get_next_claim(&mut self) -> (ClaimState, Request) {

@@ -1,31 +1,74 @@
-//! Decides when a full copy starts: see [`CopySchedule::maybe_start_copy`].
+//! Decides when a full copy or an expiry starts, and when one is abandoned.
+//!
+//! One job runs at a time. A job without progress is first reported, and later abandoned: the
+//! writer stops waiting for it, deletes its parts, and starts another one.
 //!
 //! Intervals are measured with the monotonic clock. Only an *inherited* copy, from before this
 //! process or from another leader, has no age but that by the wall clock, and several readings must
 //! agree on it (BACKUP-6).
+//!
+//! BACKUP-12: a job that hangs shows in the status, and is replaced by another one.
+//! BACKUP-13: objects expire although nothing can be written, so a full store recovers.
 
 use std::time::Duration;
 
 use quorate_planted::planted;
-use quorate_store::UnixMs;
+use quorate_store::{ClusterTime, UnixMs};
 
 use crate::catalog::Point;
 use crate::config::WriterConfig;
 use crate::error::BackupError;
+use crate::expiry::Expiry;
+use crate::job::{Job, Leftovers};
 
-/// A failed copy is retried after this multiple of the time that it took, so that failures cost
+/// A job is retried after this multiple of the time that it has worked, so that failures cost
 /// little CPU.
 const BACKOFF_FACTOR: u32 = 3;
+/// A job is abandoned after this multiple of `stall_timeout`. A request to an object store usually
+/// times out before, with a better error.
+const ABANDON_FACTOR: u32 = 4;
+/// That time doubles with each of the first abandoned jobs, because the store may just be slow.
+const MAX_DOUBLINGS: u32 = 3;
+/// Each abandoned job keeps its threads and buffers until its call returns.
+const MAX_HUNG_JOBS: usize = 4;
 
-/// The full copies of one process.
+/// The background jobs of one process.
 #[derive(Default)]
-pub(crate) struct CopySchedule {
+pub(crate) struct Schedule {
     config: WriterConfig,
     newest: Option<KnownCopy>,
-    /// When the copy in progress began. It includes the expiry that follows it.
-    running_since: Option<Duration>,
+    running: Option<RunningJob>,
+    /// The number of abandoned jobs that have not ended.
+    hung_jobs: usize,
+    doublings: u32,
+    last_kind: Option<JobKind>,
     /// Why the copy that is due has failed, and when to retry it.
-    failure: Option<(BackupError, Duration)>,
+    copy_failure: Option<(BackupError, Duration)>,
+    /// For the next expiry. The listing is repeated for as long as a copy is due.
+    leftovers: Leftovers,
+    /// Whether an expiry has succeeded since the last copy of this process.
+    has_expired: bool,
+    /// The earliest time at which an expiry is repeated without a new copy.
+    next_expiry: Duration,
+    /// The number of consecutive expiries that have failed, and the last error.
+    expiry_failure: Option<(u32, BackupError)>,
+    /// Corrupt objects were found, so older copies stay until there is a new one.
+    is_damaged: bool,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum JobKind {
+    Copy,
+    Expiry,
+}
+
+struct RunningJob {
+    job: Job,
+    kind: JobKind,
+    began: Duration,
+    steps: u64,
+    /// When `steps` last changed.
+    advanced: Duration,
 }
 
 #[derive(Default)]
@@ -38,7 +81,7 @@ struct KnownCopy {
     old_since: Option<Duration>,
 }
 
-impl CopySchedule {
+impl Schedule {
     pub(crate) fn new(config: WriterConfig) -> Self {
         Self {
             config,
@@ -46,11 +89,11 @@ impl CopySchedule {
         }
     }
 
-    /// Returns whether a full copy starts now. The leader asks after each upload of the log.
+    /// Returns whether a full copy may start now. The leader asks after each upload of the log.
     ///
     /// `base_copy` is the newest copy from which that log can be restored. There is none in a new
     /// backup, after a gap in the log, and after objects were lost or found corrupt.
-    pub(crate) fn maybe_start_copy(
+    pub(crate) fn is_copy_due(
         &mut self,
         base_copy: Option<Point>,
         now: Duration,
@@ -58,49 +101,175 @@ impl CopySchedule {
     ) -> bool {
         // A copy is due if there is no usable one, or if that is older than `--backup-interval`.
         if base_copy.is_some_and(|copy| !self.is_too_old(copy, now, wall)) {
-            self.failure = None;
+            (self.copy_failure, self.leftovers.listing) = (None, None);
             return false;
         }
-        // It waits for the previous one to end, and for the backoff if that has failed.
-        let is_backing_off = self.failure.as_ref().is_some_and(|(_, retry)| now < *retry);
-        if self.running_since.is_some() || is_backing_off {
-            return false;
-        }
-        self.running_since = Some(now);
-        true
+        let failure = self.copy_failure.as_ref();
+        failure.is_none_or(|(_, retry)| now >= *retry)
     }
 
-    /// Records the log index of a copy, or its error. Returns the retention if an expiry follows.
+    /// Returns whether an expiry may start now. One follows each copy, and each start of the
+    /// process, whose retention may be shorter. While writes fail, it is repeated (BACKUP-13).
+    pub(crate) fn is_expiry_due(&self, has_upload_failed: bool, now: Duration) -> bool {
+        let needs_space = has_upload_failed || self.copy_failure.is_some();
+        let is_useful = !self.has_expired || (needs_space && !planted!(ExpiresOnlyAfterCopy));
+        let is_due = self.retention().is_some() && is_useful && now >= self.next_expiry;
+        is_due || !self.leftovers.parts.is_empty()
+    }
+
+    /// Starts one of the jobs that are due, unless one is running.
+    pub(crate) fn maybe_start(
+        &mut self,
+        is_copy_due: bool,
+        is_expiry_due: bool,
+        now: Duration,
+    ) -> Option<(JobKind, Job)> {
+        let kind = match (is_copy_due, is_expiry_due, self.last_kind) {
+            _ if self.running.is_some() || self.hung_jobs >= MAX_HUNG_JOBS => return None,
+            (false, false, _) => return None,
+            // They take turns, so that neither can starve the other.
+            (false, true, _) | (true, true, Some(JobKind::Copy)) => JobKind::Expiry,
+            (true, ..) => JobKind::Copy,
+        };
+        let job = Job::new(self.config.stall_timeout * (ABANDON_FACTOR << self.doublings));
+        self.last_kind = Some(kind);
+        self.running = Some(RunningJob {
+            job: job.clone(),
+            kind,
+            began: now,
+            steps: 0,
+            advanced: now,
+        });
+        Some((kind, job))
+    }
+
+    /// The work of an expiry that starts at this cluster time.
+    pub(crate) fn expiry(&mut self, time: ClusterTime) -> Expiry {
+        let oldest = self.retention().map(|retention| {
+            let retention_ms = retention.as_millis() as u64;
+            ClusterTime(time.0.saturating_sub(retention_ms))
+        });
+        let leftovers = self.leftovers.clone();
+        self.leftovers.parts.clear();
+        Expiry::new(oldest, leftovers)
+    }
+
+    pub(crate) fn suspend_expiry(&mut self) {
+        self.is_damaged = true;
+    }
+
+    /// Notes the progress of the running job, and abandons it if it has none (BACKUP-12).
+    pub(crate) fn watch(&mut self, now: Duration) {
+        let Some(running) = &mut self.running else {
+            return;
+        };
+        let steps = running.job.steps();
+        if std::mem::replace(&mut running.steps, steps) != steps {
+            running.advanced = now;
+        }
+        let timeout = running.job.timeout();
+        let has_stalled = |running: &mut RunningJob| {
+            now - running.advanced >= timeout && !planted!(WaitsForHungCopy)
+        };
+        if let Some(running) = self.running.take_if(has_stalled) {
+            let error = running.stall_error(now);
+            tracing::warn!(%error, "abandoning a job of the backup");
+            self.hung_jobs += 1;
+            self.doublings = MAX_DOUBLINGS.min(self.doublings + 1);
+            self.fail(&running, error, now);
+        }
+    }
+
+    /// Records the log index of a copy, or its error.
     pub(crate) fn copy_ended(
         &mut self,
+        job: &Job,
         result: Result<u64, BackupError>,
-        duration: Duration,
-    ) -> Option<Duration> {
-        let began = self.running_since.take().expect("a copy was started");
-        let index = match result {
-            Ok(index) => index,
-            Err(error) => {
-                self.failure = Some((error, began + duration * (1 + BACKOFF_FACTOR)));
-                return None;
+        now: Duration,
+    ) {
+        match (self.end(job), result) {
+            (None, _) => {}
+            (Some(running), Err(error)) => self.fail(&running, error, now),
+            (Some(running), Ok(index)) => {
+                self.newest = Some(KnownCopy {
+                    index,
+                    since: running.began,
+                    ..KnownCopy::default()
+                });
+                (self.copy_failure, self.is_damaged) = (None, false);
+                (self.has_expired, self.next_expiry) = (false, now);
             }
-        };
-        self.newest = Some(KnownCopy {
-            index,
-            since: began,
-            ..KnownCopy::default()
-        });
-        self.failure = None;
-        self.running_since = self.config.retention.map(|_| began);
-        self.config.retention
+        }
     }
 
-    pub(crate) fn expiry_ended(&mut self) {
-        self.running_since = None;
+    pub(crate) fn expiry_ended(
+        &mut self,
+        job: &Job,
+        result: Result<(), BackupError>,
+        now: Duration,
+    ) {
+        match (self.end(job), result) {
+            (None, _) => {}
+            (Some(running), Err(error)) => self.fail(&running, error, now),
+            (Some(running), Ok(())) => {
+                (self.has_expired, self.expiry_failure) = (true, None);
+                self.next_expiry = now + self.backoff(&running).max(self.config.retry_pause.0);
+            }
+        }
     }
 
-    /// Why the copy that is due has failed.
-    pub(crate) fn error(&self) -> Option<&BackupError> {
-        self.failure.as_ref().map(|(error, _)| error)
+    /// Why a job is stuck or keeps failing.
+    pub(crate) fn error(&self, now: Duration) -> Option<String> {
+        if self.hung_jobs >= MAX_HUNG_JOBS {
+            return Some(BackupError::TooManyHungJobs(self.hung_jobs).to_string());
+        }
+        let running = self.running.as_ref();
+        let stalled = running.filter(|running| now - running.advanced >= self.config.stall_timeout);
+        if let Some(stalled) = stalled {
+            return Some(stalled.stall_error(now).to_string());
+        }
+        // A single expiry that fails harms nothing.
+        let expiry = self.retention().and(self.expiry_failure.as_ref());
+        let expiry = expiry.filter(|(count, error)| *count > 1 || is_stall(error));
+        let copy = self.copy_failure.as_ref().map(|(error, _)| error);
+        let error = copy.or(expiry.map(|(_, error)| error));
+        error.map(BackupError::to_string)
+    }
+
+    fn retention(&self) -> Option<Duration> {
+        self.config.retention.filter(|_| !self.is_damaged)
+    }
+
+    /// Returns `None` if the job was abandoned.
+    fn end(&mut self, job: &Job) -> Option<RunningJob> {
+        let running = self.running.take_if(|running| running.job == *job);
+        self.hung_jobs -= usize::from(running.is_none());
+        running
+    }
+
+    fn fail(&mut self, running: &RunningJob, error: BackupError, now: Duration) {
+        let backoff = self.backoff(running);
+        let Leftovers { parts, listing } = running.job.abandon();
+        self.leftovers.parts.extend(parts);
+        self.leftovers.listing = listing.or(self.leftovers.listing.take());
+        match running.kind {
+            JobKind::Copy => self.copy_failure = Some((error, now + backoff)),
+            JobKind::Expiry => {
+                let count = self.expiry_failure.take().map_or(0, |(count, _)| count);
+                let error = if is_stall(&error) {
+                    error
+                } else {
+                    BackupError::Expiry(error.into())
+                };
+                self.expiry_failure = Some((count.saturating_add(1), error));
+                self.has_expired = false;
+                self.next_expiry = now + backoff.max(self.config.retry_pause.0);
+            }
+        }
+    }
+
+    fn backoff(&self, running: &RunningJob) -> Duration {
+        ((running.advanced - running.began) * BACKOFF_FACTOR).min(self.config.retry_pause.1)
     }
 
     fn is_too_old(&mut self, copy: Point, now: Duration, wall: UnixMs) -> bool {
@@ -124,13 +293,39 @@ impl CopySchedule {
     }
 }
 
+impl RunningJob {
+    fn stall_error(&self, now: Duration) -> BackupError {
+        let name = match self.kind {
+            JobKind::Copy => "the full copy",
+            JobKind::Expiry => "the deletion of expired objects",
+        };
+        BackupError::Stalled(name, (now - self.advanced).as_secs())
+    }
+}
+
+fn is_stall(error: &BackupError) -> bool {
+    matches!(error, BackupError::Stalled(..))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn seconds(count: u64) -> Duration {
+        Duration::from_secs(count)
+    }
+
+    /// One round of a leader that has no usable copy.
+    fn round(schedule: &mut Schedule, second: u64) -> Option<(JobKind, Job)> {
+        let now = seconds(second);
+        schedule.watch(now);
+        let is_copy_due = schedule.is_copy_due(None, now, UnixMs(0));
+        schedule.maybe_start(is_copy_due, schedule.is_expiry_due(false, now), now)
+    }
+
     /// The first second at which a copy from second 0 is due, with an interval of 1,000 s.
     fn due_at(is_own: bool, wall_s: impl Fn(u64) -> u64) -> Option<u64> {
-        let mut schedule = CopySchedule::new(WriterConfig {
+        let mut schedule = Schedule::new(WriterConfig {
             copy_interval: Duration::from_secs(1_000),
             ..WriterConfig::default()
         });
@@ -139,12 +334,12 @@ mod tests {
             ..Point::default()
         };
         if is_own {
-            assert!(schedule.maybe_start_copy(None, Duration::ZERO, copy.time));
-            schedule.copy_ended(Ok(copy.index), Duration::ZERO);
+            let (_, job) = round(&mut schedule, 0).unwrap();
+            schedule.copy_ended(&job, Ok(copy.index), Duration::ZERO);
         }
         (0..2_000).find(|&second| {
             let wall = UnixMs(wall_s(second) * 1_000);
-            schedule.maybe_start_copy(Some(copy), Duration::from_secs(second), wall)
+            schedule.is_copy_due(Some(copy), Duration::from_secs(second), wall)
         })
     }
 
@@ -167,14 +362,68 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_copy_is_retried_after_three_times_its_duration() {
-        let mut schedule = CopySchedule::default();
-        assert!(schedule.maybe_start_copy(None, Duration::ZERO, UnixMs(0)));
-        schedule.copy_ended(Err(BackupError::NotLeader), Duration::from_secs(10));
-        let starts = (10..100).filter(|second| {
-            schedule.maybe_start_copy(None, Duration::from_secs(*second), UnixMs(0))
+    fn a_failed_copy_is_retried_after_three_times_its_duration_or_ten_minutes() {
+        for (end, retry) in [(10, 40), (100_000, 100_600)] {
+            let mut schedule = Schedule::default();
+            let (_, job) = round(&mut schedule, 0).unwrap();
+            job.advance();
+            schedule.watch(seconds(end));
+            schedule.copy_ended(&job, Err(BackupError::NotLeader), seconds(end));
+            let start = (end..).find(|second| round(&mut schedule, *second).is_some());
+            assert_eq!(start, Some(retry));
+        }
+    }
+
+    #[test]
+    fn a_slow_copy_that_makes_progress_is_neither_reported_nor_abandoned() {
+        let mut schedule = Schedule::default();
+        let (_, job) = round(&mut schedule, 0).unwrap();
+        for second in 1..10_000 {
+            if second % 29 == 0 {
+                job.advance();
+            }
+            assert_eq!(round(&mut schedule, second), None);
+            assert_eq!(schedule.error(seconds(second)), None);
+        }
+    }
+
+    #[test]
+    fn backup_12_hung_copies_are_reported_and_replaced_up_to_a_limit() {
+        let (mut schedule, mut starts, mut jobs) = (Schedule::default(), Vec::new(), Vec::new());
+        for second in 0..50_000 {
+            if let Some((_, job)) = round(&mut schedule, second) {
+                starts.push(second);
+                jobs.push(job);
+            }
+            assert_eq!(schedule.error(seconds(second)).is_some(), second >= 30);
+        }
+        assert_eq!(starts, [0, 120, 360, 840]);
+        schedule.copy_ended(&jobs[1], Err(BackupError::Abandoned), seconds(50_000));
+        let (_, job) = round(&mut schedule, 50_000).unwrap();
+        schedule.copy_ended(&job, Ok(1), seconds(50_000));
+        assert_eq!(schedule.error(seconds(50_000)), None);
+    }
+
+    #[test]
+    fn an_expiry_is_reported_once_it_has_failed_twice() {
+        let mut schedule = Schedule::new(WriterConfig {
+            retention: Some(Duration::ZERO),
+            ..WriterConfig::default()
         });
-        assert_eq!(Vec::from_iter(starts), [40]);
+        for (second, fails, is_reported) in [(0, true, false), (5, true, true), (10, false, false)]
+        {
+            let now = seconds(second);
+            let is_due = schedule.is_expiry_due(false, now);
+            let (_, job) = schedule.maybe_start(false, is_due, now).unwrap();
+            let error = fails.then(|| BackupError::Store("denied".into()));
+            schedule.expiry_ended(&job, error.map_or(Ok(()), Err), now);
+            assert_eq!(schedule.error(now).is_some(), is_reported);
+            assert!(!schedule.is_expiry_due(true, seconds(second + 4)));
+        }
+        assert!(!schedule.is_expiry_due(false, seconds(99)));
+        assert!(schedule.is_expiry_due(true, seconds(99)), "BACKUP-13");
+        schedule.suspend_expiry();
+        assert!(!schedule.is_expiry_due(true, seconds(99)));
     }
 
     #[test]

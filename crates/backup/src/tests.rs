@@ -219,7 +219,7 @@ impl Source {
     }
 
     fn expire(&self, oldest: u64) {
-        let mut expiry = Expiry::new(ClusterTime(oldest));
+        let mut expiry = Expiry::new(Some(ClusterTime(oldest)), Default::default());
         self.repository
             .run(|response| expiry.step(response))
             .unwrap();
@@ -281,6 +281,27 @@ fn backup_2_a_copy_that_fails_its_trial_is_deleted() {
     let error = source.copy(1).finish(&|| {}).unwrap_err();
     assert!(error.to_string().contains("state differs"), "{error}");
     assert_eq!((source.count("full"), source.count("parts")), (0, 0));
+}
+
+#[test]
+fn backup_12_an_abandoned_copy_is_never_listed_and_a_listed_one_has_no_leftovers() {
+    for is_abandoned_first in [true, false] {
+        let (mut source, job) = (Source::new(), Job::default());
+        source.write_up_to(3, 0);
+        source.repository = job.attach(source.repository);
+        let upload = source.copy(0);
+        // The trial restore begins after the last part is written.
+        let leftovers = RefCell::new(Vec::new());
+        let finished = upload.finish(&|| {
+            if is_abandoned_first {
+                leftovers.borrow_mut().extend(job.abandon().parts);
+            }
+        });
+        assert_eq!(finished.is_err(), is_abandoned_first);
+        assert_eq!(source.count("full"), usize::from(!is_abandoned_first));
+        assert_eq!(leftovers.borrow().len(), usize::from(is_abandoned_first));
+        assert!(job.abandon().parts.is_empty());
+    }
 }
 
 #[test]

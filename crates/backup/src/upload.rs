@@ -39,6 +39,10 @@ pub(crate) struct Uploader {
     /// The result of the last lookup.
     placement: Placement,
     heartbeat: Heartbeat,
+    /// A write of the check has failed. The check continues, and then fails with this (BACKUP-13).
+    write_error: Option<BackupError>,
+    /// Whether the last check has shown that the repository has this cluster's history.
+    has_passed_check: bool,
     check_began: Duration,
     next_check: Duration,
     /// Later writes may not be restorable from full copies up to this log index.
@@ -90,7 +94,11 @@ impl Uploader {
         copy.filter(|copy| copy.index > self.damaged_index)
     }
 
-    /// The generation that this cluster owns, if the last round has succeeded.
+    pub(crate) fn has_passed_check(&self) -> bool {
+        self.has_passed_check
+    }
+
+    /// The generation that this cluster owns, if it [`Self::has_passed_check`].
     pub(crate) fn generation(&self) -> Generation {
         self.placement.own
     }
@@ -128,6 +136,15 @@ impl Uploader {
         response: StoreResult,
         member: &MemberView<'_>,
     ) -> Result<Step<Upload, Effect>, BackupError> {
+        let step = self.advance(response, member);
+        step.map_err(|error| self.write_error.take().unwrap_or(error))
+    }
+
+    fn advance(
+        &mut self,
+        response: StoreResult,
+        member: &MemberView<'_>,
+    ) -> Result<Step<Upload, Effect>, BackupError> {
         let generation = match self.phase {
             // The root of the location.
             Phase::Probing(_) | Phase::LookingUp(_) => Generation::FIRST,
@@ -137,14 +154,23 @@ impl Uploader {
         let send = |request| Ok(Step::Send(Effect::Store(generation.add_prefix(request))));
         self.phase = match &mut self.phase {
             Phase::Idle => self.first_phase(member)?,
-            Phase::Probing(probe) => match probe.step(response)? {
-                Step::Send(request) => return send(request),
-                Step::Done(writes) => self.end_probe(writes, member)?,
+            Phase::Probing(probe) => match probe.step(response) {
+                Ok(Step::Send(request)) => return send(request),
+                Ok(Step::Done(writes)) => self.end_probe(writes, member)?,
+                Err(error @ BackupError::Store(_)) => {
+                    self.write_error = Some(error);
+                    begin_lookup(member)?
+                }
+                Err(error) => return Err(error),
             },
             Phase::LookingUp(lookup) => match lookup.step(response)? {
                 Step::Send(request) => return send(request),
                 Step::Done(placement) => self.end_lookup(placement, member)?,
             },
+            Phase::Claiming(claim) if claim.is_updating() && response.is_err() => {
+                self.write_error = response.err();
+                Phase::Listing(TailListing::default())
+            }
             Phase::Claiming(claim) => match claim.step(response)? {
                 Step::Send(request) => return send(request),
                 Step::Done(()) => Phase::Listing(TailListing::default()),
@@ -183,14 +209,15 @@ impl Uploader {
             }
         };
         // The new phase has no request in flight yet.
-        self.step(Ok(Response::Done), member)
+        self.advance(Ok(Response::Done), member)
     }
 
     fn first_phase(&mut self, member: &MemberView<'_>) -> Result<Phase, BackupError> {
         self.check_began = member.now;
+        self.has_passed_check = self.position.is_some() && member.now < self.next_check;
         match self.position {
             None if self.config.needs_probe => Ok(Phase::Probing(Probe::Start)),
-            Some(_) if member.now < self.next_check => begin_upload(member),
+            Some(_) if self.has_passed_check => begin_upload(member),
             None | Some(_) => begin_lookup(member),
         }
     }
@@ -226,7 +253,11 @@ impl Uploader {
     fn begin_claim(&self, member: &MemberView<'_>) -> Result<Phase, BackupError> {
         let owner = Owner::new(member.cluster_id, &member.directories);
         let owner = owner.ok_or(BackupError::NotLeader)?;
-        Ok(Phase::Claiming(Claim::new(owner, self.conditional_writes)))
+        let writes = match self.write_error {
+            Some(_) => ConditionalWrites::Unknown,
+            None => self.conditional_writes,
+        };
+        Ok(Phase::Claiming(Claim::new(owner, writes)))
     }
 
     /// Continues the log after `end`.
@@ -236,6 +267,8 @@ impl Uploader {
         end: Point,
         member: &MemberView<'_>,
     ) -> Result<Phase, BackupError> {
+        self.has_passed_check = true;
+        self.write_error.take().map_or(Ok(()), Err)?;
         // BACKUP-8: after a gap, the copy no longer leads to the entries that are uploaded next.
         let reaches_end = |last: Point| end.index <= last.index || planted!(IgnoresGapInBackup);
         let period = catalog.periods().pop();

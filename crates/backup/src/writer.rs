@@ -10,8 +10,8 @@
 //! 2. It uploads the entries that the member has applied since then (`upload`), and from time to
 //!    time a `heartbeat`.
 //! 3. It checks that the key file is unchanged (`key`), and updates its status (`status`).
-//! 4. It starts a full copy if one is due (`schedule`). The copy runs beside the next rounds, and
-//!    is followed by the deletion of expired objects (`expiry`).
+//! 4. It starts a full copy, or the deletion of expired objects (`expiry`), if one is due
+//!    (`schedule`). Such a `job` runs beside the next rounds.
 //!
 //! A retry is simply the next round. The repository is the only record of progress: after a
 //! failure, the writer forgets its position and looks it up again, exactly as a new leader does. So
@@ -32,10 +32,8 @@ use quorate_store::ClusterTime;
 use crate::config::WriterConfig;
 use crate::effect::{Effect, Input, MemberRole, MemberView};
 use crate::error::BackupError;
-use crate::expiry::Expiry;
-use crate::generation::Generation;
 use crate::object::{Response, Step, StoreResult};
-use crate::schedule::CopySchedule;
+use crate::schedule::{JobKind, Schedule};
 use crate::status::Progress;
 use crate::upload::Uploader;
 
@@ -47,9 +45,9 @@ pub struct BackupWriter {
     config: WriterConfig,
     state: WriterState,
     uploader: Uploader,
-    schedule: CopySchedule,
-    /// The generation of the last full copy that was started, and so of the expiry after it.
-    copy_generation: Generation,
+    schedule: Schedule,
+    /// The member's cluster time, and when the writer first saw it.
+    cluster_time: (ClusterTime, Duration),
     progress: Progress,
     next_round: Duration,
     /// When the current failure was last logged.
@@ -74,8 +72,8 @@ impl BackupWriter {
             config,
             state: WriterState::Idle,
             uploader: Uploader::new(config),
-            schedule: CopySchedule::new(config),
-            copy_generation: Generation::FIRST,
+            schedule: Schedule::new(config),
+            cluster_time: Default::default(),
             progress: Progress::default(),
             next_round: Duration::ZERO,
             logged_at: None,
@@ -93,27 +91,28 @@ impl BackupWriter {
     /// # Panics
     /// If the input does not match the previous [`Effect`].
     pub fn step(&mut self, input: Input, member: &MemberView<'_>) -> Effect {
+        if self.cluster_time.0 != member.cluster_time {
+            self.cluster_time = (member.cluster_time, member.now);
+        }
+        self.schedule.watch(member.now);
         match input {
             Input::Response(response) => return self.continue_round(response, member),
             Input::Tick => {}
             Input::Stop => self.is_stopping = true,
-            Input::Damaged => self.uploader.distrust_copies(member.applied.index),
-            Input::CopyEnded(result, duration) => {
+            Input::Damaged => {
+                self.uploader.distrust_copies(member.applied.index);
+                self.schedule.suspend_expiry();
+            }
+            Input::CopyEnded(job, result) => {
                 // Even a failed copy may be listed now. It counts once a check has seen it.
                 self.uploader.check_soon();
-                if let Some(retention) = self.schedule.copy_ended(result, duration) {
-                    // BACKUP-6: cluster time never runs faster than real time.
-                    let retention_ms = retention.as_millis() as u64;
-                    let oldest = member.cluster_time.0.saturating_sub(retention_ms);
-                    let expiry = Expiry::new(ClusterTime(oldest));
-                    return Effect::Expire(expiry.in_generation(self.copy_generation));
-                }
+                self.schedule.copy_ended(&job, result, member.now);
             }
-            Input::ExpiryEnded(result) => {
-                self.schedule.expiry_ended();
-                if let Err(error) = result {
+            Input::ExpiryEnded(job, result) => {
+                if let Err(error) = &result {
                     tracing::warn!(%error, "could not delete expired backups");
                 }
+                self.schedule.expiry_ended(&job, result, member.now);
             }
         }
         self.maybe_start_round(member)
@@ -178,21 +177,33 @@ impl BackupWriter {
     ) -> Effect {
         self.state = WriterState::Idle;
         self.next_round = member.now + self.config.upload_interval;
-        // Only a round without an error shows that this cluster owns the repository (BACKUP-4). A
-        // changed key file stops nothing, so that putting the old key back is enough.
-        let (base_copy, wall) = (self.uploader.base_copy(), member.applied.time);
-        let starts_copy =
-            upload_error.is_none() && self.schedule.maybe_start_copy(base_copy, member.now, wall);
+        // A changed key file stops nothing, so that putting the old key back is enough.
+        let job = self.maybe_start_job(upload_error.is_some(), member);
         let error = upload_error.or(key_error).or(self.uploader.superseded());
-        let error = error.as_ref().or(self.schedule.error());
-        self.report(error.map(BackupError::to_string), member.now);
-        match starts_copy {
-            true => {
-                self.copy_generation = self.uploader.generation();
-                Effect::TakeFullCopy(self.copy_generation)
+        let error = error.as_ref().map(BackupError::to_string);
+        self.report(error.or(self.schedule.error(member.now)), member.now);
+        job.unwrap_or(Effect::Wait(self.config.upload_interval))
+    }
+
+    fn maybe_start_job(&mut self, has_failed: bool, member: &MemberView<'_>) -> Option<Effect> {
+        let (now, base_copy) = (member.now, self.uploader.base_copy());
+        let wall = member.applied.time;
+        let is_copy_due = !has_failed && self.schedule.is_copy_due(base_copy, now, wall);
+        // BACKUP-4. A write may have failed after the check, because the store is full.
+        let may_expire = self.uploader.has_passed_check() && member.role == MemberRole::Leader;
+        let is_expiry_due = may_expire && self.schedule.is_expiry_due(has_failed, now);
+        let (kind, job) = self.schedule.maybe_start(is_copy_due, is_expiry_due, now)?;
+        let generation = self.uploader.generation();
+        Some(match kind {
+            JobKind::Copy => Effect::TakeFullCopy(job, generation),
+            JobKind::Expiry => {
+                // BACKUP-6: cluster time never runs faster than real time. An idle cluster does not
+                // log it, so the monotonic clock continues it.
+                let (time, since) = self.cluster_time;
+                let time = ClusterTime(time.0 + (now - since).as_millis() as u64);
+                Effect::Expire(job, self.schedule.expiry(time).in_generation(generation))
             }
-            false => Effect::Wait(self.config.upload_interval),
-        }
+        })
     }
 
     fn report(&mut self, error: Option<String>, now: Duration) {

@@ -45,7 +45,7 @@ pub struct Spool {
     /// The member's number of writes that waited for purging, before the walk.
     delayed_writes: u64,
     /// The longest wait for the receiver, and when it must have received everything.
-    time_limits: Option<(Duration, Instant)>,
+    time_limits: Option<(Duration, Option<Instant>)>,
 }
 
 /// What to do with a chunk while the receiver is busy.
@@ -81,7 +81,7 @@ impl Spool {
     }
 
     /// Fails if the receiver accepts nothing for `stall`, or is not done at `deadline`.
-    pub fn limit_time(&mut self, stall: Duration, deadline: Instant) {
+    pub fn limit_time(&mut self, stall: Duration, deadline: Option<Instant>) {
         self.time_limits = Some((stall, deadline));
     }
 
@@ -148,7 +148,9 @@ impl Spool {
         if self.sender.is_closed() || self.sender.capacity() > 0 {
             return Ok(true);
         }
-        let is_late = |(stall, deadline)| progress.elapsed() > stall || Instant::now() > deadline;
+        let is_late = |(stall, deadline): (_, Option<_>)| {
+            progress.elapsed() > stall || deadline.is_some_and(|deadline| Instant::now() > deadline)
+        };
         if self.time_limits.is_some_and(is_late) {
             return Err(io::Error::other("the receiver took too long"));
         }

@@ -261,6 +261,10 @@ bugs! {
     ExpiresBaseCopy,
     /// Expiry deletes the parts of a copy whose last write is still in flight.
     DeletesPartsOfLateCopy,
+    /// The writer waits for a full copy that hangs.
+    WaitsForHungCopy,
+    /// Expiry is not repeated while the store is full.
+    ExpiresOnlyAfterCopy,
     /// A restore chooses its first revision only by what earlier clusters have uploaded.
     ForgetsGenerationWithoutCopy,
     /// A leader compares only the last chunk with its log, and so misses those of a clone.

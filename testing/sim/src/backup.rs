@@ -5,7 +5,7 @@
 //! any delay, and any of them may believe that it leads (`member`). `driver` performs the effects
 //! of their writers, as `quorate_node::backup` does, on the store in `bucket`. `audit` restores the
 //! moments that a status has called restorable, and compares them with the model. `clone` adds a
-//! second writer with the same identity.
+//! second writer with the same identity, and `jobs` hangs a copy or fills the store.
 
 mod audit;
 mod bucket;
@@ -14,6 +14,7 @@ mod driver;
 mod faults;
 mod generations;
 mod history;
+mod jobs;
 mod member;
 mod plan;
 mod run;

@@ -147,6 +147,7 @@ fn last_detected_by(bug: Bug) -> (Scenario, u64) {
         Bug::TrustsIgnoredConditions => (Backup, 32),
         Bug::ComparesBackupWhileBehind => (Backup, 79),
         Bug::IgnoresGapInBackup => (Backup, 75),
+        Bug::WaitsForHungCopy | Bug::ExpiresOnlyAfterCopy => (Backup, 0),
         Bug::ExpiresBaseCopy => (Backup, 295),
         Bug::DeletesPartsOfLateCopy => (Backup, 108027),
         Bug::ForgetsGenerationWithoutCopy => (Backup, 247),

@@ -112,7 +112,7 @@ fn make(
     entry.describe(format_args!("revision={revision} bytes={bytes}"));
     let allowed = MIN_TIME_LIMIT + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND);
     let mut spool = Spool::new(node.reader(), sender);
-    spool.limit_time(STALL_LIMIT, began + allowed);
+    spool.limit_time(STALL_LIMIT, Some(began + allowed));
     let written = writer.write(Blobs {
         spool,
         hash: Sha256::new(),

@@ -2,10 +2,10 @@
 
 use std::error::Error;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_backup::{BackupError, CopyUpload, MemberRole, Point, Repository};
+use quorate_backup::{BackupError, CopyUpload, Job, MemberRole, Point, Repository};
 use quorate_member::transfer::Sending;
 use quorate_store::{Operation, Requester};
 use tokio::runtime::Handle;
@@ -31,7 +31,7 @@ pub(super) fn member_error(error: impl Into<Box<dyn Error + Send + Sync>>) -> Ba
 pub(super) fn take_full_copy(
     backups: &Arc<Backups>,
     repository: Repository,
-    part_bytes: usize,
+    (job, part_bytes): (&Job, usize),
     runtime: &Handle,
     unlocked: &mut Unlocked,
 ) -> Result<u64, BackupError> {
@@ -50,12 +50,16 @@ pub(super) fn take_full_copy(
     let (sender, mut frames) = mpsc::channel(QUEUED_FRAMES);
     // Another thread reads the state, so that a slow store does not block purging.
     let (source, runtime) = (backups.clone(), runtime.clone());
+    let timeout = job.timeout();
     let reader = spawn_thread("backup-read", move |unlocked| {
         let _runtime = runtime.enter();
-        read_state(&source, guard, sending, sender, unlocked)
+        read_state(&source, guard, sending, (sender, timeout), unlocked)
     });
     let reader = reader.map_err(member_error)?;
-    let added = std::iter::from_fn(|| frames.blocking_recv()).try_for_each(|it| upload.add(&it));
+    let added = std::iter::from_fn(|| frames.blocking_recv()).try_for_each(|frame| {
+        job.advance();
+        upload.add(&frame)
+    });
     // After an error, this stops the reader.
     drop(frames);
     added.and(reader.join().expect("reading the state does not panic"))?;
@@ -74,10 +78,12 @@ fn read_state(
     backups: &Backups,
     guard: StateReadGuard,
     mut sending: Sending,
-    sender: mpsc::Sender<Bytes>,
+    (sender, timeout): (mpsc::Sender<Bytes>, Duration),
     unlocked: &mut Unlocked,
 ) -> Result<(), BackupError> {
     let mut spool = Spool::new(&backups.reader, sender);
+    // An upload that hangs must keep neither the walk nor the spool's file.
+    spool.limit_time(timeout, None);
     let spool_error = |error| member_error(format!("cannot take a full copy: {error}"));
     let throttle = RequestThrottle::new(backups.process.metrics());
     spool.send(sending.head().into()).map_err(spool_error)?;

@@ -5,11 +5,11 @@ use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_backup::{
-    BackupError, BackupWriter, Effect, Expiry, Generation, Input, MemberView, Point, Repository,
-    Request, Response, StoreResult, WriterConfig,
+    BackupError, BackupWriter, Effect, Expiry, Generation, Input, Job, MemberView, Point,
+    Repository, Request, Response, StoreResult, WriterConfig,
 };
 use quorate_backup_io::Location;
 use quorate_store::command::COMPRESSION_FORMAT;
@@ -101,10 +101,10 @@ impl BackupDriver {
                     respond(confirmed.map_err(member_error))
                 }
                 Effect::CheckKey => respond(self.location.check_key()),
-                Effect::TakeFullCopy(generation) => {
-                    self.spawn(move |driver, unlocked| driver.copy(generation, unlocked))
+                Effect::TakeFullCopy(job, generation) => {
+                    self.spawn(move |driver, unlocked| driver.copy(job, generation, unlocked))
                 }
-                Effect::Expire(expiry) => self.spawn(|driver, _| driver.expire(expiry)),
+                Effect::Expire(job, expiry) => self.spawn(|driver, _| driver.expire(job, expiry)),
                 Effect::Wait(time) => inputs.recv_timeout(time).unwrap_or(Input::Tick),
                 Effect::Exit => return,
             };
@@ -161,31 +161,32 @@ impl BackupDriver {
         Input::Tick
     }
 
-    fn copy(&self, generation: Generation, unlocked: &mut Unlocked) -> Input {
-        let (began, part_bytes) = (Instant::now(), self.config.object_bytes);
-        let index = self.with_repository(|repository| {
+    fn copy(&self, job: Job, generation: Generation, unlocked: &mut Unlocked) -> Input {
+        let index = self.with_repository(&job, |repository| {
             take_full_copy(
                 &self.backups,
                 repository.generation(generation),
-                part_bytes,
+                (&job, self.config.object_bytes),
                 &self.runtime,
                 unlocked,
             )
         });
-        Input::CopyEnded(index, began.elapsed())
+        Input::CopyEnded(job, index)
     }
 
-    fn expire(&self, mut expiry: Expiry) -> Input {
+    fn expire(&self, job: Job, mut expiry: Expiry) -> Input {
         let run = |repository: Repository| repository.run(|response| expiry.step(response));
-        Input::ExpiryEnded(self.with_repository(run))
+        let result = self.with_repository(&job, run);
+        Input::ExpiryEnded(job, result)
     }
 
     /// Turns a panic into an error, because the writer waits for the end of each job.
     fn with_repository<T>(
         &self,
-        job: impl FnOnce(Repository) -> Result<T, BackupError>,
+        job: &Job,
+        run: impl FnOnce(Repository) -> Result<T, BackupError>,
     ) -> Result<T, BackupError> {
-        let result = catch_unwind(AssertUnwindSafe(|| job(self.open()?)));
+        let result = catch_unwind(AssertUnwindSafe(|| run(job.attach(self.open()?))));
         result.unwrap_or_else(|_| Err(member_error("see the panic in the log")))
     }
 }

@@ -100,8 +100,7 @@ impl BackupWorld {
     fn oldest_ms(&self) -> u64 {
         let retention = self.plan.writer.retention;
         let retention_ms = retention.map_or(u64::MAX, |retention| retention.as_millis() as u64);
-        let last = self.history().entries.last().expect("a term has begun");
-        last.time_ms.saturating_sub(retention_ms)
+        self.now.saturating_sub(retention_ms)
     }
 
     /// Lists the backup, and records its periods as promises.

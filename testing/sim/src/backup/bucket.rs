@@ -41,6 +41,8 @@ pub(super) struct Bucket {
     pub(super) faults: StoreFaults,
     /// All requests fail until this time.
     pub(super) down_until: u64,
+    /// The store is full: it accepts a write only while its objects have fewer bytes than this.
+    pub(super) capacity_bytes: Option<usize>,
     /// The cluster that has written data.
     pub(super) data_cluster: Option<usize>,
     /// Whether a clone of that cluster runs, which may write, too.
@@ -84,6 +86,7 @@ impl Bucket {
             conditions: plan.conditions,
             faults: plan.store_faults,
             down_until: 0,
+            capacity_bytes: None,
             data_cluster: None,
             has_clone: false,
             has_replaced_chunk: false,
@@ -110,6 +113,11 @@ impl Bucket {
 
     pub(super) fn has_delayed_writes(&self) -> bool {
         !self.delayed.is_empty()
+    }
+
+    pub(super) fn used_bytes(&self) -> usize {
+        let contents = self.objects.values().flat_map(|object| &object.content);
+        contents.map(Bytes::len).sum()
     }
 
     /// The newest generation, which is the one that is audited.
@@ -176,7 +184,13 @@ impl Bucket {
     }
 
     fn apply(&mut self, request: Request, sender: Sender) -> StoreResult {
+        let is_full = |capacity| self.used_bytes() >= capacity;
         match request {
+            Request::Put(..) | Request::PutIfAbsent(..)
+                if self.capacity_bytes.is_some_and(is_full) =>
+            {
+                return Err(store_error("no space left"));
+            }
             Request::Put(name, content) => self.put(name, content, sender),
             Request::PutIfAbsent(name, content) => match self.conditions {
                 Conditions::Refused => return Err(store_error("501 Not Implemented")),

@@ -1,16 +1,15 @@
 //! Performs the effects of the writers, as `quorate_node::backup` does with threads.
 
 use std::mem;
-use std::time::Duration;
 
 use quorate_backup::{
-    BackupError, CopyUpload, Effect, Expiry, Generation, Input, MemberRole, Point, Repository,
+    BackupError, CopyUpload, Effect, Expiry, Generation, Input, Job, MemberRole, Point, Repository,
     Request, Response, Step, StoreResult,
 };
 use quorate_member::transfer::Sending;
 use quorate_store::command::Operation;
 
-use super::member::{Call, CopyJob, Job, WriterEvent};
+use super::member::{Call, CopyJob, JobStage, WriterEvent};
 use super::world::BackupWorld;
 
 impl BackupWorld {
@@ -48,13 +47,13 @@ impl BackupWorld {
                 self.step_writer(id, Input::Response(result));
                 return self.check_round(id);
             }
-            Effect::TakeFullCopy(generation) => {
+            Effect::TakeFullCopy(job, generation) => {
                 self.check_copy_is_due(id);
-                return self.start_job(id, Job::Propose(now, generation));
+                return self.start_job(id, job, JobStage::Propose(now, generation));
             }
-            Effect::Expire(expiry) => {
+            Effect::Expire(job, expiry) => {
                 let start = Call::Returning(Ok(Response::Done));
-                return self.start_job(id, Job::Expire(expiry, start));
+                return self.start_job(id, job, JobStage::Expire(expiry, start));
             }
             Effect::Wait(time) if self.members[id].process.inbox.is_empty() => {
                 (now + time.as_millis() as u64, WriterEvent::Wake)
@@ -64,10 +63,9 @@ impl BackupWorld {
         };
     }
 
-    fn start_job(&mut self, id: usize, job: Job) {
+    fn start_job(&mut self, id: usize, job: Job, stage: JobStage) {
         let at = self.arrival();
-        let previous = self.members[id].process.job.replace((at, job));
-        assert!(previous.is_none(), "a member runs one job at a time");
+        self.members[id].process.jobs.push((at, job, stage));
         self.step_writer(id, Input::Tick);
     }
 
@@ -100,31 +98,43 @@ impl BackupWorld {
         (self.arrival(), Call::Returning(response))
     }
 
-    /// Continues the background thread of a member.
-    pub(super) fn continue_job(&mut self, id: usize) {
-        let (_, job) = self.members[id].process.job.take().expect("a job is due");
-        self.members[id].process.job = match job {
-            Job::Propose(began_ms, generation) => self.begin_copy(id, began_ms, generation),
-            Job::Copy(copy) => self.copy_frame(id, copy),
-            Job::Expire(expiry, Call::Sent(request)) => {
-                let (at, call) = self.execute(id, request);
-                Some((at, Job::Expire(expiry, call)))
+    /// Continues the background thread of a member that has this position.
+    pub(super) fn continue_job(&mut self, id: usize, position: usize) {
+        let (_, job, stage) = self.members[id].process.jobs.remove(position);
+        job.advance();
+        let next = match stage {
+            JobStage::Propose(began_ms, generation) => {
+                self.begin_copy(id, &job, began_ms, generation)
             }
-            Job::Expire(expiry, Call::Returning(response)) => self.expire(id, expiry, response),
+            JobStage::Copy(copy) => self.copy_frame(id, &job, copy),
+            JobStage::Expire(expiry, Call::Sent(request)) => {
+                let (at, call) = self.execute(id, request);
+                Some((at, JobStage::Expire(expiry, call)))
+            }
+            JobStage::Expire(expiry, Call::Returning(response)) => {
+                self.expire(id, &job, expiry, response)
+            }
         };
+        if let Some((at, stage)) = next {
+            self.members[id]
+                .process
+                .jobs
+                .insert(position, (at, job, stage));
+        }
     }
 
     fn begin_copy(
         &mut self,
         id: usize,
+        job: &Job,
         began_ms: u64,
         generation: Generation,
-    ) -> Option<(u64, Job)> {
+    ) -> Option<(u64, JobStage)> {
         let client = self.client(self.members[id].sender(), true);
         let (now, member) = (self.now, &mut self.members[id]);
         let (history, wall) = (&mut self.histories[member.cluster], member.wall(now));
         if now < member.isolated_until {
-            return self.end_copy(id, began_ms, Err(no_quorum()));
+            return self.end_copy(id, job, began_ms, Err(no_quorum()));
         }
         history.commit(&Operation::Tick, now, wall);
         member.catch_up(history, now);
@@ -132,7 +142,10 @@ impl BackupWorld {
             Point::of(&member.state_machine, wall),
             member.state_machine.store().digest(),
         );
-        let (repository, part_bytes) = (Repository(client.clone()), self.plan.writer.object_bytes);
+        let (repository, part_bytes) = (
+            job.attach(Repository(client.clone())),
+            self.plan.writer.object_bytes,
+        );
         let mut copy = CopyJob {
             began_ms,
             sending: Sending::begin(&mut member.state_machine),
@@ -142,11 +155,16 @@ impl BackupWorld {
         let added = copy.upload.add(&copy.sending.head());
         added.expect("the first frame is only buffered");
         self.note(format_args!("member {id}: copies {point:?}"));
-        Some((self.arrival(), Job::Copy(Box::new(copy))))
+        Some((self.arrival(), JobStage::Copy(Box::new(copy))))
     }
 
     /// Adds one frame. After the last one, finishes the copy.
-    fn copy_frame(&mut self, id: usize, mut copy: Box<CopyJob>) -> Option<(u64, Job)> {
+    fn copy_frame(
+        &mut self,
+        id: usize,
+        job: &Job,
+        mut copy: Box<CopyJob>,
+    ) -> Option<(u64, JobStage)> {
         let (member, mut frame) = (&self.members[id], Vec::new());
         let (history, limits) = (&self.histories[member.cluster], self.plan.frame_limits);
         let has_more = copy
@@ -158,48 +176,52 @@ impl BackupWorld {
             MemberRole::Follower | MemberRole::Quarantined => Err(BackupError::NotLeader),
         };
         if added.is_ok() && has_more {
-            return Some((self.arrival(), Job::Copy(copy)));
+            return Some((self.arrival(), JobStage::Copy(copy)));
         }
         self.members[id].state_machine.end_walk();
         let added = added.and_then(|()| copy.upload.add(&copy.sending.end()));
         let began_ms = copy.began_ms;
         let finished = added.and_then(|()| copy.upload.finish(&|| {}));
         self.stats.split_copies += u64::from(finished.as_ref().is_ok_and(|copy| copy.parts > 1));
-        self.end_copy(id, began_ms, finished.map(|copy| copy.point.index))
+        self.end_copy(id, job, began_ms, finished.map(|copy| copy.point.index))
     }
 
     fn end_copy(
         &mut self,
         id: usize,
+        job: &Job,
         began_ms: u64,
         result: Result<u64, BackupError>,
-    ) -> Option<(u64, Job)> {
+    ) -> Option<(u64, JobStage)> {
         self.note(format_args!("member {id}: copy has ended: {result:?}"));
         let process = &mut self.members[id].process;
         match result {
             Ok(_) => process.last_copy_ms = Some(began_ms),
             Err(_) => self.stats.failed_copies += 1,
         }
-        let duration = Duration::from_millis(self.now - began_ms);
-        process.notify(Input::CopyEnded(result, duration), self.now);
+        process.notify(Input::CopyEnded(job.clone(), result), self.now);
         None
     }
 
     fn expire(
         &mut self,
         id: usize,
+        job: &Job,
         mut expiry: Expiry,
         response: StoreResult,
-    ) -> Option<(u64, Job)> {
+    ) -> Option<(u64, JobStage)> {
         let result = match expiry.step(response) {
             Ok(Step::Send(request)) => {
-                return Some((self.arrival(), Job::Expire(expiry, Call::Sent(request))));
+                return Some((
+                    self.arrival(),
+                    JobStage::Expire(expiry, Call::Sent(request)),
+                ));
             }
             Ok(Step::Done(())) => Ok(()),
             Err(error) => Err(error),
         };
         let process = &mut self.members[id].process;
-        process.notify(Input::ExpiryEnded(result), self.now);
+        process.notify(Input::ExpiryEnded(job.clone(), result), self.now);
         self.audit_oldest();
         None
     }

@@ -4,8 +4,8 @@ use std::mem;
 
 use quorate_backup::{FOLDERS, Input};
 
-use super::member::{Call, Job, ORIGINAL_KEY, Process, WriterEvent};
-use super::plan::{BackupFault, StoreFaults};
+use super::member::{Call, JobStage, ORIGINAL_KEY, Process, WriterEvent};
+use super::plan::{BackupFault, STALL_ROUNDS, StoreFaults};
 use super::world::BackupWorld;
 use crate::tally::Fault;
 
@@ -48,6 +48,12 @@ impl BackupWorld {
                     .saturating_sub(1 + self.rng.below(3));
                 member.reclaimed_index = member.reclaimed_index.max(index);
             }
+            BackupFault::HungJob => {
+                let until = self.within_rounds(8 * STALL_ROUNDS);
+                if let Some((at, ..)) = self.members[id].process.jobs.last_mut() {
+                    *at = until.max(*at);
+                }
+            }
             BackupFault::DeletedObjects => self.delete_objects(),
         }
     }
@@ -78,20 +84,22 @@ impl BackupWorld {
         let member = &mut self.members[id];
         let (sender, cluster) = (member.sender(), member.cluster);
         let new = Process::new(&self.plan, self.now, member.key_on_disk);
-        let Process { next, job, .. } = mem::replace(&mut member.process, new);
+        let Process { next, jobs, .. } = mem::replace(&mut member.process, new);
         // Requests that were already sent may still take effect.
         if let (_, WriterEvent::Call(Call::Sent(request))) = next {
             self.bucket.borrow_mut().abandon(request, sender);
         }
-        match job.map(|(_, job)| job) {
-            Some(Job::Expire(_, Call::Sent(request))) => {
-                self.bucket.borrow_mut().abandon(request, sender);
+        for (_, _, stage) in jobs {
+            match stage {
+                JobStage::Expire(_, Call::Sent(request)) => {
+                    self.bucket.borrow_mut().abandon(request, sender);
+                }
+                JobStage::Copy(copy) => {
+                    copy.client.is_killed.set(true);
+                    member.state_machine.end_walk();
+                }
+                JobStage::Expire(_, Call::Returning(_)) | JobStage::Propose(..) => {}
             }
-            Some(Job::Copy(copy)) => {
-                copy.client.is_killed.set(true);
-                member.state_machine.end_walk();
-            }
-            Some(Job::Expire(_, Call::Returning(_)) | Job::Propose(..)) | None => {}
         }
         let replayed_entries = *self.rng.pick(&[0, 3, 30, u64::MAX]);
         let checkpoint_index = member

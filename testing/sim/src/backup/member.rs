@@ -7,8 +7,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quorate_backup::{
-    Backlog, BackupError, BackupWriter, CopyUpload, Effect, Expiry, Generation, Input, KeyFile,
-    MemberRole, MemberView, Point, Request, StoreResult, WriterStatus,
+    Backlog, BackupError, BackupWriter, CopyUpload, Effect, Expiry, Generation, Input, Job,
+    KeyFile, MemberRole, MemberView, Point, Request, StoreResult, WriterStatus,
 };
 use quorate_member::transfer::Sending;
 use quorate_member::{Purged, StateMachine};
@@ -48,8 +48,8 @@ pub(super) struct Process {
     pub(super) next: (u64, WriterEvent),
     /// Inputs that wait until the writer is idle.
     pub(super) inbox: VecDeque<Input>,
-    /// The background thread, and when it continues.
-    pub(super) job: Option<(u64, Job)>,
+    /// The background threads, and when each continues. The writer has abandoned all but the last.
+    pub(super) jobs: Vec<(u64, Job, JobStage)>,
     /// When its last successful full copy began.
     pub(super) last_copy_ms: Option<u64>,
     started_ms: u64,
@@ -67,7 +67,7 @@ pub(super) enum Call {
     Returning(StoreResult),
 }
 
-pub(super) enum Job {
+pub(super) enum JobStage {
     /// Waits for the empty command of a full copy, which began at this time.
     Propose(u64, Generation),
     Copy(Box<CopyJob>),
@@ -92,7 +92,7 @@ impl Process {
             key_file,
             next: (now, WriterEvent::Wake),
             inbox: VecDeque::new(),
-            job: None,
+            jobs: Vec::new(),
             last_copy_ms: None,
             started_ms: now,
         }

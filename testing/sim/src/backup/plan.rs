@@ -9,6 +9,8 @@ use crate::rng::Rng;
 
 /// `WriterConfig::heartbeat_interval`, as in the server.
 pub(super) const HEARTBEAT_ROUNDS: u64 = 5;
+/// `WriterConfig::stall_timeout`: longer than a slow request and its response.
+pub(super) const STALL_ROUNDS: u64 = 5;
 
 /// What the store does with a conditional write.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -32,6 +34,7 @@ pub(super) enum BackupFault {
     Quarantine,
     ReclaimedLog,
     DeletedObjects,
+    HungJob,
 }
 
 /// A value of n injects the fault into one request in n; 0 disables it.
@@ -114,6 +117,8 @@ fn draw_writer(rng: &mut Rng, round_ms: u64, conditions: Conditions) -> WriterCo
         follower_interval: rounds(1) / 2,
         check_interval: (min_check, min_check + rounds(rng.below(10))),
         clock_confirmation: rounds(1 + rng.below(10)),
+        stall_timeout: rounds(STALL_ROUNDS),
+        retry_pause: (rounds(2), rounds(50)),
         object_bytes: *rng.pick(&[100, 600, 4_000, 20_000]),
     }
 }
@@ -124,7 +129,7 @@ fn draw_faults(rng: &mut Rng, is_lossless: bool) -> Vec<BackupFault> {
     let mut faults = vec![ClockJump, StoreOutage, ReplacedKey];
     if !is_lossless {
         faults.extend([LeaderChange, LeaderChange, Kill, Shutdown, Quarantine]);
-        faults.extend([ReclaimedLog, ReclaimedLog]);
+        faults.extend([ReclaimedLog, ReclaimedLog, HungJob]);
         faults.extend(rng.one_in(4).then_some(DeletedObjects));
     }
     faults.retain(|_| rng.one_in(2));

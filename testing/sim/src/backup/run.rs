@@ -42,12 +42,13 @@ fn run(mut world: BackupWorld) -> BackupStats {
     // Some runs restore every promised revision.
     let count = *world.rng.pick(&[4, 4, 4, 4, 4, 4, 4, usize::MAX]);
     world.audit(count);
-    match world.rng.below(4) {
+    match world.rng.below(6) {
         0 => world.corrupt_copies(),
         1 => world.roll_back_cluster(),
         2 => world.clone_cluster(),
         3 => world.lose_clusters(),
-        _ => {}
+        4 => world.hang_copy(),
+        _ => world.fill_store(),
     }
     let (mut stats, bucket) = (world.stats, world.bucket.borrow());
     (stats.tally.ms, stats.late_writes) = (world.now, bucket.late_writes);
@@ -60,16 +61,17 @@ impl BackupWorld {
     pub(super) fn run_until(&mut self, end: u64) {
         loop {
             let threads = self.members.iter().enumerate().flat_map(|(id, member)| {
-                let job = member.process.job.as_ref().map(|(at, _)| (*at, id, true));
-                job.into_iter().chain([(member.process.next.0, id, false)])
+                let jobs = member.process.jobs.iter().enumerate();
+                let jobs = jobs.map(move |(position, (at, ..))| (*at, id, Some(position)));
+                jobs.chain([(member.process.next.0, id, None)])
             });
-            let (at, id, is_job) = threads.min().expect("there are members");
+            let (at, id, job) = threads.min().expect("there are members");
             self.now = at.min(end);
             self.bucket.borrow_mut().advance(self.now);
-            match (at <= end, is_job) {
+            match (at <= end, job) {
                 (false, _) => return,
-                (true, true) => self.continue_job(id),
-                (true, false) => self.continue_writer(id),
+                (true, Some(position)) => self.continue_job(id, position),
+                (true, None) => self.continue_writer(id),
             }
         }
     }
@@ -195,7 +197,11 @@ impl BackupWorld {
     /// Corrupts all full copies. Once a verification has found that, the leader takes a new one.
     fn corrupt_copies(&mut self) {
         // Otherwise the copy in progress would fail its trial, or be the only intact one.
-        while self.members.iter().any(|it| it.process.job.is_some()) {
+        while self
+            .members
+            .iter()
+            .any(|member| !member.process.jobs.is_empty())
+        {
             self.run_until(self.now + self.plan.round_ms / 10);
         }
         for (name, object) in &mut self.bucket.borrow_mut().objects {

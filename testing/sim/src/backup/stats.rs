@@ -19,6 +19,10 @@ pub struct BackupStats {
     pub split_copies: u64,
     /// Full copies that have failed.
     pub failed_copies: u64,
+    /// Hung copies that another one has replaced.
+    pub replaced_copies: u64,
+    /// Backups that continued after their store was full.
+    pub full_stores: u64,
     /// Full copies that expiry has deleted.
     pub expired_copies: u64,
     /// Rounds that failed because entries were no longer in the member's log.

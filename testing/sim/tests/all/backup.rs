@@ -19,6 +19,9 @@ fn every_promised_moment_is_restored_despite_faults() {
     check("copies of several parts", |run| run.split_copies);
     check("failed copies", |run| run.failed_copies);
     check("expired copies", |run| run.expired_copies);
+    // BACKUP-12, BACKUP-13
+    check("a hung copy", |run| run.replaced_copies);
+    check("a full store", |run| run.full_stores);
     check("lost entries", |run| run.lost_entries);
     check("uploads of a former leader", |run| run.stale_uploads);
     check("late writes", |run| run.late_writes);
