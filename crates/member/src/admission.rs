@@ -94,7 +94,7 @@ impl SpaceCheck {
         is_disk_low: bool,
     ) -> SpaceStep {
         let limits = limits.of(store);
-        let is_full = [limits.is_over_quota(store, self.growth_bytes), is_disk_low];
+        let is_full = [self.is_over_quota(&limits, store), is_disk_low];
         let [is_over_quota, is_disk_low] = is_full.map(|it| it && !default.is_replica(own_id));
         // With the CORRUPT alarm, the write is refused for that reason when it is applied. That of
         // a tenant counts last: its root can raise it, and must not get past a full disk this way.
@@ -117,7 +117,7 @@ impl SpaceCheck {
                 self.stage = Stage::CaughtUp;
                 SpaceStep::AwaitReadIndex
             }
-            // Compacted versions count until they are purged, which a walk of the state delays.
+            // The wait slows down clients that keep a walk or a long read from ending.
             Stage::New | Stage::CaughtUp
                 if !has_alarm && !is_disk_low && !planted!(RefusesBeforePurge) =>
             {
@@ -135,6 +135,19 @@ impl SpaceCheck {
             }
             Stage::New | Stage::CaughtUp | Stage::Purged => SpaceStep::Refuse,
         }
+    }
+
+    /// Compacted versions count until the write has waited for their purge (ADMISSION-3).
+    #[inline]
+    fn is_over_quota(&self, limits: &StateLimits, store: &Store) -> bool {
+        let bytes = store.live_bytes();
+        // So far beyond the quota, the purge is stuck, and waiting would only delay each write. A
+        // tenant always waits, because it can block its own purge.
+        let is_stuck = || store.tenant().is_none() && limits.exceeds_quota(bytes - bytes / 10, 0);
+        if self.stage == Stage::Purged || is_stuck() {
+            return limits.is_over_quota(store, self.growth_bytes);
+        }
+        limits.exceeds_quota(bytes, self.growth_bytes)
     }
 }
 

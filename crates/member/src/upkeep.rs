@@ -10,6 +10,7 @@
 //!     space. A member that returns and still has no space raises its alarm again.
 //! UPKEEP-3: a replica raises no alarm and compacts nothing, so that it can only fail alone.
 //! UPKEEP-4: a member's alarm stops the tenants only while its disk is full.
+//! UPKEEP-5: compacted versions raise no alarm, although this member has not purged them yet.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -77,10 +78,17 @@ impl StateLimits {
         })
     }
 
-    /// Whether the quota has no space for `more` bytes.
+    /// Whether the quota has no space for `more` bytes, even after a purge (UPKEEP-5).
+    #[inline]
     pub fn is_over_quota(&self, store: &Store, more: u64) -> bool {
+        self.exceeds_quota(store.live_bytes(), more)
+            && self.exceeds_quota(store.live_bytes_after_purge(), more)
+    }
+
+    #[inline]
+    pub(crate) fn exceeds_quota(&self, bytes: u64, more: u64) -> bool {
         self.quota_bytes
-            .is_some_and(|quota| store.live_bytes().saturating_add(more) > quota)
+            .is_some_and(|quota| bytes.saturating_add(more) > quota)
     }
 
     /// Whether an empty store would have space for `bytes`. A larger write raises no alarm:
@@ -93,7 +101,8 @@ impl StateLimits {
     fn has_space(&self, store: &Store, refused_bytes: u64) -> bool {
         self.quota_bytes.is_none_or(|quota| {
             // The margin keeps the alarm from being raised and cleared in quick succession.
-            store.live_bytes() < quota - quota / 10 && !self.is_over_quota(store, refused_bytes)
+            store.live_bytes_after_purge() < quota - quota / 10
+                && !self.is_over_quota(store, refused_bytes)
         })
     }
 }
@@ -448,192 +457,4 @@ fn after(now: Monotonic, ms: u64) -> Monotonic {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MINUTE: Duration = Duration::from_secs(60);
-
-    fn upkeep(retention: Duration, keep_at_least: u64) -> StoreUpkeep {
-        let limits = StateLimits {
-            quota_bytes: None,
-            history_bytes: u64::MAX,
-            compaction: AutoCompaction::Periodic {
-                retention,
-                keep_at_least,
-            },
-        };
-        StoreUpkeep::new(1, limits, Monotonic(0))
-    }
-
-    fn at(minutes: u64) -> Monotonic {
-        Monotonic(60_000 * minutes)
-    }
-
-    /// Compactions as (minute, revision in minutes), with one write per second and one tick per
-    /// minute.
-    fn compactions(retention: Duration, keep_at_least: u64, minutes: u64) -> Vec<(u64, u64)> {
-        let mut upkeep = upkeep(retention, keep_at_least);
-        let compacted = (0..=minutes).filter_map(|minute| {
-            let revision = upkeep.scheduled_compaction(at(minute), 60 * minute)?;
-            Some((minute, revision / 60))
-        });
-        compacted.collect()
-    }
-
-    #[test]
-    fn periodic_compaction_runs_once_per_retention_period() {
-        let done = compactions(10 * MINUTE, 0, 35);
-        assert_eq!(done, [(10, 0), (20, 10), (30, 20)]);
-    }
-
-    #[test]
-    fn periodic_compaction_runs_hourly_if_the_retention_is_longer() {
-        let done = compactions(180 * MINUTE, 0, 310);
-        assert_eq!(done, [(180, 0), (240, 60), (300, 120)]);
-    }
-
-    #[test]
-    fn default_compaction_keeps_one_hour_and_at_least_1000_revisions() {
-        assert_eq!(compactions(60 * MINUTE, 1000, 130), [(60, 0), (120, 60)]);
-        let mut upkeep = upkeep(60 * MINUTE, 1000);
-        assert_eq!(upkeep.scheduled_compaction(at(0), 900), None);
-        assert_eq!(upkeep.scheduled_compaction(at(60), 1200), Some(200));
-        assert_eq!(upkeep.scheduled_compaction(at(119), 5000), None);
-        assert_eq!(upkeep.scheduled_compaction(at(120), 5000), Some(1200));
-    }
-
-    #[test]
-    fn upkeep_1_member_neither_clears_a_clients_alarm_nor_undoes_its_clearing() {
-        let mut upkeep = upkeep(MINUTE, 0);
-        let mut store = Store::default();
-        let (alarm, low_on_space) = (
-            upkeep.own,
-            Space {
-                is_low_on_space: true,
-                ..Space::default()
-            },
-        );
-        let raised = |raise| {
-            Some(Operation::Alarm {
-                alarm,
-                raise,
-                by: AlarmBy::Member,
-            })
-        };
-        assert_eq!(
-            upkeep.alarm(at(0), &store, low_on_space, true),
-            raised(true)
-        );
-        assert_eq!(
-            upkeep.alarm(at(0), &store, low_on_space, true),
-            None,
-            "it is proposed"
-        );
-        assert_eq!(
-            upkeep.alarm(at(1), &store, low_on_space, true),
-            raised(true),
-            "it was lost"
-        );
-        apply(&mut store, raised(true));
-        assert_eq!(upkeep.alarm(at(2), &store, low_on_space, true), None);
-        apply(
-            &mut store,
-            Some(Operation::Alarm {
-                alarm,
-                raise: false,
-                by: AlarmBy::Client,
-            }),
-        );
-        assert_eq!(upkeep.alarm(at(3), &store, low_on_space, true), None);
-        let refused = Space {
-            refused_for_disk: true,
-            ..low_on_space
-        };
-        assert_eq!(upkeep.alarm(at(4), &store, refused, true), raised(true));
-        apply(&mut store, raised(true));
-        assert_eq!(
-            upkeep.alarm(at(5), &store, Space::default(), true),
-            raised(false)
-        );
-        apply(
-            &mut store,
-            Some(Operation::Alarm {
-                alarm,
-                raise: true,
-                by: AlarmBy::Client,
-            }),
-        );
-        assert_eq!(upkeep.alarm(at(6), &store, Space::default(), true), None);
-    }
-
-    fn no_space(member: u64, raise: bool, by: AlarmBy) -> Option<Operation> {
-        let kind = AlarmKind::NoSpace;
-        let alarm = Alarm { member, kind };
-        Some(Operation::Alarm { alarm, raise, by })
-    }
-
-    // UPKEEP-2.
-    #[test]
-    fn leader_clears_only_automatic_alarms_of_silent_members_and_only_with_space() {
-        let (mut upkeep, mut store) = (upkeep(MINUTE, 0), Store::default());
-        apply(&mut store, Some(Operation::LeaseGrant { id: 1, ttl_s: 9 }));
-        for member in 1..=3 {
-            apply(&mut store, no_space(member, true, AlarmBy::Member));
-        }
-        apply(&mut store, no_space(4, true, AlarmBy::Client));
-        let mut cleared = |minute, quota_bytes| {
-            upkeep.limits.quota_bytes = Some(quota_bytes);
-            upkeep.clear_orphaned_alarms(at(minute), &store, |member| member != 2)
-        };
-        assert_eq!(cleared(0, 1_000), [], "a new leader has heard nobody yet");
-        assert_eq!(cleared(1, 65), [], "the quota is almost full");
-        let clear = no_space(3, false, AlarmBy::Member);
-        assert_eq!(cleared(2, 1_000), Vec::from_iter(clear));
-        assert_eq!(cleared(2, 1_000), [], "it is proposed");
-    }
-
-    // UPKEEP-2.
-    #[test]
-    fn member_with_a_full_disk_raises_its_alarm_again_when_others_write() {
-        use quorate_store::command::{Blob, Put};
-        let member = |id| quorate_store::MemberInfo {
-            id,
-            ..Default::default()
-        };
-        let (mut upkeep, mut store) = (upkeep(MINUTE, 0), Store::with_members([1, 2].map(member)));
-        let full = Space {
-            is_low_on_space: true,
-            ..Space::default()
-        };
-        let raise = no_space(1, true, AlarmBy::Member);
-        assert_eq!(upkeep.alarm(at(0), &store, full, true), raise);
-        apply(&mut store, raise.clone());
-        assert_eq!(upkeep.alarm(at(1), &store, full, true), None);
-        apply(&mut store, no_space(1, false, AlarmBy::Member));
-        let put = Put {
-            key: "key".into(),
-            value: Blob::new("value".into()),
-            lease: 0,
-            prev_kv: false,
-            ignore_value: false,
-            ignore_lease: false,
-        };
-        apply(&mut store, Some(Operation::Put(put)));
-        assert_eq!(upkeep.alarm(at(2), &store, full, true), raise);
-    }
-
-    fn apply(store: &mut Store, operation: Option<Operation>) {
-        use quorate_store::command::{Proposal, RequestId};
-        use quorate_store::{ClusterTime, Command, LogPosition, UnixMs};
-        let proposal = Proposal::new(
-            RequestId::default(),
-            UnixMs(0),
-            &operation.expect("a command"),
-        );
-        let command = Command::decode(&proposal.stamp(ClusterTime(0))).expect("valid");
-        let values = crate::DiskValues(quorate_log::MemoryDisk::default());
-        store
-            .apply(command, LogPosition::default(), &values)
-            .expect("no values");
-    }
-}
+mod tests;

@@ -364,6 +364,21 @@ impl<V: Versioned> Chain<V> {
             .chain(core::iter::once(&self.newest))
     }
 
+    /// The tombstones and the replaced versions, each with the revision that made it obsolete.
+    pub(crate) fn obsolete(&self) -> impl Iterator<Item = (&V, Revision)> {
+        let successors = self.iter().skip(1).map(Some).chain([None]);
+        self.iter()
+            .zip(successors)
+            .filter_map(|(version, successor)| {
+                let end = if version.is_tombstone() {
+                    version
+                } else {
+                    successor?
+                };
+                Some((version, end.revision()))
+            })
+    }
+
     /// The versions after `after` and up to `last`, oldest first.
     pub(crate) fn between(&self, after: Revision, last: Revision) -> impl Iterator<Item = &V> {
         let older = self.older.as_deref().map(|older| {

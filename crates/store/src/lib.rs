@@ -161,6 +161,7 @@ mod load;
 mod map;
 mod member;
 pub mod mirror;
+mod obsolete;
 mod path;
 mod permit;
 mod quota;

@@ -18,6 +18,7 @@ use crate::codec::{DecodeError, Read};
 use crate::digest;
 use crate::history::PIECE;
 use crate::mirror::Mirror;
+use crate::obsolete::LoadedObsolete;
 use crate::quota::dir_bytes;
 use crate::tenant::Tenant;
 use crate::walk::unzigzag;
@@ -39,6 +40,7 @@ pub struct Loader {
     key: Option<(Key, Chain<KeyVersion>)>,
     dir: Option<(Key, Chain<DirVersion>)>,
     history: Changes,
+    obsolete: LoadedObsolete,
     /// Rows of wall-clock times, by ascending revision, and their last revision.
     clock_times: Vec<Bytes>,
     timed: Revision,
@@ -175,6 +177,7 @@ impl Loader {
         let (key, dir) = (self.key.take(), self.dir.take());
         self.take_key(key)?;
         self.take_dir(dir);
+        self.store.obsolete = self.obsolete.finish();
         // The history is not stored: it is rebuilt from the versions. Changes and wall-clock times
         // are both ordered by revision, so one pass joins them.
         let mut clock_times = self
@@ -224,6 +227,11 @@ impl Loader {
         for version in chain.iter() {
             store.count(&key, version);
         }
+        let bounds = (store.oldest(), store.revision);
+        for (version, revision) in chain.obsolete() {
+            self.obsolete
+                .add(revision, version.quota_bytes(&key), bounds);
+        }
         if let Some(live) = chain.live() {
             let lease = live.expiry.lease();
             // STORE-4: leases come before keys, and `add_expiry` would panic without this one.
@@ -248,6 +256,10 @@ impl Loader {
             return;
         }
         store.live_bytes += dir_bytes(&path) * chain.iter().count() as u64;
+        let bounds = (store.oldest(), store.revision);
+        for (_, revision) in chain.obsolete() {
+            self.obsolete.add(revision, dir_bytes(&path), bounds);
+        }
         if let Some(live) = chain.live() {
             store.digest = store.digest.wrapping_add(digest::of_dir(&path, live));
             if let Some(due) = &live.deadline {

@@ -8,6 +8,7 @@ mod history_digest;
 mod leases;
 mod locations;
 mod mirror;
+mod sizes;
 mod tenants;
 
 use alloc::boxed::Box;
@@ -26,6 +27,7 @@ use crate::digest::{self, mix};
 use crate::history::History;
 use crate::map::KeyMap;
 use crate::mirror::Mirror;
+use crate::obsolete::Obsolete;
 use crate::quota::dir_bytes;
 use crate::tenant::Tenant;
 use crate::value::UnsyncedValue;
@@ -83,6 +85,7 @@ pub struct Store {
     pub(crate) tenant: Option<Tenant>,
     pub(crate) tenants: Tenants,
     pub(crate) live_bytes: u64,
+    pub(crate) obsolete: Obsolete,
     /// Sum of the digests of all live keys, live directories and leases.
     pub(crate) digest: u64,
     /// Sum of the digests of all versions ever written, tombstones included. It reveals a missed
@@ -150,6 +153,7 @@ impl Default for Store {
             tenant: None,
             tenants: Tenants::default(),
             live_bytes: 0,
+            obsolete: Obsolete::default(),
             digest: 0,
             written: Some(0),
             versions: 0,
@@ -263,12 +267,6 @@ impl Store {
         self.unpurged
     }
 
-    /// Bytes that count against the quota: 256 + key + value for each stored version of a key or
-    /// directory, 64 for each lease, and the size of users and roles.
-    pub fn live_bytes(&self) -> u64 {
-        self.live_bytes + self.auth.bytes()
-    }
-
     /// Digest of the live keys, directories, leases and users, the revision, all past writes, and
     /// the same of all tenants.
     ///
@@ -350,17 +348,6 @@ impl Store {
         let changes = self.history.range(self.history.partition_point(before));
         let horizon = self.horizon();
         changes.take_while(move |change| change.revision <= horizon)
-    }
-
-    /// Approximate memory used by history, in bytes: its changes, and all versions but the newest
-    /// of each key. Longer values are not in memory.
-    pub fn history_bytes(&self) -> u64 {
-        let keys = self.keys.len() as u64;
-        assert!(self.versions >= keys, "each key has a version");
-        // The newest version of each key is the state itself, and no compaction frees it.
-        let older = self.versions - keys;
-        self.history.len() as u64 * size_of::<Change>() as u64
-            + older * size_of::<KeyVersion>() as u64
     }
 
     /// The revision of the change at index `index`, counted from the oldest.
@@ -526,6 +513,7 @@ impl Store {
             .and_then(|slot| self.keys.at(slot).live())
             .map(|previous| {
                 inherit(&mut version, previous);
+                self.obsolete.add(revision, previous.quota_bytes(key));
                 (previous.expiry.clone(), digest::of_key(key, previous))
             });
         // A checkpoint with a higher count would be refused.
@@ -537,7 +525,9 @@ impl Store {
         let digest = digest::of_key(key, &version);
         // `written` sums all versions ever written, and `digest` only the live ones.
         self.written = self.written.map(|sum| sum.wrapping_add(digest));
-        if !version.is_tombstone() {
+        if version.is_tombstone() {
+            self.obsolete.add(revision, version.quota_bytes(key));
+        } else {
             self.digest = self.digest.wrapping_add(digest);
         }
         match slot {
@@ -593,6 +583,7 @@ impl Store {
         // The previous version leaves the digest and the queue of deadlines.
         if let Some(previous) = self.dirs.get(path).and_then(Chain::live) {
             self.digest = self.digest.wrapping_sub(digest::of_dir(path, previous));
+            self.obsolete.add(revision, dir_bytes(path));
             if let Some(due) = &previous.deadline {
                 self.unqueue(&(due.at, path.clone(), KeyKind::Dir));
             }
@@ -614,7 +605,9 @@ impl Store {
         self.live_bytes += dir_bytes(path);
         let digest = digest::of_dir(path, &version);
         self.written = self.written.map(|sum| sum.wrapping_add(digest));
-        if !tombstone {
+        if tombstone {
+            self.obsolete.add(revision, dir_bytes(path));
+        } else {
             self.digest = self.digest.wrapping_add(digest);
         }
         match self.dirs.find(path) {
@@ -702,6 +695,7 @@ impl Store {
                     self.dirs.remove(key);
                 }
                 self.subtract_bytes(dropped);
+                self.obsolete.remove(dropped);
             }
         }
         let is_empty = self.keys.len() + self.dirs.len() + self.leases.len() == 0;
@@ -721,34 +715,6 @@ impl Store {
             wall,
         });
         sub
-    }
-
-    pub(crate) fn count(&mut self, key: &Key, version: &KeyVersion) {
-        self.live_bytes += version.quota_bytes(key);
-        self.versions += 1;
-        // These counts decide which segments a checkpoint keeps, and which are worth reclaiming.
-        match &version.value {
-            Value::Inline(_) => {}
-            Value::Logged(at) => {
-                *self.segment_bytes.entry(at.segment).or_default() += u64::from(at.len);
-            }
-            Value::Unsynced(_) => self.unsynced.push((key.clone(), version.revision)),
-        }
-    }
-
-    fn uncount(&mut self, key: &Key, version: &KeyVersion) {
-        self.subtract_bytes(version.quota_bytes(key));
-        assert!(self.versions > 0, "each version was counted");
-        self.versions -= 1;
-        if let Value::Logged(at) = &version.value {
-            self.forget_bytes(at);
-        }
-    }
-
-    /// Subtracts bytes that were added to `live_bytes`.
-    fn subtract_bytes(&mut self, bytes: u64) {
-        assert!(self.live_bytes >= bytes, "stored bytes were counted");
-        self.live_bytes -= bytes;
     }
 
     pub(crate) fn add_expiry(&mut self, key: &Key, expiry: &Expiry) {

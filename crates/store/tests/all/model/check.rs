@@ -53,6 +53,7 @@ pub(crate) fn everything(world: &World, model: &Model, segments: &Segments, purg
     let store = &world.store;
     let leases = 64 * model.leases.len() as u64;
     assert!((min.bytes..=max.bytes).contains(&(store.live_bytes() - leases)));
+    assert!(store.live_bytes_after_purge() - leases <= min.bytes + 4096);
     assert!((min.keys..=max.keys).contains(&store.key_count()));
     for segment in world.log.numbers() {
         let needed = store.bytes_by_segment().contains_key(&segment);

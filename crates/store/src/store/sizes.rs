@@ -1,0 +1,62 @@
+//! The size of a store in the quota and in memory.
+
+use super::Store;
+use crate::{Change, Key, KeyVersion, Value};
+
+impl Store {
+    /// Bytes that count against the quota: 256 + key + value for each stored version of a key or
+    /// directory, 64 for each lease, and the size of users and roles.
+    pub fn live_bytes(&self) -> u64 {
+        self.live_bytes + self.auth.bytes()
+    }
+
+    /// What [`Self::live_bytes`] will be once the compacted versions are purged. Until then, it is
+    /// an estimate: it omits the tombstones of the oldest revision, and may include a few compacted
+    /// versions.
+    pub fn live_bytes_after_purge(&self) -> u64 {
+        if self.is_purged() {
+            return self.live_bytes();
+        }
+        self.live_bytes() - self.obsolete.bytes_up_to(self.oldest())
+    }
+
+    /// Approximate memory used by history, in bytes: its changes, and all versions but the newest
+    /// of each key. Longer values are not in memory.
+    pub fn history_bytes(&self) -> u64 {
+        let keys = self.keys.len() as u64;
+        assert!(self.versions >= keys, "each key has a version");
+        // The newest version of each key is the state itself, and no compaction frees it.
+        let older = self.versions - keys;
+        self.history.len() as u64 * size_of::<Change>() as u64
+            + older * size_of::<KeyVersion>() as u64
+    }
+
+    pub(crate) fn count(&mut self, key: &Key, version: &KeyVersion) {
+        self.live_bytes += version.quota_bytes(key);
+        self.versions += 1;
+        // These counts decide which segments a checkpoint keeps, and which are worth reclaiming.
+        match &version.value {
+            Value::Inline(_) => {}
+            Value::Logged(at) => {
+                *self.segment_bytes.entry(at.segment).or_default() += u64::from(at.len);
+            }
+            Value::Unsynced(_) => self.unsynced.push((key.clone(), version.revision)),
+        }
+    }
+
+    pub(super) fn uncount(&mut self, key: &Key, version: &KeyVersion) {
+        self.subtract_bytes(version.quota_bytes(key));
+        self.obsolete.remove(version.quota_bytes(key));
+        assert!(self.versions > 0, "each version was counted");
+        self.versions -= 1;
+        if let Value::Logged(at) = &version.value {
+            self.forget_bytes(at);
+        }
+    }
+
+    /// Subtracts bytes that were added to `live_bytes`.
+    pub(super) fn subtract_bytes(&mut self, bytes: u64) {
+        assert!(self.live_bytes >= bytes, "stored bytes were counted");
+        self.live_bytes -= bytes;
+    }
+}
