@@ -204,7 +204,9 @@ pub use quorate_store::Purged;
 pub use reclaim::{LiveValue, Reclaim};
 pub use schedule::CheckpointSchedule;
 pub use state_machine::{Applied, LeaseEvent, Notice, StateMachine, StoreNotice};
-pub use upkeep::{AutoCompaction, Space, StateLimits, Upkeep};
+pub use upkeep::{
+    AutoCompaction, DiskSize, EarlyCompaction, Resources, Shortage, Space, StateLimits, Upkeep,
+};
 pub use values::DiskValues;
 
 /// Why this member must stop.

@@ -87,6 +87,15 @@ pub struct Conditions {
     pub is_receiving: bool,
 }
 
+/// What decides how much disk space a member needs beside its values.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DiskUse {
+    pub(crate) segment_bytes: u64,
+    /// Bytes of log between two checkpoints; at least the length of one.
+    pub(crate) checkpoint_interval: u64,
+    pub(crate) is_low_on_space: bool,
+}
+
 /// One member: its consensus layer and its background work.
 pub struct Member {
     consensus: Consensus,
@@ -170,6 +179,14 @@ impl Member {
     /// Whether all compacted changes are purged.
     pub fn is_purged(&self) -> bool {
         self.is_purged
+    }
+
+    pub(crate) fn disk_use(&self) -> DiskUse {
+        DiskUse {
+            segment_bytes: self.sizes.segment_bytes.into(),
+            checkpoint_interval: self.schedule.threshold(),
+            is_low_on_space: self.is_low_on_space,
+        }
     }
 
     /// Whether a command is partly applied. Each turn continues it, so the next one is due at once.

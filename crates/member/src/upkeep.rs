@@ -12,6 +12,9 @@
 //! UPKEEP-4: a member's alarm stops the tenants only while its disk is full.
 //! UPKEEP-5: compacted versions raise no alarm, although this member has not purged them yet.
 
+mod disk;
+mod shortage;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -19,6 +22,8 @@ use quorate_planted::planted;
 use quorate_store::tenant::{Limit, Status};
 use quorate_store::{Alarm, AlarmBy, AlarmKind, Operation, Revision, Store, StoreId};
 
+use self::disk::DiskUpkeep;
+pub use self::shortage::{DiskSize, EarlyCompaction, Resources, Shortage};
 use crate::clocks::{Monotonic, Now};
 use crate::member::Member;
 
@@ -38,7 +43,7 @@ const SILENCE_MS: u64 = 2000;
 /// Automatic compaction.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum AutoCompaction {
-    /// Compact only when the memory for history is full.
+    /// Compact only when the history does not fit into the memory or on the disk.
     Off,
     /// Compact revisions older than `retention`, but keep at least the last `keep_at_least`.
     Periodic {
@@ -138,6 +143,7 @@ pub struct Upkeep {
     tenants: BTreeMap<StoreId, StoreUpkeep>,
     /// When all tenants are checked next. They share this timer.
     next_tenants: Monotonic,
+    disk: DiskUpkeep,
 }
 
 impl Upkeep {
@@ -147,7 +153,25 @@ impl Upkeep {
             default: StoreUpkeep::new(member, limits, now),
             tenants: BTreeMap::new(),
             next_tenants: now,
+            disk: DiskUpkeep::default(),
         }
+    }
+
+    /// The compactions to propose now, because the history of all stores together does not fit.
+    /// Call this before [`Self::decide`].
+    pub fn check_resources(
+        &mut self,
+        now: Now,
+        default: &Store,
+        own_member: &Member,
+        resources: Resources,
+    ) -> Vec<EarlyCompaction> {
+        let (now, usage) = (now.monotonic, own_member.disk_use());
+        // UPKEEP-3.
+        let disk = resources
+            .disk
+            .filter(|_| !default.is_replica(self.default.own.member));
+        disk.map_or_else(Vec::new, |disk| self.disk.decide(now, default, disk, usage))
     }
 
     /// The commands to propose now for the default store, which `own_member` has applied.

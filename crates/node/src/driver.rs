@@ -229,7 +229,8 @@ impl Driver {
         let store = state_machine.store();
         let refusals = mem::take(&mut *self.space.tenant_refusals.lock());
         let (commands, for_tenants) = self.cluster.with_member(|member, now| {
-            let for_tenants = upkeep.decide_for_tenants(now, store, member, &refusals);
+            let mut for_tenants = upkeep.decide_for_tenants(now, store, member, &refusals);
+            for_tenants.extend(self.space.shortages.check(upkeep, now, store, member));
             (upkeep.decide(now, store, member, space), for_tenants)
         });
         drop(state_machine);

@@ -17,6 +17,7 @@ use crate::cluster::Cluster;
 use crate::links::{Links, RequestKind};
 use crate::process::{Process, wall_clock};
 use crate::quarantine::describe;
+use crate::shortage::Shortages;
 use crate::space::Space;
 use crate::state::State;
 use crate::unlocked::{Unlocked, spawn_blocking};
@@ -58,6 +59,11 @@ impl Inspector {
     /// The state of the reserve for a full disk; `None` before it is known.
     pub fn disk_reserve(&self) -> Option<ReserveState> {
         self.space.reserve()
+    }
+
+    /// What this member has lacked since its start.
+    pub fn shortages(&self) -> &Shortages {
+        &self.space.shortages
     }
 
     /// This member's status.

@@ -54,6 +54,7 @@ mod random;
 mod reader;
 mod repair;
 mod scope;
+mod shortage;
 mod slow;
 mod space;
 mod spool;
@@ -87,6 +88,7 @@ pub use reader::{
     Scan, SnapshotSource, Waits,
 };
 pub use scope::{Account, Counts, Load, OpenRequest, Rate, RateLimiter, Scope};
+pub use shortage::Shortages;
 pub use slow::SlowRequests;
 pub use spool::Spool;
 pub use state::State;

@@ -32,6 +32,7 @@ use crate::metrics::DiskTimes;
 use crate::node::{Base, Node};
 use crate::process::Process;
 use crate::random;
+use crate::shortage::Shortages;
 use crate::space::Space;
 use crate::state::State;
 use crate::unlocked::unlocked;
@@ -200,17 +201,20 @@ impl Running {
         };
         let alarms = state_machine.store().alarms();
         let (reserve, reserved) = watch::channel(None);
+        let (disk_size, measured) = watch::channel(None);
         let room = ReserveOptions {
             checkpoint_bytes: longest_checkpoint(&disk)? + sizes.checkpoint_growth,
             is_low_on_space: alarms.get(&own) == Some(&AlarmBy::Member),
             reserve_state: reserve,
+            disk_size,
         };
         let limits = StateLimits {
             quota_bytes: config.quota_bytes,
             history_bytes: config.history_memory_bytes,
             compaction: config.auto_compaction,
         };
-        let space = Space::new(disk.clone(), limits, config_of_journal, reserved);
+        let shortages = Shortages::new(measured);
+        let space = Space::new(disk.clone(), limits, config_of_journal, reserved, shortages);
         let identities = Identities::load(&config)?;
         let (space, inbox) = (Arc::new(space), Arc::new(Inbox::new()));
         let process = Arc::new(Process::new(config, identity, times, audit_log));

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use crate::disk::FsDisk;
 use crate::inbox::MAX_WAITING;
 use crate::mutex::Mutex;
+use crate::shortage::Shortages;
 
 /// Available space, and the writes that were refused since [`Space::take`].
 #[derive(Debug)]
@@ -24,6 +25,7 @@ pub(super) struct Space {
     pub(super) longest_entry: usize,
     /// The disk's reserve, once it is known.
     pub(super) reserve: watch::Receiver<Option<ReserveState>>,
+    pub(super) shortages: Shortages,
     refusals: Mutex<quorate_member::Space>,
     /// Number of writes that had to wait for purging since the start.
     pub(super) delayed_writes: AtomicU64,
@@ -38,6 +40,7 @@ impl Space {
         limits: StateLimits,
         log: Config,
         reserve: watch::Receiver<Option<ReserveState>>,
+        shortages: Shortages,
     ) -> Self {
         Self {
             disk,
@@ -45,6 +48,7 @@ impl Space {
             queue: QueueLimits::new(MAX_WAITING, log.segment_bytes as usize),
             longest_entry: log.longest_entry(),
             reserve,
+            shortages,
             refusals: Mutex::default(),
             delayed_writes: AtomicU64::new(0),
             tenant_refusals: Mutex::default(),

@@ -17,8 +17,8 @@ use quorate_member::handshake::ForceError;
 use quorate_member::transfer::Sending;
 use quorate_member::{
     Committed, Conditions, Consensus, DiskValues, Done, Effect, Halt, Input, LogRequest, LogWriter,
-    Member, Now, OpenError, Persisted, ReadId, Renewal, Space, StateLimits, StateMachine, Status,
-    Upkeep,
+    Member, Now, OpenError, Persisted, ReadId, Renewal, Resources, Space, StateLimits,
+    StateMachine, Status, Upkeep,
 };
 use quorate_store::command::{Proposal, RequestId};
 use quorate_store::{Operation, Outcome, StoreId, Values};
@@ -89,6 +89,8 @@ pub(crate) struct SimMember {
     member: Member,
     upkeep: Upkeep,
     pub(crate) limits: StateLimits,
+    /// Unlimited, unless a scenario sets them.
+    pub(crate) resources: Resources,
     /// The writes that were refused for space since the last decision of `upkeep`.
     pub(crate) refusals: Space,
     /// The largest of them in each tenant whose quota is full, in bytes.
@@ -279,6 +281,12 @@ impl SimMember {
             ..std::mem::take(&mut self.refusals)
         };
         let (store, member) = (self.state_machine.store(), &self.member);
+        for early in self
+            .upkeep
+            .check_resources(now, store, member, self.resources)
+        {
+            out.push(MemberEvent::Proposes(early.store, early.operation()));
+        }
         for operation in self.upkeep.decide(now, store, member, space) {
             out.push(MemberEvent::Proposes(StoreId::DEFAULT, operation));
         }

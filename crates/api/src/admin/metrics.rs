@@ -55,6 +55,7 @@ fn render(mut out: Text, node: &Node) -> String {
     requests(&mut out, node);
     range_times(&mut out, node.metrics());
     disk(&mut out, node);
+    shortages(&mut out, node);
     backup(&mut out, node);
     audit(&mut out, node);
     watches_and_leases(&mut out, node);
@@ -220,6 +221,12 @@ fn disk(out: &mut Text, node: &Node) {
         out.gauge("quorate_checkpoint_reserve_bytes", reserve.checkpoint_bytes);
         out.gauge("quorate_disk_short", u8::from(reserve.is_low_on_space));
     }
+}
+
+fn shortages(out: &mut Text, node: &Node) {
+    let shortages = node.inspector().shortages();
+    out.family("quorate_early_compactions_total", "counter");
+    out.sample(&[("cause", "disk")], shortages.disk_compactions.get());
 }
 
 fn state(out: &mut Text, node: &Node, store: &Store) {

@@ -3,6 +3,7 @@ use quorate_store::{ClusterTime, Command, LogPosition, UnixMs};
 
 use super::*;
 use crate::admission::{SpaceCheck, SpaceStep};
+use crate::member::DiskUse;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -199,6 +200,62 @@ fn a_member_that_cannot_purge_raises_no_alarm_and_admits_writes() {
     assert_eq!(store.live_bytes(), estimate);
 }
 
+const SEGMENT_BYTES: u64 = 100_000;
+
+/// A store that has written values of 100 bytes to these keys, into consecutive segments.
+fn logged(keys: impl Iterator<Item = u64>) -> Store {
+    let mut store = Store::default();
+    for (number, key) in (0..).zip(keys) {
+        let position = LogPosition {
+            segment: 1 + number / 1_000,
+            ..LogPosition::default()
+        };
+        apply_at(&mut store, put(&key.to_string(), 100), position);
+    }
+    store
+}
+
+/// The revision of the early compaction on a full disk of this number of segments.
+fn compaction_for_disk(store: &Store, segments: u64, is_low_on_space: bool) -> Option<u64> {
+    let disk = DiskSize {
+        free_bytes: 0,
+        total_bytes: segments * SEGMENT_BYTES,
+    };
+    let usage = DiskUse {
+        segment_bytes: SEGMENT_BYTES,
+        checkpoint_interval: SEGMENT_BYTES,
+        is_low_on_space,
+    };
+    let mut upkeep = DiskUpkeep::default();
+    let mut compactions =
+        (0..30).flat_map(|tick| upkeep.decide(Monotonic(tick), store, disk, usage));
+    compactions
+        .next()
+        .map(|compaction| compaction.revision.get())
+}
+
+#[test]
+fn upkeep_6_history_is_compacted_only_as_far_as_the_disk_needs() {
+    let mut store = logged((0..100_000).map(|_| 0));
+    assert_eq!(compaction_for_disk(&store, 108, false), None);
+    assert_eq!(compaction_for_disk(&store, 107, false), Some(2_002));
+    assert_eq!(compaction_for_disk(&store, 19, false), Some(90_002));
+    apply(&mut store, Some(Operation::Compact { revision: 9 }));
+    assert_eq!(compaction_for_disk(&store, 18, true), None, "not purged");
+}
+
+#[test]
+fn upkeep_6_history_stays_if_its_compaction_would_not_end_the_shortage() {
+    // A third of each segment is history, so none becomes sparse.
+    let mixed = logged((0..20_000).map(|number| number * u64::from(number % 3 > 0)));
+    assert_eq!(compaction_for_disk(&mixed, 24, true), None);
+    // Two segments of history are enough to resume writes, but not to avoid the alarm.
+    let store = logged((0..20_000_u64).map(|number| number.saturating_sub(2_000)));
+    assert_eq!(compaction_for_disk(&store, 24, false), None);
+    assert_eq!(compaction_for_disk(&store, 24, true), Some(1_002));
+    assert_eq!(compaction_for_disk(&store, 22, true), None);
+}
+
 fn put(key: &str, value_bytes: usize) -> Option<Operation> {
     Some(Operation::Put(Put {
         key: key.to_owned().into(),
@@ -211,6 +268,10 @@ fn put(key: &str, value_bytes: usize) -> Option<Operation> {
 }
 
 fn apply(store: &mut Store, operation: Option<Operation>) {
+    apply_at(store, operation, LogPosition::default());
+}
+
+fn apply_at(store: &mut Store, operation: Option<Operation>, position: LogPosition) {
     let proposal = Proposal::new(
         RequestId::default(),
         UnixMs(0),
@@ -218,7 +279,5 @@ fn apply(store: &mut Store, operation: Option<Operation>) {
     );
     let command = Command::decode(&proposal.stamp(ClusterTime(0))).expect("valid");
     let values = crate::DiskValues(quorate_log::MemoryDisk::default());
-    store
-        .apply(command, LogPosition::default(), &values)
-        .expect("no values");
+    store.apply(command, position, &values).expect("no values");
 }

@@ -7,7 +7,7 @@ use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
 use quorate_log::{DiskError, Journal, Reserve, ReserveState};
-use quorate_member::{FileJob, SegmentFiles};
+use quorate_member::{DiskSize, FileJob, SegmentFiles};
 use tokio::sync::watch;
 
 use super::{FsDisk, Segments};
@@ -25,6 +25,8 @@ pub struct ReserveOptions {
     pub is_low_on_space: bool,
     /// Receives the state of the reserve after each job.
     pub reserve_state: watch::Sender<Option<ReserveState>>,
+    /// The same for the size of the disk, so that the driver never waits for the file system.
+    pub disk_size: watch::Sender<Option<DiskSize>>,
 }
 
 /// A handle to the thread. Dropping it waits for all queued jobs.
@@ -62,9 +64,11 @@ impl Files {
         let (jobs, todo) = channel::<FileJob>();
         let (report, done) = channel();
         let reserve_state = room.reserve_state.subscribe();
+        let disk = journal.disk().untimed();
         let run = move || {
             for job in todo {
                 let prepared = work(&mut reserve, job, &room.reserve_state);
+                room.disk_size.send_replace(measure(&disk));
                 if report.send(prepared).is_err() {
                     return;
                 }
@@ -161,6 +165,14 @@ fn work(
         tracing::warn!(%error, "cannot prepare or recycle segment files");
     };
     done.inspect_err(warn).ok().flatten()
+}
+
+fn measure(disk: &FsDisk) -> Option<DiskSize> {
+    let free_bytes = disk.free_bytes().ok()??;
+    Some(DiskSize {
+        free_bytes,
+        total_bytes: free_bytes + disk.used_bytes().ok()?,
+    })
 }
 
 impl Drop for Files {

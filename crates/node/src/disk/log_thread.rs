@@ -169,6 +169,7 @@ mod tests {
             checkpoint_bytes: 1 << 10,
             is_low_on_space: false,
             reserve_state: watch::Sender::new(None),
+            disk_size: watch::Sender::new(None),
         }
     }
 

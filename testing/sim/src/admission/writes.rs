@@ -1,6 +1,7 @@
 //! Clients that fill the quota or a disk, and then free space.
 
 use bytes::Bytes;
+use quorate_member::DiskSize;
 use quorate_store::command::{DeleteRange, Operation};
 use quorate_store::{AlarmKind, KeyRange};
 
@@ -45,6 +46,9 @@ pub fn write_admission(seed: u64, trace: Trace) -> AdmissionStats {
             (0..1 + rng.below(2)).for_each(|_| site.overrun_quota(quota_bytes));
         }
         None => site.overrun_disk(),
+    }
+    if quota_bytes.is_none() && rng.one_in(4) {
+        site.outgrow_disk_with_history();
     }
     site.end()
 }
@@ -120,6 +124,38 @@ impl Site {
             !site.hosts[index].member().is_low_on_space()
         });
         self.await_recovery();
+    }
+
+    /// UPKEEP-6: one key is overwritten with three times the size of a member's disk.
+    fn outgrow_disk_with_history(&mut self) {
+        for host in &self.hosts {
+            host.node.disk.set_capacity(u64::MAX);
+        }
+        self.delete_all();
+        let index = self.rng.below(self.size as u64) as usize;
+        let segment_bytes = u64::from(self.plan.segment_bytes);
+        let total_bytes = self.hosts[index]
+            .node
+            .disk
+            .used_bytes()
+            .max(16 * segment_bytes);
+        self.hosts[index].node.disk.set_capacity(total_bytes);
+        for _ in 0..3 * total_bytes / (segment_bytes / 8) {
+            let free_bytes = total_bytes - self.hosts[index].node.disk.used_bytes();
+            self.hosts[index].member_mut().resources.disk = Some(DiskSize {
+                free_bytes,
+                total_bytes,
+            });
+            // If the checkpoints are too slow, the alarm is raised for a moment.
+            if !is_written(&self.call(index, put(0, segment_bytes / 8))) {
+                self.await_recovery();
+            }
+            self.run_for(100);
+        }
+        let store = self.hosts[index].store();
+        let history = store.revision().get() - store.oldest().get();
+        assert!(history > 30, "UPKEEP-6: only {history} revisions are left");
+        self.count("compacts for its disk");
     }
 
     /// Sends bursts of puts to all members until the alarm is raised, and for a while after that.

@@ -167,6 +167,7 @@ impl SimMember {
             member: own_member,
             upkeep: Upkeep::new(identity.member, limits, now.monotonic),
             limits,
+            resources: Default::default(),
             refusals: Space::default(),
             tenant_refusals: BTreeMap::new(),
             is_forced,

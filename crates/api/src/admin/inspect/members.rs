@@ -149,7 +149,8 @@ fn no_space(by: AlarmBy, status: Option<&MemberStatus>) -> (&'static str, &'stat
         ),
         (AlarmBy::Member, Some(status)) if status.is_disk_short => (
             "the disk is full, so writes that need space are refused",
-            "free space on the disk of the data directory, or enlarge it; the alarm then clears itself",
+            "delete keys and compact (`quoratectl du` shows what takes the space), free other space on the disk of the \
+             data directory, or enlarge it; the alarm then clears itself",
         ),
         (AlarmBy::Member | AlarmBy::Quota, _) => (
             "the data has reached the quota, so writes that need space are refused",

@@ -410,7 +410,8 @@ fn of_status(name: &str, status: &MemberStatus) -> Vec<Finding> {
     if status.is_disk_short || (1..MIN_FREE_BYTES).contains(&status.disk_free) {
         let free = size(status.disk_free);
         let problem = format!("the disk of {name} has only {free} left");
-        let action = "free space on the disk of its data directory, or enlarge it: a full disk refuses writes";
+        let action = "delete keys and compact, free other space on the disk of its data directory, or enlarge it. On a \
+                      full disk, the history is compacted early; if that is not enough, writes are refused";
         findings.push(finding("free disk space", problem, action));
     }
     let certificates = status.certificates.iter();

@@ -75,6 +75,11 @@ fn a_compaction_frees_sparse_segments_on_a_full_disk() -> Result<()> {
 }
 
 #[test]
+fn history_that_exceeds_the_disk_is_compacted_early() -> Result<()> {
+    on_disk(SMALL_MIB, async |_, _, full| overwrite(full).await)
+}
+
+#[test]
 fn a_follower_with_a_full_disk_stops_writes_and_resumes() -> Result<()> {
     use_own_mounts();
     let mut members = Member::group::<3>();
@@ -136,24 +141,47 @@ async fn small(full: Full) -> Result<()> {
     full.check_all().await
 }
 
-/// Fills a disk with segments in which a third of the values is live, then only compacts. The
-/// server must copy the live values and free the segments.
-async fn reclaims(member: &mut Member, full: Full) -> Result<()> {
+/// Writes three times the size of the disk to one key. The newest versions must stay readable.
+async fn overwrite(full: Full) -> Result<()> {
     let mut client = grpc::kv(full.port)?;
     let mut revision = 0;
-    for number in 0.. {
-        let key = match number % 3 {
-            0 => format!("/full/live{number:05}"),
-            _ => "/full/overwritten".to_owned(),
-        };
-        match put(&mut client, &key).await {
+    for _ in 0..3 * (SMALL_MIB << 20) / VALUE_BYTES as u32 {
+        match put(&mut client, "/full/overwritten").await {
             Ok(at) => revision = at,
+            // The client may be faster than the checkpoints.
+            Err(status) if is_no_space(&status) => full.await_room("overwritten").await?,
+            Err(status) => return Err(status.into()),
+        }
+    }
+    let mut range = grpc::range("/full/overwritten");
+    range.revision = revision - i64::from(SMALL_VALUES);
+    client.range(range).await.context("recent history")?;
+    Ok(())
+}
+
+/// Fills a disk, and then deletes two of three values in each segment. The server must copy the
+/// live values and free the segments.
+async fn reclaims(member: &mut Member, full: Full) -> Result<()> {
+    let mut client = grpc::kv(full.port)?;
+    for number in 0.. {
+        let is_live = number % 3 == 0;
+        let key = format!(
+            "/full/{}/{number:05}",
+            if is_live { "live" } else { "dead" }
+        );
+        match put(&mut client, &key).await {
+            Ok(_) => full.note(key, is_live.then_some(true)),
             Err(status) if is_no_space(&status) => break,
             Err(status) => return Err(status.into()),
         }
-        full.note(key, Some(true));
     }
     full.check_all().await.context("on the full disk")?;
+    let dead = DeleteRangeRequest {
+        range_end: "/full/dead0".into(),
+        ..grpc::delete("/full/dead/")
+    };
+    let deleted = client.delete_range(dead).await?.into_inner();
+    let revision = deleted.header.context("a header")?.revision;
     client.compact(grpc::compaction(revision)).await?;
     full.await_room("compacted").await?;
     // The second checkpoint after the copies frees the last segment.

@@ -1,0 +1,60 @@
+//! The inputs and outputs of the decisions about a disk or memory that is too small.
+
+use quorate_store::tenant::Status;
+use quorate_store::{Operation, Revision, Store, StoreId};
+
+/// Time for an early compaction to be applied, in milliseconds. One that is proposed twice is
+/// refused the second time.
+pub(super) const APPLY_MS: u64 = 200;
+
+/// What a member's machine offers.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Resources {
+    /// `None` if it is unknown.
+    pub disk: Option<DiskSize>,
+}
+
+/// The space for a data directory, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct DiskSize {
+    /// The free space of its file system.
+    pub free_bytes: u64,
+    /// That, and the size of its files.
+    pub total_bytes: u64,
+}
+
+/// A resource that is too small for the history.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Shortage {
+    /// The disk.
+    Disk,
+}
+
+/// A compaction before the end of the retention period.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct EarlyCompaction {
+    /// The store to compact.
+    pub store: StoreId,
+    /// Its oldest revision afterwards. Never the latest one, which its client may want to compact.
+    pub revision: Revision,
+    /// The reason.
+    pub shortage: Shortage,
+}
+
+impl EarlyCompaction {
+    /// The command to propose.
+    pub fn operation(&self) -> Operation {
+        let revision = self.revision.to_wire();
+        Operation::Compact { revision }
+    }
+}
+
+/// A mirror repeats the compactions of its source, and a tenant that is not served stays unchanged.
+pub(super) fn can_compact(store: &Store) -> bool {
+    let tenant = store.tenant();
+    store.mirror().is_none() && tenant.is_none_or(|tenant| tenant.status == Status::Active)
+}
+
+pub(super) fn previous(revision: Revision) -> Revision {
+    Revision::new(revision.get().saturating_sub(1))
+}
