@@ -84,7 +84,8 @@ impl SpaceCheck {
     }
 
     /// Returns the next step. `limits` are those of the `default` store, and the write is for
-    /// `store`. `is_disk_low`: only the reserve is left on this member's disk.
+    /// `store`. `is_disk_low`: only the reserve is left on this member's disk, or its
+    /// memory is full ([`crate::MemoryUse::is_full`]).
     #[inline]
     pub fn advance(
         &mut self,
@@ -160,7 +161,8 @@ pub struct QueueLimits {
 }
 
 impl QueueLimits {
-    /// `segment_bytes` is the length of the segment that the disk's reserve has for these writes.
+    /// `segment_bytes` is the length of the segment that the disk's reserve has for these writes,
+    /// or less.
     pub fn new(max_requests: usize, segment_bytes: usize) -> Self {
         let max_cluster_bytes = match planted!(QueueExceedsReserve) {
             true => 64 << 20,
@@ -170,6 +172,11 @@ impl QueueLimits {
             max_requests,
             max_cluster_bytes,
         }
+    }
+
+    /// The number of requests that may wait on one member.
+    pub fn max_requests(&self) -> usize {
+        self.max_requests
     }
 
     /// The share of a member that has this many peers, in bytes.

@@ -205,7 +205,8 @@ pub use reclaim::{LiveValue, Reclaim};
 pub use schedule::CheckpointSchedule;
 pub use state_machine::{Applied, LeaseEvent, Notice, StateMachine, StoreNotice};
 pub use upkeep::{
-    AutoCompaction, DiskSize, EarlyCompaction, Resources, Shortage, Space, StateLimits, Upkeep,
+    AutoCompaction, DiskSize, EarlyCompaction, MemoryUse, Resources, Shortage, Space, StateLimits,
+    Upkeep,
 };
 pub use values::DiskValues;
 

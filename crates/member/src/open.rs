@@ -197,6 +197,8 @@ impl<D: Disk> Opened<D> {
             if applied.is_ok() {
                 applied = check_no_gap(&state_machine, unapplied, &rejected)
                     .and_then(|()| Ok(apply(&mut state_machine, unapplied, values, seen)?));
+                // The history of the whole log may not fit into the memory.
+                while state_machine.purge(100_000) == Purged::Part {}
             }
             if applied.is_ok() {
                 for (entry, at) in entries {

@@ -9,10 +9,11 @@
 //! UPKEEP-2: the leader clears the alarm of a member that it does not hear from, once the quota has
 //!     space. A member that returns and still has no space raises its alarm again.
 //! UPKEEP-3: a replica raises no alarm and compacts nothing, so that it can only fail alone.
-//! UPKEEP-4: a member's alarm stops the tenants only while its disk is full.
+//! UPKEEP-4: a member's alarm stops the tenants only while its disk or memory is full.
 //! UPKEEP-5: compacted versions raise no alarm, although this member has not purged them yet.
 
 mod disk;
+mod memory;
 mod shortage;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -23,6 +24,8 @@ use quorate_store::tenant::{Limit, Status};
 use quorate_store::{Alarm, AlarmBy, AlarmKind, Operation, Revision, Store, StoreId};
 
 use self::disk::DiskUpkeep;
+use self::memory::MemoryUpkeep;
+pub use self::memory::MemoryUse;
 pub use self::shortage::{DiskSize, EarlyCompaction, Resources, Shortage};
 use crate::clocks::{Monotonic, Now};
 use crate::member::Member;
@@ -117,7 +120,7 @@ impl StateLimits {
 pub struct Space {
     /// The disk is low on space.
     pub is_low_on_space: bool,
-    /// A write was refused because the disk is low on space.
+    /// A write was refused because the disk is low on space, or the memory is full.
     pub refused_for_disk: bool,
     /// The size of the largest write that was refused because of the quota, in bytes; 0 for none.
     pub refused_for_quota: u64,
@@ -144,6 +147,7 @@ pub struct Upkeep {
     /// When all tenants are checked next. They share this timer.
     next_tenants: Monotonic,
     disk: DiskUpkeep,
+    memory: MemoryUpkeep,
 }
 
 impl Upkeep {
@@ -154,6 +158,7 @@ impl Upkeep {
             tenants: BTreeMap::new(),
             next_tenants: now,
             disk: DiskUpkeep::default(),
+            memory: MemoryUpkeep::default(),
         }
     }
 
@@ -167,11 +172,23 @@ impl Upkeep {
         resources: Resources,
     ) -> Vec<EarlyCompaction> {
         let (now, usage) = (now.monotonic, own_member.disk_use());
-        // UPKEEP-3.
-        let disk = resources
+        let leads = own_member.consensus().leads();
+        let for_memory = resources
+            .state_bytes
+            .map(|bytes| self.memory.decide(now, default, bytes, leads));
+        // UPKEEP-3. A replica only reports that its keys do not fit.
+        if default.is_replica(self.default.own.member) {
+            return Vec::new();
+        }
+        let for_disk = resources
             .disk
-            .filter(|_| !default.is_replica(self.default.own.member));
-        disk.map_or_else(Vec::new, |disk| self.disk.decide(now, default, disk, usage))
+            .map(|disk| self.disk.decide(now, default, disk, usage));
+        for_memory.into_iter().chain(for_disk).flatten().collect()
+    }
+
+    /// The result of the last [`Self::check_resources`].
+    pub fn memory_use(&self) -> MemoryUse {
+        self.memory.usage
     }
 
     /// The commands to propose now for the default store, which `own_member` has applied.
@@ -180,8 +197,10 @@ impl Upkeep {
         now: Now,
         store: &Store,
         own_member: &Member,
-        space: Space,
+        mut space: Space,
     ) -> Vec<Operation> {
+        // UPKEEP-7: a full memory has the same effects as a full disk.
+        space.is_low_on_space |= self.memory.usage.is_full;
         self.default.decide(now, (store, store), own_member, space)
     }
 

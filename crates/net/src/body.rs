@@ -2,7 +2,7 @@
 //! bodies.
 //!
 //! ARRIVING-1: a buffer grows with the bytes that have arrived, never by an announced length, and
-//!     these bytes count against [`MAX_ARRIVING_BYTES`] until the request is complete.
+//!     these bytes count against [`Counters::max_arriving_bytes`] until the request is complete.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -19,10 +19,8 @@ use crate::{ConnectionGroup, Counters};
 
 /// Maximum time between two pieces of a body.
 pub const PAUSE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Maximum total size of all incomplete bodies, in bytes.
-pub const MAX_ARRIVING_BYTES: u64 = 256 << 20;
-/// A body does not grow while the other ones of its group have this many bytes (GROUP-1).
-const MAX_GROUP_BYTES: u64 = MAX_ARRIVING_BYTES / 8;
+/// A body does not grow while the other ones of its group have this part of the limit (GROUP-1).
+const GROUP_DIVISOR: u64 = 8;
 /// A body of up to this many bytes is never refused: it needs less memory than its stream does, and
 /// lease keepalives must continue while long requests use up the limit.
 const ALWAYS_ACCEPTED_BYTES: u64 = 1 << 10;
@@ -30,7 +28,7 @@ const ALWAYS_ACCEPTED_BYTES: u64 = 1 << 10;
 /// enabled.
 pub const MAX_ANONYMOUS_BYTES: usize = 16 << 10;
 
-/// All incomplete bodies together would exceed [`MAX_ARRIVING_BYTES`].
+/// All incomplete bodies together would exceed [`Counters::max_arriving_bytes`].
 #[derive(Debug, thiserror::Error)]
 #[error("too many requests")]
 pub struct OverBudget;
@@ -101,8 +99,9 @@ impl ArrivingBytes {
         if bytes > self.bytes {
             let growth = bytes - self.bytes;
             let group = self.group.as_ref().map(|group| &group.arriving_bytes);
-            let is_over = total.get().saturating_add(growth) > MAX_ARRIVING_BYTES
-                || group.is_some_and(|group| group.get() >= MAX_GROUP_BYTES + self.bytes);
+            let max_bytes = self.counters.max_arriving_bytes();
+            let is_over = total.get().saturating_add(growth) > max_bytes
+                || group.is_some_and(|group| group.get() >= max_bytes / GROUP_DIVISOR + self.bytes);
             if is_over && bytes > ALWAYS_ACCEPTED_BYTES {
                 self.counters.requests_refused.increment();
                 return Err(OverBudget);
@@ -138,7 +137,10 @@ impl Drop for ArrivingBytes {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::counters::MAX_ARRIVING_BYTES;
     use crate::open::in_group;
+
+    const MAX_GROUP_BYTES: u64 = MAX_ARRIVING_BYTES / GROUP_DIVISOR;
 
     #[test]
     fn group_1_a_group_gets_only_its_part_of_the_arriving_bytes() {
@@ -153,6 +155,14 @@ mod tests {
         assert!(receive(&other, 2 * MAX_GROUP_BYTES as usize).is_some());
         drop(bodies);
         assert_eq!(flooding.arriving_bytes.get(), 0);
+    }
+
+    #[test]
+    fn a_small_memory_budget_lowers_the_limit() {
+        let counters = Arc::<Counters>::default();
+        counters.limit_buffers(5_000, 5_000);
+        assert!(ArrivingBytes::new(&counters).set(5_000).is_ok());
+        assert!(ArrivingBytes::new(&counters).set(5_001).is_err());
     }
 
     #[test]

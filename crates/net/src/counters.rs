@@ -1,8 +1,14 @@
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use quorate_metrics::Counter;
 
 use crate::OpenConnections;
+
+/// Maximum total size of all incomplete bodies, in bytes.
+pub(crate) const MAX_ARRIVING_BYTES: u64 = 256 << 20;
+/// Total number of unread bytes at which each HTTP/2 connection is limited to one response at a
+/// time, and stalled connections are closed.
+pub(crate) const MAX_UNREAD_BYTES: u64 = 256 << 20;
 
 /// Counters of connections and of the bytes that they buffer.
 #[derive(Debug, Default)]
@@ -25,6 +31,33 @@ pub struct Counters {
     pub buffered_response_bytes: Counter,
     /// Requests that failed because their handler panicked.
     pub panics: Counter,
+    /// Lower limits on arriving and on unread bytes.
+    limits: OnceLock<(u64, u64)>,
+}
+
+impl Counters {
+    /// Lowers the limits on the bytes of incomplete requests and of unread responses, once.
+    pub fn limit_buffers(&self, arriving_bytes: u64, unread_bytes: u64) {
+        let limits = (
+            arriving_bytes.min(MAX_ARRIVING_BYTES),
+            unread_bytes.min(MAX_UNREAD_BYTES),
+        );
+        self.limits.get_or_init(|| limits);
+    }
+
+    /// The limit on `arriving_bytes`.
+    pub fn max_arriving_bytes(&self) -> u64 {
+        self.limits
+            .get()
+            .map_or(MAX_ARRIVING_BYTES, |limits| limits.0)
+    }
+
+    /// The limit on `buffered_response_bytes`.
+    pub fn max_unread_bytes(&self) -> u64 {
+        self.limits
+            .get()
+            .map_or(MAX_UNREAD_BYTES, |limits| limits.1)
+    }
 }
 
 /// TLS connections by the result of their handshakes.

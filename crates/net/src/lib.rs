@@ -44,5 +44,5 @@ pub use threads::{ClientThreads, runtime};
 pub use turns::{
     has_response_room, long_read_turn, response_room, share_thread, spawn_for_client, thread_turn,
 };
-pub use unread::{MAX_UNREAD_BYTES, Unread};
+pub use unread::Unread;
 pub use url::{ListenUrl, Scheme, Url, UrlError};

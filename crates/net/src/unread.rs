@@ -1,8 +1,9 @@
 //! The bytes of responses that a connection's client has not read yet, and when to close the
 //! connection because of them.
 //!
-//! UNREAD-1: while [`MAX_UNREAD_BYTES`] wait in all, a connection with a long response is closed if
-//!     its client reads nothing for [`STALL_TIMEOUT`]. At twice that, it is closed at once.
+//! UNREAD-1: while [`Counters::max_unread_bytes`] wait in all, a connection with a long response is
+//!     closed if its client reads nothing for [`STALL_TIMEOUT`]. At twice that, it is closed at
+//!     once.
 
 use std::io;
 use std::pin::Pin;
@@ -14,11 +15,8 @@ use tokio::time::{Sleep, sleep};
 
 use crate::{ConnectionGroup, Counters};
 
-/// Total number of unread bytes at which each HTTP/2 connection is limited to one response at a
-/// time, and stalled connections are closed.
-pub const MAX_UNREAD_BYTES: u64 = 256 << 20;
-/// The same for the other connections of a group (GROUP-1).
-const MAX_GROUP_BYTES: u64 = MAX_UNREAD_BYTES / 4;
+/// The other connections of a group may have this part of the limit (GROUP-1).
+const GROUP_DIVISOR: u64 = 4;
 /// Connections with fewer unread bytes are not closed.
 pub(crate) const LONG_BYTES: usize = 64 << 10;
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -73,8 +71,9 @@ impl Unread {
 
     /// Whether the server or the group has reached this multiple of its limit.
     fn has_reached(&self, factor: u64) -> bool {
-        let max_group_bytes = factor * MAX_GROUP_BYTES + self.bytes as u64;
-        self.counters.buffered_response_bytes.get() >= factor * MAX_UNREAD_BYTES
+        let max_bytes = factor * self.counters.max_unread_bytes();
+        let max_group_bytes = max_bytes / GROUP_DIVISOR + self.bytes as u64;
+        self.counters.buffered_response_bytes.get() >= max_bytes
             || (self.group.as_ref()).is_some_and(|it| it.unread_bytes.get() >= max_group_bytes)
     }
 
@@ -107,8 +106,11 @@ impl Drop for Unread {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::counters::MAX_UNREAD_BYTES;
     use futures_util::FutureExt;
     use std::future::poll_fn;
+
+    const MAX_GROUP_BYTES: u64 = MAX_UNREAD_BYTES / GROUP_DIVISOR;
 
     #[tokio::test]
     async fn group_1_a_group_that_reads_nothing_loses_only_its_own_connections() {

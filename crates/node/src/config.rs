@@ -57,6 +57,8 @@ pub struct Config {
     pub quota_bytes: Option<u64>,
     /// Memory for older versions of keys, in bytes.
     pub history_memory_bytes: u64,
+    /// The limit on anonymous memory, in bytes. `None`: that of the control group or the machine.
+    pub memory_limit_bytes: Option<u64>,
     /// Automatic compaction.
     pub auto_compaction: AutoCompaction,
     /// Maximum size of an encoded request, at most half of a log segment.

@@ -75,6 +75,8 @@ pub(crate) struct Queue {
     pub(crate) waiters: Waiters,
     /// Number of other members, which share the limit on waiting bytes.
     pub(crate) others: usize,
+    /// A lower limit than [`MAX_FRAME_BYTES`].
+    max_frame_bytes: Option<usize>,
     /// New requests are refused.
     pub(crate) closed: bool,
 }
@@ -95,6 +97,10 @@ impl Inbox {
     pub(crate) fn lock(&self) -> MutexGuard<'_, Queue> {
         // Ignore a panic: the inbox must still report that the member has stopped.
         self.queue.lock()
+    }
+
+    pub(crate) fn limit_frames(&self, bytes: usize) {
+        self.lock().max_frame_bytes = Some(bytes.min(MAX_FRAME_BYTES));
     }
 
     /// Makes the driver take a turn.
@@ -145,7 +151,7 @@ impl Inbox {
                 if queue.closed {
                     return;
                 }
-                if queue.arrived.frame_bytes < MAX_FRAME_BYTES {
+                if queue.arrived.frame_bytes < queue.max_frame_bytes.unwrap_or(MAX_FRAME_BYTES) {
                     queue.arrived.frame_bytes += frame.len();
                     let input = Input::Peer { from, frame };
                     queue.arrived.peers.push(PeerInput::Step(input));

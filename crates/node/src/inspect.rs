@@ -117,6 +117,7 @@ impl Inspector {
             is_disk_short: self
                 .disk_reserve()
                 .is_some_and(|reserve| reserve.is_low_on_space),
+            is_memory_short: self.shortages().is_memory_full(),
             quarantine: self.state.quarantine().map(describe).unwrap_or_default(),
             certificates: self.certificates(now),
             started_at: self.process.started().0.0,

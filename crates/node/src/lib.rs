@@ -24,6 +24,7 @@ mod activity;
 pub mod audit;
 pub mod auth;
 mod backup;
+mod budget;
 mod clients;
 mod cluster;
 pub mod config;
@@ -67,6 +68,7 @@ mod wire;
 
 pub use activity::{Activity, NoAnswer};
 pub use backup::Backups;
+pub use budget::MemoryBudget;
 pub use clients::Clients;
 pub use cluster::Cluster;
 pub use config::Config;

@@ -22,6 +22,7 @@ use crate::audit::AuditLog;
 use crate::auth::Identities;
 use crate::backup::BACKLOG_ENTRIES;
 use crate::backup::thread::BackupThread;
+use crate::budget::MemoryBudget;
 use crate::config::Config;
 use crate::data_dir::WipeAdvice;
 use crate::disk::{DirLock, FsDisk, LogQueue, LogThread, ReserveOptions, Segments};
@@ -105,7 +106,8 @@ impl Running {
         let directory = identity.directory;
         let (log_disk, log_times) = disk.timed();
         let (checkpoint_disk, checkpoint_times) = disk.timed();
-        let backlog = Backlog::new(BACKLOG_ENTRIES);
+        let budget = MemoryBudget::of(&config);
+        let backlog = Backlog::new(BACKLOG_ENTRIES.min(budget.backlog_entries()));
         let opened = unlocked(|unlocked| {
             let mut seen = |applied: &[_]| {
                 if config.backup.is_some() {
@@ -213,11 +215,14 @@ impl Running {
             history_bytes: config.history_memory_bytes,
             compaction: config.auto_compaction,
         };
-        let shortages = Shortages::new(measured);
+        let shortages = Shortages::new(measured, budget);
         let space = Space::new(disk.clone(), limits, config_of_journal, reserved, shortages);
         let identities = Identities::load(&config)?;
         let (space, inbox) = (Arc::new(space), Arc::new(Inbox::new()));
         let process = Arc::new(Process::new(config, identity, times, audit_log));
+        inbox.limit_frames(budget.queue_bytes());
+        let network = &process.metrics().network;
+        network.limit_buffers(budget.queue_bytes() as u64, budget.unread_bytes());
         let (queue, requests) = LogQueue::new();
         let state = Arc::new(State::new(
             state_machine,

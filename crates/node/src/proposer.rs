@@ -39,6 +39,8 @@ pub struct Waiting {
     pub bytes: usize,
     /// The total size at which further requests are refused, in bytes.
     pub max_bytes: usize,
+    /// The limit on `requests`.
+    pub max_requests: usize,
 }
 
 /// Proposes writes.
@@ -399,6 +401,7 @@ impl Proposer {
         Waiting {
             requests: inbox.waiters.len(),
             bytes: inbox.waiters.bytes(),
+            max_requests: self.space.queue.max_requests(),
             max_bytes: self.space.queue.max_bytes(inbox.others),
         }
     }
@@ -420,7 +423,7 @@ impl Proposer {
                     own_id,
                     &space.limits,
                     (default, store),
-                    space.is_low_on_space(),
+                    space.is_low_on_space() || space.shortages.is_memory_full(),
                 );
                 Some((step, store.revision()))
             });

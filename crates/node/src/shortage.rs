@@ -1,12 +1,16 @@
 //! Tells `Upkeep` what the machine offers, and logs and counts what it does about a shortage.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use quorate_member::{DiskSize, EarlyCompaction, Member, Now, Resources, Shortage, Upkeep};
+use quorate_member::{
+    DiskSize, EarlyCompaction, Member, MemoryUse, Now, Resources, Shortage, Upkeep,
+};
 use quorate_metrics::Counter;
 use quorate_store::{Operation, Store, StoreId};
 use tokio::sync::watch;
 
+use crate::budget::MemoryBudget;
 use crate::mutex::Mutex;
 
 /// Minimum time between two warnings about early compactions.
@@ -17,17 +21,37 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 pub struct Shortages {
     /// Compactions that this member has proposed because its disk is too small for the history.
     pub disk_compactions: Counter,
+    /// The same for its memory.
+    pub memory_compactions: Counter,
+    /// Its memory.
+    pub budget: MemoryBudget,
+    memory_use: Mutex<MemoryUse>,
+    /// A copy of [`MemoryUse::is_full`], which each write reads.
+    is_memory_full: AtomicBool,
     disk_size: watch::Receiver<Option<DiskSize>>,
     last_warning: Mutex<Option<Instant>>,
 }
 
 impl Shortages {
-    pub(crate) fn new(disk_size: watch::Receiver<Option<DiskSize>>) -> Self {
+    pub(crate) fn new(disk_size: watch::Receiver<Option<DiskSize>>, budget: MemoryBudget) -> Self {
         Self {
             disk_compactions: Counter::default(),
+            memory_compactions: Counter::default(),
+            budget,
+            memory_use: Mutex::default(),
+            is_memory_full: AtomicBool::new(false),
             disk_size,
             last_warning: Mutex::default(),
         }
+    }
+
+    /// The memory of the keys at the last tick.
+    pub fn memory_use(&self) -> MemoryUse {
+        *self.memory_use.lock()
+    }
+
+    pub(crate) fn is_memory_full(&self) -> bool {
+        self.is_memory_full.load(Relaxed)
     }
 
     /// Runs [`Upkeep::check_resources`], and returns the commands to propose.
@@ -40,8 +64,10 @@ impl Shortages {
     ) -> Vec<(StoreId, Operation)> {
         let resources = Resources {
             disk: *self.disk_size.borrow(),
+            state_bytes: Some(self.budget.state_bytes()),
         };
         let compactions = upkeep.check_resources(now, default, member, resources);
+        self.publish(upkeep.memory_use());
         let commands = compactions.iter().map(|compaction| {
             self.report(compaction);
             (compaction.store, compaction.operation())
@@ -49,9 +75,30 @@ impl Shortages {
         commands.collect()
     }
 
+    fn publish(&self, usage: MemoryUse) {
+        *self.memory_use.lock() = usage;
+        let (keys_bytes, memory_limit_bytes) = (usage.keys_bytes, self.budget.bytes);
+        match (
+            self.is_memory_full.swap(usage.is_full, Relaxed),
+            usage.is_full,
+        ) {
+            (false, true) => tracing::error!(
+                keys_bytes,
+                memory_limit_bytes,
+                "the keys do not fit into the memory: delete keys, or raise the memory limit"
+            ),
+            (true, false) => tracing::info!(keys_bytes, "the keys fit into the memory again"),
+            (false, false) | (true, true) => {}
+        }
+    }
+
     fn report(&self, compaction: &EarlyCompaction) {
         let (counter, cause) = match compaction.shortage {
             Shortage::Disk => (&self.disk_compactions, "the disk is too small for it"),
+            Shortage::Memory => (
+                &self.memory_compactions,
+                "the memory limit is too low for it",
+            ),
         };
         counter.increment();
         let mut last_warning = self.last_warning.lock();

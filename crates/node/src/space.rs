@@ -42,10 +42,13 @@ impl Space {
         reserve: watch::Receiver<Option<ReserveState>>,
         shortages: Shortages,
     ) -> Self {
+        let budget = shortages.budget;
+        let max_requests = MAX_WAITING.min(budget.waiting_requests());
+        let max_bytes = budget.queue_bytes().min(log.segment_bytes as usize);
         Self {
             disk,
             limits,
-            queue: QueueLimits::new(MAX_WAITING, log.segment_bytes as usize),
+            queue: QueueLimits::new(max_requests, max_bytes),
             longest_entry: log.longest_entry(),
             reserve,
             shortages,

@@ -45,7 +45,7 @@ fn demo(flags: &[String]) -> util::Done {
 
 fn serve(config: Config, warnings: &[String]) -> ExitCode {
     demo::end_with_parent();
-    memory::delay_huge_pages();
+    memory::delay_huge_pages(quorate_node::MemoryBudget::of(&config.member).bytes);
     if let Err(error) = logging::init(&config) {
         return util::finish(Err(error.into()));
     }

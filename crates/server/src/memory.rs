@@ -10,6 +10,8 @@ use quorate_os::{anonymous_bytes, set_huge_pages};
 const COLLECT_INTERVAL: Duration = Duration::from_secs(2);
 /// Anonymous memory from which on huge pages are used.
 const LARGE_BYTES: u64 = 48 << 20;
+/// Below this memory limit, huge pages are never used: partly used ones would take much of it.
+const MIN_LIMIT_BYTES: u64 = 1 << 30;
 
 #[allow(unsafe_code)]
 unsafe extern "C" {
@@ -29,8 +31,8 @@ pub async fn return_unused() {
 
 /// Disables transparent huge pages until the process is large. They make a search in many keys
 /// faster, but a small member would need three times the memory.
-pub fn delay_huge_pages() {
-    if !set_huge_pages(false) {
+pub fn delay_huge_pages(limit_bytes: u64) {
+    if !set_huge_pages(false) || limit_bytes < MIN_LIMIT_BYTES {
         return;
     }
     std::thread::spawn(|| {

@@ -19,7 +19,7 @@ use crate::digest;
 use crate::history::PIECE;
 use crate::mirror::Mirror;
 use crate::obsolete::LoadedObsolete;
-use crate::quota::dir_bytes;
+use crate::quota::{dir_bytes, dir_memory_bytes};
 use crate::tenant::Tenant;
 use crate::walk::unzigzag;
 use crate::{
@@ -238,6 +238,7 @@ impl Loader {
             if lease != 0 && !store.leases.contains_key(&lease) {
                 return Err(DecodeError::Bad("lease of a key"));
             }
+            store.live_memory += live.memory_bytes(&key);
             store.add_expiry(&key, &live.expiry);
             store.digest = store.digest.wrapping_add(digest::of_key(&key, live));
         }
@@ -255,13 +256,16 @@ impl Loader {
         if chain.compact(store.oldest(), |_| {}) {
             return;
         }
-        store.live_bytes += dir_bytes(&path) * chain.iter().count() as u64;
+        let versions = chain.iter().count() as u64;
+        store.live_bytes += versions * dir_bytes(&path);
+        store.memory += versions * dir_memory_bytes(&path);
         let bounds = (store.oldest(), store.revision);
         for (_, revision) in chain.obsolete() {
             self.obsolete.add(revision, dir_bytes(&path), bounds);
         }
         if let Some(live) = chain.live() {
             store.digest = store.digest.wrapping_add(digest::of_dir(&path, live));
+            store.live_memory += dir_memory_bytes(&path);
             if let Some(due) = &live.deadline {
                 store.deadlines.insert((due.at, path.clone(), KeyKind::Dir));
             }

@@ -28,7 +28,7 @@ use crate::history::History;
 use crate::map::KeyMap;
 use crate::mirror::Mirror;
 use crate::obsolete::Obsolete;
-use crate::quota::dir_bytes;
+use crate::quota::{dir_bytes, dir_memory_bytes};
 use crate::tenant::Tenant;
 use crate::value::UnsyncedValue;
 use crate::{
@@ -86,6 +86,9 @@ pub struct Store {
     pub(crate) tenants: Tenants,
     pub(crate) live_bytes: u64,
     pub(crate) obsolete: Obsolete,
+    /// Approximate memory of all stored versions of keys and directories, and of the live ones.
+    pub(crate) memory: u64,
+    pub(crate) live_memory: u64,
     /// Sum of the digests of all live keys, live directories and leases.
     pub(crate) digest: u64,
     /// Sum of the digests of all versions ever written, tombstones included. It reveals a missed
@@ -154,6 +157,8 @@ impl Default for Store {
             tenants: Tenants::default(),
             live_bytes: 0,
             obsolete: Obsolete::default(),
+            memory: 0,
+            live_memory: 0,
             digest: 0,
             written: Some(0),
             versions: 0,
@@ -514,6 +519,7 @@ impl Store {
             .map(|previous| {
                 inherit(&mut version, previous);
                 self.obsolete.add(revision, previous.quota_bytes(key));
+                self.live_memory -= previous.memory_bytes(key);
                 (previous.expiry.clone(), digest::of_key(key, previous))
             });
         // A checkpoint with a higher count would be refused.
@@ -528,6 +534,7 @@ impl Store {
         if version.is_tombstone() {
             self.obsolete.add(revision, version.quota_bytes(key));
         } else {
+            self.live_memory += version.memory_bytes(key);
             self.digest = self.digest.wrapping_add(digest);
         }
         match slot {
@@ -583,6 +590,7 @@ impl Store {
         // The previous version leaves the digest and the queue of deadlines.
         if let Some(previous) = self.dirs.get(path).and_then(Chain::live) {
             self.digest = self.digest.wrapping_sub(digest::of_dir(path, previous));
+            self.live_memory -= dir_memory_bytes(path);
             self.obsolete.add(revision, dir_bytes(path));
             if let Some(due) = &previous.deadline {
                 self.unqueue(&(due.at, path.clone(), KeyKind::Dir));
@@ -603,11 +611,13 @@ impl Store {
         };
         // Directories count against the quota like keys.
         self.live_bytes += dir_bytes(path);
+        self.memory += dir_memory_bytes(path);
         let digest = digest::of_dir(path, &version);
         self.written = self.written.map(|sum| sum.wrapping_add(digest));
         if tombstone {
             self.obsolete.add(revision, dir_bytes(path));
         } else {
+            self.live_memory += dir_memory_bytes(path);
             self.digest = self.digest.wrapping_add(digest);
         }
         match self.dirs.find(path) {
@@ -690,16 +700,21 @@ impl Store {
                     return;
                 };
                 let mut dropped = 0;
-                let removed = chain.compact(oldest, |_| dropped += dir_bytes(key));
+                let removed = chain.compact(oldest, |_| dropped += 1);
                 if removed {
                     self.dirs.remove(key);
                 }
-                self.subtract_bytes(dropped);
-                self.obsolete.remove(dropped);
+                self.subtract_bytes(dropped * dir_bytes(key));
+                self.obsolete.remove(dropped * dir_bytes(key));
+                self.memory -= dropped * dir_memory_bytes(key);
             }
         }
         let is_empty = self.keys.len() + self.dirs.len() + self.leases.len() == 0;
         assert_eq!(is_empty, self.live_bytes == 0, "all bytes are counted");
+        assert!(
+            !is_empty || self.memory + self.live_memory == 0,
+            "all memory is counted"
+        );
         assert!(!is_empty || self.digest == 0, "an empty store has digest 0");
     }
 

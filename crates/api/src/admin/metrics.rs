@@ -20,12 +20,10 @@ use super::process;
 use crate::grpc::EMPTY_BYTES;
 use crate::version::{API_VERSION, GIT_SHA, QUORATE_VERSION, minor};
 use crate::web::text_response;
-use quorate_net::MAX_UNREAD_BYTES;
-use quorate_net::body::MAX_ARRIVING_BYTES;
 use quorate_net::limits::Role;
 use quorate_net::tls::MAX_HANDSHAKES;
+use quorate_node::Node;
 use quorate_node::metrics::{CHECKS, Metrics, StepBounds};
-use quorate_node::{MAX_WAITING, Node};
 use quorate_store::Store;
 
 /// Answers `/metrics`. Only a metrics port names tenants: their clients can reach the others.
@@ -227,6 +225,11 @@ fn shortages(out: &mut Text, node: &Node) {
     let shortages = node.inspector().shortages();
     out.family("quorate_early_compactions_total", "counter");
     out.sample(&[("cause", "disk")], shortages.disk_compactions.get());
+    out.sample(&[("cause", "memory")], shortages.memory_compactions.get());
+    let memory = shortages.memory_use();
+    out.gauge("quorate_memory_limit_bytes", shortages.budget.bytes);
+    out.gauge("quorate_keys_memory_bytes", memory.keys_bytes);
+    out.gauge("quorate_keys_memory_bytes_bound", memory.max_keys_bytes);
 }
 
 fn state(out: &mut Text, node: &Node, store: &Store) {
@@ -278,7 +281,7 @@ fn limits(out: &mut Text, node: &Node) {
     let unread = network.buffered_response_bytes.get();
     let connections_bound = network.connections_bound.get();
     out.gauge("quorate_waiting_requests", waiting.requests);
-    out.gauge("quorate_waiting_requests_bound", MAX_WAITING);
+    out.gauge("quorate_waiting_requests_bound", waiting.max_requests);
     out.gauge("quorate_waiting_bytes", waiting.bytes);
     out.gauge("quorate_waiting_bytes_bound", waiting.max_bytes);
     out.gauge("quorate_request_bytes_bound", config.max_request_bytes);
@@ -292,9 +295,12 @@ fn limits(out: &mut Text, node: &Node) {
     out.gauge("quorate_tls_handshakes", network.handshakes.get());
     out.gauge("quorate_tls_handshakes_bound", MAX_HANDSHAKES);
     out.gauge("quorate_arriving_bytes", network.arriving_bytes.get());
-    out.gauge("quorate_arriving_bytes_bound", MAX_ARRIVING_BYTES);
+    out.gauge("quorate_arriving_bytes_bound", network.max_arriving_bytes());
     out.gauge("quorate_buffered_answer_bytes", unread);
-    out.gauge("quorate_buffered_answer_bytes_limit", MAX_UNREAD_BYTES);
+    out.gauge(
+        "quorate_buffered_answer_bytes_limit",
+        network.max_unread_bytes(),
+    );
     out.counter("quorate_request_panics_total", network.panics.get());
 }
 

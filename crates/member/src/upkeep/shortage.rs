@@ -12,6 +12,8 @@ pub(super) const APPLY_MS: u64 = 200;
 pub struct Resources {
     /// `None` if it is unknown.
     pub disk: Option<DiskSize>,
+    /// Memory for the keys and the history of all stores, in bytes; `None` for no limit.
+    pub state_bytes: Option<u64>,
 }
 
 /// The space for a data directory, in bytes.
@@ -28,6 +30,8 @@ pub struct DiskSize {
 pub enum Shortage {
     /// The disk.
     Disk,
+    /// The memory.
+    Memory,
 }
 
 /// A compaction before the end of the retention period.

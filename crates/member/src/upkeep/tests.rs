@@ -1,5 +1,5 @@
-use quorate_store::command::{Blob, Proposal, Put, RequestId};
-use quorate_store::{ClusterTime, Command, LogPosition, UnixMs};
+use quorate_store::command::{Blob, DeleteRange, Proposal, Put, RequestId};
+use quorate_store::{ClusterTime, Command, KeyRange, LogPosition, UnixMs};
 
 use super::*;
 use crate::admission::{SpaceCheck, SpaceStep};
@@ -254,6 +254,63 @@ fn upkeep_6_history_stays_if_its_compaction_would_not_end_the_shortage() {
     assert_eq!(compaction_for_disk(&store, 24, false), None);
     assert_eq!(compaction_for_disk(&store, 24, true), Some(1_002));
     assert_eq!(compaction_for_disk(&store, 22, true), None);
+}
+
+const STATE_BYTES: u64 = 100_000;
+
+/// Writes to each of these keys, and compacts as a leader does.
+fn write_within_memory(
+    store: &mut Store,
+    upkeep: &mut MemoryUpkeep,
+    keys: impl Iterator<Item = u64>,
+) {
+    for key in keys {
+        apply(store, put(&key.to_string(), 1));
+        for compaction in upkeep.decide(at(store.revision().get()), store, STATE_BYTES, true) {
+            apply(store, Some(compaction.operation()));
+            while store.purge(100) {}
+            assert!(
+                store.history_memory_bytes() > STATE_BYTES / 16,
+                "too little is left"
+            );
+        }
+    }
+}
+
+#[test]
+fn upkeep_7_history_takes_the_memory_that_the_keys_leave() {
+    let (mut store, mut upkeep) = (Store::default(), MemoryUpkeep::default());
+    for keys in [1, 100, 500] {
+        write_within_memory(
+            &mut store,
+            &mut upkeep,
+            (0..50_000).map(|number| number % keys),
+        );
+        let bytes = store.live_memory_bytes() + store.history_memory_bytes();
+        assert!(
+            (STATE_BYTES / 10 * 7..=STATE_BYTES).contains(&bytes),
+            "{bytes}"
+        );
+        assert!(!upkeep.usage.is_full);
+    }
+}
+
+#[test]
+fn upkeep_7_the_memory_is_full_only_while_the_live_keys_do_not_fit() {
+    let (mut store, mut upkeep) = (Store::default(), MemoryUpkeep::default());
+    write_within_memory(&mut store, &mut upkeep, 1_000..1_600);
+    assert!(upkeep.usage.is_full);
+    // Without a purge.
+    for (minute, end, is_full) in [(10_000, "1020", true), (10_001, "1100", false)] {
+        let range = KeyRange::from_parts("1000".into(), end.into());
+        let prev_kv = false;
+        apply(
+            &mut store,
+            Some(Operation::DeleteRange(DeleteRange { range, prev_kv })),
+        );
+        upkeep.decide(at(minute), &store, STATE_BYTES, true);
+        assert_eq!(upkeep.usage.is_full, is_full);
+    }
 }
 
 fn put(key: &str, value_bytes: usize) -> Option<Operation> {

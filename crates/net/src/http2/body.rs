@@ -169,7 +169,8 @@ impl HttpBody for BodyReceiver {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::body::{BodyError, MAX_ARRIVING_BYTES, next_frame};
+    use crate::body::{BodyError, next_frame};
+    use crate::counters::MAX_ARRIVING_BYTES;
 
     #[tokio::test]
     async fn arriving_1_unread_bytes_are_counted_and_refused_beyond_the_budget() {

@@ -93,6 +93,7 @@ pub(super) fn config(settings: &mut Settings) -> Result<Config, SettingError> {
             bytes => u64::try_from(bytes).ok(),
         },
         history_memory_bytes: settings.get("history-memory-bytes"),
+        memory_limit_bytes: Some(settings.get("memory-limit-bytes")).filter(|bytes| *bytes > 0),
         auto_compaction,
         max_request_bytes: max_request_bytes(settings),
         max_txn_ops: settings.get("max-txn-ops"),

@@ -186,6 +186,9 @@ pub(super) const GROUPS: [(&str, &[Flag]); 9] = [
              less than there are cores, or 0 on up to two cores."),
         flag("history-memory-bytes", Uint, "268435456",
             "Memory for older versions of keys, in bytes. When it is full, history is compacted early."),
+        flag("memory-limit-bytes", Uint, "0",
+            "Memory for keys, history and queues, in bytes. History that does not fit is compacted early, and keys \
+             that do not fit raise NOSPACE. 0: the limit of the container, or the memory of the machine."),
         flag("auto-compaction-mode", Text, "periodic",
             "How to read --auto-compaction-retention: as a time (periodic) or as a number of revisions (revision)."),
         flag("auto-compaction-retention", Text, "",

@@ -1,6 +1,7 @@
 //! The size of a store in the quota and in memory.
 
 use super::Store;
+use crate::quota::LEASE_MEMORY_BYTES;
 use crate::{Change, Key, KeyVersion, Value};
 
 impl Store {
@@ -20,6 +21,18 @@ impl Store {
         self.live_bytes() - self.obsolete.bytes_up_to(self.oldest())
     }
 
+    /// Approximate memory of the live keys and directories, leases and users, in bytes. No
+    /// compaction frees it. The stores of tenants do not count.
+    pub fn live_memory_bytes(&self) -> u64 {
+        self.live_memory + self.leases.len() as u64 * LEASE_MEMORY_BYTES + self.auth.bytes()
+    }
+
+    /// The same for the changes and all other versions. It is more than [`Self::history_bytes`],
+    /// because it includes their keys, and unused capacity.
+    pub fn history_memory_bytes(&self) -> u64 {
+        self.memory - self.live_memory + (self.history.len() * size_of::<Change>()) as u64
+    }
+
     /// Approximate memory used by history, in bytes: its changes, and all versions but the newest
     /// of each key. Longer values are not in memory.
     pub fn history_bytes(&self) -> u64 {
@@ -33,6 +46,7 @@ impl Store {
 
     pub(crate) fn count(&mut self, key: &Key, version: &KeyVersion) {
         self.live_bytes += version.quota_bytes(key);
+        self.memory += version.memory_bytes(key);
         self.versions += 1;
         // These counts decide which segments a checkpoint keeps, and which are worth reclaiming.
         match &version.value {
@@ -49,6 +63,7 @@ impl Store {
         self.obsolete.remove(version.quota_bytes(key));
         assert!(self.versions > 0, "each version was counted");
         self.versions -= 1;
+        self.memory -= version.memory_bytes(key);
         if let Value::Logged(at) = &version.value {
             self.forget_bytes(at);
         }

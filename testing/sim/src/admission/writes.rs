@@ -49,6 +49,8 @@ pub fn write_admission(seed: u64, trace: Trace) -> AdmissionStats {
     }
     if quota_bytes.is_none() && rng.one_in(4) {
         site.outgrow_disk_with_history();
+    } else if quota_bytes.is_none() && rng.one_in(3) {
+        site.overrun_memory();
     }
     site.end()
 }
@@ -155,7 +157,29 @@ impl Site {
         let store = self.hosts[index].store();
         let history = store.revision().get() - store.oldest().get();
         assert!(history > 30, "UPKEEP-6: only {history} revisions are left");
-        self.count("compacts for its disk");
+    }
+
+    /// UPKEEP-7: one member has memory for a few keys.
+    fn overrun_memory(&mut self) {
+        self.delete_all();
+        let (index, state_bytes) = (self.rng.below(self.size as u64) as usize, 4_000);
+        self.hosts[index].node.disk.set_capacity(u64::MAX);
+        self.hosts[index].member_mut().resources.state_bytes = Some(state_bytes);
+        for _ in 0..100 {
+            let outcome = self.execute(HISTORY, &put(0, 8));
+            assert!(outcome.result.is_ok(), "UPKEEP-7: {outcome:?}");
+        }
+        self.wait("UPKEEP-7: a compaction", |site| {
+            site.hosts[index].store().history_memory_bytes() < state_bytes + state_bytes / 8
+        });
+        for key in 0..30 {
+            self.call(index, put(key, 8));
+        }
+        self.wait("UPKEEP-7: the alarm", |site| {
+            site.hosts[0].store().is_raised(AlarmKind::NoSpace)
+        });
+        self.delete_all();
+        self.await_recovery();
     }
 
     /// Sends bursts of puts to all members until the alarm is raised, and for a while after that.

@@ -152,6 +152,11 @@ fn no_space(by: AlarmBy, status: Option<&MemberStatus>) -> (&'static str, &'stat
             "delete keys and compact (`quoratectl du` shows what takes the space), free other space on the disk of the \
              data directory, or enlarge it; the alarm then clears itself",
         ),
+        (AlarmBy::Member, Some(status)) if status.is_memory_short => (
+            "the keys do not fit into the member's memory, so writes that need space are refused",
+            "delete keys (`quoratectl du` shows where they are), or restart the member with more memory or a larger \
+             --memory-limit-bytes; the alarm then clears itself",
+        ),
         (AlarmBy::Member | AlarmBy::Quota, _) => (
             "the data has reached the quota, so writes that need space are refused",
             "delete keys and compact (`quoratectl du` shows what takes the space), or restart the members with a larger \
@@ -171,6 +176,7 @@ mod tests {
             id,
             status: Some(MemberStatus {
                 is_disk_short,
+                is_memory_short: id == 4,
                 ..MemberStatus::default()
             }),
             ..Member::default()
@@ -180,9 +186,19 @@ mod tests {
             (alarm(1, AlarmKind::NoSpace), AlarmBy::Member),
             (alarm(2, AlarmKind::NoSpace), AlarmBy::Member),
             (alarm(3, AlarmKind::NoSpace), AlarmBy::Client),
+            (alarm(4, AlarmKind::NoSpace), AlarmBy::Member),
         ]);
-        let alarms = alarms(&raised, &[member(1, true), member(2, false)]);
-        let causes = ["different data", "disk is full", "quota", "a client"];
+        let alarms = alarms(
+            &raised,
+            &[member(1, true), member(2, false), member(4, false)],
+        );
+        let causes = [
+            "different data",
+            "disk is full",
+            "quota",
+            "a client",
+            "memory",
+        ];
         assert_eq!(alarms.len(), causes.len());
         for (alarm, cause) in alarms.iter().zip(causes) {
             assert!(alarm.cause.contains(cause), "{alarm:?}");

@@ -1,11 +1,50 @@
-//! The memory limit of the history.
+//! The memory limits of the history and of a member.
 
 use std::time::Duration;
 
 use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
+use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 
 use quorate_embedded::{Member, block_on};
+
+// UPKEEP-7
+#[test]
+fn keys_that_exceed_the_memory_are_refused_until_some_are_deleted() {
+    block_on(async {
+        let member =
+            Member::start_with(|config| config.member.memory_limit_bytes = Some(1 << 20)).await;
+        let (mut kv, inspector) = (
+            KvClient::new(member.channel().await),
+            member.node.inspector(),
+        );
+        let put = |number: u32| PutRequest {
+            key: format!("{number:04000}").into(),
+            ..PutRequest::default()
+        };
+        let mut number = 0;
+        let refusal = loop {
+            number += 1;
+            if let Err(refusal) = kv.put(put(number)).await {
+                break refusal;
+            }
+        };
+        assert!(
+            refusal.message().contains("space exceeded") && number > 25,
+            "{refusal} at {number}"
+        );
+        assert!(inspector.own_status().await.is_memory_short);
+        let all = DeleteRangeRequest {
+            key: "0".into(),
+            range_end: "1".into(),
+            ..DeleteRangeRequest::default()
+        };
+        kv.delete_range(all).await.expect("a deletion");
+        while kv.put(put(0)).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        member.stop().await;
+    });
+}
 
 #[test]
 fn history_that_reaches_its_bound_is_compacted_and_the_newest_stays_readable() {

@@ -52,6 +52,7 @@ impl Cluster {
                     .and_then(|error| unreachable_url(member, error)),
                 slow_disk(member),
                 full_quota(member),
+                full_memory(member),
             ];
             let urls = bad_urls(member, self.is_local_only(member));
             checks.into_iter().flatten().chain(urls)
@@ -371,6 +372,20 @@ fn full_quota(member: &Member) -> Option<Finding> {
     })
 }
 
+/// This also covers replicas, which raise no alarm.
+fn full_memory(member: &Member) -> Option<Finding> {
+    let used = member.metrics.total("quorate_keys_memory_bytes")?;
+    let max = member.metrics.total("quorate_keys_memory_bytes_bound")?;
+    let limit = size(member.metrics.total("quorate_memory_limit_bytes")? as u64);
+    (used > (1.0 - MIN_FREE_QUOTA) * max).then(|| {
+        let (name, percent) = (member.name(), 100.0 * used / max);
+        let problem = format!("the keys take {percent:.0} % of the memory that {name} has for them, with its limit of {limit}");
+        let action = "delete keys, or give it more memory (see --memory-limit-bytes). At 100 %, a voter refuses \
+                      writes, and a replica may be killed";
+        finding("memory", problem, action)
+    })
+}
+
 /// URLs at which other machines cannot reach a member.
 fn bad_urls(member: &Member, is_local_only: bool) -> Vec<Finding> {
     let own = &member.member;
@@ -530,7 +545,16 @@ mod tests {
     #[test]
     fn each_problem_is_detected_independently() {
         type Change = fn(&mut Cluster);
-        let cases: [(Change, &str, &str); 16] = [
+        let cases: [(Change, &str, &str); 17] = [
+            (
+                |c| {
+                    let text = "quorate_keys_memory_bytes 81\nquorate_keys_memory_bytes_bound 100\n\
+                                quorate_memory_limit_bytes 300\n";
+                    c.members[1].metrics = Metrics::parse(text);
+                },
+                "memory",
+                "81 % of the memory that m2 has for them, with its limit of 300 B",
+            ),
             (
                 |c| c.endpoints[1].1 = 8,
                 "members",

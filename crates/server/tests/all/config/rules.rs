@@ -55,6 +55,7 @@ fn the_default_is_one_member_on_localhost() {
     assert_eq!(plan.cluster_id, 0xcdf8_1819_4e3a_8c32);
     assert_eq!(config.member.quota_bytes, Some(2_147_483_648));
     assert_eq!(config.member.history_memory_bytes, 268_435_456);
+    assert_eq!(config.member.memory_limit_bytes, None);
     assert!(config.enable_v2);
 }
 

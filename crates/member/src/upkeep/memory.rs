@@ -1,0 +1,106 @@
+//! Keeps the state of all stores within a member's memory.
+//!
+//! The live keys may take seven eighths of the memory for the state, and the history takes what
+//! they leave. Members may have different limits, and `apply` knows none of them: like a full disk,
+//! a full memory only makes its member propose compactions and its alarm.
+//!
+//! UPKEEP-7: history that does not fit into the memory is compacted, that of the largest stores
+//!     first. Only live keys that do not fit raise the alarm.
+//!
+//! Source: docs/decisions/006-full-disk.md.
+
+use quorate_store::{Store, StoreId};
+
+use super::shortage::{APPLY_MS, EarlyCompaction, Shortage, can_compact, previous};
+use crate::clocks::Monotonic;
+
+/// A check visits all stores, so the next one waits a millisecond for this number of them.
+const STORES_PER_MS: u64 = 10;
+
+#[derive(Debug, Default)]
+pub(super) struct MemoryUpkeep {
+    pub(super) usage: MemoryUse,
+    next_check_ms: u64,
+}
+
+/// The approximate memory of all stores at the last check, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct MemoryUse {
+    /// The live keys, and history that this cluster cannot compact.
+    pub keys_bytes: u64,
+    /// The limit on that.
+    pub max_keys_bytes: u64,
+    /// The keys have exceeded their limit, and are not yet a tenth below it.
+    pub is_full: bool,
+}
+
+impl MemoryUpkeep {
+    pub(super) fn decide(
+        &mut self,
+        now: Monotonic,
+        default: &Store,
+        state_bytes: u64,
+        leads: bool,
+    ) -> Vec<EarlyCompaction> {
+        if now.0 < self.next_check_ms {
+            return Vec::new();
+        }
+        self.next_check_ms = now.0 + default.tenant_count() as u64 / STORES_PER_MS;
+        let (mut keys_bytes, mut histories) = (0, Vec::new());
+        for (id, store) in default.stores(StoreId::DEFAULT) {
+            keys_bytes += store.live_memory_bytes();
+            // UPKEEP-5. Another compaction would not help either.
+            if !store.is_purged() {
+                continue;
+            }
+            if can_compact(store) {
+                histories.push((store.history_memory_bytes(), id, store));
+            } else {
+                keys_bytes += store.history_memory_bytes();
+            }
+        }
+        let max_keys_bytes = state_bytes - state_bytes / 8;
+        let margin = if self.usage.is_full {
+            max_keys_bytes / 10
+        } else {
+            0
+        };
+        self.usage = MemoryUse {
+            keys_bytes,
+            max_keys_bytes,
+            is_full: keys_bytes > max_keys_bytes - margin,
+        };
+        let max_bytes = state_bytes - keys_bytes.min(max_keys_bytes);
+        // A follower first gives the leader time to compact.
+        let tolerance = if leads { 0 } else { max_bytes / 8 };
+        let bytes: u64 = histories.iter().map(|(bytes, ..)| bytes).sum();
+        if bytes.saturating_sub(tolerance) <= max_bytes {
+            return Vec::new();
+        }
+        self.next_check_ms += APPLY_MS;
+        shorten(histories, max_bytes / 4 * 3)
+    }
+}
+
+/// Compacts histories of these sizes to `max_bytes` in all. Each store gets an equal share, and
+/// leaves what it does not need to the others.
+fn shorten(mut histories: Vec<(u64, StoreId, &Store)>, mut max_bytes: u64) -> Vec<EarlyCompaction> {
+    histories.sort_unstable_by_key(|(bytes, id, _)| (*bytes, *id));
+    let remaining_stores = (1..=histories.len() as u64).rev();
+    let compactions = histories.into_iter().zip(remaining_stores);
+    let compactions = compactions.filter_map(|((bytes, id, store), remaining_stores)| {
+        let share = bytes.min(max_bytes / remaining_stores);
+        max_bytes -= share;
+        // Estimate from the average size how many changes exceed the share.
+        let change_bytes = (bytes / store.history_len().max(1) as u64).max(1);
+        let excess = (bytes - share).div_ceil(change_bytes) as usize;
+        let revision = store.revision_at(excess.min(store.history_len().checked_sub(1)?))?;
+        let revision = revision.min(previous(store.revision()));
+        (excess > 0 && revision > store.oldest()).then_some(EarlyCompaction {
+            store: id,
+            revision,
+            shortage: Shortage::Memory,
+        })
+    });
+    compactions.collect()
+}

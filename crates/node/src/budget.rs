@@ -1,0 +1,85 @@
+//! Divides a member's anonymous memory among its state, its queues and its buffers.
+//!
+//! A member that receives another member's state has two states for a while, and a deletion of all
+//! keys nearly doubles one. So the state gets half of what the process and the queues leave. The
+//! queues are rarely full at once: their limits add up to more than their quarter, and they can
+//! borrow from the unused half.
+//!
+//! Source: docs/decisions/006-full-disk.md.
+
+use crate::config::Config;
+
+/// The memory of an empty member, in bytes.
+const PROCESS_BYTES: u64 = 16 << 20;
+/// The memory of a waiting request without its command, in bytes.
+const REQUEST_BYTES: u64 = 2 << 10;
+/// The memory of an entry in the backlog of the backup, with unused capacity, in bytes.
+const BACKLOG_ENTRY_BYTES: u64 = 48;
+
+/// The limit on a member's anonymous memory. Its methods return shares of it. Each queue also has
+/// a fixed limit, which applies from about 4 GiB on.
+#[derive(Clone, Copy, Debug)]
+pub struct MemoryBudget {
+    /// The limit, in bytes.
+    pub bytes: u64,
+    max_request_bytes: u64,
+}
+
+impl MemoryBudget {
+    /// The flag, or else the limit of the process's control group or machine.
+    pub fn of(config: &Config) -> Self {
+        Self {
+            bytes: config
+                .memory_limit_bytes
+                .unwrap_or_else(quorate_os::memory_limit_bytes),
+            max_request_bytes: config.max_request_bytes,
+        }
+    }
+
+    /// For the keys and the history of all stores, in bytes.
+    pub(crate) fn state_bytes(self) -> u64 {
+        let rest = (self.bytes - self.bytes / 4).saturating_sub(PROCESS_BYTES);
+        (rest / 2).max(self.bytes / 8)
+    }
+
+    /// For each queue of requests or frames, in bytes. The longest request fits, also as JSON.
+    pub(crate) fn queue_bytes(self) -> usize {
+        count((self.bytes / 16).max(5 * self.max_request_bytes))
+    }
+
+    /// For responses that clients have not read, in bytes.
+    pub(crate) fn unread_bytes(self) -> u64 {
+        2 * self.queue_bytes() as u64
+    }
+
+    pub(crate) fn waiting_requests(self) -> usize {
+        count(self.queue_bytes() as u64 / REQUEST_BYTES)
+    }
+
+    pub(crate) fn backlog_entries(self) -> usize {
+        count(self.bytes / 32 / BACKLOG_ENTRY_BYTES).max(1)
+    }
+}
+
+fn count(number: u64) -> usize {
+    usize::try_from(number).unwrap_or(usize::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_states_and_the_queues_fit_into_any_budget() {
+        for bytes in [32 << 20, 256 << 20, 1 << 40, u64::MAX] {
+            let max_request_bytes = 3 << 19;
+            let budget = MemoryBudget {
+                bytes,
+                max_request_bytes,
+            };
+            let rest = bytes - PROCESS_BYTES - 2 * budget.state_bytes();
+            assert!(rest >= bytes / 4 && budget.state_bytes() >= bytes / 8);
+            assert!(budget.queue_bytes() as u64 > 4 * max_request_bytes);
+        }
+    }
+}
