@@ -57,6 +57,7 @@ impl CopyUpload {
     /// [`BackupError::Store`], [`BackupError::Corrupt`].
     pub fn finish(mut self, pause: &dyn Fn()) -> Result<FullCopy, BackupError> {
         self.flush()?;
+        self.part = Vec::new();
         let copy = self.copy;
         self.repository.try_copy(&copy, self.digest, pause)?;
         // Keep the parts: even a put that fails may have taken effect.
@@ -89,8 +90,8 @@ impl Repository {
         digest.map_err(|error| BackupError::corrupt(&copy.name(), error))
     }
 
-    /// As [`Self::load_copy`], but discards each value after checking it, so that it needs no disk
-    /// space.
+    /// As [`Self::load_copy`], but discards each key and value after checking it, so that it needs
+    /// no disk space, and little memory.
     pub(crate) fn try_copy(
         &self,
         copy: &FullCopy,
@@ -105,7 +106,8 @@ impl Repository {
             pause();
             Ok(vec![nowhere; values.len()])
         };
-        self.load_copy(copy, digest, &mut discard).map(drop)
+        let begin = |head| Receiving::begin(head).map(Receiving::digest_only);
+        self.read_copy(copy, digest, begin, &mut discard).map(drop)
     }
 
     /// Rebuilds the copied state, and compares its digest.
@@ -113,6 +115,16 @@ impl Repository {
         &self,
         copy: &FullCopy,
         digest: u64,
+        store_values: StoreValues<'_>,
+    ) -> Result<StateMachine, BackupError> {
+        self.read_copy(copy, digest, Receiving::begin, store_values)
+    }
+
+    fn read_copy(
+        &self,
+        copy: &FullCopy,
+        digest: u64,
+        begin: fn(Bytes) -> Result<Receiving, DecodeError>,
         store_values: StoreValues<'_>,
     ) -> Result<StateMachine, BackupError> {
         let name = copy.name();
@@ -124,7 +136,7 @@ impl Repository {
                 // Copied, because the state keeps some rows, and with them their buffer.
                 let frame = Bytes::copy_from_slice(&part.bytes().map_err(invalid)?);
                 let Some(state) = &mut state else {
-                    state = Some(Receiving::begin(frame).map_err(invalid)?);
+                    state = Some(begin(frame).map_err(invalid)?);
                     continue;
                 };
                 let positions = store_values(&Receiving::values(&frame).map_err(invalid)?.0)?;

@@ -7,7 +7,8 @@
 //! `quorate_node::backup` performs the writer's effects, and the simulator replaces both.
 //!
 //! BACKUP-1: an object that is incomplete, modified or renamed is refused.
-//! BACKUP-2: a full copy is listed only after a trial restore has returned the copied state.
+//! BACKUP-2: a full copy is listed only after a trial restore has decoded all of it, and
+//!     returned the digest of the copied state.
 //! BACKUP-3: a restore returns the keys of exactly the requested moment, or fails. A time after the
 //!     end of the backup means its end, because an idle cluster uploads nothing.
 //! BACKUP-4: only one cluster writes to a repository, which is one `generation` of a location.

@@ -1,12 +1,12 @@
 //! Writes a snapshot while commands are applied: measures it first, since its length is sent first.
 //!
-//! Memory: 32 bytes for each version of a key, independent of the length of its value.
+//! Memory: 24 bytes for each version of a key, independent of the length of its value.
 
 use std::io::{self, Write};
 
 use prost::Message;
 use quorate_proto::convert;
-use quorate_store::{Cursor, Key, Revision, ValueError};
+use quorate_store::{Cursor, Key, KeyVersion, Revision, ValueError};
 
 use super::bolt::{self, BucketSizes, KeyValues, Layout};
 use super::buckets::{self, LeaseRow, QuorateHead, V2Row};
@@ -36,11 +36,39 @@ pub enum WriteError {
 struct Version {
     revision: Revision,
     sub: u32,
-    /// Of the encoded key and value.
-    value_bytes: u32,
+    /// The length of the encoded key and value, and two flags above it.
+    length_and_flags: u32,
     key: Key,
-    is_tombstone: bool,
-    has_v2_row: bool,
+}
+
+impl Version {
+    const IS_TOMBSTONE: u32 = 1 << 31;
+    const HAS_V2_ROW: u32 = 1 << 30;
+
+    fn of(key: &Key, version: &KeyVersion) -> Self {
+        let length = u32::try_from(buckets::key_value_bytes(key, version)).ok();
+        let length = length.filter(|length| *length < Self::HAS_V2_ROW);
+        let flags = (Self::IS_TOMBSTONE * u32::from(version.count == 0))
+            | (Self::HAS_V2_ROW * u32::from(buckets::has_v2_row(version)));
+        Self {
+            revision: version.revision,
+            sub: version.sub,
+            length_and_flags: flags | length.expect("a value fits into a segment of the log"),
+            key: key.clone(),
+        }
+    }
+
+    fn value_bytes(&self) -> usize {
+        (self.length_and_flags % Self::HAS_V2_ROW) as usize
+    }
+
+    fn is_tombstone(&self) -> bool {
+        self.length_and_flags & Self::IS_TOMBSTONE != 0
+    }
+
+    fn has_v2_row(&self) -> bool {
+        self.length_and_flags & Self::HAS_V2_ROW != 0
+    }
 }
 
 enum Bucket {
@@ -137,7 +165,7 @@ impl<S: Source> Content<S> {
             let (step, later) = rest.split_at(values.len());
             for (version, value) in step.iter().zip(values) {
                 let (revision, sub) = (version.revision, version.sub);
-                let key = buckets::revision_key(revision, sub, version.is_tombstone);
+                let key = buckets::revision_key(revision, sub, version.is_tombstone());
                 item(&key, &value)?;
             }
             rest = later;
@@ -150,8 +178,8 @@ impl<S: Source> Content<S> {
 
     fn write_quorate(&mut self, item: &mut WriteItem<'_>) -> Result<(), WriteError> {
         item(buckets::QUORATE_HEAD, &quorate_head(&self.header))?;
-        let with_v2_row = self.versions.iter().filter(|version| version.has_v2_row);
-        for step in with_v2_row.collect::<Vec<_>>().chunks(STEP) {
+        for step in self.versions.chunks(STEP) {
+            let step: Vec<_> = step.iter().filter(|version| version.has_v2_row()).collect();
             let v2_rows = self.source.with_store(|store| {
                 let row = |version: &&Version| {
                     let version = store.version_written_at(&version.key, version.revision);
@@ -185,8 +213,8 @@ impl<S: Source> Content<S> {
     fn key_sizes(&self) -> BucketSizes {
         let mut sizes = BucketSizes::default();
         for version in &self.versions {
-            let key_bytes = buckets::REVISION_BYTES + usize::from(version.is_tombstone);
-            sizes.add(key_bytes, version.value_bytes as usize);
+            let key_bytes = buckets::REVISION_BYTES + usize::from(version.is_tombstone());
+            sizes.add(key_bytes, version.value_bytes());
         }
         if let Some(key) = self.last_revision_key() {
             sizes.add(key.len(), 0);
@@ -200,7 +228,7 @@ impl<S: Source> Content<S> {
             buckets::QUORATE_HEAD.len(),
             quorate_head(&self.header).len(),
         );
-        for _ in self.versions.iter().filter(|version| version.has_v2_row) {
+        for _ in self.versions.iter().filter(|version| version.has_v2_row()) {
             sizes.add(buckets::V2_KEY_BYTES, buckets::V2_ROW_BYTES);
         }
         let measured = self.state_rows(&mut |row| {
@@ -247,19 +275,13 @@ type WriteItem<'a> = dyn FnMut(&[u8], &[u8]) -> io::Result<()> + 'a;
 fn versions(source: &mut impl Source, header: &SnapshotHeader) -> Vec<Version> {
     let oldest = Revision::oldest_after(header.head.compacted);
     let bounds = (oldest, header.head.revision);
-    let mut versions: Vec<Version> = Vec::new();
+    // A list that grows would need twice its memory while it is moved.
+    let capacity = source.with_store(|store| store.version_count());
+    let mut versions: Vec<Version> = Vec::with_capacity(capacity);
     let mut after = None;
     while source.with_store(|store| {
         store.retained_versions(&mut after, bounds, STEP, &mut |key, version, _| {
-            let value_bytes = buckets::key_value_bytes(key, version);
-            versions.push(Version {
-                revision: version.revision,
-                sub: version.sub,
-                value_bytes: u32::try_from(value_bytes).expect("a request is below 4 GiB"),
-                key: key.clone(),
-                is_tombstone: version.count == 0,
-                has_v2_row: buckets::has_v2_row(version),
-            });
+            versions.push(Version::of(key, version));
         })
     }) {}
     versions.sort_unstable_by_key(|version| (version.revision, version.sub));

@@ -216,6 +216,13 @@ impl Receiving {
         })
     }
 
+    /// Uses [`Loader::digest_only`]. Call this before the first frame.
+    #[must_use]
+    pub fn digest_only(self) -> Self {
+        let loader = Loader::digest_only();
+        Self { loader, ..self }
+    }
+
     /// Index and term of the last entry in the state.
     pub fn applied(&self) -> (u64, u64) {
         (self.index, self.term)

@@ -46,6 +46,7 @@ pub struct Loader {
     timed: Revision,
     /// The tenant whose rows are being read. They follow those of the default store.
     tenant: Option<(StoreId, Box<Loader>)>,
+    is_digest_only: bool,
 }
 
 /// Changes that are read in the order of their keys, and sorted by revision.
@@ -87,6 +88,15 @@ impl Changes {
 }
 
 impl Loader {
+    /// Checks the rows like any loader, but discards keys, directories and history, and so needs
+    /// little memory. The resulting store is good only for [`Store::digest`].
+    pub fn digest_only() -> Self {
+        Self {
+            is_digest_only: true,
+            ..Self::default()
+        }
+    }
+
     /// Reads the next row.
     ///
     /// # Errors
@@ -105,6 +115,7 @@ impl Loader {
 
     fn begin_tenant(&mut self, mut read: Read) -> Result<(), DecodeError> {
         let (id, mut loader) = (StoreId(read.u64()?), Box::<Self>::default());
+        loader.is_digest_only = self.is_digest_only;
         loader.store.tenant = Some(Tenant::decode(&mut read)?);
         // TENANT-2
         if id <= self.end_tenant()? || id > self.store.tenants.last {
@@ -150,12 +161,14 @@ impl Loader {
             CLOCK_TIMES => return self.clock_times(read),
             KEY => {
                 // A key may have several rows. It is added to the store when the next key begins.
-                let (store, last, history) = (&self.store, &mut self.key, &mut self.history);
+                let (store, last) = (&self.store, &mut self.key);
+                let history = (!self.is_digest_only).then_some(&mut self.history);
                 let done = versions(store, last, history, &mut read, KeyKind::Key, decode_key)?;
                 self.take_key(done)?;
             }
             DIR => {
-                let (store, last, history) = (&self.store, &mut self.dir, &mut self.history);
+                let (store, last) = (&self.store, &mut self.dir);
+                let history = (!self.is_digest_only).then_some(&mut self.history);
                 let done = versions(store, last, history, &mut read, KeyKind::Dir, decode_dir)?;
                 self.take_dir(done);
             }
@@ -223,7 +236,18 @@ impl Loader {
         if chain.compact(store.oldest(), |_| {}) {
             return Ok(());
         }
-        // Byte counts, the keys of leases, deadlines and the digest are not stored either.
+        // The digest, byte counts, the keys of leases and deadlines are not stored either.
+        if let Some(live) = chain.live() {
+            let lease = live.expiry.lease();
+            // STORE-4: leases come before keys, and `add_expiry` would panic without this one.
+            if lease != 0 && !store.leases.contains_key(&lease) {
+                return Err(DecodeError::Bad("lease of a key"));
+            }
+            store.digest = store.digest.wrapping_add(digest::of_key(&key, live));
+        }
+        if self.is_digest_only {
+            return Ok(());
+        }
         for version in chain.iter() {
             store.count(&key, version);
         }
@@ -233,14 +257,8 @@ impl Loader {
                 .add(revision, version.quota_bytes(&key), bounds);
         }
         if let Some(live) = chain.live() {
-            let lease = live.expiry.lease();
-            // STORE-4: leases come before keys, and `add_expiry` would panic without this one.
-            if lease != 0 && !store.leases.contains_key(&lease) {
-                return Err(DecodeError::Bad("lease of a key"));
-            }
             store.live_memory += live.memory_bytes(&key);
             store.add_expiry(&key, &live.expiry);
-            store.digest = store.digest.wrapping_add(digest::of_key(&key, live));
         }
         let written = chain.newest().revision();
         // Keys arrive in order, so they are appended without a search.
@@ -256,6 +274,11 @@ impl Loader {
         if chain.compact(store.oldest(), |_| {}) {
             return;
         }
+        let digest = chain.live().map_or(0, |live| digest::of_dir(&path, live));
+        store.digest = store.digest.wrapping_add(digest);
+        if self.is_digest_only {
+            return;
+        }
         let versions = chain.iter().count() as u64;
         store.live_bytes += versions * dir_bytes(&path);
         store.memory += versions * dir_memory_bytes(&path);
@@ -264,7 +287,6 @@ impl Loader {
             self.obsolete.add(revision, dir_bytes(&path), bounds);
         }
         if let Some(live) = chain.live() {
-            store.digest = store.digest.wrapping_add(digest::of_dir(&path, live));
             store.live_memory += dir_memory_bytes(&path);
             if let Some(due) = &live.deadline {
                 store.deadlines.insert((due.at, path.clone(), KeyKind::Dir));
@@ -304,7 +326,8 @@ impl Loader {
             }
             self.timed = at;
         }
-        self.clock_times.push(row);
+        self.clock_times
+            .extend((!self.is_digest_only).then_some(row));
         Ok(())
     }
 
@@ -353,11 +376,12 @@ impl Iterator for ClockTimes {
 }
 
 /// Reads a row of versions, which belong to the last key or to a new, greater one. Returns the last
-/// key when a new one begins, because its versions are then complete.
+/// key when a new one begins, because its versions are then complete. Without `history`, it keeps
+/// only the newest version.
 fn versions<V: Versioned>(
     head: &Store,
     last: &mut Option<(Key, Chain<V>)>,
-    history: &mut Changes,
+    mut history: Option<&mut Changes>,
     read: &mut Read,
     kind: KeyKind,
     decode: fn(&mut Read, Revision) -> Result<V, DecodeError>,
@@ -382,7 +406,9 @@ fn versions<V: Versioned>(
             return Err(DecodeError::Bad("revision of a version"));
         }
         // CHANGE-2. A version from before the compaction can be read, but not watched.
-        if revision >= head.oldest() {
+        if let Some(history) = &mut history
+            && revision >= head.oldest()
+        {
             history.push(Change {
                 revision,
                 sub,
@@ -393,10 +419,12 @@ fn versions<V: Versioned>(
             });
         }
         match last {
-            None => *last = Some((key.clone(), Chain::new(version))),
             // CHAIN-1: `push` would panic on a version that is not newer.
-            Some((_, chain)) if chain.newest().revision() < revision => chain.push(version),
-            Some(_) => return Err(DecodeError::Bad("order of versions")),
+            Some((_, chain)) if chain.newest().revision() >= revision => {
+                return Err(DecodeError::Bad("order of versions"));
+            }
+            Some((_, chain)) if history.is_some() => chain.push(version),
+            Some(_) | None => *last = Some((key.clone(), Chain::new(version))),
         }
     }
     Ok(before)

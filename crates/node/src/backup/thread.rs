@@ -166,7 +166,8 @@ impl BackupDriver {
             take_full_copy(
                 &self.backups,
                 repository.generation(generation),
-                (&job, self.config.object_bytes),
+                // A part is in memory several times while it is compressed and encrypted.
+                (&job, self.config.object_bytes / 2),
                 &self.runtime,
                 unlocked,
             )

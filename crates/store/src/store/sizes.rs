@@ -44,6 +44,11 @@ impl Store {
             + older * size_of::<KeyVersion>() as u64
     }
 
+    /// The number of stored versions of keys, including compacted ones that are not purged yet.
+    pub fn version_count(&self) -> usize {
+        self.versions as usize
+    }
+
     pub(crate) fn count(&mut self, key: &Key, version: &KeyVersion) {
         self.live_bytes += version.quota_bytes(key);
         self.memory += version.memory_bytes(key);

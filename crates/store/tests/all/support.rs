@@ -142,11 +142,22 @@ pub(crate) fn rows(store: &Store, chunk: usize) -> Vec<Bytes> {
 }
 
 pub(crate) fn load(rows: &[Bytes]) -> Result<Store, quorate_store::command::DecodeError> {
-    let mut loader = Loader::default();
-    for row in rows {
-        loader.row(row.clone())?;
+    let [loaded, checked] = [Loader::default(), Loader::digest_only()].map(|mut loader| {
+        rows.iter().try_for_each(|row| loader.row(row.clone()))?;
+        loader.finish()
+    });
+    // The trial restore of a backup accepts the same states, without keeping their keys.
+    assert_eq!(
+        checked.as_ref().map(Store::digest),
+        loaded.as_ref().map(Store::digest)
+    );
+    for (_, store) in checked
+        .iter()
+        .flat_map(|checked| checked.stores(Default::default()))
+    {
+        assert_eq!(store.key_count() + store.history_len(), 0);
     }
-    loader.finish()
+    loaded
 }
 
 /// All that reads can see, as text: two stores with the same text answer all reads alike.
