@@ -1,12 +1,19 @@
 //! Executes the requests of a backup. No other module sends any.
+//!
+//! The calling thread both allocates and frees the content of an object, although other threads
+//! access the files. The allocator lets up to a hundred buffers pile up that another thread frees.
 
 use std::fs::DirBuilder;
+use std::io::{self, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 
+use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::path::Path;
-use object_store::{Error, ObjectStore, ObjectStoreExt as _, PutMode, PutPayload};
+use object_store::{
+    Error, GetResult, GetResultPayload, ObjectStore, ObjectStoreExt as _, PutMode, PutPayload,
+};
 use quorate_backup::{BackupError, FOLDERS, GENERATION_FOLDERS, Request, Response, StoreResult};
 use tokio::runtime::Runtime;
 
@@ -61,7 +68,11 @@ impl StoreClient {
         let payload =
             PutPayload::from_iter(self.envelope.seal(&name, content, (self.may_compress)()));
         let (path, is_conditional) = (Path::from(name), mode == PutMode::Create);
-        match self.store.put_opts(&path, payload, mode.into()).await {
+        match self
+            .store
+            .put_opts(&path, payload.clone(), mode.into())
+            .await
+        {
             Ok(_) => Ok(Response::Done),
             Err(Error::AlreadyExists { .. }) if is_conditional => Ok(Response::AlreadyExists),
             Err(Error::NotImplemented { .. }) if is_conditional => Ok(Response::ConditionsDisabled),
@@ -74,7 +85,7 @@ impl StoreClient {
             Err(Error::NotFound { .. }) => return Ok(Response::Object(None)),
             object => object.map_err(store_error)?,
         };
-        let stored = object.bytes().await.map_err(store_error)?;
+        let stored = read(object).await?;
         Ok(Response::Object(Some(self.envelope.open(&name, &stored)?)))
     }
 
@@ -99,6 +110,21 @@ impl StoreClient {
         }
         Ok(Response::Done)
     }
+}
+
+async fn read(object: GetResult) -> Result<Bytes, BackupError> {
+    let GetResultPayload::File(mut file, path) = object.payload else {
+        return object.bytes().await.map_err(store_error);
+    };
+    let mut stored = Vec::new();
+    let reserved = stored.try_reserve_exact(object.meta.size as usize);
+    let read = tokio::task::spawn_blocking(move || -> io::Result<Bytes> {
+        reserved?;
+        file.read_to_end(&mut stored)?;
+        Ok(stored.into())
+    });
+    let stored = read.await.map_err(io::Error::from).flatten();
+    stored.map_err(|error| BackupError::Store(format!("cannot read {}: {error}", path.display())))
 }
 
 /// Creates the missing directories of a local backup, which only their owner can read.

@@ -40,6 +40,9 @@ pub struct Spool {
     /// For timers. Those of the member panic once it has stopped, which a walk can outlast.
     runtime: Runtime,
     queue: FileQueue,
+    /// The chunks that the receiver still uses, so that this thread is the one that frees them. The
+    /// allocator lets up to a hundred buffers pile up that other threads have freed.
+    in_flight: Vec<Bytes>,
     /// For how long the receiver has delayed purging.
     purge_delay: Duration,
     /// The member's number of writes that waited for purging, before the walk.
@@ -74,6 +77,7 @@ impl Spool {
             sender,
             runtime: runtime.expect("a runtime without I/O needs no resources"),
             queue: FileQueue::default(),
+            in_flight: Vec::new(),
             purge_delay: Duration::ZERO,
             delayed_writes: reader.space.delayed_writes(),
             time_limits: None,
@@ -159,7 +163,10 @@ impl Spool {
         Ok(!wait.is_zero() && self.runtime.block_on(ready))
     }
 
-    fn deliver(&self, chunk: Bytes) -> io::Result<()> {
+    fn deliver(&mut self, chunk: Bytes) -> io::Result<()> {
+        self.in_flight
+            .retain(|chunk| !chunk.is_empty() && !chunk.is_unique());
+        self.in_flight.push(chunk.clone());
         let sent = self.sender.try_send(chunk);
         sent.map_err(|_| io::Error::other("the receiver has disconnected"))
     }
