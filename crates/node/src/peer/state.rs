@@ -146,14 +146,18 @@ async fn send_to(peers: &Arc<Peers>, member: u64) -> Result<u64, TransferError> 
     let may_compress = peers.reader.cluster.member.with(all_read);
     let (mut bytes, mut waited) = (0, Duration::ZERO);
     let mut out = BytesMut::new();
-    while let Some(mut chunk) = chunks.recv().await {
+    while let Some(chunk) = chunks.recv().await {
         if may_compress && is_slow(bytes, waited) {
-            let compressed = move || compress(&chunk).map_or(chunk, Bytes::from);
-            let compressed = tokio::task::spawn_blocking(compressed).await;
-            chunk = compressed.map_err(|_| TransferError::Stopped)?;
+            // The compressed chunk is freed where it was allocated (see `Spool::in_flight`).
+            let compressed = tokio::task::spawn_blocking(move || {
+                wire::put(compress(&chunk).as_deref().unwrap_or(&chunk), &mut out);
+                out
+            });
+            out = compressed.await.map_err(|_| TransferError::Stopped)?;
+        } else {
+            wire::put(&chunk, &mut out);
         }
-        bytes += chunk.len() as u64;
-        wire::put(&chunk, &mut out);
+        bytes += out.len() as u64;
         let began = Instant::now();
         let written = tokio::time::timeout(STALL, write.write_all(&out)).await;
         written.map_err(|_| TransferError::Stalled)??;
