@@ -28,6 +28,8 @@ pub struct Expiry {
     generation: Generation,
     /// The start of the retention period. `None`: only the leftovers are deleted.
     oldest: Option<ClusterTime>,
+    /// This process has not written the newest copy, which may be damaged. So it is not the base.
+    distrusts_newest: bool,
     leftovers: Leftovers,
     copies: Vec<FullCopy>,
     /// Index, time and number of each part.
@@ -59,6 +61,11 @@ impl Expiry {
             leftovers,
             ..Self::default()
         }
+    }
+
+    pub(crate) fn distrust_newest(mut self, distrusts: bool) -> Self {
+        self.distrusts_newest = distrusts;
+        self
     }
 
     pub(crate) fn in_generation(self, generation: Generation) -> Self {
@@ -136,7 +143,11 @@ impl Expiry {
     /// Reads the age of the first complete copy from a position on.
     fn get_copy(&mut self, from: usize) -> Step<()> {
         let is_complete = |position: &usize| self.copies[*position].is_complete(&self.parts);
-        let Some(position) = (from..self.copies.len()).find(is_complete) else {
+        let mut candidates = (from..self.copies.len()).filter(is_complete);
+        if self.distrusts_newest {
+            candidates.next_back();
+        }
+        let Some(position) = candidates.next() else {
             return self.delete_copies();
         };
         self.state = ExpiryState::GetFirstPart(position);

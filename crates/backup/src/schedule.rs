@@ -151,7 +151,8 @@ impl Schedule {
         });
         let leftovers = self.leftovers.clone();
         self.leftovers.parts.clear();
-        Expiry::new(oldest, leftovers)
+        let is_inherited = self.newest.as_ref().is_none_or(|known| known.is_inherited);
+        Expiry::new(oldest, leftovers).distrust_newest(is_inherited)
     }
 
     pub(crate) fn suspend_expiry(&mut self) {

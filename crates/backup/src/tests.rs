@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use quorate_log::{Config, EntryAt, Identity, Journal, MemoryDisk};
+use quorate_member::HoldPurpose;
 use quorate_member::transfer::Sending;
 use quorate_member::{Committed, DiskValues, StateMachine};
 use quorate_store::command::{Blob, Proposal, Put, RequestId};
@@ -176,7 +177,7 @@ impl Source {
     }
 
     fn copy(&mut self, digest_error: u64) -> CopyUpload {
-        let mut sending = Sending::begin(&mut self.state_machine);
+        let mut sending = Sending::begin(&mut self.state_machine, HoldPurpose::FullCopy);
         let digest = self.state_machine.store().digest() ^ digest_error;
         let mut upload = CopyUpload::new(self.repository.clone(), self.now(), digest, 1 << 16);
         let mut frames = Vec::new();
@@ -184,7 +185,7 @@ impl Source {
             .frame(&self.state_machine, &self.log, (2, 100), &mut frames)
             .unwrap()
         {}
-        for frame in [sending.head(), frames, sending.end()] {
+        for frame in [sending.head(), frames, sending.end().unwrap()] {
             upload.add(&frame).unwrap();
         }
         upload
@@ -416,6 +417,10 @@ fn backup_5_expiry_keeps_the_copy_before_the_period() {
     source.expire(249);
     assert_eq!(counts(), [2, 4, 4]);
     assert_eq!(source.revision_at(Time(UnixMs(249))), Some(24));
+    let mut inherited = Expiry::new(Some(ClusterTime(u64::MAX)), Default::default());
+    inherited = inherited.distrust_newest(true);
+    (source.repository.run(|response| inherited.step(response))).unwrap();
+    assert_eq!(counts(), [2, 4, 4], "the newest copy may be damaged");
     source.expire(u64::MAX);
     assert_eq!(counts(), [1, 2, 2]);
     assert_eq!(source.revision_at(Latest), Some(30));

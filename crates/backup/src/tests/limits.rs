@@ -7,7 +7,7 @@ use crate::search::SEARCH_CHUNKS;
 fn a_copy_of_a_thousand_parts_is_restored() {
     let mut source = Source::new();
     source.write_up_to(1_000, 0);
-    let mut sending = Sending::begin(&mut source.state_machine);
+    let mut sending = Sending::begin(&mut source.state_machine, HoldPurpose::FullCopy);
     let digest = source.state_machine.store().digest();
     // Each frame is longer than a part.
     let mut upload = CopyUpload::new(source.repository.clone(), source.now(), digest, 20);
@@ -19,7 +19,7 @@ fn a_copy_of_a_thousand_parts_is_restored() {
         more = next.unwrap();
         upload.add(&frame).unwrap();
     }
-    upload.add(&sending.end()).unwrap();
+    upload.add(&sending.end().unwrap()).unwrap();
     assert!(upload.finish(&|| {}).unwrap().parts > 900);
     assert_eq!(source.revision_at(Latest), Some(1_000));
 }
