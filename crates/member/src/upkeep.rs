@@ -176,14 +176,19 @@ impl Upkeep {
         let for_memory = resources
             .state_bytes
             .map(|bytes| self.memory.decide(now, default, bytes, leads));
-        // UPKEEP-3. A replica only reports that its keys do not fit.
-        if default.is_replica(self.default.own.member) {
+        if !self.limits_cluster(default) {
             return Vec::new();
         }
         let for_disk = resources
             .disk
             .map(|disk| self.disk.decide(now, default, disk, usage));
         for_memory.into_iter().chain(for_disk).flatten().collect()
+    }
+
+    /// UPKEEP-3. A member that does not vote only reports that its keys do not fit. That includes
+    /// learners, because a replica joins as one.
+    fn limits_cluster(&self, default: &Store) -> bool {
+        !default.learners().any(|id| id == self.default.own.member)
     }
 
     /// The result of the last [`Self::check_resources`].
@@ -200,7 +205,7 @@ impl Upkeep {
         mut space: Space,
     ) -> Vec<Operation> {
         // UPKEEP-7: a full memory has the same effects as a full disk.
-        space.is_low_on_space |= self.memory.usage.is_full;
+        space.is_low_on_space |= self.memory.usage.is_full && self.limits_cluster(store);
         self.default.decide(now, (store, store), own_member, space)
     }
 

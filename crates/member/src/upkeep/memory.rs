@@ -26,7 +26,7 @@ pub(super) struct MemoryUpkeep {
 /// The approximate memory of all stores at the last check, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MemoryUse {
-    /// The live keys, and history that this cluster cannot compact.
+    /// The live keys, and an excess of history that this cluster cannot compact.
     pub keys_bytes: u64,
     /// The limit on that.
     pub max_keys_bytes: u64,
@@ -46,7 +46,7 @@ impl MemoryUpkeep {
             return Vec::new();
         }
         self.next_check_ms = now.0 + default.tenant_count() as u64 / STORES_PER_MS;
-        let (mut keys_bytes, mut histories) = (0, Vec::new());
+        let (mut keys_bytes, mut pinned_bytes, mut histories) = (0, 0, Vec::new());
         for (id, store) in default.stores(StoreId::DEFAULT) {
             keys_bytes += store.live_memory_bytes();
             // UPKEEP-5. Another compaction would not help either.
@@ -56,10 +56,14 @@ impl MemoryUpkeep {
             if can_compact(store) {
                 histories.push((store.history_memory_bytes(), id, store));
             } else {
-                keys_bytes += store.history_memory_bytes();
+                pinned_bytes += store.history_memory_bytes();
             }
         }
         let max_keys_bytes = state_bytes - state_bytes / 8;
+        let max_bytes = state_bytes - (keys_bytes + pinned_bytes).min(max_keys_bytes);
+        // History that cannot be compacted displaces other history. It raises the alarm only if the
+        // state exceeds its memory by a quarter, so that suspending a tenant does not stop others.
+        keys_bytes += pinned_bytes.saturating_sub(state_bytes / 8 * 3);
         let margin = if self.usage.is_full {
             max_keys_bytes / 10
         } else {
@@ -70,7 +74,6 @@ impl MemoryUpkeep {
             max_keys_bytes,
             is_full: keys_bytes > max_keys_bytes - margin,
         };
-        let max_bytes = state_bytes - keys_bytes.min(max_keys_bytes);
         // A follower first gives the leader time to compact.
         let tolerance = if leads { 0 } else { max_bytes / 8 };
         let bytes: u64 = histories.iter().map(|(bytes, ..)| bytes).sum();
