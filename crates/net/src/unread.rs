@@ -2,8 +2,8 @@
 //! connection because of them.
 //!
 //! UNREAD-1: while [`Counters::max_unread_bytes`] wait in all, a connection with a long response is
-//!     closed if its client reads nothing for [`STALL_TIMEOUT`]. At twice that, it is closed at
-//!     once.
+//!     closed if its client reads nothing for [`STALL_TIMEOUT`]. If twice that waits on other
+//!     connections, it is closed at once.
 
 use std::io;
 use std::pin::Pin;
@@ -66,14 +66,15 @@ impl Unread {
 
     /// Whether each connection is limited to one response.
     pub(crate) fn is_limited(&self) -> bool {
-        self.has_reached(1)
+        self.has_reached(1, 0)
     }
 
-    /// Whether the server or the group has reached this multiple of its limit.
-    fn has_reached(&self, factor: u64) -> bool {
+    /// Whether the server or the group has reached this multiple of its limit, without counting
+    /// `exempt_bytes` for the server.
+    fn has_reached(&self, factor: u64, exempt_bytes: u64) -> bool {
         let max_bytes = factor * self.counters.max_unread_bytes();
         let max_group_bytes = max_bytes / GROUP_DIVISOR + self.bytes as u64;
-        self.counters.buffered_response_bytes.get() >= max_bytes
+        self.counters.buffered_response_bytes.get() >= max_bytes + exempt_bytes
             || (self.group.as_ref()).is_some_and(|it| it.unread_bytes.get() >= max_group_bytes)
     }
 
@@ -82,7 +83,7 @@ impl Unread {
         if self.bytes < LONG_BYTES {
             return Poll::Pending;
         }
-        while !self.has_reached(2) {
+        while !self.has_reached(2, self.bytes as u64) {
             let stalled = self
                 .stalled
                 .get_or_insert_with(|| Box::pin(sleep(STALL_TIMEOUT)));
@@ -151,6 +152,7 @@ mod tests {
         large.set(2 * MAX_UNREAD_BYTES as usize);
         let at_once = poll_fn(|context| stalled.poll_stalled(context)).now_or_never();
         assert!(at_once.is_some());
+        assert!(!wait(&mut large, STALL_TIMEOUT / 2).await, "it may be read");
         drop((large, stalled, small));
         assert_eq!(counters.buffered_response_bytes.get(), 0);
     }

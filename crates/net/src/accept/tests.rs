@@ -96,6 +96,8 @@ fn get(stream: u8, path: &str) -> Vec<u8> {
 /// latest some minutes after the last one.
 async fn is_closed_after(address: SocketAddr, pieces: &[Vec<u8>]) -> bool {
     let mut stream = TcpStream::connect(address).await.unwrap();
+    // Nagle's algorithm would hold a piece back in real time, while the paused clock runs on.
+    stream.set_nodelay(true).unwrap();
     for piece in pieces {
         if stream.write_all(piece).await.is_err() {
             return true;
