@@ -262,14 +262,9 @@ impl<D: Disk> CheckpointWriter<D> {
         self.block[8..BLOCK_HEAD].copy_from_slice(&(kind as u32).to_le_bytes());
         let crc = block_crc(self.directory, self.index, self.blocks, &self.block[4..]);
         self.block[..4].copy_from_slice(&crc.to_le_bytes());
-        let written = with_reserve(&self.disk, 1, || {
+        with_reserve(&self.disk, 1, || {
             self.disk.write_at(UNFINISHED, self.written, &self.block)
-        });
-        if written.is_err() {
-            // A partial checkpoint takes up space. If it stays, the next one replaces it.
-            let _ = self.disk.remove(UNFINISHED);
-        }
-        written?;
+        })?;
         self.written += self.block.len() as u64;
         self.blocks += 1;
         self.block.truncate(BLOCK_HEAD);
@@ -282,8 +277,17 @@ impl<D: Disk> CheckpointWriter<D> {
     }
 }
 
-/// Removes the files of unfinished writes.
+/// Frees the space of a checkpoint whose writer has failed or was dropped.
+///
+/// # Errors
+/// Those of the disk, also if there is no such file.
+pub fn remove_unfinished_checkpoint<D: Disk>(disk: &D) -> Result<(), DiskError> {
+    disk.remove(UNFINISHED)
+}
+
+/// Removes the files of unfinished writes. A rewind that has begun is finished instead.
 pub(crate) fn remove_unfinished<D: Disk>(disk: &D) -> Result<(), DiskError> {
+    crate::rewind::finish(disk)?;
     for name in disk.list()?.iter().filter(|name| name.ends_with(TEMPORARY)) {
         disk.remove(name)?;
     }

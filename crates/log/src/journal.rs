@@ -16,6 +16,8 @@ use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 
+use bytes::Bytes;
+
 use crate::batch::{BATCH_HEAD, BatchChecksum, batch_bytes};
 use crate::checkpoint::CheckpointHead;
 use crate::directory_id::DirectoryId;
@@ -23,18 +25,23 @@ use crate::disk::{Disk, DiskError};
 use crate::error::LogError;
 use crate::position::{EntryAt, Link, Position, ReplayPoint, ReplayPoints};
 use crate::record::{
-    CopiedValue, ENTRY_HEAD, Entry, HARD_STATE_BYTES, HardState, encode_entry, encode_hard_state,
-    encode_moved, encode_sealed,
+    CopiedValue, ENTRY_HEAD, Entry, HARD_STATE_BYTES, HardState, MAX_RECORD_HEAD, encode_entry,
+    encode_hard_state, encode_moved, encode_sealed,
 };
-use crate::replay::{Committed, Recovered, Replayed, replay};
+use crate::replay::{Committed, Recovered, Replayed, Tail, replay};
 use crate::reserve::{Batches, prepare_segment};
+use crate::rewind::{self, SHORT_SEGMENT};
 use crate::salvage::salvage;
-use crate::segment::{check_segment, list_segments, longest_batch, seal_bytes, segment_name};
+use crate::segment::{
+    check_segment, encode_header, list_segments, longest_batch, seal_bytes, segment_name,
+};
 
 /// A batch is written before it exceeds this size, unless a single record is longer. In bytes.
 const BATCH_TARGET: usize = 4 << 20;
 /// The mean size from which batches are [`Batches::Large`], in bytes.
 const LARGE_BATCH: usize = 256 << 10;
+/// Space for a few batches with a hard state, in bytes.
+const VOTE_BYTES: usize = 512;
 const ZEROS_PER_WRITE: u32 = 1 << 20;
 
 /// Layout of a journal.
@@ -88,6 +95,7 @@ pub struct Journal<D> {
     next_prepared: bool,
     poisoned: bool,
     points: ReplayPoints,
+    tail: Tail,
 }
 
 impl<D: Disk> Journal<D> {
@@ -185,6 +193,7 @@ impl<D: Disk> Journal<D> {
             next_prepared,
             poisoned: false,
             points: replayed.points,
+            tail: replayed.tail,
         };
         Ok((journal, recovered))
     }
@@ -246,6 +255,7 @@ impl<D: Disk> Journal<D> {
             // majorities might not overlap.
             self.commit = self.commit.max(commit);
             locations.push((entry.index, self.location_of_last(entry.data.len())));
+            self.tail.last_needed = self.link.at.segment;
         }
         self.commit = self.commit.max(commit);
         Ok(())
@@ -270,8 +280,93 @@ impl<D: Disk> Journal<D> {
             self.make_room(moved.record_bytes())?;
             encode_moved(moved, &mut self.batch);
             locations.push(self.location_of_last(moved.data.len()));
+            self.tail.last_needed = self.link.at.segment;
         }
         Ok(())
+    }
+
+    /// Buffers values of a state that is being received, and returns their locations. Call
+    /// [`Self::keep_received`] or [`Self::discard_received`] when the transfer has ended.
+    ///
+    /// # Errors
+    /// [`LogError::Full`] if there is no space for another segment, and [`LogError::TooLarge`]. The
+    /// journal remains usable after these. Any other error poisons it.
+    pub fn append_received(&mut self, values: Vec<Bytes>) -> Result<Vec<EntryAt>, LogError> {
+        self.check_alive()?;
+        let mut locations = Vec::with_capacity(values.len());
+        for value in values.into_iter().map(CopiedValue::received) {
+            let (bytes, limit) = (value.data.len() as u64, self.config.longest_entry() as u64);
+            if bytes > limit {
+                return Err(LogError::TooLarge { bytes, limit });
+            }
+            // Leave space for some votes, in case this is the last segment that the disk has.
+            if !self.fits(value.record_bytes() + VOTE_BYTES) {
+                self.prepare_next()?;
+            }
+            self.make_room(value.record_bytes())?;
+            encode_moved(&value, &mut self.batch);
+            locations.push(self.location_of_last(value.data.len()));
+            self.tail.last_received = self.link.at.segment;
+        }
+        Ok(locations)
+    }
+
+    /// Protects the received values up to the end of `segment` from [`Self::discard_received`],
+    /// because a state refers to them.
+    pub fn keep_received(&mut self, segment: u32) {
+        let segment = segment.min(self.link.at.segment);
+        self.tail.last_needed = self.tail.last_needed.max(segment);
+    }
+
+    /// Removes the segments at the end that have only received values and hard states. Other
+    /// segments with such values are left to [`Self::free`]. No segment may be in preparation.
+    ///
+    /// Returns the number of the new last segment, if there is one. Its file was replaced, and all
+    /// later ones were removed. Everything is durable afterwards (REWIND-1).
+    ///
+    /// # Errors
+    /// Any error poisons the journal.
+    pub fn discard_received(&mut self) -> Result<Option<u32>, LogError> {
+        self.sync()?;
+        let first = self.tail.last_needed + 1;
+        let point = self.points.first_in(first);
+        let Some(point) = point.filter(|_| self.tail.last_received >= first) else {
+            return Ok(None);
+        };
+        let (content, link) = self.short_segment(point.link);
+        self.poisoned = true;
+        if !rewind::begin(&self.disk, first, &content)? {
+            self.poisoned = false;
+            return Ok(None);
+        }
+        rewind::finish(&self.disk)?;
+        self.poisoned = false;
+        self.segments.retain(|segment| *segment <= first);
+        self.points.end_at(point);
+        (self.name, self.segment_bytes) = (segment_name(first), SHORT_SEGMENT);
+        (self.link, self.last_empty, self.next_prepared) = (link, true, false);
+        self.tail.last_received = 0;
+        Ok(Some(first))
+    }
+
+    /// The content of a segment that begins at `link` and has only the hard state and an idle mark,
+    /// and the end of these.
+    fn short_segment(&self, mut link: Link) -> (Vec<u8>, Link) {
+        let segment = link.at.segment;
+        let mut content = vec![0; SHORT_SEGMENT as usize];
+        encode_header(&mut content, self.directory, segment, SHORT_SEGMENT);
+        let (last_index, hard) = self.durable;
+        let mut with_hard_state = vec![0; BATCH_HEAD];
+        encode_hard_state(hard, &mut with_hard_state);
+        for mut batch in [with_hard_state, vec![0; BATCH_HEAD]] {
+            let Link { at, chain, synced } = link;
+            let checksum = BatchChecksum::new(self.directory, segment);
+            let commit = self.commit.min(last_index);
+            let crc = checksum.close(&mut batch, at.offset, chain, commit, synced);
+            content[at.offset as usize..][..batch.len()].copy_from_slice(&batch);
+            link.advance(batch.len(), crc);
+        }
+        (content, link)
     }
 
     /// Where the last `bytes` bytes of the buffered batch will be written.
@@ -326,11 +421,10 @@ impl<D: Disk> Journal<D> {
         self.batch.len() - BATCH_HEAD
     }
 
-    /// Whether appending and syncing these may need the next segment.
-    pub fn may_roll(&self, entries: &[Entry], moved: &[CopiedValue]) -> bool {
-        let entries = entries.iter().map(|entry| ENTRY_HEAD + entry.data.len());
-        let moved = moved.iter().map(CopiedValue::record_bytes);
-        let data: usize = entries.chain(moved).sum();
+    /// Whether appending and syncing this many entries or values may need the next segment. `bytes`
+    /// is the length of their keys and data.
+    pub fn may_roll(&self, records: usize, bytes: usize) -> bool {
+        let data = records * MAX_RECORD_HEAD + bytes + VOTE_BYTES;
         // Large appends are split into several batches; a sixteenth is more than enough for their
         // headers.
         !self.fits(HARD_STATE_BYTES + data + data / 16 + 2 * batch_bytes(0))
@@ -395,6 +489,7 @@ impl<D: Disk> Journal<D> {
             point.last_index <= applied,
             "LOG-1: replay would leave out entries after {applied}"
         );
+        self.keep_received(point.link.at.segment);
         // Earlier segments may hold values. The caller removes the others: see `Position::retain`.
         let mut segments = self.segments.clone();
         segments.retain(|segment| *segment <= point.link.at.segment);
@@ -425,6 +520,7 @@ impl<D: Disk> Journal<D> {
         let point = ReplayPoint::new(self.link, self.durable);
         // Replay from an earlier point would lead to the old state.
         self.points = ReplayPoints::new(point);
+        self.keep_received(point.link.at.segment);
         let segments = self.segments.clone();
         Ok(Position { point, segments })
     }
@@ -501,14 +597,8 @@ impl<D: Disk> Journal<D> {
             "segments are used in order"
         );
         let next = self.link.at.segment + 1;
-        // Normally another thread has prepared it. The seal must not refer to a missing segment.
-        if !self.next_prepared {
-            self.poisoned = true;
-            let (bytes, batches) = (self.config.segment_bytes, self.batches());
-            prepare_segment(&self.disk, self.directory, next, bytes, batches)
-                .map_err(LogError::of_reserve)?;
-            self.poisoned = false;
-        }
+        // The seal must not refer to a missing segment.
+        self.prepare_next().inspect_err(|_| self.poisoned = true)?;
         encode_sealed(&mut self.batch);
         self.write_batch(true)?;
         self.link.next_segment();
@@ -516,6 +606,19 @@ impl<D: Disk> Journal<D> {
         self.name = segment_name(next);
         self.segment_bytes = self.config.segment_bytes;
         self.next_prepared = false;
+        Ok(())
+    }
+
+    /// Prepares the next segment, unless another thread has done that, as it normally has.
+    fn prepare_next(&mut self) -> Result<(), LogError> {
+        if !self.next_prepared {
+            let (next, bytes) = (self.link.at.segment + 1, self.config.segment_bytes);
+            let prepared = prepare_segment(&self.disk, self.directory, next, bytes, self.batches());
+            let prepared = prepared.map_err(LogError::of_reserve);
+            self.poisoned = matches!(prepared, Err(LogError::Disk(_)));
+            prepared?;
+            self.next_prepared = true;
+        }
         Ok(())
     }
 

@@ -133,12 +133,13 @@ mod read_checkpoint;
 mod record;
 mod replay;
 mod reserve;
+mod rewind;
 mod salvage;
 mod segment;
 mod verify;
 mod window;
 
-pub use checkpoint::{CheckpointHead, CheckpointWriter};
+pub use checkpoint::{CheckpointHead, CheckpointWriter, remove_unfinished_checkpoint};
 pub use directory_id::DirectoryId;
 pub use disk::{
     Disk, DiskError, DiskErrorKind, create_marker, file_exists, read_file, replace_file,

@@ -230,6 +230,18 @@ impl ReplayPoints {
         self.0.insert(0, first);
     }
 
+    /// The point at the first batch of a segment.
+    pub(crate) fn first_in(&self, segment: u32) -> Option<ReplayPoint> {
+        let offset = SEGMENT_HEAD;
+        let mut points = self.0.iter().copied();
+        points.find(|point| point.link.at == EntryAt { segment, offset })
+    }
+
+    /// Drops the points after this one.
+    pub(crate) fn end_at(&mut self, last: ReplayPoint) {
+        self.0.retain(|point| point.link.at <= last.link.at);
+    }
+
     fn last(&self) -> &ReplayPoint {
         self.0
             .last()

@@ -89,6 +89,8 @@ const RECORD_HEAD: usize = 6;
 pub(crate) const ENTRY_HEAD: usize = RECORD_HEAD + 17;
 /// Bytes before a moved value's key and data: head, revision, length of the key.
 const MOVED_HEAD: usize = RECORD_HEAD + 12;
+/// The most bytes that a record has beside its key and data: a copy with the id of its store.
+pub(crate) const MAX_RECORD_HEAD: usize = MOVED_HEAD + 8;
 pub(crate) const HARD_STATE_BYTES: usize = RECORD_HEAD + 24;
 pub(crate) const SEALED_BYTES: usize = RECORD_HEAD;
 
@@ -148,6 +150,21 @@ pub(crate) fn encode_hard_state(hard: HardState, into: &mut Vec<u8>) {
 }
 
 impl CopiedValue {
+    /// A value of a state that is being received. It names no version, so replay ignores it: only
+    /// the checkpoint of that state can refer to it.
+    pub(crate) fn received(data: Bytes) -> Self {
+        Self {
+            store: 0,
+            key: Bytes::new(),
+            revision: 0,
+            data,
+        }
+    }
+
+    pub(crate) fn is_received(&self) -> bool {
+        self.revision == 0 && self.key.is_empty()
+    }
+
     /// The length of its record, in bytes.
     pub(crate) fn record_bytes(&self) -> usize {
         let store_bytes = if self.store == 0 { 0 } else { size_of::<u64>() };

@@ -82,6 +82,16 @@ pub(crate) struct Replayed {
     /// Whether the last batch has no records, or only seals its segment.
     pub(crate) last_empty: bool,
     pub(crate) points: ReplayPoints,
+    pub(crate) tail: Tail,
+}
+
+/// Which segments at the end of the journal have only received values and hard states.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Tail {
+    /// The last segment with anything else, or in which a replay may start.
+    pub(crate) last_needed: u32,
+    /// The last segment with a received value; 0 if there is none.
+    pub(crate) last_received: u32,
 }
 
 /// Receives entries that are known to be committed, in order.
@@ -203,6 +213,7 @@ struct ReplayState {
     last: Option<(EntryAt, Bytes)>,
     last_empty: bool,
     points: ReplayPoints,
+    tail: Tail,
 }
 
 impl ReplayState {
@@ -219,6 +230,10 @@ impl ReplayState {
             // The journal before a position is durable and covered by a checkpoint.
             last_empty: true,
             points: ReplayPoints::new(from),
+            tail: Tail {
+                last_needed: from.link.at.segment,
+                last_received: 0,
+            },
         }
     }
 
@@ -280,18 +295,25 @@ impl ReplayState {
                         return Err(Corrupt::new(file, at.offset.into(), what).into());
                     }
                     self.take_entry(entry, at);
+                    self.tail.last_needed = segment;
                 }
                 Record::HardState(hard) => self.hard = hard,
-                Record::CopiedValue(copy, data_offset) => self.moved.push(CopyLocation {
-                    store: copy.store,
-                    // A slice would keep the whole batch in memory.
-                    key: Bytes::copy_from_slice(&copy.key),
-                    revision: copy.revision,
-                    at: at(batch.offset_of(data_offset)),
-                    len: u32::try_from(copy.data.len()).expect("it lies within its segment"),
-                    // The record has no checksum of its own, but reads of the value will need one.
-                    crc: crc_fast::crc32_iscsi(&copy.data),
-                }),
+                Record::CopiedValue(copy, _) if copy.is_received() => {
+                    self.tail.last_received = segment;
+                }
+                Record::CopiedValue(copy, data_offset) => {
+                    self.tail.last_needed = segment;
+                    self.moved.push(CopyLocation {
+                        store: copy.store,
+                        // A slice would keep the whole batch in memory.
+                        key: Bytes::copy_from_slice(&copy.key),
+                        revision: copy.revision,
+                        at: at(batch.offset_of(data_offset)),
+                        len: u32::try_from(copy.data.len()).expect("it lies within its segment"),
+                        // The record has no checksum, but reads of the value will need one.
+                        crc: crc_fast::crc32_iscsi(&copy.data),
+                    });
+                }
                 Record::Sealed => return Ok(true),
             }
             self.last_empty = false;
@@ -376,6 +398,7 @@ impl ReplayState {
             last: self.last,
             last_empty: self.last_empty,
             points: self.points,
+            tail: self.tail,
         })
     }
 }

@@ -97,7 +97,12 @@ pub(crate) fn fill_segment<D: Disk>(
     disk.sync(name)
 }
 
-fn encode_header(into: &mut [u8], directory: DirectoryId, number: u32, segment_bytes: u32) {
+pub(crate) fn encode_header(
+    into: &mut [u8],
+    directory: DirectoryId,
+    number: u32,
+    segment_bytes: u32,
+) {
     into[..8].copy_from_slice(&MAGIC);
     into[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
     into[12..16].copy_from_slice(&number.to_le_bytes());
