@@ -161,9 +161,14 @@ impl Site {
 
     /// UPKEEP-7: one member has memory for a few keys.
     fn overrun_memory(&mut self) {
+        // Otherwise a small disk may raise the alarm once more.
+        for host in &self.hosts {
+            host.node.disk.set_capacity(u64::MAX);
+        }
         self.delete_all();
+        self.run_for(2_000);
+        self.await_recovery();
         let (index, state_bytes) = (self.rng.below(self.size as u64) as usize, 4_000);
-        self.hosts[index].node.disk.set_capacity(u64::MAX);
         self.hosts[index].member_mut().resources.state_bytes = Some(state_bytes);
         for _ in 0..100 {
             let outcome = self.execute(HISTORY, &put(0, 8));
