@@ -100,6 +100,10 @@ impl Cluster {
         let leases = stores.flat_map(|(store, it)| it.leases.iter().map(move |it| (store, it)));
         for (store, (id, lease)) in leases {
             let left = (member.consensus()).lease_left(node.now(self.now_ms), store, *id);
+            // A state that has diverged may have other leases than the model.
+            if left.is_none() && node.is_diverging() {
+                continue;
+            }
             let left_ms = left.expect("it has applied the grant").left_ms;
             // Its clock may be 1 % slow.
             let ends = self.now_ms + left_ms + left_ms / 90 + 1;
